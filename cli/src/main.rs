@@ -7,6 +7,8 @@ mod commands;
 mod connection;
 mod error;
 mod output;
+#[cfg(test)]
+mod reference;
 mod server;
 mod settings;
 mod text;
@@ -141,24 +143,6 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent() {
         Cli::command().debug_assert();
-    }
-
-    /// The manual must mention every `ctl` command by its full name.
-    #[test]
-    fn the_page_of_ctl_is_complete() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/ctl.md");
-        let page = std::fs::read_to_string(page).expect("a page");
-        let cli = Cli::command();
-        let ctl = cli.find_subcommand("ctl").expect("a command");
-        let mut missing = Vec::new();
-        for command in ctl.get_subcommands() {
-            let name = format!("`ctl {}", command.get_name());
-            let actions = command.get_subcommands();
-            let actions = actions.map(|action| format!("{name} {}", action.get_name()));
-            let names = std::iter::once(name.clone()).chain(actions);
-            missing.extend(names.filter(|name| !page.contains(name)));
-        }
-        assert_eq!(missing, [""; 0]);
     }
 
     #[test]
