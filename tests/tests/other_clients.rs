@@ -117,6 +117,28 @@ fn check_scans(
     }
 }
 
+/// Runs a program of the manual on a new cluster, and checks that the CLI sees what it wrote.
+/// Each write is a mode (`raw` or `txn`), a key and a value.
+fn check_example(example: &mut Command, api: &str, writes: &[[&str; 3]]) {
+    let cluster = Cluster::start(&[]);
+    run(example.arg(&cluster.endpoints[0]));
+    for [mode, key, value] in writes {
+        let found = cluster.run(&[mode, "--pd", &cluster.pd(), "--api", api, "get", key]);
+        assert_eq!(found.trim_end(), *value, "{example:?}");
+    }
+}
+
+#[test]
+fn go_example() {
+    let mut example = Command::new(yadkv_tests::go::build("example", &built("go")));
+    let writes = [
+        ["raw", "greeting", "hello from Go"],
+        ["txn", "ada", "9"],
+        ["txn", "bob", "1"],
+    ];
+    check_example(&mut example, "v2", &writes);
+}
+
 #[test]
 fn go() {
     let program = built("go").join("walk");
@@ -210,6 +232,11 @@ fn java() {
     run(build.current_dir(sources("java")));
     let libraries = std::fs::read_to_string(classpath).unwrap();
     let classes = format!("{}:{libraries}", out.join("classes").display());
+    check_example(
+        tools::command("java").args(["-cp", &classes, "Example"]),
+        "v2",
+        &[["raw", "greeting", "hello from Java"]],
+    );
     check_scans(
         |pd, api| {
             ClientProcess::start(tools::command("java").args(["-cp", &classes, "Walk", pd, api]))
@@ -246,6 +273,16 @@ fn python() {
     assert!(
         packages.join("tikv_client").exists(),
         "tikv-client is published only for Python 3.11 on x86-64: run `make setup-test` on such a machine"
+    );
+    let example = |file: &str, writes: &[[&str; 3]]| {
+        let mut python = tools::command("python3");
+        python.arg(sources.join(file)).env("PYTHONPATH", &packages);
+        check_example(&mut python, "v1", writes);
+    };
+    example("example.py", &[["raw", "greeting", "hello from Python"]]);
+    example(
+        "example_transaction.py",
+        &[["txn", "ada", "9"], ["txn", "bob", "1"]],
     );
     check_scans(
         |pd, _| start(pd, "transactions"),

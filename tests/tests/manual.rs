@@ -1,0 +1,79 @@
+//! Runs the shell sessions and the Rust program of the README and the manual against a cluster.
+//! `other_clients.rs` runs the Go, Java and Python programs.
+#![allow(clippy::unwrap_used)]
+
+use std::process::Command;
+use yadkv_tests::{Cluster, binary};
+
+/// A shell function that directs `yadkv` to the test's cluster instead of the default address.
+const PRELUDE: &str = r#"set -o pipefail; yadkv() { "$YADKV" "$1" --pd "$PD" "${@:2}"; }"#;
+
+/// Runs the `yadkv` commands in a page's shell blocks, and returns how many there were. The comment
+/// after a `get` is its expected output.
+fn run_session(page: &str) -> usize {
+    let mut cluster = Cluster::start(&[]);
+    let blocks = page
+        .split("```")
+        .filter_map(|block| block.strip_prefix("sh\n"));
+    let mut count = 0;
+    for line in blocks.flat_map(str::lines) {
+        if line.starts_with("kill ") {
+            // The page finds a store by name, which could be a store of another test.
+            cluster.stores[0].kill();
+        } else if line.starts_with("yadkv ") || line.contains("| yadkv ") {
+            let mut shell = Command::new("bash");
+            shell.arg("-c").arg(format!("{PRELUDE}; {line}"));
+            let output = shell
+                .env("YADKV", binary())
+                .env("PD", cluster.pd())
+                .output()
+                .unwrap();
+            assert!(output.status.success(), "{line}: {output:?}");
+            if let Some((command, expected)) = line.split_once(" # ")
+                && command.contains(" get ")
+            {
+                assert_eq!(
+                    String::from_utf8_lossy(&output.stdout).trim_end(),
+                    expected,
+                    "{line}"
+                );
+            }
+            count += 1;
+        }
+    }
+    count
+}
+
+#[test]
+fn readme() {
+    assert_eq!(run_session(include_str!("../../README.md")), 8);
+}
+
+#[test]
+fn quick_start() {
+    assert_eq!(
+        run_session(include_str!("../../docs/start/quick-start.md")),
+        8
+    );
+}
+
+#[test]
+fn keyspaces() {
+    assert_eq!(
+        run_session(include_str!("../../docs/develop/keyspaces.md")),
+        3
+    );
+}
+
+#[test]
+fn rust_program() {
+    let cluster = Cluster::start(&[]);
+    let mut example = Command::new(binary().with_file_name("examples/quick_start"));
+    let output = example.arg(&cluster.endpoints[0]).output();
+    let output = output.expect("the example: run `cargo build --workspace --examples` first");
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.stdout, b"hello from Rust\n");
+    let get = |mode, key| cluster.run(&[mode, "--pd", &cluster.pd(), "get", key]);
+    assert_eq!(get("raw", "greeting"), "hello from Rust\n");
+    assert_eq!([get("txn", "ada"), get("txn", "bob")], ["9\n", "1\n"]);
+}
