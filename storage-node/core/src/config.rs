@@ -59,8 +59,9 @@ pub struct Config {
     pub split_bytes: u64,
     /// Target keys per region, with the same threshold factor. Default 2.5 million; at least 16.
     pub split_keys: u64,
-    /// Fully replicated entries to retain in the log. Default 2,048; at least 16. With fewer,
-    /// catching up after a short outage reads the disk; more take disk space and slow restarts.
+    /// Fully replicated entries that trigger log compaction. Default 2,048; at least 16. With
+    /// fewer, catching up after a short outage reads the disk; more take disk space and slow
+    /// restarts.
     pub log_entries: u64,
     /// Log size that triggers compaction regardless of the entry count. Default 32 MiB; at least 64
     /// KiB.

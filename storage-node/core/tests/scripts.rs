@@ -120,7 +120,7 @@ impl Runner for Script {
                     self.cluster.tick();
                 }
             }
-            "cut" => {
+            "partition" => {
                 while let Some(store) = args.next_pos() {
                     let store = self.store(store)?;
                     self.cluster.partitioned.insert(store);
@@ -142,17 +142,17 @@ impl Runner for Script {
             "change" => self.change(&mut args)?,
             "merge" => self.merge(&mut args)?,
             "merges" => self.cluster.merges = args.next_pos().ok_or("true or false?")?.parse()?,
-            "damage" => self.corrupt(&mut args)?,
-            "lose" => self.lose_region(&mut args)?,
-            "room" => self.disk_space(&mut args)?,
+            "corrupt" => self.corrupt(&mut args)?,
+            "lose_region" => self.lose_region(&mut args)?,
+            "disk_space" => self.disk_space(&mut args)?,
             "clock" => {
                 let store = self.store(args.next_pos().ok_or("which store?")?)?;
                 let behind = take(&mut args, "behind_ms")?.unwrap_or(0);
                 self.cluster.behind_ms.insert(store, behind);
             }
-            "hangs" => self.disk_stall(&mut args)?,
-            "leave" => self.evict_leaders(&mut args)?,
-            "yield" => {
+            "disk_stall" => self.disk_stall(&mut args)?,
+            "evict_leaders" => self.evict_leaders(&mut args)?,
+            "release" => {
                 let mut number = || args.next_pos().unwrap_or_default().parse();
                 let (store, region, target) = (number()?, number()?, number()?);
                 let replaced = [region, target].map(RegionId);
@@ -161,8 +161,8 @@ impl Runner for Script {
                 let input = Input::ReleaseSource { region, replaced };
                 self.cluster.input(store, input);
             }
-            "damaged" => out = self.corruption(&mut args)?,
-            "spoil" => self.diverge(&mut args)?,
+            "corruption" => out = self.corruption(&mut args)?,
+            "diverge" => self.diverge(&mut args)?,
             "members" => out = self.members(&mut args)?,
             "snapshots" => {
                 self.cluster.snapshots = args.next_pos().ok_or("true or false?")?.parse()?
@@ -176,10 +176,10 @@ impl Runner for Script {
                 self.config.split_keys = args.next_pos().ok_or("how many keys?")?.parse()?
             }
             "configure" => self.configure(&mut args)?,
-            "driver" => {
+            "split_reports" => {
                 self.cluster.acks_splits = args.next_pos().ok_or("true or false?")?.parse()?
             }
-            "ids" => self.cluster.ids = args.next_pos().ok_or("true or false?")?.parse()?,
+            "split_ids" => self.cluster.ids = args.next_pos().ok_or("true or false?")?.parse()?,
             "regions" => out = regions(&self.cluster.regions) + "\n",
             "heal" => self.cluster.partitioned.clear(),
             "crash" | "power_loss" | "start" | "stall" | "unstall" => {
@@ -203,7 +203,7 @@ impl Runner for Script {
                 writeln!(out, "{:?}", self.cluster.leader(region))?;
             }
             "compared" => writeln!(out, "{}", self.cluster.compared)?,
-            "resting" => {
+            "hibernating" => {
                 let running = self.cluster.stores.iter();
                 let hibernating = running.filter_map(|(id, store)| {
                     let worker = &store.running.as_ref()?.worker;
@@ -226,7 +226,7 @@ impl Runner for Script {
                 writeln!(out)?;
             }
             "size" => out = self.size(&mut args)?,
-            "answers" => {
+            "responses" => {
                 for (name, pending) in &self.waiting {
                     let shown = pending.take().map_or("waiting".into(), show);
                     writeln!(out, "{name}: {shown}")?;
@@ -630,8 +630,8 @@ fn leaders() {
 }
 
 #[test]
-fn rest() {
-    run("rest");
+fn hibernate() {
+    run("hibernate");
 }
 
 #[test]
@@ -645,8 +645,8 @@ fn ttl() {
 }
 
 #[test]
-fn lagging() {
-    run("lagging");
+fn pending_peers() {
+    run("pending_peers");
 }
 
 #[test]
@@ -660,13 +660,13 @@ fn split_size() {
 }
 
 #[test]
-fn sizes() {
-    run("sizes");
+fn region_size() {
+    run("region_size");
 }
 
 #[test]
-fn members() {
-    run("members");
+fn conf_change() {
+    run("conf_change");
 }
 
 #[test]
@@ -675,8 +675,8 @@ fn merge() {
 }
 
 #[test]
-fn remains() {
-    run("remains");
+fn released_merge_source() {
+    run("released_merge_source");
 }
 
 #[test]
@@ -685,38 +685,38 @@ fn snapshots() {
 }
 
 #[test]
-fn damaged() {
-    run("damaged");
+fn corruption() {
+    run("corruption");
 }
 
 #[test]
-fn room() {
-    run("room");
+fn disk_full() {
+    run("disk_full");
 }
 
 #[test]
-fn check() {
-    run("check");
+fn consistency_check() {
+    run("consistency_check");
 }
 
 #[test]
-fn logs() {
-    run("logs");
+fn log_compaction() {
+    run("log_compaction");
 }
 
 #[test]
-fn down() {
-    run("down");
+fn down_peers() {
+    run("down_peers");
 }
 
 #[test]
-fn behind() {
-    run("behind");
+fn apply_backlog() {
+    run("apply_backlog");
 }
 
 #[test]
-fn leave() {
-    run("leave");
+fn evict_leaders() {
+    run("evict_leaders");
 }
 
 #[test]

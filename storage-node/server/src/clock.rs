@@ -6,7 +6,8 @@ use yadkv_proto::time::{Moment, Now};
 
 /// Returns the monotonic time and the wall time.
 pub fn now() -> Now {
-    // The standard library calls the C library, where tests can replace the wall clock (`tests/clock`); rustix bypasses it.
+    // The standard library calls the C library, where tests can replace the wall clock
+    // (`tests/clock`); rustix bypasses it.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     Now {
         moment: moment(),
@@ -14,7 +15,8 @@ pub fn now() -> Now {
     }
 }
 
-/// CLOCK_BOOTTIME, which also counts while the machine is suspended: a lease must not outlive a suspend.
+/// CLOCK_BOOTTIME, which also counts while the machine is suspended: a lease must not outlive a
+/// suspend.
 pub fn moment() -> Moment {
     Moment(nanos(clock_gettime(ClockId::Boottime)))
 }

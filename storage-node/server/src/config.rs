@@ -93,8 +93,9 @@ pub struct StoreSection {
     /// Allow remote hosts to use the status endpoints that change settings or take profiles.
     /// Default false. Enable it only if the status port is on a trusted network.
     pub open_pages: bool,
-    /// Host names under which a browser may send requests to this server without TLS, in addition to IP addresses, `localhost` and
-    /// the advertised names; default none. Other clients may use any name.
+    /// Host names under which a browser may send requests to this server without TLS, in addition
+    /// to IP addresses, `localhost` and the advertised names; default none. Other clients may use
+    /// any name.
     pub allowed_hosts: Vec<String>,
 }
 

@@ -55,7 +55,8 @@ pub struct Dispatcher {
     pub registry: Arc<RegionRegistry>,
     /// The settings at startup. The dispatcher reads none that can change online.
     pub config: Config,
-    /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is nearly full.
+    /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is
+    /// nearly full.
     pub log_full: AtomicBool,
     /// Detects a stalled disk.
     pub disk_stalls: StallDetector,

@@ -1,4 +1,5 @@
-//! Refuses requests that use an option which the store does not implement, so that no such option is silently ignored.
+//! Refuses requests that use an option which the store does not implement, so that no such option
+//! is silently ignored.
 //!
 //! `proto/fields/store.txt` says how every field of every request is treated.
 

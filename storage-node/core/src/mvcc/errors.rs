@@ -82,9 +82,11 @@ pub fn conflict(
     }
 }
 
-/// A read at isolation level `RCCheckTS` has found a newer version, or a lock (`commit_ts` 0). The client repeats it at a new timestamp.
+/// A read at isolation level `RCCheckTS` has found a newer version, or a lock (`commit_ts` 0). The
+/// client repeats it at a new timestamp.
 pub fn newer_than_read(key: &Bytes, version: u64, other: Commit) -> KeyError {
-    // A reader has no primary key, but client-go in API V2 fails on one that lies outside its keyspace.
+    // A reader has no primary key, but client-go in API V2 fails on one that lies outside its
+    // keyspace.
     conflict(key, key, version, other, Reason::RcCheckTs)
 }
 

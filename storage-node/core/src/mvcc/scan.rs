@@ -1,7 +1,8 @@
 //! `KvScan` and `KvScanLock`: range reads of MVCC versions and of locks.
 //!
-//! Only `limit` ends a page early, because clients take a short page for the end of the region. A scan therefore reads batches of
-//! keys until the page is full: sampling and committed deletions leave keys out.
+//! Only `limit` ends a page early, because clients take a short page for the end of the region. A
+//! scan therefore reads batches of keys until the page is full: sampling and committed deletions
+//! leave keys out.
 
 use super::errors::{lock_info, newer_than_read};
 use super::format::{self, Content, Version, split_ts};
@@ -103,7 +104,8 @@ impl MvccReader<'_> {
         })
     }
 
-    /// Adds the keys of a range until the page is full. Returns the conflict that ends an `RCCheckTS` scan.
+    /// Adds the keys of a range until the page is full. Returns the conflict that ends an
+    /// `RCCheckTS` scan.
     fn fill(
         &self,
         page: &mut Page<'_>,
@@ -159,7 +161,8 @@ impl MvccReader<'_> {
         })
     }
 
-    /// The first `wanted` keys of a range that have a visible version or a lock that the read cannot ignore, in scan order.
+    /// The first `wanted` keys of a range that have a visible version or a lock that the read
+    /// cannot ignore, in scan order.
     fn batch(
         &self,
         range: &KeyRange,
@@ -239,7 +242,8 @@ impl MvccReader<'_> {
         })
     }
 
-    /// Visits the stored key, the client's key and the record of each lock, until the visitor returns false.
+    /// Visits the stored key, the client's key and the record of each lock, until the visitor
+    /// returns false.
     fn each_lock(
         &self,
         range: &KeyRange,
@@ -278,12 +282,14 @@ impl MvccReader<'_> {
     }
 }
 
-/// A bound above a stored key and all its versions, and below the next key. No encoded key is a prefix of another.
+/// A bound above a stored key and all its versions, and below the next key. No encoded key is a
+/// prefix of another.
 fn after_versions(key: &[u8]) -> Bytes {
     [key, &[0xFF; 9]].concat().into()
 }
 
-/// Picks each key's version for a read. The `write` column family yields a key's versions newest first, or oldest first in reverse.
+/// Picks each key's version for a read. The `write` column family yields a key's versions newest
+/// first, or oldest first in reverse.
 struct VersionPicker<'a> {
     read: ReadOptions<'a>,
     key: BytesMut,

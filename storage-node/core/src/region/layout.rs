@@ -74,7 +74,7 @@ pub enum RecordError {
     },
 }
 
-/// The family that holds a raw key space.
+/// Returns the column family that holds a raw key space.
 pub fn family(space: Space) -> Family {
     match space {
         Space::RawV1 => RAW,
@@ -82,7 +82,7 @@ pub fn family(space: Space) -> Family {
     }
 }
 
-/// The family that a log entry names.
+/// Returns the column family that a log entry names.
 pub fn transact_family(number: i32) -> Option<Family> {
     Some(match TransactFamily::try_from(number).ok()? {
         TransactFamily::Values => DEFAULT,
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_from_the_future_is_refused() {
+    fn newer_record_format_is_rejected() {
         let record = AppliedRecord {
             format: 2,
             ..Default::default()

@@ -51,8 +51,9 @@ impl RegionRegistry {
 
     /// Returns the views that have lock waiters or locks queued for the resolver.
     pub fn contended(&self) -> Vec<Arc<RegionView>> {
-        // The view is loaded under the set's lock. One loaded earlier could predate a split, and the region would then leave the
-        // set although a command has just begun to wait in its new view.
+        // The view is loaded under the set's lock. One loaded earlier could predate a split, and
+        // the region would then leave the set although a command has just begun to wait in its new
+        // view.
         let if_contended = |region| {
             let view = self.get(region)?;
             (view.resolver_queue().has_locks() || view.latches().has_lock_waiters()).then_some(view)

@@ -82,8 +82,8 @@ struct SharedState {
 
 /// State that lasts as long as the region's key range. A split or merge starts a new one.
 ///
-/// All views of one range share it, because a request can hold its view across any number of membership changes and must still
-/// notice a later split.
+/// All views of one range share it, because a request can hold its view across any number of
+/// membership changes and must still notice a later split.
 #[derive(Debug, Default)]
 struct RangeState {
     latches: Arc<Latches>,
@@ -476,7 +476,8 @@ impl RegionView {
     }
 
     // ANCHOR: check
-    /// Checks a request's address and epoch, not leadership, in the order of `proto/README.md`, Region errors.
+    /// Checks a request's address and epoch, not leadership, in the order of `proto/README.md`,
+    /// Region errors.
     pub fn check(&self, store: StoreId, context: &Context) -> Result<(), errorpb::Error> {
         check_store(store, context)?;
         let requested = context.peer.as_ref().map_or(0, |peer| peer.id);

@@ -118,7 +118,8 @@ pub fn stale_command() -> Error {
     }
 }
 
-/// The write may or may not take effect. Most clients read only `stale_command`, and send the write again.
+/// The write may or may not take effect. Most clients read only `stale_command`, and send the write
+/// again.
 pub fn outcome_unknown() -> Error {
     let message = "leadership changed while the write was in flight: its outcome is unknown";
     Error {
@@ -130,8 +131,8 @@ pub fn outcome_unknown() -> Error {
     }
 }
 
-/// The store's lock resolver has not finished within the command's wait. Every client retries this error, whereas the Rust client
-/// would hand `server_is_busy` to its caller.
+/// The store's lock resolver has not finished within the command's wait. Every client retries this
+/// error, whereas the Rust client would hand `server_is_busy` to its caller.
 pub fn lock_being_resolved(start_ts: u64) -> Error {
     Error {
         message: format!("the store is still resolving the locks of transaction {start_ts}: retry"),
@@ -185,8 +186,8 @@ pub fn entry_too_large(region: u64, bytes: u64, bytes_max: u64) -> Error {
     }
 }
 
-/// An error that the client must not retry, such as of a response that is too large. `raft_entry_too_large` is the only region
-/// error that every client hands to its caller.
+/// An error that the client must not retry, such as of a response that is too large.
+/// `raft_entry_too_large` is the only region error that every client hands to its caller.
 pub fn non_retryable(message: String) -> Error {
     Error {
         message,

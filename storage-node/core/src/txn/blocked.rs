@@ -1,4 +1,5 @@
-//! Decides whether a command that changes nothing waits for a lock, for how long, and what it responds if the lock stays.
+//! Decides whether a command that changes nothing waits for a lock, for how long, and what it
+//! responds if the lock stays.
 
 use super::commands::{WriteResult, pessimistic};
 use crate::mvcc::keys;

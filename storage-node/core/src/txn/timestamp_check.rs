@@ -6,7 +6,8 @@
 //! The store extrapolates PD's last timestamp with its monotonic clock. Only a request above that
 //! estimate needs a fresh timestamp from PD, and it is rejected if it is still too high.
 
-use crate::txn;
+use super::commands::check_txn_status;
+use crate::mvcc::reader;
 use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::time::Moment;
@@ -56,16 +57,14 @@ pub fn highest_ts(request: &StoreRequest) -> u64 {
         StoreRequest::KvBatchRollback(rollback) => rollback.start_version,
         StoreRequest::KvCleanup(cleanup) => cleanup.start_version,
         StoreRequest::KvCheckSecondaryLocks(check) => check.start_version,
-        StoreRequest::KvCheckTxnStatus(check) => {
-            txn::commands::check_txn_status::latest_timestamp(check)
-        }
+        StoreRequest::KvCheckTxnStatus(check) => check_txn_status::latest_timestamp(check),
         StoreRequest::KvResolveLock(resolve) => {
             let infos = resolve.txn_infos.iter();
             let latest = infos.map(|info| info.txn.max(info.status)).max();
             let one = resolve.start_version.max(resolve.commit_version);
             latest.unwrap_or(0).max(one)
         }
-        read => crate::mvcc::reader::read_ts(read).unwrap_or(0),
+        read => reader::read_ts(read).unwrap_or(0),
     }
 }
 

@@ -38,9 +38,9 @@ impl Script {
     pub(crate) fn disk_space(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let level = match args.next_pos() {
-            Some("plenty") => DiskSpace::Normal,
-            Some("scarce") => DiskSpace::AlmostFull,
-            Some("none") => DiskSpace::Full,
+            Some("normal") => DiskSpace::Normal,
+            Some("almost_full") => DiskSpace::AlmostFull,
+            Some("full") => DiskSpace::Full,
             other => return Err(format!("unknown level {other:?}").into()),
         };
         let running = self.cluster.stores[&store].running.as_ref();

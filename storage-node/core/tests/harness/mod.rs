@@ -290,7 +290,7 @@ impl Cluster {
         }
         self.report_snapshots();
         let envelopes = std::mem::take(&mut self.network);
-        let moves = !envelopes.is_empty() || self.stores.values().any(Store::wants_round);
+        let is_busy = !envelopes.is_empty() || self.stores.values().any(Store::wants_round);
         for envelope in envelopes {
             let (from, to) = (
                 envelope.from.unwrap().store_id,
@@ -302,7 +302,7 @@ impl Cluster {
                 self.input(to, Input::Raft(envelope));
             }
         }
-        moves
+        is_busy
     }
 
     fn step(&mut self, id: u64) {
@@ -348,7 +348,7 @@ impl Cluster {
             checks,
             split_peers,
             snapshots,
-            lifecycle_tasks: moves,
+            lifecycle_tasks: tasks,
             merges,
             releases,
             forget,
@@ -408,7 +408,7 @@ impl Cluster {
             self.input(id, Input::ReleaseSource { region, replaced });
         }
         if let Some(running) = &mut self.stores.get_mut(&id).unwrap().running {
-            running.lifecycle_tasks.extend(moves);
+            running.lifecycle_tasks.extend(tasks);
             running.forget.extend(forget);
             let resumes = |region| running.applier.resume(region);
             let resumes = settled.into_iter().any(resumes);

@@ -1,4 +1,5 @@
-//! Command sequences that TiKV's clients send and the SDK does not, on three replicas of two regions.
+//! Command sequences that TiKV's clients send and the SDK does not, on three replicas of two
+//! regions.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../harness/mod.rs"]

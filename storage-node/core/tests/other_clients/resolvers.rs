@@ -42,8 +42,8 @@ fn status_request(cluster: &Cluster, primary: &str) -> CheckTxnStatusRequest {
     }
 }
 
-/// client-go has left a pessimistic lock on `b` that names `a`. It has then chosen `z` as its primary, prewritten `a` and `z`, and
-/// committed `z`.
+/// client-go has left a pessimistic lock on `b` that names `a`. It has then chosen `z` as its
+/// primary, prewritten `a` and `z`, and committed `z`.
 fn with_changed_primary() -> Cluster {
     let mut cluster = Cluster::of_two_regions();
     cluster.lock(ts(0), "a", "b");
@@ -55,7 +55,8 @@ fn with_changed_primary() -> Cluster {
     cluster
 }
 
-/// Checks that the store's resolver is given the lock on `a`, and commits it in the resolver's place.
+/// Checks that the store's resolver is given the lock on `a`, and commits it in the resolver's
+/// place.
 fn finish_a(cluster: &mut Cluster) {
     let handed = cluster.handed_to_resolver("a");
     let locks = handed.iter().map(|one| (&one.lock.key, one.lock.lock_ttl));

@@ -29,7 +29,8 @@ fn a_lock_wait_in_a_hibernating_region_ends_at_its_limit() {
     assert_eq!(done.errors[0].locked.as_ref().unwrap().lock_version, ts(0));
 }
 
-/// Sends a commit, isolates the leader after so many message exchanges, and waits until it has stepped down.
+/// Sends a commit, isolates the leader after so many message exchanges, and waits until it has
+/// stepped down.
 fn commit_on_isolated_leader(exchanges: usize) -> (Cluster, ResponseSlot) {
     let mut cluster = Cluster::of_two_regions();
     cluster.prewrite(cluster.prewrite_request(ts(0), "a", "a"));

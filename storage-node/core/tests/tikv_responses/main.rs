@@ -1,9 +1,11 @@
 //! Replays transactional commands that were recorded against TiKV, and compares the responses.
 //!
-//! `README.md` describes the recordings. A script is followed up to its first differing response. Every class of
-//! difference must be listed in `differences.txt`, under a cause that the user documentation explains.
+//! `README.md` describes the recordings. A script is followed up to its first differing response.
+//! Every class of difference must be listed in `differences.txt`, under a cause that the user
+//! documentation explains.
 //!
-//! `SCRIPTS=11-13,11-14 cargo test -p yadkv-storage-core --test tikv_responses -- --nocapture` prints those scripts.
+//! `SCRIPTS=11-13,11-14 cargo test -p yadkv-storage-core --test tikv_responses -- --nocapture`
+//! prints those scripts.
 #![allow(clippy::unwrap_used)]
 
 #[path = "../harness/mod.rs"]
@@ -78,7 +80,8 @@ fn replay(script: &Value, verbose: bool) -> Option<String> {
     None
 }
 
-/// Names a difference by the command, both kinds of response and, if those are equal, the differing fields.
+/// Names a difference by the command, both kinds of response and, if those are equal, the differing
+/// fields.
 fn classify(command: &str, expected: &Value, observed: &Value) -> String {
     let [tikv, ours] = [expected, observed].map(|response| response["kind"].as_str().unwrap());
     let mut class = format!("{command}: {tikv} -> {ours}");

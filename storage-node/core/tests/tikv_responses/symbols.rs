@@ -1,6 +1,7 @@
 //! The symbols by which a script names keys, values and timestamps.
 //!
-//! The scripts were recorded with API V1. They are replayed in an API V2 keyspace, which only changes the key prefix.
+//! The scripts were recorded with API V1. They are replayed in an API V2 keyspace, which only
+//! changes the key prefix.
 
 use bytes::Bytes;
 use serde_json::Value;

@@ -1,6 +1,7 @@
 //! The cross-site check of the gRPC port (`yadkv_settings::cross_site`).
 //!
-//! With TLS a browser speaks HTTP/2 to this port, and may attach the client certificate that the operator imported for the console.
+//! With TLS a browser speaks HTTP/2 to this port, and may attach the client certificate that the
+//! operator imported for the console.
 
 use super::{Call, Service};
 use tonic::Status;

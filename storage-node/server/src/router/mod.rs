@@ -171,8 +171,8 @@ impl Router {
         &self.workers[self.owner(region)]
     }
 
-    /// Sends an input to the owner of a region; a request that finds the inbox full is answered with
-    /// ServerIsBusy. Returns whether it was taken.
+    /// Sends an input to the owner of a region; a request that finds the inbox full is answered
+    /// with ServerIsBusy. Returns whether it was taken.
     pub fn send(&self, region: RegionId, input: Input) -> bool {
         match self.worker(region).try_send(Message::of(input)) {
             Ok(()) => true,

@@ -1,10 +1,12 @@
 //! Rewrites the responses that client-go would misread.
 //!
-//! client-go reports a commit as undetermined only after a transport error. It retries a region error, and if it then runs out of
-//! time it reports a certain failure, although the next leader may have completed the commit. It also ignores the error field of
-//! several responses, and would take an error for an empty result.
+//! client-go reports a commit as undetermined only after a transport error. It retries a region
+//! error, and if it then runs out of time it reports a certain failure, although the next leader
+//! may have completed the commit. It also ignores the error field of several responses, and would
+//! take an error for an empty result.
 //!
-//! Other clients need the ordinary responses: the SDK of release 0.1 would report the transport error as a certain failure.
+//! Other clients need the ordinary responses: the SDK of release 0.1 would report the transport
+//! error as a certain failure.
 
 use tonic::Status;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -18,7 +20,8 @@ use yadkv_storage_core::request::responder::Kind;
 pub(super) struct FromClientGo(Option<Kind>);
 
 impl FromClientGo {
-    /// client-go sets `max_execution_duration_ms` in every request. The SDK and the Rust client never do.
+    /// client-go sets `max_execution_duration_ms` in every request. The SDK and the Rust client
+    /// never do.
     pub(super) fn of(request: &StoreRequest) -> Self {
         let from_go =
             describe(request).filter(|(_, context)| context.max_execution_duration_ms != 0);

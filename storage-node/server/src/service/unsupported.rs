@@ -1,7 +1,7 @@
 //! Responses to the calls of TiKV that the store does not implement.
 //!
-//! Each has the type that its client expects, with an error that the client reports. client-go panics on a response of another type,
-//! and retries a gRPC error until its deadline.
+//! Each has the type that its client expects, with an error that the client reports. client-go
+//! panics on a response of another type, and retries a gRPC error until its deadline.
 
 use prost::Message;
 use yadkv_proto::kvrpcpb as kv;
@@ -13,7 +13,8 @@ use yadkv_storage_core::mvcc::errors::abort;
 const PIPELINED: &str = "pipelined transactions are not supported: use an ordinary transaction";
 const FLASHBACK: &str = "flashback is not supported";
 
-/// The response to a `BatchCommands` command that the core does not serve. Without one, the client fails that command alone.
+/// The response to a `BatchCommands` command that the core does not serve. Without one, the client
+/// fails that command alone.
 pub(super) fn batch_response(command: Request) -> Option<Response> {
     Some(match command {
         Request::Empty(ping) => Response::Empty(BatchCommandsEmptyResponse {

@@ -42,7 +42,8 @@ pub struct ApplyTask {
     pub entries: Vec<LogEntry>,
     /// The last index. Entries after [`Self::entries`] are read from the log.
     pub last: Index,
-    /// Callers of commands proposed here, by the entry that carries them: one per command, in order.
+    /// Callers of commands proposed here, by the entry that carries them: one per command, in
+    /// order.
     pub responders: Callers,
 }
 

@@ -108,14 +108,14 @@ impl Peer {
         if !self.is_leader() || self.eviction.last.is_some_and(recently) {
             return;
         }
-        if let Some(heir) = self.transfer_target(now) {
+        if let Some(target) = self.transfer_target(now) {
             tracing::info!(
                 region = self.id().0,
-                to = heir.id,
+                to = target.id,
                 "{reason}: transferring leadership"
             );
             self.eviction.last = Some(now);
-            self.transfer_leader(&heir, now);
+            self.transfer_leader(&target, now);
         }
     }
 }

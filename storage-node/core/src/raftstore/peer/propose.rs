@@ -157,7 +157,8 @@ impl Proposals {
     ) -> Callers {
         let mut matched = Callers::new();
         for entry in committed {
-            // Terms never fall along the log, so no proposal of an earlier term can follow this entry.
+            // Terms never fall along the log, so no proposal of an earlier term can follow this
+            // entry.
             let is_decided =
                 |first: &mut Proposed| (first.term.0, first.index.0) <= (entry.term, entry.index);
             while let Some(proposed) = self.entries.pop_front_if(is_decided) {
@@ -174,7 +175,8 @@ impl Proposals {
     }
     // ANCHOR_END: resolve
 
-    /// Starts the limited wait for the outcome of all proposals. The next leader may still commit them.
+    /// Starts the limited wait for the outcome of all proposals. The next leader may still commit
+    /// them.
     pub(super) fn step_down(&mut self, now: Moment) {
         for proposed in &mut self.entries {
             proposed.deadline.get_or_insert(now.after(OUTCOME_WAIT));

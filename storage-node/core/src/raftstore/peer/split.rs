@@ -251,7 +251,8 @@ impl Peer {
         let own = |split: &mut Proposed| split.index == index;
         let caller = self.splitting.proposed.take_if(own);
         let caller = caller.and_then(|split| split.caller);
-        // A leader reports it, and so does one that was deposed since the commit if its caller still waits.
+        // A leader reports it, and so does one that was deposed since the commit if its caller
+        // still waits.
         if campaign {
             // The new peers can vote only after the followers have applied the split.
             self.node.announce_commit();

@@ -58,7 +58,7 @@ pub struct SnapshotSender<'a> {
 }
 
 impl<'a> SnapshotSender<'a> {
-    /// Begins to send what `view` holds of a region.
+    /// Builds the header from the region's records in `view`.
     pub fn begin(
         view: &'a dyn Snapshot,
         cluster: ClusterId,

@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_adds_what_is_known_of_both() {
+    fn merge_adds_known_sizes() {
         let mut size = SizeTracker::empty();
         size.record_writes(bytes(30), keys(1), seconds(0));
         let both = size.after_merge(Some(&size));

@@ -141,7 +141,8 @@ impl Worker {
         Ok(())
     }
 
-    /// A command joins a lock's wait queue without passing through the worker, so its region may be hibernating.
+    /// A command joins a lock's wait queue without passing through the worker, so its region may be
+    /// hibernating.
     fn expire_lock_waits(&self, now: Moment) {
         let is_skipped = |region| {
             planted::is(Planted::WaitOutlivesHibernation)

@@ -374,7 +374,7 @@ impl Worker {
         }
     }
 
-    /// Collects what the touched regions want written and sent.
+    /// Collects the log writes, messages and effects of all touched regions.
     pub fn round(&mut self, now: Now) -> Round {
         self.unsynced.round_begins();
         self.touched.sort_unstable();

@@ -20,7 +20,8 @@ use yadkv_proto::storagepb::{LockKind, LockRecord};
 /// Width of the logical part of a timestamp.
 const LOGICAL_BITS: u32 = 18;
 
-/// Clients send the largest integer of their language in place of a timestamp. In Java that is the signed one.
+/// Clients send the largest integer of their language in place of a timestamp. In Java that is the
+/// signed one.
 const INFINITY: u64 = i64::MAX as u64;
 
 /// Returns whether a lock's TTL has expired. This uses only timestamps, never the store's clock.
@@ -31,8 +32,9 @@ pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
 
 /// The latest real timestamp in the request.
 ///
-/// `max_ts` is raised to it. A reader that has pushed a pessimistic primary lock reads past the transaction's other locks, and the
-/// pushed `min_commit_ts` is lost if that lock expires. `max_ts` then keeps a late async-commit prewrite above the reader.
+/// `max_ts` is raised to it. A reader that has pushed a pessimistic primary lock reads past the
+/// transaction's other locks, and the pushed `min_commit_ts` is lost if that lock expires. `max_ts`
+/// then keeps a late async-commit prewrite above the reader.
 pub fn latest_timestamp(request: &CheckTxnStatusRequest) -> u64 {
     let caller = Some(request.caller_start_ts).filter(|ts| *ts != u64::MAX);
     let current = Some(request.current_ts).filter(|ts| *ts < INFINITY);
@@ -61,7 +63,8 @@ pub(super) fn evaluate(
         Some(lock) if is_secondary(&lock) && request.verify_is_primary => {
             response.error = Some(Box::new(primary_mismatch(&request.primary_key, &lock)));
         }
-        // The caller has followed a stale pessimistic lock, and would not understand the error. The real primary may be committed.
+        // The caller has followed a stale pessimistic lock, and would not understand the error. The
+        // real primary may be committed.
         Some(lock) if is_secondary(&lock) && lock.kind() != LockKind::Pessimistic => {
             response.error = Some(Box::new(primary_mismatch(&request.primary_key, &lock)));
             let response = StoreResponse::KvCheckTxnStatus(response);

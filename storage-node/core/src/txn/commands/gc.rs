@@ -220,7 +220,7 @@ fn collect_key(
     snapshot: &dyn Snapshot,
 ) -> Result<bool, Error> {
     let reader = KeyReader::new(snapshot, key);
-    let has_room = |rows: &Rows| rows.0.len() < ROWS_MAX;
+    let has_capacity = |rows: &Rows| rows.0.len() < ROWS_MAX;
     if let Some(version) = reader.version_at(safe_point)? {
         let commit_ts = version.commit.commit_ts;
         let older = versioned(key, commit_ts.saturating_sub(1));
@@ -237,10 +237,10 @@ fn collect_key(
                     rows.change(TransactFamily::Values, value, None);
                     *values += 1;
                 }
-                Ok(has_room(rows))
+                Ok(has_capacity(rows))
             },
         )?;
-        if !has_room(rows) {
+        if !has_capacity(rows) {
             return Ok(false);
         }
         if is_obsolete_deletion(&version, safe_point) {
@@ -266,10 +266,10 @@ fn collect_key(
                     rows.change(TransactFamily::Values, stored_key, None);
                 }
             }
-            Ok(has_room(rows))
+            Ok(has_capacity(rows))
         },
     )?;
-    Ok(has_room(rows))
+    Ok(has_capacity(rows))
 }
 
 /// Visits a key's rows between `from` and its oldest timestamp, until the visitor returns false.

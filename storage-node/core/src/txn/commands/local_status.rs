@@ -1,7 +1,8 @@
 //! The status of a transaction, as far as the keys of one region prove it.
 //!
-//! The caller holds no latches on the keys that are read here. A commit or rollback record is final, so it needs none. A complete
-//! set of async-commit locks is as reliable as it is for any other lock resolver.
+//! The caller holds no latches on the keys that are read here. A commit or rollback record is
+//! final, so it needs none. A complete set of async-commit locks is as reliable as it is for any
+//! other lock resolver.
 
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
 use bytes::Bytes;
@@ -19,7 +20,8 @@ enum Evidence {
     None,
 }
 
-/// Returns the commit timestamp of the lock's transaction, 0 if it is rolled back, or `None` if the region cannot tell.
+/// Returns the commit timestamp of the lock's transaction, 0 if it is rolled back, or `None` if the
+/// region cannot tell.
 pub(super) fn local_status(
     lock: &LockRecord,
     snapshot: &dyn Snapshot,

@@ -45,7 +45,8 @@ pub struct WriteResult {
     /// The rows to put or delete.
     pub rows: Vec<TransactRow>,
     pub response: StoreResponse,
-    /// Locks that the command leaves to the store's lock resolver. A command that changes nothing else waits for them.
+    /// Locks that the command leaves to the store's lock resolver. A command that changes nothing
+    /// else waits for them.
     pub deferred: Vec<DeferredLock>,
 }
 
@@ -135,7 +136,8 @@ fn unique_keys(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<
     }
 }
 
-/// The timestamp to which a command raises `max_ts`, because its response tells a client what is committed up to then.
+/// The timestamp to which a command raises `max_ts`, because its response tells a client what is
+/// committed up to then.
 pub fn read_ts(request: &StoreRequest) -> Option<u64> {
     match request {
         StoreRequest::KvPrewrite(request) if prewrite::reads_keys(request) => {

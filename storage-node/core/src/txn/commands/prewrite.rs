@@ -230,17 +230,19 @@ fn earliest_commit(request: &PrewriteRequest) -> u64 {
         .max(request.start_version + 1)
 }
 
-/// Returns whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits such a key, so without a lock its
-/// transaction would be rolled back after the acknowledgement. client-go does neither.
+/// Returns whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits
+/// such a key, so without a lock its transaction would be rolled back after the acknowledgement.
+/// client-go does neither.
 ///
-/// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets no bound on the commit timestamp.
+/// Only the primary's request is sure to carry the list. The Rust client 0.4 is the one that sets
+/// no bound on the commit timestamp.
 fn is_listed(request: &PrewriteRequest, mutation: &Mutation) -> bool {
     (cannot_fall_back(request) && request.min_commit_ts == 0)
         || request.secondaries.contains(&mutation.key)
 }
 
-/// The lock for a listed `CheckNotExists` key. It does not raise the commit timestamp, so a resolver reaches the same timestamp
-/// whether or not it looks at the key.
+/// The lock for a listed `CheckNotExists` key. It does not raise the commit timestamp, so a
+/// resolver reaches the same timestamp whether or not it looks at the key.
 fn existence_lock(request: &PrewriteRequest, mutation: &Mutation) -> LockRecord {
     let mode = CommitMode::AsyncCommit(earliest_commit(request));
     mutation_lock(request, mutation, LockKind::OnlyLock, None, mode)
@@ -256,16 +258,19 @@ fn steps<'a>(
     for (index, mutation) in request.mutations.iter().enumerate() {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
         match check_mutation(request, index, &KeyReader::new(snapshot, &key))? {
-            // The request is repeated after its transaction was committed, so what has happened to other keys since is irrelevant.
+            // The request is repeated after its transaction was committed, so what has happened to
+            // other keys since is irrelevant.
             Ok(done @ Step::Committed(_)) => return Ok(Ok(vec![(key, mutation, done)])),
             Ok(step) => steps.push((key, mutation, step)),
             // Report all blocking locks together, so that the client can resolve them in one batch.
             Err(error) if error.locked.is_some() => locks.push(error),
-            // Clients report a failed assertion as corrupt data. A conflict on another key may be the real cause.
+            // Clients report a failed assertion as corrupt data. A conflict on another key may be
+            // the real cause.
             Err(error) if error.assertion_failed.is_some() => {
                 failed_assertion.get_or_insert(error);
             }
-            // A key that is only checked keeps no commit record. One of the following keys may still show the commit.
+            // A key that is only checked keeps no commit record. One of the following keys may
+            // still show the commit.
             Err(error) if kind(mutation)?.is_none() => {
                 failed_check.get_or_insert(error);
             }
@@ -334,7 +339,8 @@ fn mutation_lock(
     let mut lock = base_lock(request);
     lock.set_kind(kind);
     if matches!(mode, CommitMode::TwoPc) && request.min_commit_ts == 0 {
-        // Readers push only a lock with a bound. A client that sets none may be unable to repeat its commit at a later timestamp.
+        // Readers push only a lock with a bound. A client that sets none may be unable to repeat
+        // its commit at a later timestamp.
         lock.min_commit_ts = 0;
     }
     if let Some(held) = held {
@@ -415,8 +421,9 @@ fn check_mutation(
     if let Some(lock) = other {
         return Ok(Err(match pessimistic_action(request, index) {
             Some(PessimisticAction::DoPessimisticCheck) => lock_lost(start_ts),
-            // The holder may be waiting for one of this transaction's locks, and the deadlock detector does not see a client that
-            // backs off. A TTL of 0 tells the client to abort the holder.
+            // The holder may be waiting for one of this transaction's locks, and the deadlock
+            // detector does not see a client that backs off. A TTL of 0 tells the client to abort
+            // the holder.
             Some(_) => locked(&mutation.key, &LockRecord { ttl_ms: 0, ..lock }),
             None => locked(&mutation.key, &lock),
         }));

@@ -1,16 +1,21 @@
-//! `ResolveLock`: commits or rolls back the locks of transactions whose status a lock resolver has looked up.
+//! `ResolveLock`: commits or rolls back the locks of transactions whose status a lock resolver has
+//! looked up.
 //!
-//! The store does not take every resolver's word, because some clients reach a wrong status in two cases:
+//! The store does not take every resolver's word, because some clients reach a wrong status in two
+//! cases:
 //!
-//! - The lock uses async commit. The Rust client 0.4 leaves the primary's `min_commit_ts` out of the commit timestamp, which rolls
-//!   back a single-key transaction, and it commits a transaction of which a secondary key was never prewritten.
-//! - The lock is a prewritten secondary of a pessimistic transaction, and the resolver wants it rolled back. client-go changes a
-//!   transaction's primary when its first lock request fails, and leaves pessimistic locks that name the old one. Most other
-//!   clients take the old primary's status for that of the transaction.
+//! - The lock uses async commit. The Rust client 0.4 leaves the primary's `min_commit_ts` out of
+//!   the commit timestamp, which rolls back a single-key transaction, and it commits a transaction
+//!   of which a secondary key was never prewritten.
+//! - The lock is a prewritten secondary of a pessimistic transaction, and the resolver wants it
+//!   rolled back. client-go changes a transaction's primary when its first lock request fails, and
+//!   leaves pessimistic locks that name the old one. Most other clients take the old primary's
+//!   status for that of the transaction.
 //!
-//! For such a lock the store uses the status that the region's own keys prove ([`super::local_status`]). If they prove none, the
-//! lock is left to the store's lock resolver and the request waits. A resolver that handles both cases correctly, as the SDK does,
-//! says so by listing the transaction in `Context.resolved_locks`.
+//! For such a lock the store uses the status that the region's own keys prove
+//! ([`super::local_status`]). If they prove none, the lock is left to the store's lock resolver and
+//! the request waits. A resolver that handles both cases correctly, as the SDK does, says so by
+//! listing the transaction in `Context.resolved_locks`.
 
 use super::local_status::local_status;
 use super::{DeferredLock, Rows, WriteResult, already_committed, roll_back_key};
@@ -75,7 +80,8 @@ pub(super) fn evaluate(
         };
         match status {
             None => deferred.push(DeferredLock { key, start_ts }),
-            // A rollback record on an abandoned primary would tell other resolvers that the transaction is rolled back.
+            // A rollback record on an abandoned primary would tell other resolvers that the
+            // transaction is rolled back.
             Some(_) if lock.kind() == LockKind::Pessimistic => rows.unlock(&key),
             Some(0) => rows.roll_back(&key, start_ts, true),
             Some(commit_ts) => rows.commit(&key, &reader, lock, commit_ts)?,
@@ -107,7 +113,8 @@ fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, cla
     lock.async_commit || (claimed == 0 && lock.for_update_ts != 0 && is_prewritten_secondary)
 }
 
-/// Handles a key that the transaction has not locked. Returns an error if the key's history contradicts the request.
+/// Handles a key that the transaction has not locked. Returns an error if the key's history
+/// contradicts the request.
 fn without_lock(
     request: &ResolveLockRequest,
     user_key: &Bytes,

@@ -37,11 +37,12 @@ pub(super) fn evaluate(
     Ok(WriteResult::new(rows, response))
 }
 
-/// `Cleanup`: the older form of `CheckTxnStatus`, which rolls back an expired primary lock. Without `current_ts`, every lock counts as
-/// expired.
+/// `Cleanup`: the older form of `CheckTxnStatus`, which rolls back an expired primary lock. Without
+/// `current_ts`, every lock counts as expired.
 ///
-/// Two kinds of lock may belong to a committed transaction, and are left to the store's lock resolver: an async-commit lock, and
-/// a prewrite lock that names another primary ([`crate::txn::commands::resolve_lock`]).
+/// Two kinds of lock may belong to a committed transaction, and are left to the store's lock
+/// resolver: an async-commit lock, and a prewrite lock that names another primary
+/// ([`crate::txn::commands::resolve_lock`]).
 pub(super) fn cleanup(
     request: &CleanupRequest,
     snapshot: &dyn Snapshot,

@@ -142,7 +142,7 @@ proptest! {
     /// In any order of commands, a read returns exactly the data whose primary was committed by its
     /// timestamp, or a lock that names the right primary.
     #[test]
-    fn readers_see_what_was_committed(
+    fn reads_see_exactly_the_committed_data(
         wanted in prop::collection::vec(prop::collection::btree_set(b'a'..b'e', 1..4), 1..7),
         steps in prop::collection::vec((any::<prop::sample::Index>(), 0..10_u8, any::<usize>()), 1..70),
     ) {
