@@ -6,7 +6,7 @@
 use crate::error::{CliResult, Context};
 use std::path::Path;
 use toml::Table;
-use yadkv_settings::written::{self, Written};
+use yadkv_settings::written::{self, Assignment};
 
 /// Reads the file, if there is one, and applies the overrides.
 pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Table> {
@@ -18,7 +18,7 @@ pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Tabl
         }
     };
     for one in overrides {
-        let put = Written::parse(one).and_then(|written| written.put(&mut table));
+        let put = Assignment::parse(one).and_then(|written| written.put(&mut table));
         put.context("--set")?;
     }
     Ok(table)

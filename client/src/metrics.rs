@@ -79,10 +79,10 @@ impl ClientMetrics {
             "Why are calls retried?",
         );
         Ok(Self {
-            calls: meters.times_by(calls, "call")?,
+            calls: meters.latency_by(calls, "call")?,
             attempts: meters.counters(attempts, "call")?,
             failures: meters.counters(failures, "call")?,
-            requests: meters.times_by(requests, "request")?,
+            requests: meters.latency_by(requests, "request")?,
             problems: meters.counters(problems, "kind")?,
         })
     }

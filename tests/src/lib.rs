@@ -123,7 +123,7 @@ pub fn binary() -> PathBuf {
 
 /// Returns a setting that pre-splits keyspace DEFAULT evenly into `regions` regions, by the first
 /// two key bytes.
-pub fn borders(regions: u32) -> String {
+pub fn presplit_setting(regions: u32) -> String {
     let boundary = |number: u32| format!("\"hex:72000000{:04x}\"", number * 0x1_0000 / regions);
     let borders: Vec<String> = (1..regions).map(boundary).collect();
     format!("bootstrap.borders=[{}]", borders.join(","))

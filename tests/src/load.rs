@@ -46,7 +46,7 @@ impl Load {
     }
 
     /// Waits for `more` writes.
-    pub fn goes_on(&self, more: u64, when: &str) {
+    pub fn wait_for_progress(&self, more: u64, when: &str) {
         let target = self.shared.writes.load(Ordering::Relaxed) + more;
         eventually(&format!("writes continue {when}"), TIMEOUT, || {
             let failed = self.writers.iter().any(JoinHandle::is_finished);

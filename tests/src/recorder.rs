@@ -106,7 +106,7 @@ impl Recorder {
     }
 
     /// Waits for `more` successful operations.
-    pub fn goes_on(&self, more: u64, when: &str) {
+    pub fn wait_for_progress(&self, more: u64, when: &str) {
         let target = self.shared.answered.load(Ordering::Relaxed) + more;
         eventually(&format!("clients make progress {when}"), TIMEOUT, || {
             let failed = self.workers.iter().any(JoinHandle::is_finished);

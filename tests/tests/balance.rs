@@ -8,7 +8,7 @@ use std::time::Duration;
 use yadkv_client::{Client, Options};
 use yadkv_tests::hot_region::{Readers, busiest};
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -43,7 +43,7 @@ fn is_balanced(cluster: &Cluster) -> Option<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_move_to_new_stores_and_off_drained_ones() {
-    let regions = borders(12);
+    let regions = presplit_setting(12);
     let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let load = Load::start(&client.await.unwrap().raw(), 8, spread);
@@ -60,7 +60,7 @@ async fn replicas_move_to_new_stores_and_off_drained_ones() {
         let has = |id: &String| store(&cluster, id)["region_count"].as_u64() > Some(5);
         new.iter().all(has).then(|| is_balanced(&cluster))?
     });
-    load.goes_on(300, "while data moved");
+    load.wait_for_progress(300, "while data moved");
     let operators = ctl_text(&cluster, &["operator", "list"]);
     assert!(operators.contains("balance data: store "), "{operators}");
     let moved = cluster.rows(&["region", "--store", &new[0]]).unwrap();
@@ -82,7 +82,7 @@ async fn replicas_move_to_new_stores_and_off_drained_ones() {
     // The Draining state survives a restart.
     cluster.stores[0].kill();
     cluster.stores[0].start();
-    load.goes_on(300, "without the drained store");
+    load.wait_for_progress(300, "without the drained store");
     assert_eq!(store(&cluster, &first)["state"], "Draining");
 
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "keep", &first]);
@@ -100,7 +100,7 @@ fn replicas_spread_over_zones_and_follow_placement_rules() {
         "schedule.store_disconnect_time=5s",
         "schedule.store_dead_time=5s",
     ];
-    let mut cluster = Cluster::start(&[&[borders(4).as_str()], &settings[..]].concat());
+    let mut cluster = Cluster::start(&[&[presplit_setting(4).as_str()], &settings[..]].concat());
     let wrong = cluster.add_store();
     cluster.store_id(wrong);
     cluster.stores[wrong].kill();

@@ -10,7 +10,7 @@ use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_storage_core::region::layout::{FAMILIES, RAW, RawValue};
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 /// Runs `ctl region check` and returns its rows, its success and its stderr.
 fn check(cluster: &Cluster, region: &[&str]) -> (Vec<Value>, bool, String) {
@@ -26,7 +26,7 @@ fn check(cluster: &Cluster, region: &[&str]) -> (Vec<Value>, bool, String) {
 /// Writes a pair directly into the engine of a stopped store.
 fn diverge(data: &Path, key: &str) {
     let families = FAMILIES.map(FamilyOptions::new).into();
-    let options = Options::new(families, BlockCache::new(1 << 20)).unlogged();
+    let options = Options::new(families, BlockCache::new(1 << 20)).without_wal();
     let engine = Rocks::open(data.join("kv"), &options).unwrap();
     let mut batch = WriteBatch::new();
     batch.put(RAW, key.to_owned(), RawValue::encode(b"from nowhere", None));
@@ -40,11 +40,11 @@ fn spread(writer: u64, number: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_the_same_while_clients_write() {
-    let cluster = Cluster::start(&[&borders(4), "region.check_interval=10s"]);
+    let cluster = Cluster::start(&[&presplit_setting(4), "region.check_interval=10s"]);
     let client = Client::connect(cluster.endpoints.clone(), ClientOptions::default());
     let load = Load::start(&client.await.unwrap().raw(), 16, spread);
     for round in 0..3 {
-        load.goes_on(500, "between checks");
+        load.wait_for_progress(500, "between checks");
         let (rows, succeeded, errors) = check(&cluster, &[]);
         assert!(succeeded, "round {round}: {errors} {rows:?}");
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use yadkv_client::{Client, Options};
 use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, NODES, borders, eventually};
+use yadkv_tests::{Cluster, NODES, eventually, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -39,7 +39,7 @@ fn regions(cluster: &Cluster) -> usize {
 
 #[test]
 fn store_setting_applies_until_restart() {
-    let mut cluster = Cluster::start(&[&borders(1)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(1)]);
     let pd = cluster.pd();
     let value = "x".repeat(60 << 10);
     for number in 0..24 {
@@ -89,7 +89,7 @@ fn store_setting_applies_until_restart() {
 
 #[test]
 fn pd_setting_is_replicated_to_all_members() {
-    let settings = ["schedule.balance_leaders=false", &borders(8)];
+    let settings = ["schedule.balance_leaders=false", &presplit_setting(8)];
     let mut cluster = Cluster::start(&settings);
     // Move all leaders to one store, where they stay while balancing is off.
     let store = cluster.store_id(0);
@@ -128,7 +128,7 @@ fn pd_setting_is_replicated_to_all_members() {
 
 #[test]
 fn rejected_settings_give_a_reason_and_change_nothing() {
-    let cluster = Cluster::start(&[&borders(1)]);
+    let cluster = Cluster::start(&[&presplit_setting(1)]);
     let before = cluster.ctl(&["config", "show"]);
     for (settings, reason) in [
         (
@@ -191,7 +191,7 @@ fn external_address() -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn profiling_is_exclusive_and_loopback_only() {
-    let cluster = Cluster::start(&["store.status_addr=0.0.0.0:0", &borders(1)]);
+    let cluster = Cluster::start(&["store.status_addr=0.0.0.0:0", &presplit_setting(1)]);
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let load = Load::start(&connected.unwrap().raw(), 4, key);
     let store = cluster.ctl(&["store"]).remove(0);
@@ -304,7 +304,7 @@ fn store_threads_use_sched_batch_unless_disabled() {
 
 #[test]
 fn a_store_registers_with_its_labels_whenever_it_starts() {
-    let mut cluster = Cluster::start(&[&borders(1)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(1)]);
     let address = cluster.stores[0].address().to_owned();
     let labels = |cluster: &Cluster| {
         let stores = cluster.rows(&["store"])?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use yadkv_client::Options;
 use yadkv_tests::browser::{Driver, wait_for_text};
 use yadkv_tests::hot_region::Readers;
-use yadkv_tests::{Cluster, borders};
+use yadkv_tests::{Cluster, presplit_setting};
 
 /// A key that changes the page title if the console fails to escape it.
 const SCRIPT: &str =
@@ -42,7 +42,10 @@ async fn turns(browser: &Client) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn console_shows_cluster_health_and_escapes_keys() {
     let driver = Driver::start();
-    let settings = [&borders(24)[..], "schedule.store_disconnect_time=5s"];
+    let settings = [
+        &presplit_setting(24)[..],
+        "schedule.store_disconnect_time=5s",
+    ];
     let mut cluster = Cluster::start(&settings);
     let client = yadkv_client::Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 use std::time::Duration;
 use yadkv_tests::http::page;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REGIONS: u32 = 4;
@@ -78,7 +78,7 @@ fn summary(cluster: &Cluster, what: &str, expected: Value) {
 
 #[test]
 fn killed_store_is_reported_until_it_restarts() {
-    let parts = borders(REGIONS);
+    let parts = presplit_setting(REGIONS);
     let quick = [
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=200ms",
@@ -210,7 +210,7 @@ fn check_status_port(cluster: &Cluster, all: &[Value]) {
 
 #[test]
 fn log_filter_can_be_read_and_changed() {
-    let cluster = Cluster::start(&[&borders(1)]);
+    let cluster = Cluster::start(&[&presplit_setting(1)]);
     for (server, process) in [
         (&*cluster.status[0], &cluster.stores[0]),
         (cluster.pds[0].address(), &cluster.pds[0]),

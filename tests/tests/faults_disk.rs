@@ -15,7 +15,7 @@ use yadkv_tests::disk::Disk;
 use yadkv_tests::http::page;
 use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
+use yadkv_tests::{Cluster, Setup, eventually, presplit_setting, seed};
 
 const CLIENTS: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ fn cluster(disk: impl FnOnce(&Path) -> Disk) -> Cluster {
         "this test mounts a file system: run it as root, or leave it out with `make test SKIP=a_disk_that`"
     );
     let settings = [
-        &*borders(8),
+        &*presplit_setting(8),
         "schedule.interval=200ms",
         "store.heartbeat_interval=1s",
     ];
@@ -82,9 +82,9 @@ async fn a_disk_that_fills() {
     let disk = |place: &Path| Disk::in_memory(place.into(), 1200);
     let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(500, "before");
+    recorder.wait_for_progress(500, "before");
     cluster.disks[0].fill(220);
-    recorder.goes_on(1000, "on a disk that is nearly full");
+    recorder.wait_for_progress(1000, "on a disk that is nearly full");
     wait_for_leader_eviction(&cluster);
     let log = || cluster.stores[STORE].log();
     assert!(
@@ -95,7 +95,7 @@ async fn a_disk_that_fills() {
     eventually("writes are accepted again", TIMEOUT, || {
         log().contains("writes are accepted again").then_some(())
     });
-    recorder.goes_on(1000, "afterwards");
+    recorder.wait_for_progress(1000, "afterwards");
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
     assert_eq!(recorded.failed + recorded.unknown, 0, "no error at all");
@@ -108,9 +108,9 @@ async fn a_disk_that_is_suddenly_full() {
     let cluster = cluster(disk);
     let process = cluster.stores[STORE].id();
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(500, "before");
+    recorder.wait_for_progress(500, "before");
     cluster.disks[0].fill_up();
-    recorder.goes_on(2000, "on a full disk");
+    recorder.wait_for_progress(2000, "on a full disk");
     // Either a write fails and the store waits for space, or the disk monitor notices first and the
     // store rejects writes.
     let logged = |words: [&str; 2]| {
@@ -124,7 +124,7 @@ async fn a_disk_that_is_suddenly_full() {
     eventually("the store recovers", TIMEOUT, || {
         logged(["disk space was freed", "writes are accepted again"])
     });
-    recorder.goes_on(1000, "afterwards");
+    recorder.wait_for_progress(1000, "afterwards");
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
     assert_eq!(recorded.failed, 0);
@@ -137,9 +137,9 @@ async fn a_disk_that_hangs() {
     let disk = |place: &Path| Disk::in_file(place.into(), 1200);
     let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(500, "before");
+    recorder.wait_for_progress(500, "before");
     cluster.disks[0].freeze();
-    recorder.goes_on(3000, "while a disk hangs");
+    recorder.wait_for_progress(3000, "while a disk hangs");
     wait_for_leader_eviction(&cluster);
     let wait_for_report = |hangs: bool| {
         eventually("ctl and metrics report the disk state", TIMEOUT, || {
@@ -154,7 +154,7 @@ async fn a_disk_that_hangs() {
     };
     wait_for_report(true);
     cluster.disks[0].thaw();
-    recorder.goes_on(1000, "afterwards");
+    recorder.wait_for_progress(1000, "afterwards");
     wait_for_report(false);
     let recorded = recorder.stop().await;
     assert!(recorded.gap <= GAP_MAX, "{recorded:?}");
@@ -169,7 +169,7 @@ async fn a_disk_that_is_slow() {
     let disk = |place: &Path| Disk::in_file(place.into(), 1200);
     let cluster = cluster(disk);
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(500, "before");
+    recorder.wait_for_progress(500, "before");
     let disk = &cluster.disks[0];
     let ends = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -182,7 +182,7 @@ async fn a_disk_that_is_slow() {
         });
         let _end = StopOnDrop(&ends);
         wait_for_leader_eviction(&cluster);
-        recorder.goes_on(1000, "while a disk is slow");
+        recorder.wait_for_progress(1000, "while a disk is slow");
         let pd = cluster.pd();
         let shown = cluster.run(&["ctl", "--pd", &pd, "cluster"]);
         assert!(
@@ -207,7 +207,7 @@ impl Drop for StopOnDrop<'_> {
 #[tokio::test(flavor = "multi_thread")]
 async fn random_bit_flips() {
     let settings = [
-        &*borders(8),
+        &*presplit_setting(8),
         "schedule.interval=200ms",
         "schedule.store_disconnect_time=2s",
         "store.heartbeat_interval=500ms",
@@ -215,10 +215,10 @@ async fn random_bit_flips() {
     let mut cluster = Cluster::start(&settings);
     let mut injector = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(5000, "before");
+    recorder.wait_for_progress(5000, "before");
     for _ in 0..FLIPS {
         injector.inject(&mut cluster, Fault::BitFlip).await;
-        recorder.goes_on(500, "after a flipped byte");
+        recorder.wait_for_progress(500, "after a flipped byte");
     }
     recorder.stop().await;
     injector.wait_until_healthy(&cluster);

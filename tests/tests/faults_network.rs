@@ -8,7 +8,7 @@ use std::time::Duration;
 use yadkv_client::{Client, Error, Options};
 use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, borders, seed};
+use yadkv_tests::{Cluster, presplit_setting, seed};
 
 const CLIENTS: usize = 16;
 
@@ -56,14 +56,14 @@ async fn isolated_stores_serve_nothing_until_healed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_partitions() {
-    let settings = [&*borders(8), "schedule.interval=200ms"];
+    let settings = [&*presplit_setting(8), "schedule.interval=200ms"];
     let mut cluster = Cluster::start_with_proxies(&settings);
     let mut injector = FaultInjector::new(seed());
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(500, "before");
+    recorder.wait_for_progress(500, "before");
     for _ in 0..8 {
         injector.inject(&mut cluster, Fault::Partition).await;
     }
-    recorder.goes_on(1000, "after the partitions");
+    recorder.wait_for_progress(1000, "after the partitions");
     recorder.stop().await;
 }

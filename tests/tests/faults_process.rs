@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, Setup, borders, eventually, seed};
+use yadkv_tests::{Cluster, Setup, eventually, presplit_setting, seed};
 
 const CLIENTS: usize = 16;
 const FAULT_DURATION: Duration = Duration::from_secs(12);
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// does.
 async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
     let settings = [
-        &*borders(8),
+        &*presplit_setting(8),
         &*format!("store.workers={workers}"),
         &*format!("region.thrifty_from={}", u8::from(is_thrifty)),
         "schedule.interval=200ms",
@@ -36,7 +36,7 @@ async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let client = connected.unwrap();
-    recorder.goes_on(500, "before");
+    recorder.wait_for_progress(500, "before");
     let began = Instant::now();
     let mut last = client.timestamp().await.unwrap();
     while began.elapsed() < FAULT_DURATION {
@@ -49,7 +49,7 @@ async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
             last = timestamp;
         }
     }
-    recorder.goes_on(1000, "afterwards");
+    recorder.wait_for_progress(1000, "afterwards");
     println!("{:?}", injector.done);
     eventually("thrifty replication follows its setting", TIMEOUT, || {
         let deferred = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use yadkv_tests::{Cluster, binary, borders, eventually};
+use yadkv_tests::{Cluster, binary, eventually, presplit_setting};
 
 const RECORDS: u64 = 400_000;
 
@@ -77,7 +77,7 @@ impl Import {
 
 #[test]
 fn import_and_export_round_trip() {
-    let cluster = Cluster::start(&[&borders(8)]);
+    let cluster = Cluster::start(&[&presplit_setting(8)]);
     let import = Import {
         pd: cluster.pd(),
         file: cluster.folder.path().join("in.tsv"),
@@ -158,7 +158,7 @@ fn interrupt_export(pd: &str, out: &Path) {
 
 #[test]
 fn invalid_line_is_reported_before_anything_is_imported() {
-    let cluster = Cluster::start(&[&borders(2)]);
+    let cluster = Cluster::start(&[&presplit_setting(2)]);
     let (pd, file) = (cluster.pd(), cluster.folder.path().join("in.tsv"));
     let import = ["raw", "--pd", &pd, "import", text(&file)];
     fs::write(&file, "a\t1\na\t2\nb\t3\t4\nc\t5\n").unwrap();
@@ -223,7 +223,7 @@ fn import_detects_encodings_line_endings_and_quotes() {
 /// Batches after a failed one may succeed, but a resumed import must not skip the failed batch.
 #[test]
 fn resumed_import_does_not_skip_a_failed_batch() {
-    let cluster = Cluster::start(&[&borders(2)]);
+    let cluster = Cluster::start(&[&presplit_setting(2)]);
     let (pd, file) = (cluster.pd(), cluster.folder.path().join("in.tsv"));
     let import = ["raw", "--pd", &pd, "import", text(&file)];
     let many = |value: &str| {

@@ -6,7 +6,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps PD from moving replicas for balance.
@@ -68,19 +68,19 @@ fn spread(writer: u64, number: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_move_to_a_new_store_and_back_under_load() {
-    let regions = borders(6);
+    let regions = presplit_setting(6);
     let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms", NO_BALANCING]);
     let client = connect(&cluster).await;
     let load = Load::start(&client.raw(), 16, spread);
     let new = cluster.add_store();
     let (old, new) = (store_id(&cluster, 0), store_id(&cluster, new));
-    load.goes_on(500, "before the moves");
+    load.wait_for_progress(500, "before the moves");
 
     for (region, _) in placements(&cluster) {
         cluster.ctl(&["region", "move-peer", &region, &old, &new]);
     }
     wait_until_moved_off(&cluster, &old, TIMEOUT);
-    load.goes_on(500, "on the new store");
+    load.wait_for_progress(500, "on the new store");
     let (region, _) = placements(&cluster).swap_remove(0);
     cluster.transfer_leader(&region, &new);
 
@@ -109,7 +109,7 @@ async fn replicas_move_to_a_new_store_and_back_under_load() {
         }
     }
     wait_until_moved_off(&cluster, &new, TIMEOUT);
-    load.goes_on(500, "after moving back");
+    load.wait_for_progress(500, "after moving back");
     println!("{} writes", load.stop().await);
     eventually("nothing is left on the new store", TIMEOUT, || {
         let store = cluster.ctl(&["store", &new]).swap_remove(0);
@@ -123,7 +123,7 @@ async fn dead_store_is_replaced_and_destroys_its_stale_replicas() {
         "schedule.store_disconnect_time=3s",
         "schedule.store_dead_time=3s",
     ];
-    let regions = borders(10);
+    let regions = presplit_setting(10);
     let settings = [
         &regions,
         dead[0],
@@ -136,7 +136,7 @@ async fn dead_store_is_replaced_and_destroys_its_stale_replicas() {
     let load = Load::start(&client.raw(), 16, spread);
     cluster.add_store();
     let gone = store_id(&cluster, 1);
-    load.goes_on(500, "before the loss");
+    load.wait_for_progress(500, "before the loss");
 
     cluster.stores[1].kill();
     let killed = Instant::now();
@@ -145,7 +145,7 @@ async fn dead_store_is_replaced_and_destroys_its_stale_replicas() {
     // On a busy machine another store could be declared dead and have its replicas moved to the
     // returning one.
     cluster.ctl(&["config", "set", "schedule.store_dead_time=1h"]);
-    load.goes_on(500, "without the store");
+    load.wait_for_progress(500, "without the store");
 
     // The store returns with stale replicas. It destroys them and can then receive new ones.
     cluster.stores[1].start();
@@ -161,7 +161,7 @@ async fn dead_store_is_replaced_and_destroys_its_stale_replicas() {
         let found = placements.iter().find(|(id, _)| *id == region).unwrap();
         found.1.contains(&gone).then_some(())
     });
-    load.goes_on(500, "after the store returned");
+    load.wait_for_progress(500, "after the store returned");
     println!("{} writes", load.stop().await);
 }
 
@@ -208,7 +208,7 @@ async fn invalid_operators_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_are_decommissioned_and_replaced_at_the_same_address() {
-    let regions = borders(6);
+    let regions = presplit_setting(6);
     let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms", NO_BALANCING]);
     let client = connect(&cluster).await;
     let load = Load::start(&client.raw(), 8, spread);
@@ -216,14 +216,14 @@ async fn stores_are_decommissioned_and_replaced_at_the_same_address() {
     assert!(message.contains("add a store first"), "{message}");
     cluster.add_store();
     let leaves_now = store_id(&cluster, 0);
-    load.goes_on(300, "before a store leaves");
+    load.wait_for_progress(300, "before a store leaves");
 
     cluster.ctl(&["store", "remove", &leaves_now]);
     assert!(!cluster.stores[0].wait(TIMEOUT), "a removed store ends");
     let log = cluster.stores[0].log();
     assert!(log.contains("was removed from the cluster"), "{log}");
     wait_until_moved_off(&cluster, &leaves_now, TIMEOUT);
-    load.goes_on(300, "after it left");
+    load.wait_for_progress(300, "after it left");
 
     // Simulate a lost disk: the store restarts empty at its old address.
     let lost = store_id(&cluster, 1);
@@ -244,6 +244,6 @@ async fn stores_are_decommissioned_and_replaced_at_the_same_address() {
     cluster.stores[1].start();
     wait_until_moved_off(&cluster, &lost, TIMEOUT);
     assert_ne!(store_id(&cluster, 1), lost);
-    load.goes_on(300, "with the new store");
+    load.wait_for_progress(300, "with the new store");
     println!("{} writes", load.stop().await);
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, Process, borders, eventually};
+use yadkv_tests::{Cluster, Process, eventually, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Regions of keyspace DEFAULT.
@@ -53,12 +53,12 @@ fn spread(writer: u64, number: u64) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_merge_under_load() {
-    let borders = borders(REGIONS);
+    let borders = presplit_setting(REGIONS);
     let mut cluster = Cluster::start(&[&borders, "schedule.interval=200ms"]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();
     let load = Load::start(&client.raw(), 16, spread);
-    load.goes_on(500, "before");
+    load.wait_for_progress(500, "before");
     let before = regions(&cluster);
     // The regions before and after the keyspace are not merged.
     let first = before.len() - REGIONS as usize - 4;
@@ -72,22 +72,22 @@ async fn regions_merge_under_load() {
         merge(&cluster, &pair[1], &pair[0]);
     }
     println!("8 merges took {:?}", began.elapsed());
-    load.goes_on(500, "after the first merges");
+    load.wait_for_progress(500, "after the first merges");
     let pd = cluster.pd();
     cluster.yadkv(&["ctl", "--pd", &pd, "region", "merge", &own[1], &own[3]]);
     cluster.stores[1].kill();
-    load.goes_on(500, "without a store");
+    load.wait_for_progress(500, "without a store");
     cluster.stores[1].start();
     merge(&cluster, &own[1], &own[3]);
     merge(&cluster, &own[5], &own[3]);
-    load.goes_on(500, "at the end");
+    load.wait_for_progress(500, "at the end");
     println!("{} writes", load.stop().await);
     assert_eq!(regions(&cluster).len(), before.len() - 10);
 }
 
 #[test]
 fn invalid_merges_are_rejected() {
-    let cluster = Cluster::start(&[&borders(3)]);
+    let cluster = Cluster::start(&[&presplit_setting(3)]);
     let all = regions(&cluster);
     let refused =
         |source: &str, target: &str| error_of(&cluster, &["region", "merge", source, target]);

@@ -18,7 +18,7 @@ use yadkv_monitoring::{catalogue, dashboards, root};
 use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
 use yadkv_tests::prometheus::Prometheus;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The window for the dashboards' rates: ten scrapes.
@@ -147,7 +147,7 @@ async fn dashboard_and_alert_queries_find_their_series() {
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=500ms",
     ];
-    let mut cluster = Cluster::start(&[&borders(4), quick[0], quick[1]]);
+    let mut cluster = Cluster::start(&[&presplit_setting(4), quick[0], quick[1]]);
     let registry = Registry::new();
     let observer = Arc::new(ClientMetrics::new(registry.clone()).unwrap());
     let options = |timeout| Options {
@@ -162,7 +162,7 @@ async fn dashboard_and_alert_queries_find_their_series() {
     let client = client.await.unwrap();
     let raw = client.raw();
     let load = Load::start(&raw, 8, spread);
-    load.goes_on(200, "while Prometheus scrapes");
+    load.wait_for_progress(200, "while Prometheus scrapes");
     client.timestamp().await.unwrap();
     raw.scan_all("", "", ScanOptions::default()).await.unwrap();
     check_dashboards(&prometheus);

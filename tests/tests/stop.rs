@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::http::page;
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,12 +32,12 @@ fn is_ready(address: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_shutdown_transfers_leadership() {
-    let mut cluster = Cluster::start(&[&borders(8)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(8)]);
     let connected = Client::connect(cluster.endpoints.clone(), Options::default()).await;
     let client = connected.unwrap();
     let load = Load::start(&client.raw(), 8, key);
     cluster.wait_for_leader_balance();
-    load.goes_on(200, "before");
+    load.wait_for_progress(200, "before");
     let members = cluster.rows(&["member"]).unwrap();
     let leads = members.iter().find(|member| member["leader"] == true);
     let url = leads.unwrap()["client_urls"].to_string();
@@ -54,7 +54,7 @@ async fn graceful_shutdown_transfers_leadership() {
         .rfind(|line| line.contains("leaders transferred"));
     let transferred = transferred.expect("the store logs the transfer");
     assert!(transferred.contains("left=0"), "{transferred}");
-    load.goes_on(200, "without a store");
+    load.wait_for_progress(200, "without a store");
     cluster.stores[0].start();
     is_ready(&status);
 
@@ -64,7 +64,7 @@ async fn graceful_shutdown_transfers_leadership() {
     cluster.pds[leader].signal(Signal::TERM);
     assert!(cluster.pds[leader].wait(STOP_TIMEOUT), "the server failed");
     assert!(client.timestamp().await.unwrap() > before);
-    load.goes_on(200, "without a placement driver");
+    load.wait_for_progress(200, "without a placement driver");
     cluster.pds[leader].start();
     is_ready(&address);
     load.stop().await;
@@ -73,7 +73,7 @@ async fn graceful_shutdown_transfers_leadership() {
 /// A store shuts down in time even if it cannot transfer leadership.
 #[test]
 fn store_without_a_quorum_stops_in_time() {
-    let mut cluster = Cluster::start(&[&borders(2)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(2)]);
     cluster.wait_for_leader_balance();
     cluster.stores[1].kill();
     cluster.stores[2].kill();

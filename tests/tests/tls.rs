@@ -214,7 +214,7 @@ async fn certificates_rotate_under_load() {
     let client = Client::connect(cluster.endpoints.clone(), options(files.clone())).await;
     let raw = client.unwrap().raw();
     let load = Load::start(&raw, 4, |writer, number| format!("{writer}/{number}"));
-    load.goes_on(100, "at first");
+    load.wait_for_progress(100, "at first");
 
     // Rotate in three steps: trust both CAs, issue new certificates, then drop the old CA.
     let next = authority("the next CA");
@@ -236,7 +236,7 @@ async fn certificates_rotate_under_load() {
         &new,
         &[&cluster.endpoints[..], &cluster.status[..]].concat(),
     );
-    load.goes_on(100, "while both are trusted");
+    load.wait_for_progress(100, "while both are trusted");
     let all = certificates(&mut cluster);
     let _first = all.rotate_authority(next);
     all.issue("server");
@@ -246,7 +246,7 @@ async fn certificates_rotate_under_load() {
         &demanding,
         &[&cluster.endpoints[..], &cluster.status[..]].concat(),
     );
-    load.goes_on(100, "with new certificates");
+    load.wait_for_progress(100, "with new certificates");
     let all = certificates(&mut cluster);
     all.trust(&[all.authority()]);
     let pd = cluster.endpoints[0].clone();
@@ -258,10 +258,10 @@ async fn certificates_rotate_under_load() {
     for number in 0..3 {
         cluster.stores[number].kill();
         cluster.stores[number].start();
-        load.goes_on(100, "after a store restarted");
+        load.wait_for_progress(100, "after a store restarted");
         cluster.pds[number].kill();
         cluster.pds[number].start();
-        load.goes_on(100, "after a placement driver restarted");
+        load.wait_for_progress(100, "after a placement driver restarted");
     }
     load.stop().await;
     cluster.assert_no_crashes();

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, NODES, borders, eventually};
+use yadkv_tests::{Cluster, NODES, eventually, presplit_setting};
 
 const REGIONS: u32 = 200;
 /// This gives 8 MiB per region.
@@ -39,7 +39,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
         "schedule.store_disconnect_time=20s",
         "schedule.store_dead_time=20s",
     ];
-    let mut cluster = Cluster::start(&[&borders(REGIONS), dead[0], dead[1]]);
+    let mut cluster = Cluster::start(&[&presplit_setting(REGIONS), dead[0], dead[1]]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = runtime
         .block_on(connecting)

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
 use yadkv_tests::process::resident_mib;
-use yadkv_tests::{Cluster, borders};
+use yadkv_tests::{Cluster, presplit_setting};
 
 const APPLICATIONS: usize = 64;
 /// The levels of concurrency per application.
@@ -47,7 +47,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
 /// Returns the median puts per second at each level, and the largest growth of a store's memory in
 /// MiB.
 async fn compare() -> ([f64; 3], f64) {
-    let cluster = Cluster::start(&[&borders(REGIONS), "store.memory=512MiB"]);
+    let cluster = Cluster::start(&[&presplit_setting(REGIONS), "store.memory=512MiB"]);
     let mut applications = Vec::new();
     for _ in 0..APPLICATIONS {
         let connecting = Client::connect(cluster.endpoints.clone(), Options::default());

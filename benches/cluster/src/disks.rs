@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use yadkv_tests::disk::Disk;
 use yadkv_tests::recorder::{Recorder, Summary};
-use yadkv_tests::{Cluster, DiskFactory, Setup, borders, eventually, seed};
+use yadkv_tests::{Cluster, DiskFactory, Setup, eventually, presplit_setting, seed};
 
 const CLIENTS: usize = 64;
 const DISK_MIB: u64 = 1200;
@@ -62,7 +62,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
 
 fn cluster(make: DiskFactory<'_>) -> Cluster {
     let settings = [
-        &*borders(8),
+        &*presplit_setting(8),
         "schedule.interval=200ms",
         "store.heartbeat_interval=1s",
     ];
@@ -84,7 +84,7 @@ async fn hangs() -> (Summary, Duration) {
     let disk = |folder: &Path| vec![Disk::in_file(place(folder), DISK_MIB)];
     let cluster = cluster(Box::new(disk));
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(1000, "before");
+    recorder.wait_for_progress(1000, "before");
     let id = cluster.store_id(STORE);
     let started = Instant::now();
     cluster.disks[0].freeze();
@@ -96,9 +96,9 @@ async fn hangs() -> (Summary, Duration) {
             .then(|| started.elapsed())
     });
     tokio::time::sleep(FAULT_DURATION).await;
-    recorder.goes_on(1000, "while a disk hangs");
+    recorder.wait_for_progress(1000, "while a disk hangs");
     cluster.disks[0].thaw();
-    recorder.goes_on(1000, "afterwards");
+    recorder.wait_for_progress(1000, "afterwards");
     (recorder.stop().await, led_for)
 }
 
@@ -108,17 +108,17 @@ async fn fills(fill: impl FnOnce(&Disk)) -> Summary {
     let cluster = cluster(Box::new(disk));
     let process = cluster.stores[STORE].id();
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(1000, "before");
+    recorder.wait_for_progress(1000, "before");
     fill(&cluster.disks[0]);
     tokio::time::sleep(FAULT_DURATION).await;
-    recorder.goes_on(1000, "on a disk that is full");
+    recorder.wait_for_progress(1000, "on a disk that is full");
     cluster.disks[0].empty();
     eventually("the store recovers", TIMEOUT, || {
         let log = cluster.stores[STORE].log();
         let logged = |words: &str| log.contains(words);
         (logged("writes are accepted again") || logged("disk space was freed")).then_some(())
     });
-    recorder.goes_on(1000, "afterwards");
+    recorder.wait_for_progress(1000, "afterwards");
     let seen = recorder.stop().await;
     assert!(process.is_some() && cluster.stores[STORE].id() == process);
     seen

@@ -3,7 +3,7 @@
 use crate::Measurement;
 use std::time::{Duration, Instant};
 use yadkv_tests::Cluster;
-use yadkv_tests::borders;
+use yadkv_tests::presplit_setting;
 use yadkv_tests::process::{cpu_seconds, resident_mib};
 
 const REGIONS: u32 = 100;
@@ -14,7 +14,7 @@ const SETTLE: Duration = Duration::from_secs(10);
 const WINDOW: Duration = Duration::from_secs(30);
 
 pub(crate) fn measure() -> Vec<Measurement> {
-    let cluster = Cluster::start(&[&borders(REGIONS)]);
+    let cluster = Cluster::start(&[&presplit_setting(REGIONS)]);
     cluster.wait_for_leader_balance();
     std::thread::sleep(SETTLE);
     let stores: Vec<u32> = cluster

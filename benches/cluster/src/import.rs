@@ -5,7 +5,7 @@ use crate::Measurement;
 use std::fmt::Write;
 use std::fs;
 use std::time::Instant;
-use yadkv_tests::{Cluster, borders};
+use yadkv_tests::{Cluster, presplit_setting};
 
 const RECORDS: u64 = 1_000_000;
 const REGIONS: u32 = 8;
@@ -13,7 +13,7 @@ const VALUE_BYTES: usize = 83;
 const RECORDS_PER_SECOND_MIN: f64 = 100_000.0;
 
 pub(crate) fn measure() -> Vec<Measurement> {
-    let cluster = Cluster::start(&[&borders(REGIONS)]);
+    let cluster = Cluster::start(&[&presplit_setting(REGIONS)]);
     let path = |name| cluster.folder.path().join(name).display().to_string();
     let (file, out, pd) = (path("in.tsv"), path("out.tsv"), cluster.pd());
     let mut state = 1_u64;

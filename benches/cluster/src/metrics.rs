@@ -39,7 +39,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
 /// because the lease check needs it anyway.
 fn counting() -> Duration {
     let meters = Meters::new("figures");
-    let seconds = meters.times(about("get_seconds", "Gets.", "How long?"));
+    let seconds = meters.latency(about("get_seconds", "Gets.", "How long?"));
     let reads = meters.counter(about("reads_total", "Gets.", "How many?"));
     let (seconds, reads) = seconds.ok().zip(reads.ok()).expect("new names");
     let began = Instant::now();

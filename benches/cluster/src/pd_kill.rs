@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const KILLS: usize = 10;
 const OUTAGE_SECONDS_MAX: f64 = 3.0;
@@ -35,7 +35,7 @@ impl Service {
 
 pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
-    let mut cluster = Cluster::start(&[&borders(32)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(32)]);
     cluster.wait_for_leader_balance();
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = runtime

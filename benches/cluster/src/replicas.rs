@@ -10,7 +10,7 @@ use crate::foreground::{Foreground, Load, TIMEOUT, fill, is_idle, mib, wait_unti
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, borders, eventually};
+use yadkv_tests::{Cluster, eventually, presplit_setting};
 
 const REGIONS: u32 = 200;
 /// This gives 1 GiB in total, about 5 MiB per region.
@@ -32,7 +32,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
         "schedule.store_dead_time=20s",
     ];
     let mut cluster = Cluster::start(&[
-        &borders(REGIONS),
+        &presplit_setting(REGIONS),
         dead[0],
         dead[1],
         // Keep the fourth store empty until the decommission.

@@ -7,7 +7,7 @@ use crate::Measurement;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::{Cluster, borders};
+use yadkv_tests::{Cluster, presplit_setting};
 
 const REGIONS: u32 = 500;
 const RECORDS: u32 = 1_000_000;
@@ -37,7 +37,7 @@ fn key(region: u32, number: u32) -> Vec<u8> {
 }
 
 async fn restart() -> f64 {
-    let mut cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
+    let mut cluster = Cluster::start(&[&presplit_setting(REGIONS), "store.memory=256MiB"]);
     let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = connecting.await.expect("the cluster is available").raw();
     let started = Instant::now();

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use yadkv_tests::http::page;
-use yadkv_tests::{Cluster, NODES, Process, Setup, borders, eventually};
+use yadkv_tests::{Cluster, NODES, Process, Setup, eventually, presplit_setting};
 
 const REGIONS: u32 = 32;
 const GAP_SECONDS_MAX: f64 = 1.5;
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const OLDER: &str = "OLDER";
 
 pub(crate) fn measure() -> Vec<Measurement> {
-    let mut cluster = Cluster::start(&[&borders(REGIONS)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(REGIONS)]);
     restart_all(&mut cluster, "restarted", |_, _| {})
 }
 
@@ -36,7 +36,7 @@ pub(crate) fn upgrade() -> Vec<Measurement> {
         return Vec::new();
     };
     let mut cluster = Cluster::start_with(Setup {
-        settings: &[&borders(REGIONS)],
+        settings: &[&presplit_setting(REGIONS)],
         program: Some(PathBuf::from(older)),
         ..Setup::default()
     });

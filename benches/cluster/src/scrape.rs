@@ -3,7 +3,7 @@
 use crate::Measurement;
 use std::time::{Duration, Instant};
 use yadkv_tests::http::page;
-use yadkv_tests::{Cluster, borders};
+use yadkv_tests::{Cluster, presplit_setting};
 
 const REGIONS: u32 = 1000;
 const MILLIS_MAX: f64 = 50.0;
@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const SETTLE: Duration = Duration::from_secs(15);
 
 pub(crate) fn measure() -> Vec<Measurement> {
-    let cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
+    let cluster = Cluster::start(&[&presplit_setting(REGIONS), "store.memory=256MiB"]);
     cluster.wait_for_leader_balance();
     std::thread::sleep(SETTLE);
     let (mut slowest, mut largest) = (0.0_f64, 0);

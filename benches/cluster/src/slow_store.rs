@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use yadkv_tests::process::resident_mib;
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, borders, repair, seed};
+use yadkv_tests::{Cluster, presplit_setting, repair, seed};
 
 const CLIENTS: usize = 64;
 const REGIONS: u32 = 16;
@@ -28,10 +28,10 @@ pub(crate) fn measure() -> Vec<Measurement> {
 }
 
 async fn slow() -> Vec<Measurement> {
-    let cluster = Cluster::start(&[&borders(REGIONS)]);
+    let cluster = Cluster::start(&[&presplit_setting(REGIONS)]);
     cluster.wait_for_leader_balance();
     let recorder = Recorder::start(&cluster.endpoints, CLIENTS, seed()).await;
-    recorder.goes_on(1000, "before");
+    recorder.wait_for_progress(1000, "before");
     let (started, mut most) = (Instant::now(), 0.0_f64);
     while started.elapsed() < SLOW {
         cluster.stores[STORE].signal(Signal::STOP);
@@ -41,7 +41,7 @@ async fn slow() -> Vec<Measurement> {
         let ids = cluster.stores.iter().filter_map(|store| store.id());
         most = ids.filter_map(resident_mib).fold(most, f64::max);
     }
-    recorder.goes_on(1000, "while a store is slow");
+    recorder.wait_for_progress(1000, "while a store is slow");
     let released = Instant::now();
     let seen = recorder.stop().await;
     while !repair::is_healthy(&cluster) {

@@ -5,7 +5,7 @@
 
 use super::writers::Writers;
 use crate::Measurement;
-use yadkv_tests::{Cluster, NODES, borders};
+use yadkv_tests::{Cluster, NODES, presplit_setting};
 
 const REGIONS: u32 = 32;
 const KILLS: usize = 10;
@@ -13,7 +13,7 @@ const P50_SECONDS_MAX: f64 = 2.0;
 const LONGEST_SECONDS_MAX: f64 = 4.0;
 
 pub(crate) fn measure() -> Vec<Measurement> {
-    let mut cluster = Cluster::start(&[&borders(REGIONS)]);
+    let mut cluster = Cluster::start(&[&presplit_setting(REGIONS)]);
     let writers = Writers::start(&cluster);
     let mut gaps = Vec::new();
     for round in 0..KILLS {

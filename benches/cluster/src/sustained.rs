@@ -8,7 +8,7 @@
 use super::bench::run;
 use crate::Measurement;
 use std::fs;
-use yadkv_tests::{Cluster, borders};
+use yadkv_tests::{Cluster, presplit_setting};
 
 const USER_BYTES: f64 = (4_u64 << 30) as f64;
 const RECORDS: u32 = 1_000_000;
@@ -22,7 +22,7 @@ const TRIAL_SECONDS: u32 = 10;
 pub(crate) fn measure() -> Vec<Measurement> {
     let etcd = ["--target=etcd", CLIENTS, "--records=50000", "--seconds=30"];
     let etcd = run(&etcd.map(str::to_owned)).rate;
-    let cluster = Cluster::start(&[&borders(REGIONS), "store.memory=256MiB"]);
+    let cluster = Cluster::start(&[&presplit_setting(REGIONS), "store.memory=256MiB"]);
     let load = |workload: &str, seconds: u32| {
         let flags = [
             format!("--pd={}", cluster.pd()),

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot};
-use yadkv_engine::journal::{self, Journal, Keys, QUIET};
+use yadkv_engine::journal::{self, Journal, Keys, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
 
@@ -139,11 +139,12 @@ impl Replica {
         let log = journal::Options {
             families: vec![Keys::Numbered],
             segment_bytes: engine_sizes.segment_bytes,
-            kept_bytes: engine_sizes.kept_bytes,
-            quiet: QUIET,
+            spare_bytes: engine_sizes.kept_bytes,
+            marker_delay: MARKER_DELAY,
         };
         let families = vec![FamilyOptions::new("data")];
-        let mut data = Options::new(families, BlockCache::new(engine_sizes.cache_bytes)).unlogged();
+        let mut data =
+            Options::new(families, BlockCache::new(engine_sizes.cache_bytes)).without_wal();
         data.write_buffer_bytes = engine_sizes.memtable_bytes;
         data.background_rate = engine_sizes.background_rate;
         data.background_jobs = BACKGROUND_JOBS;

@@ -11,7 +11,7 @@ use crate::settings;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use yadkv_storage_node::config::Config;
-use yadkv_storage_node::disk::wait_for_room;
+use yadkv_storage_node::disk::wait_for_space;
 use yadkv_storage_node::node::{self, NodeError};
 use yadkv_storage_node::online;
 
@@ -48,13 +48,13 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> CliResult {
     )
     .await;
     match ended {
-        Err(NodeError::Damaged(reason)) if restarts() < RESTARTS_MAX => {
+        Err(NodeError::Corrupt(reason)) if restarts() < RESTARTS_MAX => {
             eprintln!(
                 "yadkv: {reason}: restarting the store so that its corrupt replicas can be replaced"
             );
             Err(restart(restarts() + 1)).context(format!("store at {}", data_dir.display()))
         }
-        Err(NodeError::Full(reason)) => {
+        Err(NodeError::DiskFull(reason)) => {
             eprintln!(
                 "yadkv: {reason}: waiting for free disk space at {}",
                 data_dir.display()
@@ -66,7 +66,7 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> CliResult {
                 }
             };
             tokio::select! {
-                () = wait_for_room(&data_dir) => {}
+                () = wait_for_space(&data_dir) => {}
                 () = stopped => return Ok(()),
             }
             eprintln!("yadkv: disk space was freed: restarting the store");

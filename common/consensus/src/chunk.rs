@@ -36,7 +36,7 @@ pub fn first(head: SnapshotHead) -> SnapshotChunk {
 
 /// Splits a key range of an engine snapshot into chunks.
 #[derive(Clone, Debug)]
-pub struct Cutter {
+pub struct ChunkEncoder {
     families: &'static [Family],
     range: KeyRange,
     bytes_max: usize,
@@ -50,7 +50,7 @@ pub struct Cutter {
     done: bool,
 }
 
-impl Cutter {
+impl ChunkEncoder {
     /// Starts at chunk 1. A chunk ends with the pair that reaches `bytes_max`, so it has at least
     /// one.
     pub fn new(families: &'static [Family], range: KeyRange, bytes_max: usize) -> Self {
@@ -131,14 +131,14 @@ fn add(sum: u32, chunk: u32) -> u32 {
 
 /// Verifies and decodes the chunks after the header.
 #[derive(Clone, Debug)]
-pub struct Opener {
+pub struct ChunkDecoder {
     expected: u64,
     /// The running checksum of all chunks.
     sum: u32,
     finished: bool,
 }
 
-impl Default for Opener {
+impl Default for ChunkDecoder {
     fn default() -> Self {
         Self {
             expected: 1,
@@ -148,9 +148,9 @@ impl Default for Opener {
     }
 }
 
-impl Opener {
+impl ChunkDecoder {
     /// Decodes the next chunk. Returns `None` for the last one.
-    pub fn open(&mut self, chunk: SnapshotChunk) -> Result<Option<SnapshotPairs>, ChunkError> {
+    pub fn decode(&mut self, chunk: SnapshotChunk) -> Result<Option<SnapshotPairs>, ChunkError> {
         let number = chunk.number;
         if number != self.expected || chunk.head.is_some() || self.finished {
             return Err(ChunkError::Order {
@@ -180,12 +180,12 @@ impl Opener {
     }
 
     /// Returns the number of the expected chunk.
-    pub fn wanted(&self) -> u64 {
+    pub fn expected(&self) -> u64 {
         self.expected
     }
 
     /// Returns whether the last chunk has arrived.
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         self.finished
     }
 }
@@ -209,15 +209,15 @@ mod tests {
         }
         engine.write(batch, Durability::Synced).unwrap();
         let view = engine.snapshot();
-        let mut encoder = Cutter::new(&FAMILIES, KeyRange::new("b", "e"), bytes_max);
+        let mut encoder = ChunkEncoder::new(&FAMILIES, KeyRange::new("b", "e"), bytes_max);
         std::iter::from_fn(|| encoder.next(&*view).unwrap()).collect()
     }
 
     fn open(chunks: Vec<SnapshotChunk>) -> Result<String, ChunkError> {
-        let mut decoder = Opener::default();
+        let mut decoder = ChunkDecoder::default();
         let mut seen = String::new();
         for chunk in chunks {
-            let Some(pairs) = decoder.open(chunk)? else {
+            let Some(pairs) = decoder.decode(chunk)? else {
                 seen.push('.');
                 continue;
             };

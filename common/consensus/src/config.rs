@@ -58,7 +58,7 @@ pub struct Config {
     pub entry_bytes_max: u64,
     /// The bytes that a follower batches before it applies them; 0 disables batching. Small batches
     /// cost more per entry; large ones delay other groups.
-    pub gathered_bytes_max: u64,
+    pub follower_batch_bytes_max: u64,
     /// True if the caller serves [`crate::Ready::snapshots`]. Otherwise it must not truncate
     /// entries that any peer lacks.
     pub sends_snapshots: bool,
@@ -87,7 +87,7 @@ impl Config {
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             committed_bytes_per_ready_max: COMMITTED_BYTES_PER_READY_MAX,
             entry_bytes_max: ENTRY_BYTES_MAX,
-            gathered_bytes_max: 0,
+            follower_batch_bytes_max: 0,
             sends_snapshots: false,
         }
     }

@@ -92,9 +92,9 @@ impl EntryCache {
 
     /// See [`crate::Node::prefetch`]. A leader reads its last entry when it commits.
     pub(crate) fn prefetch(&self, leads: bool) {
-        prefetch::next(&self.entries);
+        prefetch::queue_back(&self.entries);
         if let Some(last) = self.entries.back().filter(|_| leads) {
-            prefetch::own(last);
+            prefetch::for_write(last);
         }
     }
 

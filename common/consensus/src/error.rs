@@ -16,7 +16,7 @@ pub enum OpenError {
     TooNew { found: u8, known: u8 },
     /// A record is inconsistent or undecodable. Quarantine the region.
     #[error("corrupt Raft state of {group}: {reason}")]
-    Damaged { group: RegionId, reason: String },
+    Corrupt { group: RegionId, reason: String },
     /// The group must be bootstrapped first.
     #[error("{0} has no Raft state in this store")]
     Missing(RegionId),
@@ -67,9 +67,9 @@ pub enum StepError {
          ends at {last}"
     )]
     LostLog { commit: Index, last: Index },
-    /// The replica is quarantined; see [`crate::Node::damage`].
+    /// The replica is quarantined; see [`crate::Node::corruption`].
     #[error("the replica's log is corrupt")]
-    Damaged,
+    Corrupt,
 }
 
 impl StepError {
@@ -85,7 +85,7 @@ impl StepError {
             Self::Stale(_) => "stale",
             Self::Busy => "busy",
             Self::LostLog { .. } => "lost_log",
-            Self::Damaged => "damaged",
+            Self::Corrupt => "damaged",
         }
     }
 }
@@ -107,14 +107,14 @@ pub enum ProposeError {
     Transferring,
     /// The previous conf change is not applied yet. Retry shortly.
     #[error("another conf change is in progress")]
-    Changing,
+    ConfChangePending,
     /// A joint configuration allows only the change that leaves it, and no other configuration
     /// does.
     #[error("invalid conf change: the joint state must be left first, or there is none to leave")]
     Joint,
-    /// The replica is quarantined; see [`crate::Node::damage`].
+    /// The replica is quarantined; see [`crate::Node::corruption`].
     #[error("the replica's log is corrupt")]
-    Damaged,
+    Corrupt,
 }
 
 /// The reason why a ReadIndex could not start.
@@ -129,9 +129,9 @@ pub enum ReadError {
     /// Wait, or fail the request.
     #[error("too many pending reads")]
     Busy,
-    /// The replica is quarantined; see [`crate::Node::damage`].
+    /// The replica is quarantined; see [`crate::Node::corruption`].
     #[error("the replica's log is corrupt")]
-    Damaged,
+    Corrupt,
 }
 
 /// The reason why a leader transfer could not start.
@@ -145,7 +145,7 @@ pub enum TransferError {
     NotVoter(PeerId),
     #[error("already the leader")]
     AlreadyLeader,
-    /// The replica is quarantined; see [`crate::Node::damage`].
+    /// The replica is quarantined; see [`crate::Node::corruption`].
     #[error("the replica's log is corrupt")]
-    Damaged,
+    Corrupt,
 }

@@ -131,7 +131,7 @@ pub(crate) fn decode_truncated(value: &[u8]) -> Result<Truncated, Malformed> {
 /// Encodes an entry without copying its data, provided that the data is the last field.
 pub(crate) fn encode_entry(mut entry: LogEntry) -> Value {
     if entry.data.is_empty() || !entry.context.is_empty() {
-        return Value::behind(&[RECORD], entry.encode_to_vec().into());
+        return Value::with_prefix(&[RECORD], entry.encode_to_vec().into());
     }
     let data = std::mem::take(&mut entry.data);
     let mut head = [0; ENTRY_HEAD_BYTES];
@@ -142,7 +142,7 @@ pub(crate) fn encode_entry(mut entry: LogEntry) -> Value {
     prost::encode_length_delimiter(data.len(), &mut rest)
         .expect("the buffer fits the longest prefix");
     let length = ENTRY_HEAD_BYTES - rest.len();
-    Value::behind(&head[..length], data)
+    Value::with_prefix(&head[..length], data)
 }
 
 pub(crate) fn decode_entry(value: &Bytes) -> Result<LogEntry, Malformed> {

@@ -119,7 +119,7 @@ impl Lease {
     /// See [`crate::Node::prefetch`].
     pub(crate) fn prefetch(&self) {
         if let Some(leader) = &self.leader {
-            prefetch::ends(&leader.proposals);
+            prefetch::queue_ends(&leader.proposals);
         }
     }
 

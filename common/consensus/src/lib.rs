@@ -52,21 +52,21 @@ pub mod terms;
 pub mod uninitialized;
 pub mod validate;
 
-pub use chunk::{ChunkError, Cutter, Opener};
+pub use chunk::{ChunkDecoder, ChunkEncoder, ChunkError};
 pub use config::{Config, ConfigError};
 pub use election::Start;
 pub use error::{OpenError, ProposeError, ReadError, StepError, TransferError};
 pub use layout::FAMILIES;
 pub use log_store::{FIRST_INDEX, FIRST_TERM, LogStore};
-pub use membership::{MemberChange, Members, MembersChange};
+pub use membership::{ConfChange, MemberChange, Members};
 pub use message::{
-    acknowledges, acts_as_leader, asks_for_index, grants_vote, is_heartbeat, is_vote_request,
-    misses_leader,
+    grants_vote, is_append_ack, is_from_leader, is_heartbeat, is_pre_vote, is_read_index,
+    is_vote_request,
 };
-pub use node::{Follower, MEMBERS_ENTRY, Node, Proposal, Replication};
+pub use node::{CONF_CHANGE_ENTRY, Follower, Node, Proposal, Replication};
 pub use read_index::{ReadReady, ReadToken};
-pub use ready::{Ready, Role, RoleChange, RoundNumber};
-pub use uninitialized::says_nothing_is_here;
+pub use ready::{Ready, ReadyNumber, Role, RoleChange};
+pub use uninitialized::uninitialized_response;
 
 /// A node moves between threads with the worker that owns it.
 const fn assert_send<T: Send>() {}

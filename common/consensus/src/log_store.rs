@@ -216,7 +216,7 @@ impl LogStore {
         first: Index,
         last: Index,
     ) -> Result<Vec<LogEntry>, OpenError> {
-        let corrupt = |reason: String| OpenError::Damaged { group, reason };
+        let corrupt = |reason: String| OpenError::Corrupt { group, reason };
         let end = last.min(Index(first.0.saturating_add(READ_MAX - 1)));
         let mut entries: Vec<LogEntry> = Vec::new();
         let (mut problem, mut bytes) = (None, 0);
@@ -273,7 +273,7 @@ impl LogStore {
         found
             .map(decode)
             .transpose()
-            .map_err(|error| OpenError::Damaged {
+            .map_err(|error| OpenError::Corrupt {
                 group,
                 reason: format!("hard state: {error}"),
             })
@@ -320,7 +320,7 @@ impl LogStore {
 }
 
 fn corrupt_truncated_state(group: RegionId, error: Malformed) -> OpenError {
-    OpenError::Damaged {
+    OpenError::Corrupt {
         group,
         reason: format!("truncated state: {error}"),
     }

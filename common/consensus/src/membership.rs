@@ -2,7 +2,7 @@
 //!
 //! The caller proposes a change with its own description as the context. Once the commit is
 //! durable, it validates the change against its applied state, calls
-//! [`crate::Node::change_members`] unless it rejects it, and then calls [`crate::Node::applied`].
+//! [`crate::Node::apply_conf_change`] unless it rejects it, and then calls [`crate::Node::applied`].
 //! Only one change is in flight.
 //!
 //! A change of several voters uses joint consensus, in which two quorums decide:
@@ -59,7 +59,7 @@ pub enum MemberChange {
 
 /// A conf change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembersChange {
+pub enum ConfChange {
     /// Changes one peer without joint consensus.
     Simple(MemberChange),
     /// Enters joint consensus, for several changes or a demotion.
@@ -68,7 +68,7 @@ pub enum MembersChange {
     Leave,
 }
 
-impl MembersChange {
+impl ConfChange {
     pub(crate) fn raft(&self) -> ConfChangeV2 {
         let (transition, changes) = match self {
             Self::Simple(change) => (ConfChangeTransition::Auto, vec![single(*change)]),

@@ -19,13 +19,13 @@ pub fn is_vote_request(message: &RaftMessage) -> bool {
 }
 
 /// Returns whether a message is a ReadIndex request.
-pub fn asks_for_index(message: &RaftMessage) -> bool {
+pub fn is_read_index(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     kind.and_then(MessageType::from_i32) == Some(MessageType::MsgReadIndex)
 }
 
 /// Returns whether a message is a successful append response.
-pub fn acknowledges(message: &RaftMessage) -> bool {
+pub fn is_append_ack(message: &RaftMessage) -> bool {
     message.kind == MessageType::MsgAppendResponse as u32 && !message.reject
 }
 
@@ -47,13 +47,13 @@ pub fn grants_vote(message: &RaftMessage) -> bool {
 
 /// Returns whether a message is a pre-vote request, which means that its sender has lost the
 /// leader.
-pub fn misses_leader(message: &RaftMessage) -> bool {
+pub fn is_pre_vote(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     kind.and_then(MessageType::from_i32) == Some(MessageType::MsgRequestPreVote)
 }
 
 /// Returns whether a message is an append or a heartbeat, which a leader sends to its members.
-pub fn acts_as_leader(message: &RaftMessage) -> bool {
+pub fn is_from_leader(message: &RaftMessage) -> bool {
     let kind = i32::try_from(message.kind).ok();
     matches!(
         kind.and_then(MessageType::from_i32),

@@ -51,7 +51,7 @@ pub struct RoleChange {
 
 /// The sequence number of a node's [`Ready`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RoundNumber(pub(crate) u64);
+pub struct ReadyNumber(pub(crate) u64);
 
 // ANCHOR: ready
 /// One round of work. Take its public fields, write the batch, and pass it to
@@ -73,7 +73,7 @@ pub struct Ready {
     pub role: Option<RoleChange>,
     /// True if the batch must be synced before [`crate::Node::persisted`].
     pub must_sync: bool,
-    pub(crate) number: RoundNumber,
+    pub(crate) number: ReadyNumber,
     /// True if the round has writes, or messages that wait for earlier rounds.
     pub(crate) is_pending: bool,
 }

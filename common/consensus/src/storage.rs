@@ -101,7 +101,7 @@ impl GroupLog {
         } else {
             return Ok(());
         };
-        Err(OpenError::Damaged {
+        Err(OpenError::Corrupt {
             group: self.group,
             reason,
         })
@@ -289,7 +289,7 @@ impl GroupLog {
                 ControlFlow::Break(())
             },
         )?;
-        last.transpose().map_err(|reason| OpenError::Damaged {
+        last.transpose().map_err(|reason| OpenError::Corrupt {
             group: self.group,
             reason,
         })

@@ -33,7 +33,7 @@ use yadkv_proto::yadkvpb::RaftMessage;
 
 /// Builds an uninitialized peer's response to a leader. It shows that the peer is reachable and
 /// needs a snapshot, and acknowledges no entry or read.
-pub fn says_nothing_is_here(message: &RaftMessage) -> Option<RaftMessage> {
+pub fn uninitialized_response(message: &RaftMessage) -> Option<RaftMessage> {
     let kind = i32::try_from(message.kind).ok();
     let response = RaftMessage {
         to: message.from,

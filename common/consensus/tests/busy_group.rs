@@ -68,7 +68,7 @@ fn follower(disk: &Memory, log: &LogStore, group: RegionId) -> Node {
     log.bootstrap(group, PeerId(1), &mut batch).unwrap();
     disk.write(batch, Durability::Synced).unwrap();
     let mut config = Config::new(group, PeerId(1), 1, 1);
-    config.gathered_bytes_max = u64::MAX;
+    config.follower_batch_bytes_max = u64::MAX;
     let members = Members {
         voters: vec![PeerId(1), PeerId(2)],
         ..Members::default()
@@ -128,7 +128,7 @@ impl Followers {
         let readies: Vec<_> = nodes.iter_mut().map(ready).collect();
         let mut delivered = 0;
         for (node, ready) in nodes.iter_mut().zip(readies) {
-            assert_eq!(node.damage(), None, "the disk was read");
+            assert_eq!(node.corruption(), None, "the disk was read");
             let ready = ready.unwrap();
             delivered += ready.committed.len();
             node.persisted(ready, now);
@@ -186,7 +186,7 @@ fn a_conf_change_keeps_its_commit_index() {
     let change = parse_change(b"l4");
     cluster
         .node(1)
-        .propose_change(&change, "l4".into(), now)
+        .propose_conf_change(&change, "l4".into(), now)
         .unwrap();
     assert_eq!(unapplied(&mut cluster), 1);
 }

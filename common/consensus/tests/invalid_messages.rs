@@ -122,7 +122,7 @@ impl Subject {
         for _ in 0..1000 {
             let mut batch = WriteBatch::new();
             let Some(mut ready) = self.node.ready(&mut batch, self.now) else {
-                assert_eq!(self.node.damage(), None);
+                assert_eq!(self.node.corruption(), None);
                 return;
             };
             self.apply(std::mem::take(&mut ready.committed));

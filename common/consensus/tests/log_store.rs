@@ -177,7 +177,7 @@ fn a_truncated_log_reopens_with_its_suffix() {
     );
     let refused = open(&disk, 1, 7, 0).map(|_| ());
     assert!(
-        matches!(&refused, Err(OpenError::Damaged { reason, .. }) if reason.contains("before the log's start")),
+        matches!(&refused, Err(OpenError::Corrupt { reason, .. }) if reason.contains("before the log's start")),
         "{refused:?}"
     );
 }
@@ -200,11 +200,11 @@ fn inconsistent_state_is_rejected() {
     // The applied index is beyond the log, or before its start.
     assert!(matches!(
         open(&disk, 1, 11, 0),
-        Err(OpenError::Damaged { .. })
+        Err(OpenError::Corrupt { .. })
     ));
     assert!(matches!(
         open(&disk, 1, 4, 0),
-        Err(OpenError::Damaged { .. })
+        Err(OpenError::Corrupt { .. })
     ));
     let empty = Memory::new(FAMILIES.len());
     assert!(matches!(
@@ -214,7 +214,7 @@ fn inconsistent_state_is_rejected() {
     write(&disk, |batch| batch.put(LOG, entry_key(10), vec![1, 0xff]));
     assert!(matches!(
         open(&disk, 1, 10, 0),
-        Err(OpenError::Damaged { .. })
+        Err(OpenError::Corrupt { .. })
     ));
 }
 
@@ -246,9 +246,9 @@ fn corruption_quarantines_the_replica() {
     node.step(heartbeat.clone(), Moment(2)).unwrap();
     // Reading the committed entries finds the gap.
     assert!(node.ready(&mut WriteBatch::new(), Moment(2)).is_none());
-    assert_eq!(node.damage().unwrap(), "log of r1: entry i7 is missing");
+    assert_eq!(node.corruption().unwrap(), "log of r1: entry i7 is missing");
     assert!(!node.has_ready());
-    assert_eq!(node.step(heartbeat, Moment(3)), Err(StepError::Damaged));
+    assert_eq!(node.step(heartbeat, Moment(3)), Err(StepError::Corrupt));
     assert_eq!((node.role(), node.lease()), (Role::Follower, None));
     node.tick(Moment(4));
     assert!(node.ready(&mut WriteBatch::new(), Moment(4)).is_none());

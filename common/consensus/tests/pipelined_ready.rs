@@ -4,7 +4,7 @@
 mod harness;
 
 use harness::Cluster;
-use yadkv_consensus::{Ready, RoundNumber};
+use yadkv_consensus::{Ready, ReadyNumber};
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::RaftMessage;
@@ -30,7 +30,7 @@ fn write(cluster: &mut Cluster, id: u64) -> (Ready, Vec<RaftMessage>) {
     (ready, sent)
 }
 
-fn write_pipelined(cluster: &mut Cluster, id: u64) -> (RoundNumber, Vec<RaftMessage>) {
+fn write_pipelined(cluster: &mut Cluster, id: u64) -> (ReadyNumber, Vec<RaftMessage>) {
     let (ready, sent) = write(cluster, id);
     (cluster.node(id).written(ready), sent)
 }

@@ -134,7 +134,7 @@ impl Script {
                 let text = words.join(" ");
                 let change = harness::parse_change(text.as_bytes());
                 let node = cluster.node(id);
-                let proposal = node.propose_change(&change, text.into(), now)?;
+                let proposal = node.propose_conf_change(&change, text.into(), now)?;
                 let _ = writeln!(cluster.log, "{id} proposes {}", proposal.index);
             }
             "truncate" => {

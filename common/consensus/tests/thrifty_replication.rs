@@ -5,7 +5,7 @@ mod harness;
 
 use harness::{Cluster, kind_number, parse_change};
 use yadkv_consensus::config::{HEARTBEAT_TICKS, INFLIGHT_MESSAGES_MAX};
-use yadkv_consensus::node::FOLLOWS_ENTRIES_MAX;
+use yadkv_consensus::node::CAUGHT_UP_LAG_MAX;
 use yadkv_proto::id::PeerId;
 
 /// Starts a cluster led by node 1.
@@ -30,7 +30,7 @@ fn put_without(cluster: &mut Cluster, follower: u64, bytes: usize) -> [u64; 2] {
     let follower = Some(PeerId(follower));
     cluster
         .node(1)
-        .propose_without(follower, data, now)
+        .propose_deferring(follower, data, now)
         .unwrap();
     lag(cluster)
 }
@@ -139,11 +139,11 @@ fn no_deferral_while_the_cache_is_nearly_full() {
 #[test]
 fn a_deferred_follower_counts_as_caught_up() {
     let mut cluster = with_leader(3, 0);
-    for _ in 0..2 * FOLLOWS_ENTRIES_MAX {
+    for _ in 0..2 * CAUGHT_UP_LAG_MAX {
         put(&mut cluster);
-        assert!(cluster.node(1).follows(PeerId(3)));
+        assert!(cluster.node(1).is_caught_up(PeerId(3)));
     }
-    assert!(cluster.node(1).has_put_off());
+    assert!(cluster.node(1).has_deferred_appends());
 }
 
 #[test]
@@ -210,7 +210,9 @@ fn no_deferral_in_joint_consensus() {
     let mut cluster = with_leader(2, 2);
     let (change, now) = (parse_change(b"v3 v4"), cluster.now);
     let leader = cluster.node(1);
-    leader.propose_change(&change, "v3 v4".into(), now).unwrap();
+    leader
+        .propose_conf_change(&change, "v3 v4".into(), now)
+        .unwrap();
     lag(&mut cluster);
     assert!(cluster.node(1).is_joint());
     assert_eq!(put_without(&mut cluster, 2, 1), [0, 0]);
@@ -230,7 +232,9 @@ fn a_voter_needed_for_the_quorum_is_not_deferred() {
     let mut cluster = with_leader(3, 0);
     let (change, now) = (parse_change(b"l2"), cluster.now);
     let leader = cluster.node(1);
-    leader.propose_change(&change, "l2".into(), now).unwrap();
+    leader
+        .propose_conf_change(&change, "l2".into(), now)
+        .unwrap();
     assert_eq!(lag(&mut cluster), [0, 0]);
     assert_eq!(put(&mut cluster), [0, 0]);
 }
@@ -245,12 +249,12 @@ fn reads_and_transfers_flush_the_batch_without_a_tick() {
     assert_eq!(lag(&mut cluster), [0, 0]);
     assert_eq!(cluster.node(3).applied_index(), cluster.node(1).commit());
     assert_eq!(put(&mut cluster), [0, 1]);
-    assert!(cluster.node(1).has_put_off());
+    assert!(cluster.node(1).has_deferred_appends());
     cluster.node(1).transfer_leader(PeerId(3), now).unwrap();
     cluster.work(1);
     cluster.deliver_all();
     assert_eq!(cluster.leader(), Some(3));
-    assert!(!cluster.node(1).has_put_off());
+    assert!(!cluster.node(1).has_deferred_appends());
 }
 
 #[test]

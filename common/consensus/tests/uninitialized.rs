@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 use yadkv_consensus::{
-    Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, Start, StepError, says_nothing_is_here,
+    Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, Start, StepError,
+    uninitialized_response,
 };
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
@@ -158,7 +159,7 @@ fn invalid_requests_are_ignored() {
     assert_eq!(machine.vote(1, u64::MAX), None);
     assert_eq!(machine.request_vote(3, 1, OWN, 6, (5, 5)), None);
     assert_eq!(machine.request_vote(77, 1, OWN, 6, (5, 5)), None);
-    let nothing = says_nothing_is_here(&RaftMessage {
+    let nothing = uninitialized_response(&RaftMessage {
         kind: VOTE,
         ..RaftMessage::default()
     });

@@ -29,7 +29,7 @@ pub struct Value {
 
 impl Value {
     /// Creates the concatenation of `head` and `rest`.
-    pub fn behind(head: &[u8], rest: Bytes) -> Self {
+    pub fn with_prefix(head: &[u8], rest: Bytes) -> Self {
         if head.len() > HEAD_BYTES_MAX {
             return Bytes::from([head, &rest].concat()).into();
         }

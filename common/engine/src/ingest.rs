@@ -14,9 +14,9 @@ use crate::{Family, Result};
 
 /// An engine that can ingest staged sets of pairs. A set's name consists of ASCII letters, digits
 /// and hyphens.
-pub trait Intake: Send + Sync {
+pub trait Ingest: Send + Sync {
     /// Starts a set, replacing any unfinished set of the same name.
-    fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>>;
+    fn stage(&self, name: &str) -> Result<Box<dyn IngestWriter + '_>>;
 
     /// Adds a finished set to the data. This is not atomic across column families, so the caller
     /// must repeat it after a crash.
@@ -30,7 +30,7 @@ pub trait Intake: Send + Sync {
 }
 
 /// The writer of a staged set. The set cannot be ingested until [`IngestWriter::finish`] succeeds.
-pub trait Stage {
+pub trait IngestWriter {
     /// Adds a pair. Pairs must strictly ascend by column family and key. They come from another
     /// server, so a violation returns [`crate::Error::Read`] instead of panicking.
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()>;

@@ -27,7 +27,7 @@ pub mod rocks;
 pub mod rows;
 
 pub use batch::{Operation, Value, WriteBatch};
-pub use ingest::{Intake, Stage};
+pub use ingest::{Ingest, IngestWriter};
 
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -69,7 +69,7 @@ pub enum Cached {
 pub struct Statistics {
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that [`LogEngine::release_spare_files`] would free.
-    pub kept_bytes: u64,
+    pub spare_bytes: u64,
     /// An estimate of the additional space that [`LogEngine::reclaim`] would free: deleted and
     /// overwritten data, and record overhead. It is 0 if unknown, in which case callers never
     /// reclaim.
@@ -80,7 +80,7 @@ pub struct Statistics {
 
 /// The estimated size of a key range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Extent {
+pub struct ApproximateSize {
     /// The total size of the keys and values.
     pub bytes: u64,
     pub keys: u64,
@@ -109,7 +109,7 @@ pub enum Error {
 
 /// An SST file with corrupt data. Some of its keys may still be readable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DamagedFile {
+pub struct CorruptFile {
     /// The file name without its directory.
     pub name: String,
     pub family: Family,
@@ -147,7 +147,7 @@ pub trait LogEngine: Send + Sync {
     fn sync(&self) -> Result<()>;
 
     /// Deletes the files kept for reuse, except one that the next write may need. May block.
-    fn give_back(&self) -> Result<()>;
+    fn release_spare_files(&self) -> Result<()>;
 
     /// Frees the space of deleted data and spare files. This blocks and may rewrite all live data,
     /// so call it rarely.
@@ -173,11 +173,12 @@ pub trait Engine: LogEngine {
 
     /// Estimates the size of `[start, end)` without scanning it. An empty `end` is unbounded. The
     /// estimate may omit unflushed data and include recently deleted data. May block on disk I/O.
-    fn extent(&self, family: Family, start: &[u8], end: &[u8]) -> Result<Extent>;
+    fn approximate_size(&self, family: Family, start: &[u8], end: &[u8])
+    -> Result<ApproximateSize>;
 
     /// Returns whether compaction is falling behind, which eventually causes a write stall. Bulk
     /// writers that can wait should do so.
-    fn is_behind(&self) -> bool {
+    fn has_compaction_backlog(&self) -> bool {
         false
     }
 
@@ -187,16 +188,16 @@ pub trait Engine: LogEngine {
     /// Returns a snapshot that can be stored or sent to another thread. Its scans do not fill the
     /// caches, which suits bulk reads. Drop it soon, because it pins the space of overwritten and
     /// deleted data.
-    fn hold(self: Arc<Self>) -> Box<dyn Snapshot + Send>;
+    fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send>;
 
     /// Returns the remaining SST files in which corruption has been detected, including before a
     /// restart.
-    fn damaged(&self) -> Result<Vec<DamagedFile>>;
+    fn corrupt_files(&self) -> Result<Vec<CorruptFile>>;
 
     /// Deletes a corrupt file and all other files within its key range without reading them, and
     /// returns whether that was possible. Their data is lost, so the caller must no longer need
     /// those keys.
-    fn discard_damaged(&self, file: &DamagedFile) -> Result<bool>;
+    fn discard_corrupt_file(&self, file: &CorruptFile) -> Result<bool>;
 }
 
 /// An immutable view of an engine at one point in time.

@@ -25,9 +25,9 @@
 //! a reader still has to consult the file underneath the newer ones. A snapshot keeps the set of
 //! corrupt files that existed when it was taken.
 
-use crate::ingest::{Intake, OrderCheck, Stage};
+use crate::ingest::{Ingest, IngestWriter, OrderCheck};
 use crate::{
-    Cached, DamagedFile, Direction, Durability, Engine, Error, Extent, Family, LogEngine,
+    ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Error, Family, LogEngine,
     Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use bytes::Bytes;
@@ -85,7 +85,7 @@ struct Disk {
 
 #[derive(Clone)]
 struct Corruption {
-    file: DamagedFile,
+    file: CorruptFile,
     /// True once a read has hit the corruption. Snapshots share this flag.
     detected: Arc<AtomicBool>,
 }
@@ -183,13 +183,13 @@ impl Memory {
     }
 
     /// Corrupts a file and marks all corruption as detected.
-    pub fn damage(&self, file: DamagedFile) {
-        self.rot(file);
-        self.meet_damage();
+    pub fn corrupt_and_detect(&self, file: CorruptFile) {
+        self.corrupt(file);
+        self.detect_corruption();
     }
 
     /// Corrupts a file. This stays undetected until a read touches its key range.
-    pub fn rot(&self, file: DamagedFile) {
+    pub fn corrupt(&self, file: CorruptFile) {
         let detected = Arc::default();
         self.disk.lock().corruptions.push(Corruption {
             file,
@@ -198,7 +198,7 @@ impl Memory {
     }
 
     /// Returns all corrupt files, including undetected ones.
-    pub fn rotten(&self) -> Vec<DamagedFile> {
+    pub fn all_corrupt_files(&self) -> Vec<CorruptFile> {
         let disk = self.disk.lock();
         disk.corruptions
             .iter()
@@ -207,7 +207,7 @@ impl Memory {
     }
 
     /// Detects all corruption, as a full compaction would, and returns whether any of it was new.
-    pub fn meet_damage(&self) -> bool {
+    pub fn detect_corruption(&self) -> bool {
         let detected = |one: &Corruption| !one.detected.swap(true, Ordering::Relaxed);
         let disk = self.disk.lock();
         disk.corruptions.iter().filter(|one| detected(one)).count() > 0
@@ -271,7 +271,7 @@ impl LogEngine for Memory {
         Ok(())
     }
 
-    fn give_back(&self) -> Result<()> {
+    fn release_spare_files(&self) -> Result<()> {
         Ok(())
     }
 
@@ -283,7 +283,7 @@ impl LogEngine for Memory {
         let disk = self.disk.lock();
         Statistics {
             disk_bytes: disk.bytes,
-            kept_bytes: 0,
+            spare_bytes: 0,
             dead_bytes: 0,
             memory_bytes: disk.bytes,
         }
@@ -310,12 +310,17 @@ impl Engine for Memory {
         Ok(map.and_then(|map| map.get(key)).cloned())
     }
 
-    fn extent(&self, family: Family, start: &[u8], end: &[u8]) -> Result<Extent> {
+    fn approximate_size(
+        &self,
+        family: Family,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<ApproximateSize> {
         let view = self.disk.lock().view();
         let Some(bounds) = bounds(start, end) else {
-            return Ok(Extent::default());
+            return Ok(ApproximateSize::default());
         };
-        let mut extent = Extent::default();
+        let mut extent = ApproximateSize::default();
         for (key, value) in view.family(family).range::<_, [u8]>(bounds) {
             extent.bytes += (key.len() + value.len()) as u64;
             extent.keys += 1;
@@ -327,18 +332,18 @@ impl Engine for Memory {
         Box::new(self.disk.lock().view())
     }
 
-    fn hold(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
+    fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
         Box::new(self.disk.lock().view())
     }
 
-    fn damaged(&self) -> Result<Vec<DamagedFile>> {
+    fn corrupt_files(&self) -> Result<Vec<CorruptFile>> {
         let disk = self.disk.lock();
         let detected = disk.corruptions.iter();
         let detected = detected.filter(|one| one.detected.load(Ordering::Relaxed));
         Ok(detected.map(|one| one.file.clone()).collect())
     }
 
-    fn discard_damaged(&self, file: &DamagedFile) -> Result<bool> {
+    fn discard_corrupt_file(&self, file: &CorruptFile) -> Result<bool> {
         let mut batch = WriteBatch::new();
         batch.delete_range(file.family, file.first.clone(), successor(&file.last));
         let mut disk = self.disk.lock();
@@ -347,7 +352,7 @@ impl Engine for Memory {
         disk.bytes = disk.bytes.saturating_add_signed(grown);
         // Deleting an SST file is durable immediately, but does not sync earlier writes.
         apply(&mut disk.durable, &batch);
-        let within = |one: &DamagedFile| {
+        let within = |one: &CorruptFile| {
             one.family == file.family && file.first <= one.first && one.last <= file.last
         };
         disk.corruptions.retain(|one| !within(&one.file));
@@ -355,8 +360,8 @@ impl Engine for Memory {
     }
 }
 
-impl Intake for Memory {
-    fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>> {
+impl Ingest for Memory {
+    fn stage(&self, name: &str) -> Result<Box<dyn IngestWriter + '_>> {
         self.discard(name)?;
         Ok(Box::new(MemoryIngestWriter {
             disk: self,
@@ -404,7 +409,7 @@ struct MemoryIngestWriter<'a> {
     pairs: Vec<(Family, Bytes, Bytes)>,
 }
 
-impl Stage for MemoryIngestWriter<'_> {
+impl IngestWriter for MemoryIngestWriter<'_> {
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
         self.order.check_next(family, key)?;
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));

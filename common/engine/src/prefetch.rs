@@ -13,21 +13,21 @@ const LINE: usize = 64;
 
 /// Prefetches a value for reading. Other threads may share it.
 #[inline]
-pub fn shared<T: ?Sized>(value: &T) {
+pub fn for_read<T: ?Sized>(value: &T) {
     let lines = lines(std::ptr::from_ref(value).cast(), size_of_val(value));
     lines.for_each(branches::prefetch_read_data::<u8, 0>);
 }
 
 /// Prefetches a value that only this thread uses and is about to modify.
 #[inline]
-pub fn own<T: ?Sized>(value: &T) {
+pub fn for_write<T: ?Sized>(value: &T) {
     to_write(std::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
 /// Prefetches several values for writing. Their cache lines are interleaved so that the page table
 /// walks overlap too.
 #[inline]
-pub fn own_all<T>(values: &[&T]) {
+pub fn all_for_write<T>(values: &[&T]) {
     for offset in offsets(size_of::<T>()) {
         for value in values {
             let start = std::ptr::from_ref(*value).cast::<u8>();
@@ -38,24 +38,24 @@ pub fn own_all<T>(values: &[&T]) {
 
 /// Prefetches the slot after the end of a list.
 #[inline]
-pub fn behind<T>(list: &[T]) {
+pub fn list_end<T>(list: &[T]) {
     to_write(list.as_ptr_range().end.cast(), size_of::<T>());
 }
 
 /// Prefetches the front of a queue and the slot for its next push.
 #[inline]
-pub fn ends<T>(queue: &VecDeque<T>) {
+pub fn queue_ends<T>(queue: &VecDeque<T>) {
     if let Some(front) = queue.front() {
-        own(front);
+        for_write(front);
     }
-    next(queue);
+    queue_back(queue);
 }
 
 /// Prefetches the slot for a queue's next push.
 #[inline]
-pub fn next<T>(queue: &VecDeque<T>) {
+pub fn queue_back<T>(queue: &VecDeque<T>) {
     let (first, second) = queue.as_slices();
-    behind(if second.is_empty() { first } else { second });
+    list_end(if second.is_empty() { first } else { second });
 }
 
 #[inline]

@@ -22,8 +22,8 @@
 
 use crate::prefetch;
 use crate::{
-    Cached, DamagedFile, Direction, Durability, Engine, Extent, Family, Intake, LogEngine,
-    Operation, Result, Snapshot, Stage, Statistics, Visitor, WriteBatch,
+    ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Family, Ingest,
+    IngestWriter, LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -56,7 +56,7 @@ pub struct RowCache<E, S = RandomState> {
 
 /// Row cache statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RowCounts {
+pub struct RowCacheStats {
     pub hits: u64,
     pub misses: u64,
     /// The current size of the cached rows.
@@ -208,8 +208,8 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         }
     }
 
-    pub fn counts(&self) -> RowCounts {
-        let mut counts = RowCounts::default();
+    pub fn stats(&self) -> RowCacheStats {
+        let mut counts = RowCacheStats::default();
         for shard in &self.shards {
             counts.hits += shard.hits.load(Ordering::Relaxed);
             counts.misses += shard.misses.load(Ordering::Relaxed);
@@ -231,7 +231,7 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         if let Some(value) = rows.cache.get(row) {
             // The value loads while the other gets in the frame are looked up. Their responses are
             // encoded together.
-            prefetch::shared(&value[..value.len().min(PREFETCHED_BYTES)]);
+            prefetch::for_read(&value[..value.len().min(PREFETCHED_BYTES)]);
             shard.hits.fetch_add(1, Ordering::Relaxed);
             return Ok(value.clone());
         }
@@ -333,8 +333,8 @@ impl<E: LogEngine, S: BuildHasher + Clone + Send + Sync> LogEngine for RowCache<
         self.engine.sync()
     }
 
-    fn give_back(&self) -> Result<()> {
-        self.engine.give_back()
+    fn release_spare_files(&self) -> Result<()> {
+        self.engine.release_spare_files()
     }
 
     fn reclaim(&self) -> Result<()> {
@@ -367,36 +367,41 @@ impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCa
         self.engine.get_durable(family, key)
     }
 
-    fn extent(&self, family: Family, start: &[u8], end: &[u8]) -> Result<Extent> {
-        self.engine.extent(family, start, end)
+    fn approximate_size(
+        &self,
+        family: Family,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<ApproximateSize> {
+        self.engine.approximate_size(family, start, end)
     }
 
-    fn is_behind(&self) -> bool {
-        self.engine.is_behind()
+    fn has_compaction_backlog(&self) -> bool {
+        self.engine.has_compaction_backlog()
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {
         self.engine.snapshot()
     }
 
-    fn hold(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
-        self.engine.clone().hold()
+    fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
+        self.engine.clone().owned_snapshot()
     }
 
-    fn damaged(&self) -> Result<Vec<DamagedFile>> {
-        self.engine.damaged()
+    fn corrupt_files(&self) -> Result<Vec<CorruptFile>> {
+        self.engine.corrupt_files()
     }
 
-    fn discard_damaged(&self, file: &DamagedFile) -> Result<bool> {
+    fn discard_corrupt_file(&self, file: &CorruptFile) -> Result<bool> {
         let touched = self.begin_write_all();
-        let discarded = self.engine.discard_damaged(file);
+        let discarded = self.engine.discard_corrupt_file(file);
         self.end_write(touched);
         discarded
     }
 }
 
-impl<E: Intake, S: BuildHasher + Clone + Send + Sync> Intake for RowCache<E, S> {
-    fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>> {
+impl<E: Ingest, S: BuildHasher + Clone + Send + Sync> Ingest for RowCache<E, S> {
+    fn stage(&self, name: &str) -> Result<Box<dyn IngestWriter + '_>> {
         self.engine.stage(name)
     }
 
@@ -461,17 +466,17 @@ mod tests {
         let cache = cache(1 << 20);
         put(&cache, "a", "1");
         assert_eq!(
-            cache.counts(),
-            RowCounts::default(),
+            cache.stats(),
+            RowCacheStats::default(),
             "writes do not fill the cache"
         );
         for _ in 0..3 {
             assert_eq!(get(&cache, "a"), found("1"));
         }
-        let counts = cache.counts();
+        let counts = cache.stats();
         assert_eq!((counts.hits, counts.misses), (2, 1));
         put(&cache, "a", "2");
-        assert_eq!(cache.counts().bytes, 0);
+        assert_eq!(cache.stats().bytes, 0);
         assert_eq!(get(&cache, "a"), found("2"));
         assert_eq!(get(&cache, "b"), Cached::Missing);
         assert_eq!(cache.get_cached(Family(1), b"a").unwrap(), Cached::Missing);
@@ -503,7 +508,7 @@ mod tests {
                 assert_eq!(get(&cache, key), found(value));
             }
         }
-        assert_eq!(cache.counts().hits, 3);
+        assert_eq!(cache.stats().hits, 3);
     }
 
     #[test]
@@ -517,7 +522,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(cache.get_cached(Family(2), b"a").unwrap(), found("1"));
         }
-        assert_eq!(cache.counts(), RowCounts::default());
+        assert_eq!(cache.stats(), RowCacheStats::default());
     }
 
     #[test]
@@ -544,7 +549,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(get(&cache, "a"), found("old"), "matches the engine");
         }
-        assert_eq!(cache.counts().hits, 1, "the write has ended");
+        assert_eq!(cache.stats().hits, 1, "the write has ended");
     }
 
     #[test]
@@ -602,14 +607,14 @@ mod tests {
         cache.ingest("set").unwrap();
         finish_miss(&cache);
         assert_eq!(get(&cache, "a"), found("new"));
-        let file = DamagedFile {
+        let file = CorruptFile {
             name: "7.sst".into(),
             family: FAMILY,
             first: "a".into(),
             last: "a".into(),
         };
-        cache.engine.damage(file.clone());
-        assert!(cache.discard_damaged(&file).unwrap());
+        cache.engine.corrupt_and_detect(file.clone());
+        assert!(cache.discard_corrupt_file(&file).unwrap());
         assert_eq!(get(&cache, "a"), Cached::Missing);
     }
 
@@ -628,14 +633,14 @@ mod tests {
             let key = key.to_string();
             put(&cache, &key, &value);
             get(&cache, &key);
-            assert!(cache.counts().bytes <= BYTES as u64);
+            assert!(cache.stats().bytes <= BYTES as u64);
         }
-        assert!(cache.counts().bytes > BYTES as u64 / 2);
+        assert!(cache.stats().bytes > BYTES as u64 / 2);
         put(&cache, "large", &"v".repeat(VALUE_BYTES_MAX + 1));
         get(&cache, "large");
-        let before = cache.counts().hits;
+        let before = cache.stats().hits;
         get(&cache, "large");
-        assert_eq!(cache.counts().hits, before);
+        assert_eq!(cache.stats().hits, before);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use yadkv_engine::journal::{self, Journal, Keys, Options, QUIET, SLACK};
+use yadkv_engine::journal::{self, Journal, Keys, MARKER_DELAY, Options, SLACK};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Direction, Durability, Error, Family, LogEngine, Value, WriteBatch};
 
@@ -21,7 +21,7 @@ const FILE: u64 = SEGMENT + (4 << 10);
 const SPARES: u64 = 4;
 
 fn open(directory: &Path) -> Result<Journal, Error> {
-    open_with(directory, QUIET)
+    open_with(directory, MARKER_DELAY)
 }
 
 /// Opens a journal with the given sync marker delay.
@@ -33,8 +33,8 @@ fn open_with(directory: &Path, quiet: Duration) -> Result<Journal, Error> {
         Options {
             families,
             segment_bytes,
-            kept_bytes: SPARES * segment_bytes,
-            quiet,
+            spare_bytes: SPARES * segment_bytes,
+            marker_delay: quiet,
         },
     )
 }
@@ -172,14 +172,14 @@ proptest! {
                         // Cover every prefix length, including those too long to store inline.
                         let head = vec![size as u8; usize::from(size) % 30];
                         let rest = vec![*index as u8; usize::from(size)].into();
-                        batch.put_value(LOG, key(group, *index), Value::behind(&head, rest));
+                        batch.put_value(LOG, key(group, *index), Value::with_prefix(&head, rest));
                         *index += 1;
                     }
                 }
                 Step::Overwrite(group, index) => batch.put(LOG, key(group, index), "other"),
                 Step::Cut(group, low, high) => batch.delete_range(LOG, key(group, low), key(group, high)),
                 Step::State(key, value) => {
-                    batch.put_value(STATE, vec![key].into(), Value::behind(&[key], vec![value].into()));
+                    batch.put_value(STATE, vec![key].into(), Value::with_prefix(&[key], vec![value].into()));
                 }
                 Step::DeleteState(key) => batch.delete(STATE, vec![key]),
                 Step::DeleteStateRange(low, high) => batch.delete_range(STATE, vec![low], vec![high]),
@@ -439,7 +439,7 @@ fn recycling_preserves_live_data() {
     // The live data spans two or three segments, and there is one spare.
     assert!(journal.statistics().disk_bytes <= 5 * FILE);
     assert!(journal.statistics().dead_bytes < SEGMENT);
-    assert_eq!(journal.statistics().kept_bytes, 0);
+    assert_eq!(journal.statistics().spare_bytes, 0);
 }
 
 #[test]

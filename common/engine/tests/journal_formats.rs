@@ -25,8 +25,8 @@ fn open(directory: &Path, segment_bytes: u64) -> Result<Journal, Error> {
     let options = Options {
         families: vec![Keys::Any],
         segment_bytes,
-        kept_bytes: 4 * segment_bytes,
-        quiet: Duration::from_secs(3600),
+        spare_bytes: 4 * segment_bytes,
+        marker_delay: Duration::from_secs(3600),
     };
     Journal::open(directory, options)
 }

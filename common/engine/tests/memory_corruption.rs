@@ -6,13 +6,13 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{
-    DamagedFile, Direction, Durability, Engine, Error, Family, LogEngine, WriteBatch,
+    CorruptFile, Direction, Durability, Engine, Error, Family, LogEngine, WriteBatch,
 };
 
 const DATA: Family = Family(0);
 
-fn file(first: &'static str, last: &'static str) -> DamagedFile {
-    DamagedFile {
+fn file(first: &'static str, last: &'static str) -> CorruptFile {
+    CorruptFile {
         name: "000007.sst".into(),
         family: DATA,
         first: Bytes::from_static(first.as_bytes()),
@@ -44,20 +44,24 @@ fn scan(disk: &Memory, start: &str, end: &str, direction: Direction) -> (String,
 fn read_detects_and_reports_corruption() {
     let disk = Memory::new(1);
     ["a", "c", "f"].into_iter().for_each(|key| put(&disk, key));
-    disk.rot(file("c", "d"));
-    assert_eq!(disk.damaged().unwrap(), []);
+    disk.corrupt(file("c", "d"));
+    assert_eq!(disk.corrupt_files().unwrap(), []);
     assert!(disk.get(DATA, b"a").unwrap().is_some());
     assert!(disk.get(DATA, b"f").unwrap().is_some());
-    assert_eq!(disk.damaged().unwrap(), [], "no read has touched the file");
+    assert_eq!(
+        disk.corrupt_files().unwrap(),
+        [],
+        "no read has touched the file"
+    );
     assert!(matches!(disk.get(DATA, b"d"), Err(Error::Corrupt { .. })));
-    assert_eq!(disk.damaged().unwrap(), [file("c", "d")]);
+    assert_eq!(disk.corrupt_files().unwrap(), [file("c", "d")]);
 }
 
 #[test]
 fn scan_fails_on_a_corrupt_range_without_keys() {
     let disk = Memory::new(1);
     ["a", "f"].into_iter().for_each(|key| put(&disk, key));
-    disk.rot(file("c", "d"));
+    disk.corrupt(file("c", "d"));
     use Direction::{Backward, Forward};
     assert_eq!(scan(&disk, "", "", Forward), ("a".into(), true));
     assert_eq!(scan(&disk, "", "", Backward), ("f".into(), true));
@@ -71,7 +75,7 @@ fn scan_fails_on_a_corrupt_range_without_keys() {
 fn corruption_persists_until_the_file_is_discarded() {
     let disk = Memory::new(1);
     put(&disk, "c");
-    disk.rot(file("c", "d"));
+    disk.corrupt(file("c", "d"));
     put(&disk, "c");
     disk.power_loss(1);
     disk.restart();
@@ -79,7 +83,7 @@ fn corruption_persists_until_the_file_is_discarded() {
         disk.get(DATA, b"c").is_err(),
         "newer writes do not hide the file"
     );
-    assert!(disk.discard_damaged(&file("b", "e")).unwrap());
-    assert_eq!(disk.rotten(), []);
+    assert!(disk.discard_corrupt_file(&file("b", "e")).unwrap());
+    assert_eq!(disk.all_corrupt_files(), []);
     assert_eq!(disk.get(DATA, b"c").unwrap(), None);
 }

@@ -19,7 +19,7 @@ fn options() -> Options {
     let mut families: Vec<_> = ["a", "b"].map(FamilyOptions::new).into();
     // Disable compression so that file offsets are predictable and every flipped byte matters.
     families[0].compression = Compression::None;
-    families[0].sorts_late = true;
+    families[0].lazy_sort = true;
     Options::new(families, BlockCache::new(1 << 20))
 }
 
@@ -29,7 +29,7 @@ const KILLED_DIRECTORY: &str = "YADKV_TEST_KILLED_DIRECTORY";
 const SYNCED: usize = 100;
 
 fn unlogged() -> Options {
-    let mut options = options().unlogged();
+    let mut options = options().without_wal();
     options.write_buffer_bytes = 4 << 20;
     options
 }
@@ -401,7 +401,7 @@ fn failed_write_poisons_the_engine() {
 fn compaction_applies_the_filter() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = options();
-    options.families[0].drop = Some(Arc::new(|found, _| found < key(50).as_bytes()));
+    options.families[0].compaction_filter = Some(Arc::new(|found, _| found < key(50).as_bytes()));
     let engine = Rocks::open(directory.path(), &options).unwrap();
     fill(&engine, 0..100);
     engine.flush().unwrap();
@@ -474,9 +474,9 @@ fn owned_snapshot_scans_do_not_fill_the_block_cache() {
         assert_eq!(seen, KEYS);
     };
     // Load the index and filter blocks first.
-    scan(&*engine.clone().hold());
+    scan(&*engine.clone().owned_snapshot());
     let before = cache.usage_bytes();
-    scan(&*engine.clone().hold());
+    scan(&*engine.clone().owned_snapshot());
     assert_eq!(cache.usage_bytes(), before);
     scan(&*engine.snapshot());
     let blocks = cache.usage_bytes() - before;
@@ -499,7 +499,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
         fill(&engine, 0..100);
         engine.flush().unwrap();
         engine.compact();
-        assert_eq!(engine.damaged().unwrap(), []);
+        assert_eq!(engine.corrupt_files().unwrap(), []);
     }
     let table = largest_table(&path);
     flip(&table, 200);
@@ -511,7 +511,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
             other => other.unwrap().is_none(),
         };
         let failing = (0..100).map(key).find(fails).unwrap();
-        let found = engine.damaged().unwrap();
+        let found = engine.corrupt_files().unwrap();
         let [file] = &found[..] else {
             panic!("expected one corrupt file: {found:?}");
         };
@@ -522,21 +522,21 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
     // After a restart, the file is known to be corrupt before any read, and compactions stay
     // disabled.
     let engine = Rocks::open(&path, &unlogged()).unwrap();
-    let file = engine.damaged().unwrap().remove(0);
+    let file = engine.corrupt_files().unwrap().remove(0);
     for round in 0..8 {
         engine
             .write(put(200 + round, 100), Durability::Synced)
             .unwrap();
     }
-    assert!(engine.discard_damaged(&file).unwrap());
-    assert_eq!(engine.damaged().unwrap(), []);
+    assert!(engine.discard_corrupt_file(&file).unwrap());
+    assert_eq!(engine.corrupt_files().unwrap(), []);
     assert!(!table.exists());
     assert_eq!(engine.get(A, &file.first).unwrap(), None);
     assert!(engine.get(Family(1), &file.first).unwrap().is_some());
     assert!(engine.get(A, key(203).as_bytes()).unwrap().is_some());
     drop(engine);
     let engine = Rocks::open(&path, &unlogged()).unwrap();
-    assert_eq!(engine.damaged().unwrap(), []);
+    assert_eq!(engine.corrupt_files().unwrap(), []);
     engine.compact();
     assert!(engine.get(A, key(207).as_bytes()).unwrap().is_some());
 }
@@ -552,7 +552,7 @@ fn largest_table(directory: &Path) -> PathBuf {
 
 #[test]
 fn ingested_files_are_placed_below_level_0() {
-    use yadkv_engine::Intake;
+    use yadkv_engine::Ingest;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     let engine = Rocks::open(&path, &unlogged()).unwrap();
@@ -570,8 +570,8 @@ fn ingested_files_are_placed_below_level_0() {
     let engine = Rocks::open(&path, &unlogged()).unwrap();
     let detected = (0..400).any(|number| engine.get(A, key(number).as_bytes()).is_err());
     assert!(detected);
-    let file = engine.damaged().unwrap().remove(0);
-    assert!(engine.discard_damaged(&file).unwrap(), "{file:?}");
+    let file = engine.corrupt_files().unwrap().remove(0);
+    assert!(engine.discard_corrupt_file(&file).unwrap(), "{file:?}");
 }
 
 #[test]
@@ -583,7 +583,7 @@ fn range_size_is_estimated_from_sst_metadata() {
     options.write_buffer_bytes = 16 << 20;
     let engine = Rocks::open(directory.path(), &options).unwrap();
     let extent = |start: &str, end: &str| {
-        let found = engine.extent(A, start.as_bytes(), end.as_bytes());
+        let found = engine.approximate_size(A, start.as_bytes(), end.as_bytes());
         found.unwrap()
     };
     // These values are highly compressible.
@@ -628,7 +628,7 @@ fn engine_reports_a_compaction_backlog() {
     for number in 0..15 {
         engine.write(put(number, 10), Durability::Synced).unwrap();
     }
-    assert!(!engine.is_behind());
+    assert!(!engine.has_compaction_backlog());
     engine.write(put(15, 10), Durability::Synced).unwrap();
-    assert!(engine.is_behind());
+    assert!(engine.has_compaction_backlog());
 }

@@ -18,10 +18,10 @@ use std::error::Error;
 use std::fmt::Write;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Direction, Durability, Engine, Family, Intake, Snapshot, WriteBatch};
+use yadkv_engine::{Direction, Durability, Engine, Family, Ingest, Snapshot, WriteBatch};
 
-trait TestEngine: Engine + Intake {}
-impl<T: Engine + Intake> TestEngine for T {}
+trait TestEngine: Engine + Ingest {}
+impl<T: Engine + Ingest> TestEngine for T {}
 
 const FAMILIES: usize = 2;
 
@@ -55,7 +55,7 @@ impl Host for RocksHost {
             std::mem::forget(before);
         }
         let families = (0..FAMILIES).map(|family| FamilyOptions {
-            sorts_late: family == 0,
+            lazy_sort: family == 0,
             ..FamilyOptions::new(format!("f{family}"))
         });
         let options = Options::new(families.collect(), BlockCache::new(1 << 20)).verified();

@@ -117,12 +117,12 @@ impl Meters {
     }
 
     /// Registers a latency histogram with 22 doubling buckets from 10 µs to 21 s.
-    pub fn times(&self, about: About) -> Result<Histogram, Error> {
+    pub fn latency(&self, about: About) -> Result<Histogram, Error> {
         let opts = self.histogram(about, times()?);
         self.add(Kind::Histogram, about, None, Histogram::with_opts(opts)?)
     }
 
-    pub fn times_by(&self, about: About, label: &'static str) -> Result<HistogramVec, Error> {
+    pub fn latency_by(&self, about: About, label: &'static str) -> Result<HistogramVec, Error> {
         let made = HistogramVec::new(self.histogram(about, times()?), &[label])?;
         self.add(Kind::Histogram, about, Some(label), made)
     }
@@ -134,7 +134,7 @@ impl Meters {
     }
 
     /// Registers a callback that updates metrics before each scrape. It must not block.
-    pub fn before_text(&self, refresh: impl Fn() + Send + Sync + 'static) {
+    pub fn on_scrape(&self, refresh: impl Fn() + Send + Sync + 'static) {
         self.refreshes.lock().push(Box::new(refresh));
     }
 
@@ -185,7 +185,7 @@ fn times() -> Result<Vec<f64>, Error> {
 }
 
 /// Converts a number to a gauge value, saturating at `i64::MAX`.
-pub fn level(number: impl TryInto<i64>) -> i64 {
+pub fn gauge_value(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }
 
@@ -213,7 +213,7 @@ mod tests {
         let depth = about("depth", "Puts that wait.", "Is there too much to do?");
         let depth = meters.gauge(depth).expect("a new name");
         puts.with_label_values(&["ok"]).inc_by(2);
-        meters.before_text(move || depth.set(7));
+        meters.on_scrape(move || depth.set(7));
         let text = meters.text().expect("text");
         assert!(
             text.contains("yadkv_test_puts_total{end=\"ok\"} 2"),

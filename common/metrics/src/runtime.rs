@@ -1,6 +1,6 @@
 //! Metrics of the tokio runtime.
 
-use crate::{Error, Meters, about, catch_up_micros, level};
+use crate::{Error, Meters, about, catch_up_micros, gauge_value};
 use tokio::runtime::Handle;
 
 impl Meters {
@@ -25,10 +25,10 @@ impl Meters {
         let Ok(runtime) = Handle::try_current() else {
             return Ok(());
         };
-        self.before_text(move || {
+        self.on_scrape(move || {
             let now = runtime.metrics();
-            tasks.set(level(now.num_alive_tasks()));
-            queue.set(level(now.global_queue_depth()));
+            tasks.set(gauge_value(now.num_alive_tasks()));
+            queue.set(gauge_value(now.global_queue_depth()));
             let times = (0..now.num_workers()).map(|one| now.worker_total_busy_duration(one));
             let micros = times.map(|time| time.as_micros()).sum::<u128>();
             catch_up_micros(&busy, u64::try_from(micros).unwrap_or(u64::MAX));

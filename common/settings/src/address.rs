@@ -8,7 +8,7 @@ use std::net::IpAddr;
 /// An address that cannot be advertised.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} = {value} is not allowed: use {allowed}")]
-pub struct Unusable {
+pub struct InvalidAddress {
     /// Dotted name of the setting.
     pub field: String,
     pub value: String,
@@ -17,11 +17,15 @@ pub struct Unusable {
 
 /// Returns `advertise_addr` if it is set, and otherwise the listen address, whose port may still
 /// be 0. `section` names the settings in errors.
-pub fn told(section: &str, advertised: &str, listened: &str) -> Result<String, Unusable> {
+pub fn advertised(
+    section: &str,
+    advertised: &str,
+    listened: &str,
+) -> Result<String, InvalidAddress> {
     if !advertised.is_empty() {
         return reachable(&format!("{section}.advertise_addr"), advertised);
     }
-    let unusable = |allowed: String| Unusable {
+    let unusable = |allowed: String| InvalidAddress {
         field: format!("{section}.addr"),
         value: listened.to_owned(),
         allowed,
@@ -36,11 +40,11 @@ pub fn told(section: &str, advertised: &str, listened: &str) -> Result<String, U
 }
 
 /// Checks that an address has a non-wildcard host and a non-zero port.
-pub fn reachable(field: &str, address: &str) -> Result<String, Unusable> {
+pub fn reachable(field: &str, address: &str) -> Result<String, InvalidAddress> {
     let fits = |(host, port): (&str, u16)| port != 0 && !is_wildcard(host);
     match split_host_port(address).is_some_and(fits) {
         true => Ok(address.to_owned()),
-        false => Err(Unusable {
+        false => Err(InvalidAddress {
             field: field.to_owned(),
             value: address.to_owned(),
             allowed: "a host:port that other hosts can reach".to_owned(),
@@ -66,13 +70,13 @@ mod tests {
     #[test]
     fn a_wildcard_address_is_never_advertised() {
         for wildcard in ["0.0.0.0:2379", "[::]:2379"] {
-            let refused = told("pd", "", wildcard).map_err(|error| error.to_string());
+            let refused = advertised("pd", "", wildcard).map_err(|error| error.to_string());
             let text = refused.expect_err("a wildcard is rejected");
             assert!(text.contains("--set=pd.advertise_addr=HOST:PORT"), "{text}");
-            assert_eq!(told("pd", "db1:7", wildcard), Ok("db1:7".to_owned()));
-            assert!(told("pd", wildcard, "db1:7").is_err());
+            assert_eq!(advertised("pd", "db1:7", wildcard), Ok("db1:7".to_owned()));
+            assert!(advertised("pd", wildcard, "db1:7").is_err());
         }
-        assert_eq!(told("pd", "", "[::1]:0"), Ok("[::1]:0".to_owned()));
+        assert_eq!(advertised("pd", "", "[::1]:0"), Ok("[::1]:0".to_owned()));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Changes are serialized and atomic. Each one is parsed like a configuration file, validated
 //! together with the other settings, applied by the server, and only then published to watchers.
 
-use crate::written::Written;
+use crate::written::Assignment;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -33,7 +33,7 @@ macro_rules! changeable {
 
 /// A rejected change, none of which was applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ChangeError {
     #[error("{0} is not a setting of this server: `yadkv ctl config show` lists them")]
     Unknown(String),
     /// The setting cannot be changed online.
@@ -69,18 +69,19 @@ pub struct Row {
 
 /// Applies a new configuration, given the names that changed. Returns a message that says how long
 /// the change lasts.
-pub type Tell<C> =
-    dyn Fn(C, Vec<String>) -> BoxFuture<'static, Result<&'static str, Refusal>> + Send + Sync;
+pub type Apply<C> =
+    dyn Fn(C, Vec<String>) -> BoxFuture<'static, Result<&'static str, ChangeError>> + Send + Sync;
 
 /// The message for a change that is not persisted.
-pub const LASTS: &str = "until the server restarts; add it to the configuration file to keep it";
+pub const UNTIL_RESTART: &str =
+    "until the server restarts; add it to the configuration file to keep it";
 
 pub struct Live<C: 'static> {
     start: C,
     now: watch::Sender<C>,
     changeable: &'static [Changeable<C>],
     validate: fn(&C) -> Result<(), String>,
-    apply: Box<Tell<C>>,
+    apply: Box<Apply<C>>,
     one: Mutex<()>,
 }
 
@@ -90,7 +91,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         start: C,
         changeable: &'static [Changeable<C>],
         validate: fn(&C) -> Result<(), String>,
-        apply: Box<Tell<C>>,
+        apply: Box<Apply<C>>,
     ) -> Self {
         Self {
             now: watch::Sender::new(start.clone()),
@@ -109,8 +110,8 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
 
     /// Returns all settings, sorted by name.
     pub fn show(&self) -> Result<Vec<Row>, serde_json::Error> {
-        let start = named(&self.start)?;
-        let now = named(&*self.now.borrow())?;
+        let start = flatten(&self.start)?;
+        let now = flatten(&*self.now.borrow())?;
         let rows = now.into_iter().zip(start);
         let row = |((name, value), (_, start)): ((String, Value), (String, Value))| Row {
             online: self.find(&name).is_some(),
@@ -123,13 +124,13 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
 
     /// Applies all the settings or none, and returns how long the change lasts. For a repeated
     /// name, the last value wins.
-    pub async fn change(&self, wanted: &[Written]) -> Result<&'static str, Refusal> {
+    pub async fn change(&self, wanted: &[Assignment]) -> Result<&'static str, ChangeError> {
         let _one = self.one.lock().await;
         let mut changed = self.now.borrow().clone();
         for written in wanted {
             self.assign(written, &mut changed)?;
         }
-        (self.validate)(&changed).map_err(Refusal::Range)?;
+        (self.validate)(&changed).map_err(ChangeError::Range)?;
         let names = wanted.iter().map(|written| written.name.clone());
         let lasts = (self.apply)(changed.clone(), names.collect()).await?;
         self.now.send_replace(changed);
@@ -140,26 +141,26 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
     /// on this server, has its startup value. Unknown settings are ignored.
     pub async fn follow<F>(
         &self,
-        shared: &[Written],
+        shared: &[Assignment],
         is_shared: fn(&str) -> bool,
         apply: impl FnOnce(C) -> F,
-    ) -> Result<(), Refusal>
+    ) -> Result<(), ChangeError>
     where
-        F: Future<Output = Result<(), Refusal>>,
+        F: Future<Output = Result<(), ChangeError>>,
     {
         let _one = self.one.lock().await;
         let mut changed = self.now.borrow().clone();
         for setting in self.changeable.iter().filter(|one| is_shared(one.name)) {
             (setting.take)(&mut changed, &self.start);
         }
-        let taken = |settings: &[Written], changed: &C| {
+        let taken = |settings: &[Assignment], changed: &C| {
             let mut with = changed.clone();
             let assigned = settings
                 .iter()
                 .try_for_each(|one| self.assign(one, &mut with));
             assigned?;
-            (self.validate)(&with).map_err(Refusal::Range)?;
-            Ok::<C, Refusal>(with)
+            (self.validate)(&with).map_err(ChangeError::Range)?;
+            Ok::<C, ChangeError>(with)
         };
         // Some values are valid only in combination, so try them together first.
         match taken(shared, &changed) {
@@ -183,17 +184,17 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
     }
 
     /// Parses one setting and stores it in `changed`.
-    fn assign(&self, written: &Written, changed: &mut C) -> Result<(), Refusal> {
+    fn assign(&self, written: &Assignment, changed: &mut C) -> Result<(), ChangeError> {
         let name = written.name.clone();
         let value = match &written.value {
             toml::Value::String(text) => text.clone(),
             other => other.to_string(),
         };
         let Some(setting) = self.find(&name) else {
-            let known = named(&self.start).unwrap_or_default();
+            let known = flatten(&self.start).unwrap_or_default();
             return Err(match known.iter().any(|(known, _)| *known == name) {
-                true => Refusal::Restart { name, value },
-                false => Refusal::Unknown(name),
+                true => ChangeError::Restart { name, value },
+                false => ChangeError::Unknown(name),
             });
         };
         let mut file = Table::new();
@@ -201,7 +202,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
             Ok(()) => file.try_into::<C>().map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        let read = read.map_err(|reason| Refusal::Value {
+        let read = read.map_err(|reason| ChangeError::Value {
             name,
             value,
             // The first line of a TOML error holds the cause.
@@ -213,7 +214,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
 }
 
 /// Flattens a configuration into `section.field` names and values.
-pub fn named<C: Serialize>(config: &C) -> Result<Vec<(String, Value)>, serde_json::Error> {
+pub fn flatten<C: Serialize>(config: &C) -> Result<Vec<(String, Value)>, serde_json::Error> {
     let Value::Object(sections) = serde_json::to_value(config)? else {
         return Ok(Vec::new());
     };
@@ -252,7 +253,7 @@ pub(crate) mod tests {
     }
 
     /// Creates a configuration in which `lag` must be at least `log`.
-    pub(crate) fn live(apply: Box<Tell<Config>>) -> Live<Config> {
+    pub(crate) fn live(apply: Box<Apply<Config>>) -> Live<Config> {
         let validate = |config: &Config| match config.region.lag >= config.region.log {
             true => Ok(()),
             false => Err("region.lag: at least region.log".into()),
@@ -265,14 +266,14 @@ pub(crate) mod tests {
         )
     }
 
-    pub(crate) fn accept_all() -> Box<Tell<Config>> {
-        Box::new(|_, _| Box::pin(async { Ok(LASTS) }))
+    pub(crate) fn accept_all() -> Box<Apply<Config>> {
+        Box::new(|_, _| Box::pin(async { Ok(UNTIL_RESTART) }))
     }
 
-    fn written(texts: &[&str]) -> Vec<Written> {
+    fn written(texts: &[&str]) -> Vec<Assignment> {
         texts
             .iter()
-            .map(|text| Written::parse(text).unwrap())
+            .map(|text| Assignment::parse(text).unwrap())
             .collect()
     }
 
@@ -341,19 +342,19 @@ pub(crate) mod tests {
     async fn a_change_that_fails_to_apply_is_not_published() {
         let busy = Arc::new(AtomicBool::new(true));
         let asked = busy.clone();
-        let apply = move |_: Config, _| -> BoxFuture<'static, Result<&'static str, Refusal>> {
+        let apply = move |_: Config, _| -> BoxFuture<'static, Result<&'static str, ChangeError>> {
             let busy = asked.load(Ordering::Relaxed);
             Box::pin(async move {
                 match busy {
-                    true => Err(Refusal::Busy("later".into())),
-                    false => Ok(LASTS),
+                    true => Err(ChangeError::Busy("later".into())),
+                    false => Ok(UNTIL_RESTART),
                 }
             })
         };
         let live = live(Box::new(apply));
         let wanted = written(&["region.lag=9"]);
         let refused = live.change(&wanted).await;
-        assert_eq!(refused, Err(Refusal::Busy("later".into())));
+        assert_eq!(refused, Err(ChangeError::Busy("later".into())));
         assert_eq!(live.watch().borrow().region.lag, 0);
         busy.store(false, Ordering::Relaxed);
         live.change(&wanted).await.unwrap();

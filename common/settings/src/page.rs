@@ -5,9 +5,9 @@
 //! 400 if it is invalid, 403 if the client is not [local](crate::local), and 503 if the server is
 //! busy.
 
-use crate::live::{Live, Refusal, Row};
+use crate::live::{ChangeError, Live, Row};
 use crate::local::LocalOnly;
-use crate::written::Written;
+use crate::written::Assignment;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
 use axum::routing::{get, put};
@@ -65,9 +65,9 @@ where
     let changed = tokio::spawn(changing).await;
     let changed =
         changed.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let (rows, lasts) = changed.map_err(|refusal: Refusal| {
+    let (rows, lasts) = changed.map_err(|refusal: ChangeError| {
         let code = match refusal {
-            Refusal::Busy(_) => StatusCode::SERVICE_UNAVAILABLE,
+            ChangeError::Busy(_) => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
         };
         (code, format!("{refusal}\n"))
@@ -76,19 +76,19 @@ where
 }
 
 /// Parses a request body.
-fn settings(body: &str) -> Result<Vec<Written>, String> {
+fn settings(body: &str) -> Result<Vec<Assignment>, String> {
     let body = body.trim();
-    let wanted: Vec<Written> = match body.starts_with('{') {
+    let wanted: Vec<Assignment> = match body.starts_with('{') {
         true => {
             let table: toml::Table =
                 serde_json::from_str(body).map_err(|error| error.to_string())?;
-            let written = |(name, value)| Written { name, value };
+            let written = |(name, value)| Assignment { name, value };
             table.into_iter().map(written).collect()
         }
         false => body
             .split(['\n', '&'])
             .filter(|part| !part.trim().is_empty())
-            .map(|part| Written::parse(part).map_err(|error| error.to_string()))
+            .map(|part| Assignment::parse(part).map_err(|error| error.to_string()))
             .collect::<Result<_, _>>()?,
     };
     match wanted.is_empty() {

@@ -3,7 +3,7 @@
 use toml::{Table, Value};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WrittenError {
+pub enum ParseError {
     #[error("{0}: use KEY=VALUE")]
     NoValue(String),
     #[error("{0}: names look like section.field")]
@@ -14,18 +14,18 @@ pub enum WrittenError {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Written {
+pub struct Assignment {
     /// `section.field`.
     pub name: String,
     pub value: Value,
 }
 
-impl Written {
-    pub fn parse(text: &str) -> Result<Self, WrittenError> {
+impl Assignment {
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
         let (name, value) = split(text)?;
         let (name, value) = (name.trim(), value.trim());
         if !name.contains('.') {
-            return Err(WrittenError::NoSection(text.into()));
+            return Err(ParseError::NoSection(text.into()));
         }
         Ok(Self {
             name: name.into(),
@@ -34,24 +34,24 @@ impl Written {
     }
 
     /// Stores the value in a parsed configuration file, overriding any existing one.
-    pub fn put(self, table: &mut Table) -> Result<(), WrittenError> {
+    pub fn put(self, table: &mut Table) -> Result<(), ParseError> {
         let Some((section, field)) = self.name.split_once('.') else {
-            return Err(WrittenError::NoSection(self.name));
+            return Err(ParseError::NoSection(self.name));
         };
         let section = table
             .entry(section)
             .or_insert_with(|| Value::Table(Table::new()));
         let Value::Table(section) = section else {
-            return Err(WrittenError::NoTable(self.name));
+            return Err(ParseError::NoTable(self.name));
         };
         section.insert(field.into(), self.value);
         Ok(())
     }
 }
 
-pub fn split(text: &str) -> Result<(&str, &str), WrittenError> {
+pub fn split(text: &str) -> Result<(&str, &str), ParseError> {
     text.split_once('=')
-        .ok_or_else(|| WrittenError::NoValue(text.into()))
+        .ok_or_else(|| ParseError::NoValue(text.into()))
 }
 
 /// Parses a TOML value and falls back to a string, so that sizes and durations need no quotes.
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn values_are_those_of_a_file_or_text() {
-        let value = |text| Written::parse(text).unwrap().value;
+        let value = |text| Assignment::parse(text).unwrap().value;
         assert_eq!(value("region.split_keys=16"), Value::Integer(16));
         assert_eq!(
             value("region.split_size = 1MiB"),
@@ -82,7 +82,7 @@ mod tests {
         let two = value("store.addr=1\nx = 2");
         assert_eq!(two, Value::String("1\nx = 2".into()));
         for bad in ["store.addr", "addr=1"] {
-            assert!(Written::parse(bad).is_err(), "{bad}");
+            assert!(Assignment::parse(bad).is_err(), "{bad}");
         }
     }
 }

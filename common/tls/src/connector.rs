@@ -4,7 +4,7 @@
 //! name or address. The caller sets the connect timeout.
 
 use crate::connection::{Dialled, buffered};
-use crate::{Connection, Speaks, Tls, words};
+use crate::{Connection, Protocol, Tls, words};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -40,14 +40,14 @@ pub enum ConnectError {
 #[derive(Clone, Debug)]
 pub struct Connector {
     tls: Tls,
-    protocol: Speaks,
+    protocol: Protocol,
     tcp: HttpConnector,
     /// The reason why the server rejected the last connection, if it did.
     refusal: Arc<Mutex<Option<String>>>,
 }
 
 impl Connector {
-    pub(crate) fn new(tls: Tls, protocol: Speaks) -> Self {
+    pub(crate) fn new(tls: Tls, protocol: Protocol) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         tcp.enforce_http(false);

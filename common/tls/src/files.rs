@@ -3,7 +3,7 @@
 //! The files are used only if all of them load. The process's own certificate must be valid now,
 //! but the dates of CA certificates are not checked.
 
-use crate::{ClientAuth, Settings, Speaks};
+use crate::{ClientAuth, Protocol, Settings};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
@@ -48,11 +48,11 @@ pub enum LoadError {
 pub(crate) struct PerProtocol<T>([Arc<T>; 4]);
 
 impl<T> PerProtocol<T> {
-    fn new(make: impl Fn(Speaks) -> T) -> Self {
-        Self(Speaks::ALL.map(|protocol| Arc::new(make(protocol))))
+    fn new(make: impl Fn(Protocol) -> T) -> Self {
+        Self(Protocol::ALL.map(|protocol| Arc::new(make(protocol))))
     }
 
-    pub(crate) fn of(&self, protocol: Speaks) -> Arc<T> {
+    pub(crate) fn of(&self, protocol: Protocol) -> Arc<T> {
         self.0[protocol as usize].clone()
     }
 }
@@ -214,7 +214,7 @@ fn server(
         let builder = match (settings.client_auth, protocol) {
             (ClientAuth::None, _) => builder.with_no_client_auth(),
             // Only ports that serve HTTP have probe endpoints.
-            (ClientAuth::ExceptProbes, Speaks::Pages | Speaks::Both) => {
+            (ClientAuth::ExceptProbes, Protocol::Http | Protocol::Both) => {
                 builder.with_client_cert_verifier(lenient.clone())
             }
             (ClientAuth::Required | ClientAuth::ExceptProbes, _) => {

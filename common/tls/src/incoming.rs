@@ -7,7 +7,7 @@
 #[cfg(feature = "axum")]
 use crate::Caller;
 use crate::connection::buffered;
-use crate::{Connection, Pace, Speaks, Tls, words};
+use crate::{Connection, LogThrottle, Protocol, Tls, words};
 use futures::Stream;
 use rustls::ServerConfig;
 use std::io;
@@ -46,19 +46,19 @@ enum Failure {
 pub struct Incoming {
     listener: TcpListener,
     tls: Tls,
-    protocol: Speaks,
+    protocol: Protocol,
     handshakes: JoinSet<HandshakeResult>,
-    warnings: Pace,
+    warnings: LogThrottle,
 }
 
 impl Incoming {
-    pub(crate) fn new(listener: TcpListener, tls: Tls, protocol: Speaks) -> Self {
+    pub(crate) fn new(listener: TcpListener, tls: Tls, protocol: Protocol) -> Self {
         Self {
             listener,
             tls,
             protocol,
             handshakes: JoinSet::new(),
-            warnings: Pace::default(),
+            warnings: LogThrottle::default(),
         }
     }
 
@@ -97,7 +97,7 @@ impl Incoming {
                     };
                     // A failure costs only latency.
                     let _ = stream.set_nodelay(true);
-                    if !self.tls.is_on() && self.protocol != Speaks::Grpc {
+                    if !self.tls.is_on() && self.protocol != Protocol::Grpc {
                         return (Connection::plain(stream), peer);
                     }
                     let (tls, protocol) = (self.tls.clone(), self.protocol);
@@ -141,7 +141,7 @@ async fn back_off_after(error: &io::Error) {
     tokio::time::sleep(ACCEPT_BACKOFF).await;
 }
 
-async fn handshake(tls: Tls, protocol: Speaks, stream: TcpStream) -> Result<Connection, Failure> {
+async fn handshake(tls: Tls, protocol: Protocol, stream: TcpStream) -> Result<Connection, Failure> {
     let handshake_result = tokio::time::timeout(HANDSHAKE_TIMEOUT, async {
         let Some(loaded) = tls.current().await else {
             return detect_protocol(stream).await;

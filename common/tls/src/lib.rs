@@ -24,17 +24,17 @@ pub use connection::{Caller, Connection};
 pub use connector::{ConnectError, Connector};
 pub use files::LoadError;
 pub use incoming::Incoming;
-pub use pace::Pace;
+pub use pace::LogThrottle;
 pub use reload::{Tls, host_and_port};
 pub use settings::{ClientAuth, Settings};
 
 /// The application protocol of a connection, negotiated with ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Speaks {
-    /// gRPC over HTTP/2. A gRPC listener also accepts [`Speaks::Peers`].
+pub enum Protocol {
+    /// gRPC over HTTP/2. A gRPC listener also accepts [`Protocol::Peers`].
     Grpc,
     /// HTTP/1.1.
-    Pages,
+    Http,
     /// gRPC or HTTP/1.1, at the client's choice.
     Both,
     /// The store-to-store protocol, which does not use HTTP.
@@ -46,14 +46,14 @@ pub const PEERS_FIRST: u8 = b'Y';
 /// The ALPN name of the store-to-store protocol.
 const PEERS: &str = "yadkv-peers";
 
-impl Speaks {
-    const ALL: [Self; 4] = [Self::Grpc, Self::Pages, Self::Both, Self::Peers];
+impl Protocol {
+    const ALL: [Self; 4] = [Self::Grpc, Self::Http, Self::Both, Self::Peers];
 
     /// Returns the ALPN names that a listener accepts.
     fn accepted(self) -> Vec<Vec<u8>> {
         match self {
             Self::Grpc => names(&["h2", PEERS]),
-            Self::Pages => names(&["http/1.1"]),
+            Self::Http => names(&["http/1.1"]),
             Self::Both => names(&["h2", "http/1.1"]),
             Self::Peers => names(&[PEERS]),
         }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct LogThrottle {
     last: Option<Instant>,
     suppressed: u64,
 }
 
-impl Pace {
+impl LogThrottle {
     /// Returns `None` to suppress a warning. Otherwise returns the number suppressed since the last
     /// one.
     pub fn warn(&mut self) -> Option<u64> {

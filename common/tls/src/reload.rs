@@ -7,7 +7,7 @@
 //! One check runs at a time, on a blocking thread, so a hung disk stalls only one handshake.
 
 use crate::files::{LoadError, LoadedConfig};
-use crate::{ClientAuth, Connector, Incoming, Settings, Speaks};
+use crate::{ClientAuth, Connector, Incoming, Protocol, Settings};
 use arc_swap::ArcSwap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -123,23 +123,23 @@ impl Tls {
     }
 
     /// Wraps a listener.
-    pub fn incoming(&self, listener: TcpListener, protocol: Speaks) -> Incoming {
+    pub fn incoming(&self, listener: TcpListener, protocol: Protocol) -> Incoming {
         Incoming::new(listener, self.clone(), protocol)
     }
 
     /// Returns a connector for gRPC.
     pub fn connector(&self) -> Connector {
-        Connector::new(self.clone(), Speaks::Grpc)
+        Connector::new(self.clone(), Protocol::Grpc)
     }
 
     /// Returns a connector for the store-to-store protocol.
     pub fn peers(&self) -> Connector {
-        Connector::new(self.clone(), Speaks::Peers)
+        Connector::new(self.clone(), Protocol::Peers)
     }
 
     /// Returns a connector for HTTP/1.1.
     pub fn pages(&self) -> Connector {
-        Connector::new(self.clone(), Speaks::Pages)
+        Connector::new(self.clone(), Protocol::Http)
     }
 
     /// Returns the endpoint for a `host:port` or URL, for use with [`Tls::connector`].

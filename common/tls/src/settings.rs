@@ -75,7 +75,7 @@ impl Settings {
         }
     }
 
-    pub fn interval_is_fine(&self) -> bool {
+    pub fn has_valid_interval(&self) -> bool {
         (Self::RELOAD_INTERVAL_MIN..=Self::RELOAD_INTERVAL_MAX).contains(&self.reload_interval)
     }
 

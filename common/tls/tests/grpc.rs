@@ -12,12 +12,12 @@ use tonic::transport::Server;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use yadkv_tls::authority::Authority;
-use yadkv_tls::{Speaks, Tls, words};
+use yadkv_tls::{Protocol, Tls, words};
 
 async fn serve(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let incoming = tls.incoming(listener, Speaks::Grpc).into_stream();
+    let incoming = tls.incoming(listener, Protocol::Grpc).into_stream();
     let (_, health) = tonic_health::server::health_reporter();
     tokio::spawn(
         Server::builder()

@@ -8,7 +8,7 @@ use support::{CertDir, DAY, authority, pair, serve, talk, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use yadkv_tls::authority::Authority;
-use yadkv_tls::{ClientAuth, PEERS_FIRST, Settings, Speaks, Tls};
+use yadkv_tls::{ClientAuth, PEERS_FIRST, Protocol, Settings, Tls};
 
 #[tokio::test]
 async fn certificates_of_the_same_ca_are_accepted() {
@@ -189,7 +189,7 @@ async fn peers_and_clients_come_to_one_port() {
     let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     for tls in [Tls::server(&settings).unwrap(), Tls::off()] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut incoming = tls.incoming(listener, Speaks::Grpc);
+        let mut incoming = tls.incoming(listener, Protocol::Grpc);
         let address = incoming.local_addr().unwrap().to_string();
         let _silent = TcpStream::connect(&address).await.unwrap();
         for (connector, first, of_peer) in [
@@ -229,7 +229,7 @@ fn a_connection_that_has_moved_outlives_the_runtime_that_accepted_it() {
             };
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();
-            let mut incoming = tls.incoming(listener, Speaks::Grpc);
+            let mut incoming = tls.incoming(listener, Protocol::Grpc);
             let dialled = async {
                 let mut far = tls.peers().dial(&address).await.unwrap();
                 far.write_all(&[PEERS_FIRST, 1]).await.unwrap();

@@ -15,7 +15,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use yadkv_tls::admit::{PROBES, admit};
 use yadkv_tls::authority::Authority;
-use yadkv_tls::{Caller, ClientAuth, Settings, Speaks, Tls};
+use yadkv_tls::{Caller, ClientAuth, Protocol, Settings, Tls};
 
 fn pages() -> Router {
     let pages = PROBES.iter().fold(Router::new(), |pages, path| {
@@ -28,7 +28,7 @@ fn pages() -> Router {
 async fn alone(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let incoming = tls.incoming(listener, Speaks::Pages);
+    let incoming = tls.incoming(listener, Protocol::Http);
     let app = pages().layer(axum::middleware::from_fn(admit));
     let app = app.into_make_service_with_connect_info::<Caller>();
     tokio::spawn(async move { axum::serve(incoming, app).await });
@@ -43,7 +43,7 @@ async fn beside_grpc(tls: &Tls) -> SocketAddr {
     let routes = Routes::new(health).into_axum_router();
     let routes = routes.merge(pages());
     let routes = routes.layer(axum::middleware::from_fn(admit));
-    let incoming = tls.incoming(listener, Speaks::Both).into_stream();
+    let incoming = tls.incoming(listener, Protocol::Both).into_stream();
     let server = Server::builder()
         .accept_http1(true)
         .add_routes(Routes::from(routes));
@@ -129,7 +129,7 @@ async fn a_grpc_only_port_always_requires_a_certificate() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (_, health) = tonic_health::server::health_reporter();
-    let incoming = server.incoming(listener, Speaks::Grpc).into_stream();
+    let incoming = server.incoming(listener, Protocol::Grpc).into_stream();
     let service = Server::builder().add_service(health);
     tokio::spawn(service.serve_with_incoming(incoming));
     let known = dir.client("known", &ca.pem(), Some(&pair(&ca)));

@@ -159,7 +159,7 @@ mod tests {
     fn known(name: &'static str) -> Known {
         let meters = Meters::new("yadkv_test");
         meters
-            .times_by(about(name, "Times.", "Is it slow?"), "call")
+            .latency_by(about(name, "Times.", "Is it slow?"), "call")
             .unwrap();
         meters
             .gauge(about("level", "A level.", "Is it high?"))

@@ -36,7 +36,7 @@ pub fn fixed_boundaries() -> Vec<Bytes> {
 }
 
 /// Returns all initial boundaries, sorted and deduplicated.
-pub fn borders(configured: &[Bytes]) -> Vec<Bytes> {
+pub fn boundaries(configured: &[Bytes]) -> Vec<Bytes> {
     let all: BTreeSet<Bytes> = fixed_boundaries()
         .into_iter()
         .chain(configured.iter().map(codec::shown_border))
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn first_regions_tile_and_use_each_id_once() {
-        let borders = borders(&[Bytes::from_static(b"m"), encode(&[b'x', 0, 0, 0])]);
+        let borders = boundaries(&[Bytes::from_static(b"m"), encode(&[b'x', 0, 0, 0])]);
         assert_eq!(borders.len(), 6);
         let stores = [StoreId(1), StoreId(2), StoreId(3)];
         let first = initial_regions(&borders, &stores, 10, 0);

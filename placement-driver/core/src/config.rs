@@ -54,7 +54,7 @@ pub struct MemberAddress {
     /// The URL for other members, in the same form.
     pub peer_url: String,
     /// True for a new member that replicates the state but does not vote yet.
-    pub learns: bool,
+    pub is_learner: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -314,7 +314,11 @@ impl Config {
 
     fn validate_members(&self) -> Result<(), ConfigError> {
         let count = self.members.len();
-        let voting = self.members.iter().filter(|member| !member.learns).count();
+        let voting = self
+            .members
+            .iter()
+            .filter(|member| !member.is_learner)
+            .count();
         if !(1..=VOTERS_MAX).contains(&voting) {
             return Err(ConfigError::value("members", voting, "1 to 7 members"));
         }
@@ -483,7 +487,7 @@ mod tests {
             name: format!("pd{id}"),
             client_url: format!("http://pd{id}:2379"),
             peer_url: format!("http://pd{id}:2379"),
-            learns: false,
+            is_learner: false,
         });
         Config::new(PeerId(1), members.collect(), 1, 1)
     }

@@ -6,7 +6,7 @@ use yadkv_proto::id::{ClusterId, Index};
 
 /// The reason why a request failed. It had no effect, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum RequestError {
     /// Retry at the leader (gRPC `UNAVAILABLE`, unless the server forwards the request).
     #[error("not leader{}", leader.as_ref().map(|url| format!(", the leader is {url}")).unwrap_or_default())]
     NotLeader {

@@ -59,13 +59,13 @@ pub use config::{
     BootstrapConfig, CHUNK_BYTES_MAX, Config, ConfigError, GcConfig, LogConfig, MemberAddress,
     OnlineConfig, ScheduleConfig,
 };
-pub use error::{Fatal, OpenError, Refusal};
+pub use error::{Fatal, OpenError, RequestError};
 pub use member::{Input, Leadership, Member};
 pub use replica::group::GROUP;
-pub use replica::incarnation::Standing;
+pub use replica::incarnation::MemberStatus;
 pub use replica::ready::Round;
 pub use replica::snapshot::SnapshotStats;
 pub use service::call::{
-    AdminReply, ExplainReply, Order, OverviewReply, RegionsReply, Reply, StoreOrder,
+    AdminCommand, AdminReply, ExplainReply, OverviewReply, RegionsReply, Reply, StoreCommand,
 };
 pub use service::query::overview::Overview;

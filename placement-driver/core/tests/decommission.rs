@@ -4,7 +4,7 @@
 mod harness;
 
 use harness::Harness;
-use yadkv_placement_core::{Order, StoreOrder};
+use yadkv_placement_core::{AdminCommand, StoreCommand};
 use yadkv_proto::id::StoreId;
 use yadkv_proto::storagepb::{Place, Rule};
 use yadkv_proto::yadkvpb::SetRuleRequest;
@@ -33,8 +33,8 @@ fn started(rule: Rule) -> (Harness, Vec<u64>) {
     (harness, stores)
 }
 
-fn order(harness: &mut Harness, store: u64, order: StoreOrder) -> Result<(), String> {
-    let response = harness.admin(1, Order::Store(StoreId(store), order));
+fn order(harness: &mut Harness, store: u64, order: StoreCommand) -> Result<(), String> {
+    let response = harness.admin(1, AdminCommand::Store(StoreId(store), order));
     response.map_err(|error| error.to_string())
 }
 
@@ -59,11 +59,11 @@ fn a_store_that_a_rule_needs_stays() {
             "rule pinned needs store {}: its {role} require",
             stores[needed]
         );
-        for kind in [StoreOrder::Remove, StoreOrder::Drain] {
+        for kind in [StoreCommand::Remove, StoreCommand::Drain] {
             let error = order(&mut harness, stores[needed], kind).unwrap_err();
             assert!(error.contains(&expected), "{error}");
         }
-        assert_eq!(order(&mut harness, stores[4], StoreOrder::Remove), Ok(()));
+        assert_eq!(order(&mut harness, stores[4], StoreCommand::Remove), Ok(()));
     }
 }
 
@@ -74,9 +74,9 @@ fn a_store_can_go_once_it_has_a_replacement_or_is_unresponsive() {
         ..Rule::default()
     });
     harness.register_stores(&["a"]);
-    assert_eq!(order(&mut harness, stores[0], StoreOrder::Remove), Ok(()));
-    assert!(order(&mut harness, stores[1], StoreOrder::Remove).is_err());
+    assert_eq!(order(&mut harness, stores[0], StoreCommand::Remove), Ok(()));
+    assert!(order(&mut harness, stores[1], StoreCommand::Remove).is_err());
     // These stores send no heartbeats.
     harness.run(21_000);
-    assert_eq!(order(&mut harness, stores[1], StoreOrder::Remove), Ok(()));
+    assert_eq!(order(&mut harness, stores[1], StoreCommand::Remove), Ok(()));
 }

@@ -4,7 +4,7 @@
 mod harness;
 
 use harness::Harness;
-use yadkv_placement_core::Refusal;
+use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb::{
@@ -19,7 +19,7 @@ fn at_k(harness: &Harness) -> SplitRegionsRequest {
     }
 }
 
-fn split(harness: &mut Harness, leader: u64) -> Result<PdResponse, Refusal> {
+fn split(harness: &mut Harness, leader: u64) -> Result<PdResponse, RequestError> {
     let request = at_k(harness);
     harness.call(leader, request)
 }
@@ -37,7 +37,7 @@ fn served() -> (Harness, u64) {
     };
     assert!(matches!(
         split(&mut harness, leader),
-        Err(Refusal::Unavailable(_))
+        Err(RequestError::Unavailable(_))
     ));
     let store = Some(Store {
         id: ids.id,
@@ -85,7 +85,7 @@ fn concurrent_split_requests_are_limited() {
         .collect();
     let refused = split(&mut harness, leader);
     assert!(
-        matches!(refused, Err(Refusal::Unavailable(_))),
+        matches!(refused, Err(RequestError::Unavailable(_))),
         "{refused:?}"
     );
     for slot in &waiting {

@@ -4,7 +4,7 @@
 mod harness;
 
 use harness::Harness;
-use yadkv_placement_core::Refusal;
+use yadkv_placement_core::RequestError;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::apipb::KeyspaceIdentity;
 use yadkv_proto::keyspacepb::get_all_keyspaces_request::StartKeyspace;
@@ -43,7 +43,7 @@ fn identity(namespace_id: u32, keyspace_id: u32) -> KeyspaceIdentity {
 #[track_caller]
 fn assert_refused(harness: &mut Harness, request: PdRequest, reason: &str) {
     let response = harness.call(1, request.clone());
-    let is_refused = matches!(&response, Err(Refusal::Invalid(why)) if why.contains(reason));
+    let is_refused = matches!(&response, Err(RequestError::Invalid(why)) if why.contains(reason));
     assert!(is_refused, "{request:?} got {response:?}");
 }
 

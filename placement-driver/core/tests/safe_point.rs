@@ -4,7 +4,7 @@
 mod harness;
 
 use harness::Harness;
-use yadkv_placement_core::Refusal;
+use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::pdpb::{
     SetGcBarrierRequest, UpdateGcSafePointRequest, UpdateServiceGcSafePointRequest,
@@ -110,7 +110,8 @@ fn a_barrier_in_the_future_is_refused() {
         safe_point: future,
     };
     for response in [harness.call(1, barrier), harness.call(1, service.clone())] {
-        let is_refused = matches!(&response, Err(Refusal::Invalid(why)) if why.contains("future"));
+        let is_refused =
+            matches!(&response, Err(RequestError::Invalid(why)) if why.contains("future"));
         assert!(is_refused, "{response:?}");
     }
     // Clients delete a service safe point with TTL 0 and any timestamp.

@@ -92,7 +92,11 @@ fn a_new_leader_serves_requests_between_scheduler_steps() {
     harness.kill(1, false);
     harness.start(1).unwrap();
     let leader = harness.await_leader();
-    let continues = |harness: &Harness| harness.member(leader).is_some_and(Member::goes_on);
+    let continues = |harness: &Harness| {
+        harness
+            .member(leader)
+            .is_some_and(Member::has_scheduling_work)
+    };
     let elected_ms = harness.now_ms;
     while !continues(&harness) {
         harness.step();
@@ -114,10 +118,13 @@ fn a_new_leader_serves_requests_between_scheduler_steps() {
     assert!(continues(&harness), "the scheduler is still working");
     let mut steps = 0;
     while continues(&harness) {
-        harness.input(leader, Input::GoOn);
+        harness.input(leader, Input::ContinueScheduling);
         steps += 1;
         assert!(steps < 100, "the scheduler did not finish");
     }
     assert!(steps > 1);
-    assert_eq!(harness.member(leader).and_then(Member::miscounted), None);
+    assert_eq!(
+        harness.member(leader).and_then(Member::projection_mismatch),
+        None
+    );
 }

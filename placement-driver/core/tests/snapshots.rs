@@ -56,7 +56,7 @@ fn put_store(harness: &mut Harness, number: u64) {
 }
 
 fn transfers(harness: &Harness, id: u64) -> SnapshotStats {
-    harness.member(id).unwrap().transfers()
+    harness.member(id).unwrap().snapshot_stats()
 }
 
 /// Asserts that all members converge, in memory and on disk.

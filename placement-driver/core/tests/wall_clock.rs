@@ -73,7 +73,8 @@ fn a_member_that_starts_with_a_wrong_clock_can_lead() {
     harness.hosts.get_mut(&new).unwrap().skew_ms = HOUR_MS;
     harness.start(new).unwrap();
     harness.run(2000);
-    let transfer = yadkv_placement_core::Order::LeadMember(yadkv_proto::id::PeerId(new));
+    let transfer =
+        yadkv_placement_core::AdminCommand::TransferPdLeader(yadkv_proto::id::PeerId(new));
     // The old leader reports the completed transfer by redirecting the caller.
     let _ = harness.admin(old, transfer);
     harness.run(20_000);

@@ -19,7 +19,7 @@ use yadkv_placement_core::{
     OnlineConfig, ScheduleConfig, key_text,
 };
 use yadkv_proto::id::PeerId;
-use yadkv_settings::address::{self, Unusable};
+use yadkv_settings::address::{self, InvalidAddress};
 use yadkv_settings::cross_site::Guard;
 use yadkv_tls::Settings as TlsSection;
 use yadkv_tls::host_and_port;
@@ -241,7 +241,7 @@ impl Config {
             let allowed = "a file path; tls.ca, tls.cert and tls.key must be set together";
             return Err(ConfigError::value(field, "\"\"", allowed));
         }
-        if !self.tls.interval_is_fine() {
+        if !self.tls.has_valid_interval() {
             let interval = format!("{:?}", self.tls.reload_interval);
             return Err(ConfigError::value(
                 "tls.reload_interval",
@@ -302,7 +302,7 @@ impl Config {
             return Err(ConfigError::value("pd.addr", own, &allowed));
         }
         let member = |(id, address): &(u64, String)| MemberAddress {
-            learns: place.is_learner && *id == place.member,
+            is_learner: place.is_learner && *id == place.member,
             ..self.member(*id, address)
         };
         let members = place.members.iter().map(member).collect();
@@ -387,7 +387,7 @@ impl Config {
             name: format!("pd-{id}"),
             client_url: url.clone(),
             peer_url: url,
-            learns: false,
+            is_learner: false,
         }
     }
 
@@ -395,9 +395,9 @@ impl Config {
     pub fn own_address(&self, bound: SocketAddr) -> Result<String, ConfigError> {
         let (advertised, addr) = (&self.pd.advertise_addr, &self.pd.addr);
         if advertised.is_empty() && bound.ip().is_unspecified() {
-            checked_address(address::told("pd", "", &bound.to_string()))?;
+            checked_address(address::advertised("pd", "", &bound.to_string()))?;
         }
-        let own = checked_address(address::told("pd", advertised, addr))?;
+        let own = checked_address(address::advertised("pd", advertised, addr))?;
         match own.rsplit_once(':') {
             // Keep the host name, but use the bound port, which the operating system may have
             // chosen.
@@ -459,7 +459,7 @@ fn port_of(address: &str) -> Option<u16> {
 }
 
 /// Converts an unusable address into a configuration error.
-fn checked_address(address: Result<String, Unusable>) -> Result<String, ConfigError> {
+fn checked_address(address: Result<String, InvalidAddress>) -> Result<String, ConfigError> {
     address.map_err(|error| ConfigError::value(&error.field, error.value, &error.allowed))
 }
 

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use yadkv_consensus::{FIRST_INDEX, LogStore, Start};
 use yadkv_engine::Engine;
-use yadkv_engine::journal::{self, Journal, QUIET};
+use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_placement_core::GROUP;
 use yadkv_placement_core::{Config, FAMILIES, MemberAddress};
@@ -172,8 +172,8 @@ impl DataDir {
         let options = journal::Options {
             families: yadkv_consensus::FAMILIES.to_vec(),
             segment_bytes: SEGMENT_BYTES,
-            kept_bytes: KEPT_BYTES,
-            quiet: QUIET,
+            spare_bytes: KEPT_BYTES,
+            marker_delay: MARKER_DELAY,
         };
         let raft = Arc::new(Journal::open(&raft_path, options)?);
         let log = LogStore::open(raft, memory_bytes / 8)?;
@@ -289,7 +289,7 @@ fn expected_marker(config: &Config) -> Marker {
             .collect(),
         cluster_id: 0,
         life: 0,
-        joined: config.members.iter().any(|member| member.learns),
+        joined: config.members.iter().any(|member| member.is_learner),
         changed: false,
     }
 }
@@ -339,7 +339,7 @@ fn open_state(
         .iter()
         .map(|name| FamilyOptions::new(*name))
         .collect();
-    let mut options = Options::new(families, cache.clone()).unlogged();
+    let mut options = Options::new(families, cache.clone()).without_wal();
     options.write_buffer_bytes = write_buffer_bytes;
     Ok(Arc::new(Rocks::open(path, &options)?))
 }
@@ -359,7 +359,7 @@ mod tests {
             name: "pd-1".into(),
             client_url: "http://10.0.0.1:2379".into(),
             peer_url: "http://10.0.0.1:2379".into(),
-            learns: false,
+            is_learner: false,
         };
         let config = Config::new(PeerId(1), vec![member], 1, 1);
         let incarnation = |random: u64| {
@@ -385,7 +385,7 @@ mod tests {
                 name: "pd-1".into(),
                 client_url: url.clone(),
                 peer_url: url,
-                learns: false,
+                is_learner: false,
             };
             expected_marker(&Config::new(PeerId(1), vec![member], 1, 1))
         };

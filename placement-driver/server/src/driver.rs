@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use yadkv_consensus::LogStore;
 use yadkv_engine::Durability;
-use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, SnapshotStats, Standing};
+use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, MemberStatus, SnapshotStats};
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::time::Now;
 
@@ -89,7 +89,7 @@ impl Driver {
     pub fn run(mut self) -> Result<(), Fatal> {
         let mut next_tick = Instant::now() + TICK;
         while !self.stop.is_cancelled() {
-            let continues = self.member.goes_on();
+            let continues = self.member.has_scheduling_work();
             let until = if continues { Instant::now() } else { next_tick };
             self.wait(until);
             match self.inbox.inputs.try_recv() {
@@ -103,7 +103,7 @@ impl Driver {
                 self.member.handle(Input::Tick, now);
                 next_tick = Instant::now() + TICK;
             } else if continues {
-                self.member.handle(Input::GoOn, now);
+                self.member.handle(Input::ContinueScheduling, now);
             }
             self.run_rounds()?;
         }
@@ -172,7 +172,7 @@ impl Driver {
         if let Some(index) = self.member.flush(clock::now()) {
             self.flusher.flush(index);
         }
-        for (store, operator) in self.member.pushes() {
+        for (store, operator) in self.member.take_pushes() {
             self.streams.push(store, operator);
         }
         self.publish();
@@ -195,7 +195,7 @@ impl Driver {
             is_leader: self.member.is_leader(),
             term: self.member.term().0,
             cluster_id: self.member.cluster_id().unwrap_or_default().0,
-            status: self.member.standing(),
+            status: self.member.status(),
             settings: self.settings.clone(),
             members: self.members.clone(),
             member_id_bound: self.member.cluster().member_id_bound(),
@@ -225,17 +225,17 @@ impl Driver {
     }
 
     /// Logs a change of membership status, with advice.
-    fn log_status(&self, status: Standing) {
+    fn log_status(&self, status: MemberStatus) {
         let config = self.member.config();
         match advice(status, config.member, &config.members) {
-            Some(advice) if status == Standing::Waiting => tracing::info!("{advice}"),
+            Some(advice) if status == MemberStatus::Waiting => tracing::info!("{advice}"),
             Some(advice) => tracing::error!("{advice}"),
             None => tracing::info!(member = config.member.0, "this member is active"),
         }
     }
 
     fn export_snapshot_stats(&mut self) {
-        let now = self.member.transfers();
+        let now = self.member.snapshot_stats();
         let before = std::mem::replace(&mut self.snapshot_stats, now);
         if now == before {
             return;

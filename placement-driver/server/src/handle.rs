@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 use yadkv_placement_core::schedule::explain::Explanation;
 use yadkv_placement_core::service::query::overview::append;
 use yadkv_placement_core::{
-    Input, MemberAddress, OnlineConfig, Order, Overview, Refusal, Standing,
+    AdminCommand, Input, MemberAddress, MemberStatus, OnlineConfig, Overview, RequestError,
 };
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{Index, PeerId, RegionId};
@@ -36,7 +36,7 @@ pub struct State {
     pub term: u64,
     /// 0 until known.
     pub cluster_id: u64,
-    pub status: Standing,
+    pub status: MemberStatus,
     /// The cluster-wide settings.
     pub settings: Arc<[Setting]>,
     pub members: Arc<[MemberAddress]>,
@@ -68,7 +68,7 @@ impl Handle {
     pub fn request(
         &self,
         request: PdRequest,
-    ) -> impl Future<Output = Result<PdResponse, Refusal>> + Send + use<> {
+    ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
         let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
         let sent = self.send(Input::Request(request, reply));
@@ -76,7 +76,7 @@ impl Handle {
             sent?;
             response
                 .await
-                .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
+                .unwrap_or(Err(RequestError::Unavailable("PD is shutting down")))
         }
     }
 
@@ -85,9 +85,9 @@ impl Handle {
     pub async fn region_heartbeat(
         &self,
         report: RegionHeartbeatRequest,
-        reply: impl FnOnce(Result<PdResponse, Refusal>) + Send + 'static,
-    ) -> Result<(), Refusal> {
-        let stops = |_| Refusal::Unavailable("PD is shutting down");
+        reply: impl FnOnce(Result<PdResponse, RequestError>) + Send + 'static,
+    ) -> Result<(), RequestError> {
+        let stops = |_| RequestError::Unavailable("PD is shutting down");
         let place = self.permits.clone().acquire_owned().await.map_err(stops)?;
         let reply = Box::new(move |response| {
             drop(place);
@@ -97,7 +97,7 @@ impl Handle {
     }
 
     /// Fetches the cluster overview with all regions.
-    pub async fn overview(&self) -> Result<Overview, Refusal> {
+    pub async fn overview(&self) -> Result<Overview, RequestError> {
         let overview = self.call(Input::Overview).await?;
         let mut regions = Vec::with_capacity(overview.region_count);
         let mut from = Some(Bytes::new());
@@ -110,37 +110,37 @@ impl Handle {
 
     async fn call<T: Send + 'static>(
         &self,
-        input: impl FnOnce(Box<dyn FnOnce(Result<T, Refusal>) + Send>) -> Input,
-    ) -> Result<T, Refusal> {
+        input: impl FnOnce(Box<dyn FnOnce(Result<T, RequestError>) + Send>) -> Input,
+    ) -> Result<T, RequestError> {
         let (sender, response) = oneshot::channel();
         self.send(input(Box::new(move |result| drop(sender.send(result)))))?;
         response
             .await
-            .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
+            .unwrap_or(Err(RequestError::Unavailable("PD is shutting down")))
     }
 
     /// Explains a region's placement. Returns `None` if it is unknown or has not reported.
-    pub async fn explain(&self, region: RegionId) -> Result<Option<Explanation>, Refusal> {
+    pub async fn explain(&self, region: RegionId) -> Result<Option<Explanation>, RequestError> {
         self.call(|reply| Input::Explain(region, reply)).await
     }
 
-    pub async fn admin(&self, command: Order) -> Result<(), Refusal> {
+    pub async fn admin(&self, command: AdminCommand) -> Result<(), RequestError> {
         let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
-        self.send(Input::Order(command, reply))?;
+        self.send(Input::Admin(command, reply))?;
         response
             .await
-            .unwrap_or(Err(Refusal::Unavailable("PD is shutting down")))
+            .unwrap_or(Err(RequestError::Unavailable("PD is shutting down")))
     }
 
     /// Changes the member's settings, and returns once they are effective.
-    pub async fn configure(&self, wanted: OnlineConfig) -> Result<(), Refusal> {
+    pub async fn configure(&self, wanted: OnlineConfig) -> Result<(), RequestError> {
         let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| drop(sender.send(result)));
         self.send(Input::Configure(Box::new(wanted), reply))?;
         match response.await {
-            Ok(taken) => taken.map_err(|error| Refusal::Invalid(error.to_string())),
-            Err(_) => Err(Refusal::Unavailable("PD is shutting down")),
+            Ok(taken) => taken.map_err(|error| RequestError::Invalid(error.to_string())),
+            Err(_) => Err(RequestError::Unavailable("PD is shutting down")),
         }
     }
 
@@ -174,7 +174,7 @@ impl Handle {
         let mut state = self.state();
         while state.borrow_and_update().is_leader {
             // If the inbox is full, the next iteration retries.
-            let _ = self.send(Input::Leave);
+            let _ = self.send(Input::Resign);
             // An error means that the driver has stopped.
             if let Ok(Err(_)) = tokio::time::timeout(RESIGN_INTERVAL, state.changed()).await {
                 return;
@@ -203,17 +203,17 @@ impl Handle {
         self.state.clone()
     }
 
-    fn send(&self, input: Input) -> Result<(), Refusal> {
+    fn send(&self, input: Input) -> Result<(), RequestError> {
         put(&self.inbox, input)
     }
 }
 
-fn put(inbox: &Sender<Input>, input: Input) -> Result<(), Refusal> {
+fn put(inbox: &Sender<Input>, input: Input) -> Result<(), RequestError> {
     inbox.try_send(input).map_err(|error| match error {
         TrySendError::Full(_) => {
-            Refusal::Unavailable("the placement driver has too many pending requests")
+            RequestError::Unavailable("the placement driver has too many pending requests")
         }
-        TrySendError::Disconnected(_) => Refusal::Unavailable("PD is shutting down"),
+        TrySendError::Disconnected(_) => RequestError::Unavailable("PD is shutting down"),
     })
 }
 

@@ -17,7 +17,7 @@ use yadkv_placement_core::{Config as CoreConfig, ConfigError};
 use yadkv_proto::release;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{JoinMemberRequest, JoinMemberResponse};
-use yadkv_tls::{Pace, Tls, host_and_port};
+use yadkv_tls::{LogThrottle, Tls, host_and_port};
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
@@ -77,7 +77,7 @@ async fn join(
     incarnation: NonZeroU64,
     tls: &Tls,
 ) -> Result<JoinMemberResponse, String> {
-    let mut warnings = Pace::default();
+    let mut warnings = LogThrottle::default();
     loop {
         let mut last = None;
         for member in members {

@@ -1,23 +1,23 @@
 //! Advice for the operator of a member that does not take part in Raft, shown in its log and health
 //! endpoints.
 
-use yadkv_placement_core::{MemberAddress, Standing};
+use yadkv_placement_core::{MemberAddress, MemberStatus};
 use yadkv_proto::id::PeerId;
 use yadkv_tls::host_and_port;
 
 /// Returns why the member is inactive and what to do, or `None` if it is active.
-pub fn advice(status: Standing, own: PeerId, members: &[MemberAddress]) -> Option<String> {
+pub fn advice(status: MemberStatus, own: PeerId, members: &[MemberAddress]) -> Option<String> {
     let others = members.iter().filter(|member| member.id != own);
     let urls: Vec<&str> = others.map(|member| member.client_url.as_str()).collect();
     let (own, url) = (own.0, urls.first().copied().unwrap_or_default());
     Some(match status {
-        Standing::Member => return None,
-        Standing::Waiting => format!(
+        MemberStatus::Active => return None,
+        MemberStatus::Waiting => format!(
             "member {own} has an empty data directory and is waiting for the leader to admit \
              it: no action is needed as long as {} have a leader",
             urls.join(" and ")
         ),
-        Standing::Lost => format!(
+        MemberStatus::Lost => format!(
             "member {own} lost its data directory, or was started with the wrong one. It \
              cannot vote, because its earlier votes and log entries are gone. If the directory \
              still exists, restart the member with it (never with an older copy). If it is \
@@ -25,12 +25,12 @@ pub fn advice(status: Standing, own: PeerId, members: &[MemberAddress]) -> Optio
              member replace {own}",
             host_and_port(url)
         ),
-        Standing::Replaced => format!(
+        MemberStatus::Replaced => format!(
             "this data directory of member {own} has been replaced by a newer one, so it \
              cannot vote. Restart the member with the newer directory; if that is lost, start \
              it with an empty one and follow the advice in its log"
         ),
-        Standing::Removed => format!(
+        MemberStatus::Removed => format!(
             "member {own} was removed from the cluster: stop it. To add it again, start it \
              with an empty directory and --join {}",
             host_and_port(url)
@@ -49,12 +49,12 @@ mod tests {
             name: format!("pd-{id}"),
             client_url: format!("http://10.0.0.{id}:2379"),
             peer_url: format!("http://10.0.0.{id}:2379"),
-            learns: false,
+            is_learner: false,
         };
         let members = [member(1), member(2)];
-        let message = advice(Standing::Lost, PeerId(1), &members).unwrap_or_default();
+        let message = advice(MemberStatus::Lost, PeerId(1), &members).unwrap_or_default();
         let order = "yadkv ctl --pd 10.0.0.2:2379 member replace 1";
         assert!(message.ends_with(order), "{message}");
-        assert_eq!(advice(Standing::Member, PeerId(1), &members), None);
+        assert_eq!(advice(MemberStatus::Active, PeerId(1), &members), None);
     }
 }

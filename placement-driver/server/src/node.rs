@@ -41,7 +41,7 @@ use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_settings::cross_site::{Guard, require_grpc};
 use yadkv_settings::local::LocalOnly;
 use yadkv_tls::admit::admit;
-use yadkv_tls::{LoadError, Speaks, Tls};
+use yadkv_tls::{LoadError, Protocol, Tls};
 
 /// The size limit of a request, such as a Raft frame or a large batch of keys. tonic rejects larger
 /// and malformed messages.
@@ -354,7 +354,7 @@ async fn serve(
         .accept_http1(true)
         .add_routes(Routes::from(router))
         .serve_with_incoming_shutdown(
-            tls.incoming(listener, Speaks::Both).into_stream(),
+            tls.incoming(listener, Protocol::Both).into_stream(),
             stop.clone().cancelled_owned(),
         );
     let mut serving = std::pin::pin!(serving);

@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status};
-use yadkv_placement_core::Refusal as MemberRefusal;
+use yadkv_placement_core::RequestError;
 use yadkv_proto::pdpb::RequestHeader;
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::yadkvpb::{ShareSettingsRequest, ShareSettingsResponse};
 use yadkv_settings::changeable;
-use yadkv_settings::live::{Changeable, LASTS, Live, Refusal, named};
+use yadkv_settings::live::{ChangeError, Changeable, Live, UNTIL_RESTART, flatten};
 use yadkv_settings::local::LocalOnly;
-use yadkv_settings::written::Written;
+use yadkv_settings::written::Assignment;
 
 /// The effective settings.
 pub type Settings = Arc<Live<Config>>;
@@ -80,7 +80,7 @@ fn settings(config: &Config, dispatcher: Dispatcher) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
     let tell = move |config: Config,
                      names: Vec<String>|
-          -> BoxFuture<'static, Result<&'static str, Refusal>> {
+          -> BoxFuture<'static, Result<&'static str, ChangeError>> {
         let dispatcher = dispatcher.clone();
         Box::pin(async move {
             let lasts = share(&config, &names, &dispatcher).await?;
@@ -92,11 +92,11 @@ fn settings(config: &Config, dispatcher: Dispatcher) -> Settings {
     Arc::new(Live::new(config.clone(), CHANGEABLE, validate, tell))
 }
 
-async fn configure(member: &Handle, config: Config) -> Result<(), Refusal> {
+async fn configure(member: &Handle, config: Config) -> Result<(), ChangeError> {
     let taken = member.configure(config.online()).await;
     taken.map_err(|error| match error {
-        MemberRefusal::Invalid(reason) => Refusal::Range(reason),
-        error => Refusal::Busy(error.to_string()),
+        RequestError::Invalid(reason) => ChangeError::Range(reason),
+        error => ChangeError::Busy(error.to_string()),
     })
 }
 
@@ -105,8 +105,8 @@ async fn share(
     config: &Config,
     names: &[String],
     dispatcher: &Dispatcher,
-) -> Result<&'static str, Refusal> {
-    let rows = named(config).map_err(|error| Refusal::Busy(error.to_string()))?;
+) -> Result<&'static str, ChangeError> {
+    let rows = flatten(config).map_err(|error| ChangeError::Busy(error.to_string()))?;
     let wanted = rows
         .into_iter()
         .filter(|(name, _)| is_shared(name) && names.contains(name));
@@ -117,7 +117,7 @@ async fn share(
         })
         .collect();
     if settings.is_empty() {
-        return Ok(LASTS);
+        return Ok(UNTIL_RESTART);
     }
     let all = names.iter().all(|name| is_shared(name));
     let request = ShareSettingsRequest {
@@ -130,11 +130,11 @@ async fn share(
     let response: Result<Response<ShareSettingsResponse>, Status> =
         dispatcher.unary(Request::new(request)).await;
     let response = response.map_err(|status| match status.code() {
-        Code::InvalidArgument => Refusal::Range(status.message().to_owned()),
-        _ => Refusal::Busy(status.message().to_owned()),
+        Code::InvalidArgument => ChangeError::Range(status.message().to_owned()),
+        _ => ChangeError::Busy(status.message().to_owned()),
     })?;
     Ok(match (response.into_inner().shared, all) {
-        (false, _) => LASTS,
+        (false, _) => UNTIL_RESTART,
         (true, true) => SHARED,
         (true, false) => MIXED,
     })
@@ -163,12 +163,12 @@ pub async fn follow(settings: Settings, member: Handle, stop: CancellationToken)
     }
 }
 
-fn written(setting: &Setting) -> Option<Written> {
+fn written(setting: &Setting) -> Option<Assignment> {
     let read = serde_json::from_str(&setting.value);
     let name = setting.name.clone();
     read.inspect_err(|error| tracing::warn!(%error, name, "cannot parse a cluster-wide setting"))
         .ok()
-        .map(|value| Written { name, value })
+        .map(|value| Assignment { name, value })
 }
 
 /// Returns the access rule for privileged endpoints.
@@ -184,12 +184,12 @@ pub fn local_only(config: &Config) -> LocalOnly {
 mod tests {
     use super::*;
     use yadkv_settings::live;
-    use yadkv_settings::written::Written;
+    use yadkv_settings::written::Assignment;
 
     /// A setting that does not reach the core would appear effective but do nothing.
     #[test]
     fn every_online_setting_reaches_the_core() {
-        let rows = live::named(&Config::default()).unwrap();
+        let rows = live::flatten(&Config::default()).unwrap();
         for setting in CHANGEABLE {
             let (_, value) = rows.iter().find(|(name, _)| name == setting.name).unwrap();
             let wanted = match (value.as_str(), value.as_bool()) {
@@ -200,7 +200,7 @@ mod tests {
                 _ => "5",
             };
             let mut table = toml::Table::new();
-            let written = Written::parse(&format!("{}={wanted}", setting.name)).unwrap();
+            let written = Assignment::parse(&format!("{}={wanted}", setting.name)).unwrap();
             written.put(&mut table).unwrap();
             let mut other = Config::default();
             (setting.take)(&mut other, &table.try_into().unwrap());

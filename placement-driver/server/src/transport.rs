@@ -23,7 +23,7 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::transport_server::Transport;
 use yadkv_proto::yadkvpb::{Envelope, Frame, FrameEnd, SnapshotChunk, SnapshotEnd, SnapshotOffer};
-use yadkv_tls::{Connector, Pace, Tls, words};
+use yadkv_tls::{Connector, LogThrottle, Tls, words};
 
 /// The version of the frame format.
 pub const FORMAT: u32 = 1;
@@ -136,7 +136,7 @@ impl Link {
     /// messages.
     async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
-        let mut warnings = Pace::default();
+        let mut warnings = LogThrottle::default();
         while !self.queue.is_closed() {
             let connector = self.tls.connector();
             let (lasted, reason) = match self.connect(connector.clone()).await {

@@ -327,7 +327,7 @@ impl Script {
                 region.id
             ));
         }
-        let staged = yadkv_engine::Intake::staged(&store.kv)?.len();
+        let staged = yadkv_engine::Ingest::staged(&store.kv)?.len();
         shown.push(format!("{staged} staged sets\n"));
         Ok(shown.concat())
     }

@@ -21,7 +21,7 @@ impl Addresses {
         status: Option<SocketAddr>,
     ) -> Result<Self, String> {
         let advertised = &config.store.advertise_addr;
-        let clients = address::told("store", advertised, &bound.to_string())
+        let clients = address::advertised("store", advertised, &bound.to_string())
             .map_err(|error| error.to_string())?;
         let host = clients
             .rsplit_once(':')

@@ -315,7 +315,7 @@ impl Config {
         )?;
         let interval = self.tls.reload_interval;
         check(
-            self.tls.interval_is_fine(),
+            self.tls.has_valid_interval(),
             "tls.reload_interval",
             format!("{interval:?}"),
             "10ms to 1h",
@@ -326,7 +326,7 @@ impl Config {
 impl StoreSection {
     fn validate(&self) -> Result<(), ConfigError> {
         check(
-            address::told("store", &self.advertise_addr, &self.addr).is_ok(),
+            address::advertised("store", &self.advertise_addr, &self.addr).is_ok(),
             "store.advertise_addr",
             format!("{:?}", self.advertise_addr),
             "a reachable host:port; it is required if store.addr is a wildcard address",

@@ -19,10 +19,10 @@ use std::hash::RandomState;
 use std::path::Path;
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
-use yadkv_engine::journal::{self, Journal, QUIET};
+use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_engine::rows::RowCache;
-use yadkv_engine::{Engine, Intake};
+use yadkv_engine::{Engine, Ingest};
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::{layout, records};
@@ -72,7 +72,7 @@ pub struct DataDir {
     /// The data engine.
     pub kv: Arc<dyn Engine>,
     /// Its SST ingestion interface.
-    pub intake: Arc<dyn Intake>,
+    pub intake: Arc<dyn Ingest>,
     /// RocksDB itself, for statistics only. Writes must go through `kv` and `intake`.
     pub rocks: Arc<Rocks>,
     pub rows: Arc<RowCache<Rocks>>,
@@ -110,9 +110,9 @@ impl DataDir {
         // the shared memtable budget. `meta` suits them: its apply states are written with every
         // batch and seldom read.
         for family in [layout::RAW, layout::RAW2, layout::META] {
-            families[usize::from(family.0)].sorts_late = true;
+            families[usize::from(family.0)].lazy_sort = true;
         }
-        let mut options = Options::new(families.into(), cache).unlogged();
+        let mut options = Options::new(families.into(), cache).without_wal();
         options.write_buffer_bytes = config.data_memtable_bytes();
         options.background_rate = config.store.background_rate.as_u64();
         raise_open_file_limit();
@@ -120,7 +120,7 @@ impl DataDir {
         let (families, bytes) = (layout::DATA, config.row_bytes());
         let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());
         let rows = Arc::new(rows);
-        let (kv, intake): (Arc<dyn Engine>, Arc<dyn Intake>) = (rows.clone(), rows.clone());
+        let (kv, intake): (Arc<dyn Engine>, Arc<dyn Ingest>) = (rows.clone(), rows.clone());
         let record = records::store_record(&*kv)?;
         if record.is_some() && !raft_existed {
             return Err(OpenError::Log {
@@ -131,8 +131,8 @@ impl DataDir {
         let options = journal::Options {
             families: yadkv_consensus::FAMILIES.to_vec(),
             segment_bytes: config.log_segment_bytes(),
-            kept_bytes: config.log_kept_bytes(),
-            quiet: QUIET,
+            spare_bytes: config.log_kept_bytes(),
+            marker_delay: MARKER_DELAY,
         };
         let raft = Arc::new(Journal::open(&raft_path, options)?);
         let log_error = |error: yadkv_consensus::OpenError| OpenError::Log {

@@ -2,7 +2,7 @@
 //!
 //! The first check precedes the first request, and none depends on PD. A file system that cannot be
 //! queried counts as full. If a write fails anyway, the node stops and restarts after
-//! [`wait_for_room`].
+//! [`wait_for_space`].
 //!
 //! - Log compaction is forced when the logs, excluding recycled segments, reach half of
 //!   `store.log_size`, or when their index exceeds its memory budget. A full disk does not force
@@ -108,7 +108,7 @@ impl DiskWatch {
         let engine = self.log.engine().clone();
         self.reclaiming = Some(tokio::task::spawn_blocking(move || {
             let done = match space {
-                Reclaim::Recycled => engine.give_back(),
+                Reclaim::Recycled => engine.release_spare_files(),
                 Reclaim::All => engine.reclaim(),
             };
             if let Err(error) = done {
@@ -161,7 +161,7 @@ impl DiskWatch {
 
 /// Returns the log size without the recycled segments.
 fn used_bytes(log: &Statistics) -> u64 {
-    log.disk_bytes.saturating_sub(log.kept_bytes)
+    log.disk_bytes.saturating_sub(log.spare_bytes)
 }
 
 fn is_large(log: &Statistics, bytes_max: u64) -> bool {
@@ -182,7 +182,7 @@ impl Reclaim {
     fn due(log: &Statistics, bytes_max: u64, free: u64) -> Option<Self> {
         let is_over = |gone: u64| log.disk_bytes.saturating_sub(gone) > bytes_max;
         let is_full = |more: u64| free.saturating_add(more) < RESERVE_BYTES;
-        let kept = log.kept_bytes;
+        let kept = log.spare_bytes;
         if is_over(0) && !is_over(kept) || is_full(0) && !is_full(kept) {
             return Some(Self::Recycled);
         }
@@ -200,7 +200,7 @@ pub(crate) fn is_full(error: &dyn std::fmt::Display) -> bool {
 }
 
 /// Waits for at least [`WAIT_MIN`], and until the directory's disk has the reserve free.
-pub async fn wait_for_room(data_dir: &Path) {
+pub async fn wait_for_space(data_dir: &Path) {
     let mut interval = tokio::time::interval_at(Instant::now() + WAIT_MIN, INTERVAL);
     loop {
         interval.tick().await;
@@ -218,7 +218,7 @@ mod tests {
     fn due(kept_bytes: u64, dead_bytes: u64, bytes_max: u64, free: u64) -> Option<Reclaim> {
         let log = Statistics {
             disk_bytes: 1600 + kept_bytes,
-            kept_bytes,
+            spare_bytes: kept_bytes,
             dead_bytes,
             memory_bytes: 0,
         };

@@ -7,7 +7,7 @@ use crate::config::Config;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use yadkv_settings::changeable;
-use yadkv_settings::live::{Changeable, LASTS, Live, Refusal};
+use yadkv_settings::live::{ChangeError, Changeable, Live, UNTIL_RESTART};
 use yadkv_settings::local::LocalOnly;
 
 /// The effective settings.
@@ -51,9 +51,9 @@ pub static CHANGEABLE: &[Changeable<Config>] = changeable![
 pub fn settings(config: &Config) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
     let on_change = Box::new(
-        |_: Config, _| -> BoxFuture<'static, Result<&'static str, Refusal>> {
+        |_: Config, _| -> BoxFuture<'static, Result<&'static str, ChangeError>> {
             // Nothing to do here: consumers watch the settings.
-            Box::pin(async { Ok(LASTS) })
+            Box::pin(async { Ok(UNTIL_RESTART) })
         },
     );
     Arc::new(Live::new(config.clone(), CHANGEABLE, validate, on_change))
@@ -71,10 +71,10 @@ pub fn local_only(config: &Config) -> LocalOnly {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use yadkv_settings::written::Written;
+    use yadkv_settings::written::Assignment;
 
     async fn change(settings: &Settings, wanted: &[&str]) -> Result<(), String> {
-        let written = wanted.iter().map(|text| Written::parse(text).unwrap());
+        let written = wanted.iter().map(|text| Assignment::parse(text).unwrap());
         let written: Vec<_> = written.collect();
         let changed = settings.change(&written).await;
         changed.map(drop).map_err(|error| error.to_string())
@@ -132,7 +132,7 @@ mod tests {
         for setting in CHANGEABLE.iter().filter(|one| !watched.contains(&one.name)) {
             let mut core = Config::default().core();
             let mut other = Config::default();
-            let rows = yadkv_settings::live::named(&other).unwrap();
+            let rows = yadkv_settings::live::flatten(&other).unwrap();
             let (_, value) = rows.iter().find(|(name, _)| name == setting.name).unwrap();
             let wanted = match value.as_str() {
                 Some(text) if text.ends_with("iB") => "48MiB".to_owned(),
@@ -140,7 +140,7 @@ mod tests {
                 None => "1234".into(),
             };
             let mut table = toml::Table::new();
-            let written = Written::parse(&format!("{}={wanted}", setting.name)).unwrap();
+            let written = Assignment::parse(&format!("{}={wanted}", setting.name)).unwrap();
             written.put(&mut table).unwrap();
             (setting.take)(&mut other, &table.try_into().unwrap());
             assert!(core.update_online(&other.core()), "{}", setting.name);

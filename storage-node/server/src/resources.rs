@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use yadkv_consensus::LogStore;
 use yadkv_engine::LogEngine;
-use yadkv_engine::rocks::{Activity, Rocks};
-use yadkv_engine::rows::{RowCache, RowCounts};
+use yadkv_engine::rocks::{Rocks, RocksStats};
+use yadkv_engine::rows::{RowCache, RowCacheStats};
 use yadkv_metrics::{
     Counter, Description, Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Meters, about,
-    catch_up, catch_up_micros, level,
+    catch_up, catch_up_micros, gauge_value,
 };
 
 /// Describes all metrics of a store, including those in [`crate::metrics`].
@@ -133,13 +133,13 @@ impl Gauges {
     /// outlive the node.
     pub fn register(self, meters: &Meters, sources: &Arc<Sources>) {
         let sources = Arc::downgrade(sources);
-        meters.before_text(move || {
+        meters.on_scrape(move || {
             let Some(sources) = sources.upgrade() else {
                 return;
             };
             self.update_peers(&sources);
             self.update_queues(&sources);
-            let (activity, rows) = (sources.rocks.activity(), sources.rows.counts());
+            let (activity, rows) = (sources.rocks.stats(), sources.rows.stats());
             self.update_memory(&sources, &activity, rows);
             self.update_disk(&sources);
             self.engine.update(&activity, rows);
@@ -168,7 +168,7 @@ impl Gauges {
     fn update_queues(&self, sources: &Sources) {
         let show = |name, length: usize| {
             let gauge = self.queues.with_label_values(&[name]);
-            gauge.set(level(length));
+            gauge.set(gauge_value(length));
         };
         show("worker", sources.router.waiting());
         show("read", sources.handler.reads.len());
@@ -176,7 +176,7 @@ impl Gauges {
         self.writes_rejected.set(refuses.into());
     }
 
-    fn update_memory(&self, sources: &Sources, activity: &Activity, rows: RowCounts) {
+    fn update_memory(&self, sources: &Sources, activity: &RocksStats, rows: RowCacheStats) {
         let (config, handler) = (&sources.config, &sources.handler);
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let index = sources.log.engine().recent_statistics().memory_bytes;
@@ -218,8 +218,12 @@ impl Gauges {
             ("apply_queue", waiting, config.core().apply_queue_bytes),
         ];
         for (name, used, limit) in budgets {
-            self.memory.with_label_values(&[name]).set(level(used));
-            self.memory_max.with_label_values(&[name]).set(level(limit));
+            self.memory
+                .with_label_values(&[name])
+                .set(gauge_value(used));
+            self.memory_max
+                .with_label_values(&[name])
+                .set(gauge_value(limit));
         }
     }
 
@@ -227,21 +231,21 @@ impl Gauges {
         let data = sources.rocks.statistics().disk_bytes;
         let log = sources.log.engine().recent_statistics().disk_bytes;
         for (name, bytes) in [("data", data), ("log", log)] {
-            self.disk.with_label_values(&[name]).set(level(bytes));
+            self.disk.with_label_values(&[name]).set(gauge_value(bytes));
         }
         let folder: &PathBuf = &sources.config.store.data_dir;
         // A disk that cannot be queried counts as full.
         let free = fs4::available_space(folder).unwrap_or(0);
-        self.disk_free.set(level(free));
+        self.disk_free.set(gauge_value(free));
         let size = fs4::total_space(folder).unwrap_or(0);
-        self.disk_size.set(level(size));
+        self.disk_size.set(gauge_value(size));
         let stall = sources
             .handler
             .dispatcher
             .disk_stalls
             .stalled_for(clock::moment());
         self.disk_stall
-            .set(level(stall.unwrap_or_default().as_secs()));
+            .set(gauge_value(stall.unwrap_or_default().as_secs()));
     }
 }
 
@@ -322,7 +326,7 @@ impl Engine {
         })
     }
 
-    fn update(&self, now: &Activity, rows: RowCounts) {
+    fn update(&self, now: &RocksStats, rows: RowCacheStats) {
         for (result, total) in [("hit", rows.hits), ("miss", rows.misses)] {
             catch_up(&self.rows.with_label_values(&[result]), total);
         }
@@ -341,10 +345,10 @@ impl Engine {
         catch_up(&self.compaction_read, now.compaction_read_bytes);
         catch_up_micros(&self.stalled, now.stall_micros);
         self.stopped.set(now.stopped.into());
-        self.level0_files.set(level(now.level0_files));
-        self.pending.set(level(now.pending_compaction_bytes));
+        self.level0_files.set(gauge_value(now.level0_files));
+        self.pending.set(gauge_value(now.pending_compaction_bytes));
         for (kind, count) in [("flush", now.flushes), ("compaction", now.compactions)] {
-            self.jobs.with_label_values(&[kind]).set(level(count));
+            self.jobs.with_label_values(&[kind]).set(gauge_value(count));
         }
     }
 }

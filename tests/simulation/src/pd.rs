@@ -30,7 +30,7 @@ use yadkv_consensus::{LogStore, Start, is_heartbeat};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_placement_core::{
-    Config, FAMILIES, Input, Member, MemberAddress, Order, Refusal, Reply, Round,
+    AdminCommand, Config, FAMILIES, Input, Member, MemberAddress, Reply, RequestError, Round,
 };
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::PeerId;
@@ -173,7 +173,7 @@ impl PdHost {
         }
         self.id = PeerId(joined.member_id);
         let member = |place: &MemberPlace| MemberAddress {
-            learns: place.id == joined.member_id,
+            is_learner: place.id == joined.member_id,
             ..address(PeerId(place.id), &place.address)
         };
         self.joined_members = Some(joined.members.iter().map(member).collect());
@@ -318,7 +318,7 @@ impl PdHost {
     /// Checks the schedulers' incremental counts against a recount.
     fn recount(&self, scheduler: &Shared) {
         let process = self.process.as_ref();
-        if let Some(wrong) = process.and_then(|process| process.member.miscounted()) {
+        if let Some(wrong) = process.and_then(|process| process.member.projection_mismatch()) {
             let violation = format!("{} has wrong scheduler counts: {wrong}", self.machine());
             scheduler.lock().violated(violation);
         }
@@ -328,7 +328,7 @@ impl PdHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        let installed = process.member.transfers().installed;
+        let installed = process.member.snapshot_stats().installed;
         let new = installed - std::mem::replace(&mut process.installed, installed);
         if new > 0 {
             let mut scheduler = scheduler.lock();
@@ -383,13 +383,13 @@ impl PdHost {
     }
 
     /// Submits an admin command. Its result is only traced.
-    pub fn order(&mut self, scheduler: &Shared, order: Order) {
+    pub fn order(&mut self, scheduler: &Shared, order: AdminCommand) {
         let (machine, shared) = (self.machine(), scheduler.clone());
-        let reply = Box::new(move |answer: Result<(), Refusal>| {
+        let reply = Box::new(move |answer: Result<(), RequestError>| {
             let mut scheduler = shared.lock();
             crate::note!(scheduler, "{machine}: {order:?}: {answer:?}");
         });
-        self.input(scheduler, Input::Order(order, reply));
+        self.input(scheduler, Input::Admin(order, reply));
     }
 
     /// Submits a request. Its response is only traced.
@@ -399,7 +399,7 @@ impl PdHost {
             return;
         };
         let (machine, shared) = (self.machine(), scheduler.clone());
-        let reply = Box::new(move |answer: Result<PdResponse, Refusal>| {
+        let reply = Box::new(move |answer: Result<PdResponse, RequestError>| {
             let mut scheduler = shared.lock();
             crate::note!(scheduler, "{machine}: {answer:?}");
         });
@@ -480,7 +480,7 @@ impl PdHost {
                 }
             };
             if let Some(mut round) = round {
-                if round.installs()
+                if round.installs_snapshot()
                     && let Some(trap) = self.trap.take()
                 {
                     spring(scheduler, Machine::Pd(self.number), trap);
@@ -559,7 +559,7 @@ impl PdHost {
             return;
         };
         process.phase = Phase::Idle;
-        let pushes = process.member.pushes();
+        let pushes = process.member.take_pushes();
         if let Some(index) = process.member.flush(clock) {
             let flushed = Event::Pd(self.number, process.boot_id, PdEvent::Flushed(index));
             let delay = fsync(scheduler, machine);
@@ -613,7 +613,7 @@ fn address(id: PeerId, address: &str) -> MemberAddress {
         name: format!("pd-{id}"),
         client_url: format!("http://{address}"),
         peer_url: format!("http://{address}"),
-        learns: false,
+        is_learner: false,
     }
 }
 
@@ -659,7 +659,7 @@ fn reply(
     request: Box<PdRequest>,
     passed_on: bool,
 ) -> Reply {
-    Box::new(move |answer: Result<PdResponse, Refusal>| {
+    Box::new(move |answer: Result<PdResponse, RequestError>| {
         let mut scheduler = scheduler.lock();
         if scheduler.boot_id(machine) != boot_id {
             return;
@@ -670,13 +670,13 @@ fn reply(
         );
         let answer = match answer {
             Ok(response) => RpcResult::Pd(Box::new(response)),
-            Err(Refusal::NotLeader { leader: Some(url) }) if !passed_on && !stream => {
+            Err(RequestError::NotLeader { leader: Some(url) }) if !passed_on && !stream => {
                 if let Some(leader) = Machine::at(&url) {
                     return scheduler.send(machine, leader, Message::PdCall(call, request, true));
                 }
                 RpcResult::Failed(CallError::Lost("the leader's address is unknown".into()))
             }
-            Err(refusal @ (Refusal::NotLeader { .. } | Refusal::Unavailable(_))) => {
+            Err(refusal @ (RequestError::NotLeader { .. } | RequestError::Unavailable(_))) => {
                 RpcResult::Failed(CallError::Lost(refusal.to_string()))
             }
             Err(refusal) => RpcResult::Failed(CallError::Refused(refusal.to_string())),

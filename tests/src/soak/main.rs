@@ -16,7 +16,7 @@ use yadkv_tests::disk::Disk;
 use yadkv_tests::process::resident_mib;
 use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, DiskFactory, Setup, borders, seed};
+use yadkv_tests::{Cluster, DiskFactory, Setup, presplit_setting, seed};
 
 const MINUTES: u64 = 30;
 const CLIENTS: usize = 16;
@@ -80,7 +80,7 @@ async fn soak(time: Duration) {
         false => None,
     };
     let settings = [
-        &*borders(8),
+        &*presplit_setting(8),
         "schedule.interval=200ms",
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=1s",
@@ -101,11 +101,11 @@ async fn soak(time: Duration) {
     while began.elapsed() < time {
         let round = seed() + answered;
         let recorder = Recorder::start(&cluster.endpoints, CLIENTS, round).await;
-        recorder.goes_on(500, "before");
+        recorder.wait_for_progress(500, "before");
         for _ in 0..FAULTS_PER_ROUND {
             injector.any(&mut cluster, &faults).await;
         }
-        recorder.goes_on(1000, "afterwards");
+        recorder.wait_for_progress(1000, "afterwards");
         let recorded = recorder.stop().await;
         injector.wait_until_healthy(&cluster);
         answered += recorded.answered;

@@ -18,10 +18,10 @@ use crate::output::print_line;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
+use yadkv_benches::Options;
 use yadkv_benches::machine::{Machine, Versions};
 use yadkv_benches::results::{Results, Row};
 use yadkv_benches::workload::{Shape, Workload};
-use yadkv_benches::Options;
 
 use TargetName::{TikvClient, Yadkv};
 

@@ -17,7 +17,7 @@ use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;
 use serde_json::{Map, Value, json};
-use yadkv_settings::written::Written;
+use yadkv_settings::written::Assignment;
 
 const PATH: &str = "/config";
 
@@ -79,13 +79,13 @@ pub(super) async fn run(pd: &Endpoints, action: &ConfigAction) -> CliResult<Resp
     Ok(describe(results, settings.is_some()))
 }
 
-fn written(settings: &[String]) -> CliResult<Vec<Written>> {
-    let read = |text: &String| Written::parse(text).context("settings");
+fn written(settings: &[String]) -> CliResult<Vec<Assignment>> {
+    let read = |text: &String| Assignment::parse(text).context("settings");
     settings.iter().map(read).collect()
 }
 
 /// Returns the kind of server that has this setting.
-fn owner(setting: &Written) -> CliResult<Kind> {
+fn owner(setting: &Assignment) -> CliResult<Kind> {
     match setting.name.split('.').next() {
         Some("schedule" | "log" | "pd" | "bootstrap" | "gc") => Ok(Kind::Member),
         Some("region" | "store") => Ok(Kind::Store),
@@ -100,7 +100,7 @@ fn owner(setting: &Written) -> CliResult<Kind> {
 /// Builds the request body for a server: its own settings, or all of them if the user selected it
 /// explicitly.
 fn body(
-    settings: &[Written],
+    settings: &[Assignment],
     server: &Server,
     selector: &ServerSelector,
 ) -> CliResult<Option<Value>> {

@@ -7,7 +7,7 @@
 use super::thrifty_replication::Deferral;
 use super::{Node, Proposal};
 use crate::error::ProposeError;
-use crate::membership::{Members, MembersChange};
+use crate::membership::{ConfChange, Members};
 use crate::ready::Role;
 use bytes::Bytes;
 use yadkv_proto::id::{Index, PeerId};
@@ -15,19 +15,19 @@ use yadkv_proto::time::Moment;
 
 /// The kind of a [`yadkv_proto::yadkvpb::LogEntry`] that is a conf change. Its context is the
 /// proposer's description.
-pub const MEMBERS_ENTRY: u32 = 2;
+pub const CONF_CHANGE_ENTRY: u32 = 2;
 
 impl Node {
     /// Proposes a conf change. Every replica receives `context` with the committed entry.
-    pub fn propose_change(
+    pub fn propose_conf_change(
         &mut self,
-        change: &MembersChange,
+        change: &ConfChange,
         context: Bytes,
         now: Moment,
     ) -> Result<Proposal, ProposeError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
-            return Err(ProposeError::Damaged);
+            return Err(ProposeError::Corrupt);
         }
         if self.role() != Role::Leader {
             return Err(ProposeError::NotLeader {
@@ -37,11 +37,11 @@ impl Node {
         if self.raw.raft.lead_transferee.is_some() {
             return Err(ProposeError::Transferring);
         }
-        if self.is_joint() != matches!(change, MembersChange::Leave) {
+        if self.is_joint() != matches!(change, ConfChange::Leave) {
             return Err(ProposeError::Joint);
         }
         if self.raw.raft.has_pending_conf() {
-            return Err(ProposeError::Changing);
+            return Err(ProposeError::ConfChangePending);
         }
         self.raw
             .propose_conf_change(context.to_vec(), change.raft())
@@ -57,7 +57,7 @@ impl Node {
 
     /// Applies a committed conf change, which must result in `members`. Call [`Self::applied`]
     /// afterwards.
-    pub fn change_members(&mut self, change: &MembersChange, members: &Members, now: Moment) {
+    pub fn apply_conf_change(&mut self, change: &ConfChange, members: &Members, now: Moment) {
         self.assert_accepts_input();
         if self.is_corrupt() {
             return;
@@ -91,13 +91,13 @@ impl Node {
     }
 
     /// Returns whether the log may hold an unapplied conf change.
-    pub fn is_changing(&self) -> bool {
+    pub fn has_pending_conf_change(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
 
     /// Returns whether a peer has acknowledged nothing to this leader, so that it may not exist
     /// yet.
-    pub fn knows_nothing_of(&self, peer: PeerId) -> bool {
+    pub fn is_progress_unknown(&self, peer: PeerId) -> bool {
         self.matched(peer) == Some(Index(0))
     }
 

@@ -3,7 +3,7 @@
 //! No client waits for a follower's apply, and a batch is much cheaper than single entries: it
 //! writes the applied index once, and its keys have better locality. A follower persists and
 //! acknowledges as usual, but ignores the commit index in appends until
-//! [`crate::Config::gathered_bytes_max`] or [`TICKS_MAX`] is reached. A heartbeat, a ReadIndex
+//! [`crate::Config::follower_batch_bytes_max`] or [`TICKS_MAX`] is reached. A heartbeat, a ReadIndex
 //! response or an empty append advances it immediately.
 //!
 //! This is safe because the leader could have sent the modified append before it received the
@@ -13,7 +13,7 @@
 //! Batching stops while the entry cache is, or is about to be, nearly full, to avoid reading
 //! entries from disk.
 
-use super::{MEMBERS_ENTRY, Node};
+use super::{CONF_CHANGE_ENTRY, Node};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
@@ -44,10 +44,10 @@ impl Node {
         let entries = &append.entries;
         let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
         self.apply_batch.bytes += bytes as u64;
-        let can_wait = self.apply_batch.bytes < self.config.gathered_bytes_max
+        let can_wait = self.apply_batch.bytes < self.config.follower_batch_bytes_max
             && now.since(self.apply_batch.since) < self.config.tick * TICKS_MAX
             && !entries.is_empty()
-            && entries.iter().all(|entry| entry.kind != MEMBERS_ENTRY)
+            && entries.iter().all(|entry| entry.kind != CONF_CHANGE_ENTRY)
             && !self.raw.store().is_cache_nearly_full();
         self.raw.mut_store().expect(bytes);
         if can_wait {

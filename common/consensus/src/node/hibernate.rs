@@ -1,7 +1,7 @@
 //! Hibernation: all replicas of an idle group can stop ticking and resume later.
 //!
-//! The caller may stop ticks when [`Node::is_quiet`] holds and every peer has the whole log
-//! ([`Node::holds_all`]). It calls [`Node::wake`] before resuming.
+//! The caller may stop ticks when [`Node::is_idle`] holds and every peer has the whole log
+//! ([`Node::has_whole_log`]). It calls [`Node::wake`] before resuming.
 //!
 //! This is safe because missing ticks only look like a slow clock: the lease expires, and vote
 //! suppression uses real time. Liveness needs care, because raft-rs detects a dead leader by
@@ -15,7 +15,7 @@ use yadkv_proto::time::Moment;
 impl Node {
     /// Returns whether the replica needs no ticks: it has a leader, nothing is in flight, and its
     /// log is durable, committed and applied.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         let (last, raft) = (self.last_index(), &self.raw.raft);
         !self.is_corrupt()
             && !self.writing
@@ -32,12 +32,12 @@ impl Node {
     }
 
     /// Returns whether a peer of this leader has persisted the whole log.
-    pub fn holds_all(&self, peer: PeerId) -> bool {
-        self.follows(peer) && self.matched(peer) == Some(self.last_index())
+    pub fn has_whole_log(&self, peer: PeerId) -> bool {
+        self.is_caught_up(peer) && self.matched(peer) == Some(self.last_index())
     }
 
     /// Resets the election timer after leader contact outside Raft.
-    pub fn heard_leader(&mut self) {
+    pub fn reset_election_timer(&mut self) {
         self.raw.raft.election_elapsed = 0;
     }
 

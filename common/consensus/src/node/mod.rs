@@ -14,7 +14,7 @@
 //! end with every change of role or term.
 //!
 //! [`crate::validate`] validates every incoming message. A node that finds its log corrupt is
-//! *quarantined* ([`Node::damage`]) and sends nothing more.
+//! *quarantined* ([`Node::corruption`]) and sends nothing more.
 
 use crate::config::Config;
 use crate::election::{Election, Start};
@@ -49,8 +49,8 @@ mod thrifty_replication;
 mod tick;
 mod transfer;
 
-pub use conf_change::MEMBERS_ENTRY;
-pub use snapshot::{FOLLOWS_ENTRIES_MAX, Follower, Replication};
+pub use conf_change::CONF_CHANGE_ENTRY;
+pub use snapshot::{CAUGHT_UP_LAG_MAX, Follower, Replication};
 
 /// The term and index assigned to a proposal. It succeeded only if the applied entry matches both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,7 +120,7 @@ impl Node {
         let storage = GroupLog::open(&config, log, &members, applied)?;
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config.raft(applied), storage, &logger).map_err(|error| {
-            OpenError::Damaged {
+            OpenError::Corrupt {
                 group: config.group,
                 reason: error.to_string(),
             }
@@ -164,7 +164,7 @@ impl Node {
     pub fn step(&mut self, mut message: RaftMessage, now: Moment) -> Result<(), StepError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
-            return Err(StepError::Damaged);
+            return Err(StepError::Corrupt);
         }
         let (from, term) = (message.from, message.term);
         let is_member = |peer: PeerId| self.raw.raft.prs().get(peer.0).is_some();
@@ -173,7 +173,7 @@ impl Node {
         if kind == MessageType::MsgAppend {
             self.delay_commit(&mut message, now);
         }
-        let acknowledges = message::acknowledges(&message);
+        let acknowledges = message::is_append_ack(&message);
         let stepped = self.step_message(message::message_in(message)?, acknowledges);
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
             && term == self.raw.raft.term
@@ -186,7 +186,7 @@ impl Node {
         }
         self.after_input(now);
         if self.is_corrupt() {
-            return Err(StepError::Damaged);
+            return Err(StepError::Corrupt);
         }
         stepped.map_err(|_| StepError::Stale("dropped by the Raft core"))
     }
@@ -204,20 +204,20 @@ impl Node {
     }
 
     /// Campaigns without a vote hold. The group must never have had another member.
-    pub fn lead_alone(&mut self, now: Moment) {
+    pub fn campaign_alone(&mut self, now: Moment) {
         self.election.end_vote_hold();
         self.campaign(now);
     }
 
     /// Appends `data` to the log if this replica is the leader.
     pub fn propose(&mut self, data: Bytes, now: Moment) -> Result<Proposal, ProposeError> {
-        self.propose_without(None, data, now)
+        self.propose_deferring(None, data, now)
     }
 
     // ANCHOR: propose
     /// Appends `data` to the log if this replica is the leader. The append to `follower` may be
     /// deferred until the next heartbeat.
-    pub fn propose_without(
+    pub fn propose_deferring(
         &mut self,
         follower: Option<PeerId>,
         data: Bytes,
@@ -225,7 +225,7 @@ impl Node {
     ) -> Result<Proposal, ProposeError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
-            return Err(ProposeError::Damaged);
+            return Err(ProposeError::Corrupt);
         }
         if self.role() != Role::Leader {
             return Err(ProposeError::NotLeader {
@@ -258,7 +258,7 @@ impl Node {
     pub fn read_index(&mut self, _now: Moment) -> Result<ReadToken, ReadError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
-            return Err(ReadError::Damaged);
+            return Err(ReadError::Corrupt);
         }
         if self.leader().is_none() {
             return Err(ReadError::NoLeader);
@@ -366,7 +366,7 @@ impl Node {
     }
 
     /// Returns a number that is unique among the nodes of this process, even for the same replica.
-    pub fn life(&self) -> u64 {
+    pub fn instance(&self) -> u64 {
         self.instance
     }
 
@@ -376,13 +376,13 @@ impl Node {
 
     /// Returns the corruption that has quarantined this replica. It then handles no input, and the
     /// caller must report and remove it.
-    pub fn damage(&self) -> Option<String> {
+    pub fn corruption(&self) -> Option<String> {
         self.raw.store().corruption()
     }
 
     /// Prefetches the heap data that an append or acknowledgement needs into the CPU cache.
     pub fn prefetch(&self) {
-        prefetch::behind(&self.raw.raft.raft_log.unstable.entries);
+        prefetch::list_end(&self.raw.raft.raft_log.unstable.entries);
         self.raw.store().prefetch(self.role() == Role::Leader);
         self.prefetch_synced();
     }
@@ -390,12 +390,12 @@ impl Node {
     /// Prefetches only what [`Self::synced`] needs.
     pub fn prefetch_synced(&self) {
         let raft = &self.raw.raft;
-        prefetch::ends(&self.unsynced);
+        prefetch::queue_ends(&self.unsynced);
         self.lease.prefetch();
         if raft.state == raft::StateRole::Leader {
             // raft-rs does not expose the addresses of its maps, so load them with a lookup.
             let peers = raft.prs();
-            peers.iter().for_each(|(_, peer)| prefetch::own(peer));
+            peers.iter().for_each(|(_, peer)| prefetch::for_write(peer));
             black_box(peers.conf().voters().contains(raft.id));
         }
     }

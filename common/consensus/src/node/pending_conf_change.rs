@@ -12,7 +12,7 @@
 //! Each round can add up to [`crate::Config::committed_bytes_per_ready_max`], so a caller that
 //! pipelines rounds must bound their number.
 
-use super::{MEMBERS_ENTRY, Node};
+use super::{CONF_CHANGE_ENTRY, Node};
 use yadkv_proto::yadkvpb::LogEntry;
 
 impl Node {
@@ -26,7 +26,7 @@ impl Node {
                 .collect(),
         };
         let durable = self.raw.store().hard_state().commit;
-        let waits = |entry: &LogEntry| entry.kind == MEMBERS_ENTRY && entry.index > durable.0;
+        let waits = |entry: &LogEntry| entry.kind == CONF_CHANGE_ENTRY && entry.index > durable.0;
         if let Some(first) = free.iter().position(waits) {
             self.held = free.split_off(first);
         }

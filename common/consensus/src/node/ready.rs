@@ -16,7 +16,7 @@ use crate::layout::HardState;
 use crate::message::{self, entries_out};
 use crate::planted::{self, Planted};
 use crate::read_index::ReadReady;
-use crate::ready::{Ready, Role, RoleChange, RoundNumber};
+use crate::ready::{Ready, ReadyNumber, Role, RoleChange};
 use raft::eraftpb::{Entry, Message, MessageType};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId, Term};
@@ -30,7 +30,7 @@ const COMMIT_STEP: u64 = 64;
 
 /// A round that is not durable yet.
 pub(super) struct Unsynced {
-    number: RoundNumber,
+    number: ReadyNumber,
     hard_state: Option<HardState>,
     send: Vec<RaftMessage>,
 }
@@ -84,7 +84,7 @@ impl Node {
         self.reported = role.unwrap_or(self.reported);
         let must_sync = raft.must_sync() || self.must_write_commit();
         self.hard_state = hard_state.unwrap_or(self.hard_state);
-        let number = RoundNumber(raft.number());
+        let number = ReadyNumber(raft.number());
         // Advance now, while the replica is still in the CPU cache, rather than after the write.
         self.raw.advance_append_async(raft);
         let is_pending = writes || !send.is_empty();
@@ -121,14 +121,14 @@ impl Node {
 
     /// Accepts input again before `ready` is durable. Its batch must be written before the next
     /// input, and the result is later passed to [`Self::synced`].
-    pub fn written(&mut self, ready: Ready) -> RoundNumber {
+    pub fn written(&mut self, ready: Ready) -> ReadyNumber {
         assert!(self.writing, "a write follows ready");
         self.writing = false;
         ready.number
     }
 
     /// Records that all rounds up to `number` are durable, and returns their withheld messages.
-    pub fn synced(&mut self, number: RoundNumber, now: Moment) -> Vec<RaftMessage> {
+    pub fn synced(&mut self, number: ReadyNumber, now: Moment) -> Vec<RaftMessage> {
         self.assert_accepts_input();
         let mut send = Vec::new();
         while let Some(round) = self.unsynced.pop_front_if(|round| round.number <= number) {

@@ -19,7 +19,7 @@ use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId};
 
 /// The lag at which a peer still counts as caught up: a few rounds of a busy region.
-pub const FOLLOWS_ENTRIES_MAX: u64 = 256;
+pub const CAUGHT_UP_LAG_MAX: u64 = 256;
 
 /// The time that a peer has to open a delivered snapshot and respond to a heartbeat.
 const SNAPSHOT_ACK_TICKS: u32 = 50;
@@ -66,16 +66,16 @@ impl Node {
         })
     }
 
-    /// Returns whether this leader pipelines to a peer that lags by at most [`FOLLOWS_ENTRIES_MAX`]
+    /// Returns whether this leader pipelines to a peer that lags by at most [`CAUGHT_UP_LAG_MAX`]
     /// entries.
-    pub fn follows(&self, peer: PeerId) -> bool {
+    pub fn is_caught_up(&self, peer: PeerId) -> bool {
         let raft = &self.raw.raft;
         if raft.state != raft::StateRole::Leader {
             return false;
         }
         raft.prs().get(peer.0).is_some_and(|progress| {
             let lag = raft.raft_log.last_index().saturating_sub(progress.matched);
-            progress.state == ProgressState::Replicate && lag <= FOLLOWS_ENTRIES_MAX
+            progress.state == ProgressState::Replicate && lag <= CAUGHT_UP_LAG_MAX
         })
     }
 

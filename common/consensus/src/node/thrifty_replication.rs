@@ -1,7 +1,7 @@
 //! Thrifty replication: a saturated leader defers and batches its appends to one follower.
 //!
 //! A quorum commits without that follower, and an append with several entries costs little more
-//! than one with a single entry. The caller chooses the follower in [`Node::propose_without`]. Its
+//! than one with a single entry. The caller chooses the follower in [`Node::propose_deferring`]. Its
 //! batch is sent when a heartbeat is due, with the next proposal that is not deferred, or when it
 //! responds to a heartbeat.
 //!
@@ -13,7 +13,7 @@
 //! The term is from Moraru, Andersen and Kaminsky, *There Is More Consensus in Egalitarian
 //! Parliaments* (SOSP 2013). See `tests/thrifty_replication.rs`.
 
-use super::{FOLLOWS_ENTRIES_MAX, Node};
+use super::{CAUGHT_UP_LAG_MAX, Node};
 use crate::membership::Members;
 use crate::ready::Role;
 use raft::eraftpb::Message;
@@ -24,7 +24,7 @@ use yadkv_proto::id::PeerId;
 const DEFERRED_BYTES_MAX: u64 = 256 << 10;
 /// The entry limit of a deferred batch. The follower still counts as caught up with several in
 /// flight.
-const DEFERRED_ENTRIES_MAX: u64 = FOLLOWS_ENTRIES_MAX / 4;
+const DEFERRED_ENTRIES_MAX: u64 = CAUGHT_UP_LAG_MAX / 4;
 
 pub(super) struct Deferral {
     /// True if a quorum remains without any one voter.
@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Returns whether appends to a follower are deferred.
-    pub fn has_put_off(&self) -> bool {
+    pub fn has_deferred_appends(&self) -> bool {
         self.deferral.deferred.is_some()
     }
 

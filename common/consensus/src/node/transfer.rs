@@ -19,7 +19,7 @@ impl Node {
     pub fn transfer_leader(&mut self, to: PeerId, now: Moment) -> Result<(), TransferError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
-            return Err(TransferError::Damaged);
+            return Err(TransferError::Corrupt);
         }
         if self.role() != Role::Leader {
             return Err(TransferError::NotLeader {
@@ -40,7 +40,7 @@ impl Node {
     /// Chooses a transfer target, given each candidate's time since its last message: the first
     /// that has missed no heartbeat, or else the most recent. Among responsive peers, the most
     /// recent is the slowest.
-    pub fn heir<T>(&self, peers: impl Iterator<Item = (T, Duration)>) -> Option<T> {
+    pub fn choose_transferee<T>(&self, peers: impl Iterator<Item = (T, Duration)>) -> Option<T> {
         let usual = self.config.tick * (self.config.heartbeat_ticks + 1);
         let best = peers.min_by_key(|(_, elapsed)| usual.max(*elapsed));
         best.map(|(peer, _)| peer)

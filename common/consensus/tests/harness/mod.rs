@@ -10,8 +10,8 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_consensus::{
-    Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, MEMBERS_ENTRY, Members, Node, Ready, Role,
-    Start, StepError, acts_as_leader, says_nothing_is_here,
+    CONF_CHANGE_ENTRY, Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Ready,
+    Role, Start, StepError, is_from_leader, uninitialized_response,
 };
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
@@ -126,7 +126,7 @@ impl Cluster {
         machine.members = machine.base.members.clone();
         let mut config = Config::new(GROUP, PeerId(id), machine.boot, 1);
         config.sends_snapshots = true;
-        config.gathered_bytes_max = self.follower_batch_bytes;
+        config.follower_batch_bytes_max = self.follower_batch_bytes;
         let (members, applied) = (machine.members.clone(), machine.base.index);
         machine.node = Some(Node::open(config, store, members, applied, start, now).unwrap());
     }
@@ -174,7 +174,7 @@ impl Cluster {
             let node = self.node(id);
             let mut batch = WriteBatch::new();
             let Some(ready) = node.ready(&mut batch, now) else {
-                assert!(!self.node(id).has_ready() || self.node(id).damage().is_some());
+                assert!(!self.node(id).has_ready() || self.node(id).corruption().is_some());
                 self.check();
                 return;
             };
@@ -206,7 +206,9 @@ impl Cluster {
         self.take_snapshots(id, std::mem::take(&mut ready.snapshots));
         // A conf change is an input to the node, so it must wait for the write.
         let committed = std::mem::take(&mut ready.committed);
-        let changes = committed.iter().any(|entry| entry.kind == MEMBERS_ENTRY);
+        let changes = committed
+            .iter()
+            .any(|entry| entry.kind == CONF_CHANGE_ENTRY);
         let (early, late) = match changes {
             true => (Vec::new(), committed),
             false => (committed, Vec::new()),
@@ -266,16 +268,16 @@ impl Cluster {
                 entry.index,
                 entry.term,
                 match entry.kind {
-                    MEMBERS_ENTRY => String::from_utf8_lossy(&entry.context),
+                    CONF_CHANGE_ENTRY => String::from_utf8_lossy(&entry.context),
                     _ => String::from_utf8_lossy(&entry.data),
                 }
             );
-            let change = (entry.kind == MEMBERS_ENTRY).then(|| parse_change(&entry.context));
+            let change = (entry.kind == CONF_CHANGE_ENTRY).then(|| parse_change(&entry.context));
             machine.applied.push(entry);
             if let Some(change) = change {
                 machine.members = next_members(&machine.members, &change);
                 let (members, now) = (machine.members.clone(), self.now);
-                self.node(id).change_members(&change, &members, now);
+                self.node(id).apply_conf_change(&change, &members, now);
             }
         }
         self.node(id).applied(last);
@@ -314,8 +316,8 @@ impl Cluster {
             .machines
             .get(&to)
             .is_some_and(|machine| machine.boot == 0);
-        if uninitialized && !lost && acts_as_leader(&message) {
-            return self.network.extend(says_nothing_is_here(&message));
+        if uninitialized && !lost && is_from_leader(&message) {
+            return self.network.extend(uninitialized_response(&message));
         }
         if lost || !up {
             return;

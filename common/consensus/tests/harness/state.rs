@@ -3,7 +3,7 @@
 use super::{Cluster, GROUP};
 use std::fmt::Write as _;
 use std::sync::Arc;
-use yadkv_consensus::{LogStore, MemberChange, Members, MembersChange};
+use yadkv_consensus::{ConfChange, LogStore, MemberChange, Members};
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, Term};
 
@@ -23,10 +23,10 @@ pub struct Snapshot {
 
 /// Parses a conf change: `v4` adds a voter, `l4` a learner, and `r4` removes a peer. Several enter
 /// joint consensus, and `leave` leaves it.
-pub fn parse_change(text: &[u8]) -> MembersChange {
+pub fn parse_change(text: &[u8]) -> ConfChange {
     let text = std::str::from_utf8(text).unwrap();
     if text == "leave" {
-        return MembersChange::Leave;
+        return ConfChange::Leave;
     }
     let parse = |word: &str| {
         let peer = PeerId(word[1..].parse().unwrap());
@@ -39,21 +39,21 @@ pub fn parse_change(text: &[u8]) -> MembersChange {
     };
     let mut changes: Vec<_> = text.split(' ').map(parse).collect();
     match changes.len() {
-        1 => MembersChange::Simple(changes.remove(0)),
-        _ => MembersChange::Enter(changes),
+        1 => ConfChange::Simple(changes.remove(0)),
+        _ => ConfChange::Enter(changes),
     }
 }
 
 /// Computes the membership after a change, as the crate's callers do.
-pub fn next_members(before: &Members, change: &MembersChange) -> Members {
+pub fn next_members(before: &Members, change: &ConfChange) -> Members {
     let mut next = before.clone();
     let changes = match change {
-        MembersChange::Simple(change) => vec![*change],
-        MembersChange::Enter(changes) => {
+        ConfChange::Simple(change) => vec![*change],
+        ConfChange::Enter(changes) => {
             next.outgoing = next.voters.clone();
             changes.clone()
         }
-        MembersChange::Leave => {
+        ConfChange::Leave => {
             next.outgoing.clear();
             next.learners.append(&mut next.demoted);
             return next;

@@ -99,15 +99,15 @@ pub struct Options {
     /// towards [`Statistics::disk_bytes`] until [`LogEngine::release_spare_files`] deletes them.
     /// With too few, files are created and zero-filled under load. With too many, startup slows
     /// down because it reads each one in full.
-    pub kept_bytes: u64,
+    pub spare_bytes: u64,
     /// The idle time after which the journal writes a sync marker, at the cost of one fsync.
     /// Normally [`MARKER_DELAY`].
-    pub quiet: Duration,
+    pub marker_delay: Duration,
 }
 
 /// The default sync marker delay. It is short enough that few records lack a marker, and long
 /// enough that a busy journal writes none.
-pub const QUIET: Duration = Duration::from_millis(50);
+pub const MARKER_DELAY: Duration = Duration::from_millis(50);
 
 /// The Raft log engine.
 pub struct Journal {
@@ -252,7 +252,7 @@ impl LogEngine for Journal {
         self.shared.sync(sequence)
     }
 
-    fn give_back(&self) -> Result<()> {
+    fn release_spare_files(&self) -> Result<()> {
         self.shared.release_spares()
     }
 
@@ -457,7 +457,7 @@ impl State {
         let files = self.segments.iter().chain(&self.spares);
         Statistics {
             disk_bytes: files.map(|file| file.bytes_on_disk()).sum(),
-            kept_bytes: self.spare_bytes(),
+            spare_bytes: self.spare_bytes(),
             dead_bytes: self.dead_bytes(),
             memory_bytes: self.index.iter().map(|index| index.bytes() as u64).sum(),
         }

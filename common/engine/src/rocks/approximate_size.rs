@@ -9,7 +9,7 @@
 //! appear empty.
 
 use super::{AFTER_EVERY_KEY, Rocks};
-use crate::{Error, Extent, Family, Result};
+use crate::{ApproximateSize, Error, Family, Result};
 use parking_lot::Mutex;
 use rocksdb::{Range, properties};
 
@@ -30,7 +30,7 @@ impl SstTotalsCache {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct SstTotals {
     file_bytes: u64,
-    logical: Extent,
+    logical: ApproximateSize,
 }
 
 impl SstTotals {
@@ -46,7 +46,7 @@ impl SstTotals {
         let keys = number("raw key size")?.saturating_sub(entries * KEY_TRAILER_BYTES);
         Some(Self {
             file_bytes,
-            logical: Extent {
+            logical: ApproximateSize {
                 bytes: keys + number("raw value size")?,
                 keys: entries.saturating_sub(number("# deletions")?),
             },
@@ -54,13 +54,13 @@ impl SstTotals {
     }
 
     /// Scales the totals to `file_bytes` of SST data.
-    fn scale(&self, file_bytes: u64) -> Extent {
+    fn scale(&self, file_bytes: u64) -> ApproximateSize {
         let part = |all: u64| {
             let part = u128::from(all) * u128::from(file_bytes);
             let part = part.checked_div(u128::from(self.file_bytes));
             u64::try_from(part.unwrap_or(0)).unwrap_or(u64::MAX)
         };
-        Extent {
+        ApproximateSize {
             bytes: part(self.logical.bytes),
             keys: part(self.logical.keys),
         }
@@ -73,20 +73,20 @@ impl Rocks {
         family: Family,
         start: &[u8],
         end: &[u8],
-    ) -> Result<Extent> {
+    ) -> Result<ApproximateSize> {
         let end = match end {
             [] => &AFTER_EVERY_KEY[..],
             end => end,
         };
         if start >= end {
-            return Ok(Extent::default());
+            return Ok(ApproximateSize::default());
         }
         let handle = self.family(family);
         let sizes = self
             .db
             .get_approximate_sizes_cf(handle, &[Range::new(start, end)]);
         match sizes.first() {
-            None | Some(0) => Ok(Extent::default()),
+            None | Some(0) => Ok(ApproximateSize::default()),
             Some(bytes) => Ok(self.sst_totals(family)?.scale(*bytes)),
         }
     }
@@ -128,13 +128,13 @@ mod tests {
              key size=18.0; raw value size=8900; data block size=4000; filter policy name=none";
         let tables = SstTotals::parse(text, 5000).expect("all properties are present");
         let (bytes, keys) = (10_000, 100);
-        assert_eq!(tables.scale(5000), Extent { bytes, keys });
-        let half = Extent {
+        assert_eq!(tables.scale(5000), ApproximateSize { bytes, keys });
+        let half = ApproximateSize {
             bytes: bytes / 2,
             keys: keys / 2,
         };
         assert_eq!(tables.scale(2500), half);
-        assert_eq!(SstTotals::default().scale(1), Extent::default());
+        assert_eq!(SstTotals::default().scale(1), ApproximateSize::default());
         assert_eq!(SstTotals::parse("# entries=110", 1), None);
     }
 }

@@ -11,7 +11,7 @@
 
 use super::Rocks;
 use super::error_location::sst_name_in;
-use crate::{DamagedFile, Error, Family, Result};
+use crate::{CorruptFile, Error, Family, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -89,7 +89,7 @@ impl Rocks {
         }
     }
 
-    pub(super) fn live_corrupt_files(&self) -> Result<Vec<DamagedFile>> {
+    pub(super) fn live_corrupt_files(&self) -> Result<Vec<CorruptFile>> {
         let mut names = self.corrupt_list.names.lock();
         if names.is_empty() {
             return Ok(Vec::new());
@@ -108,7 +108,7 @@ impl Rocks {
             let (Some(family), true) = (family, names.contains(&name)) else {
                 continue;
             };
-            found.push(DamagedFile {
+            found.push(CorruptFile {
                 name,
                 // There are at most 256 column families.
                 family: Family(u8::try_from(family).unwrap_or(u8::MAX)),
@@ -124,7 +124,7 @@ impl Rocks {
         Ok(found)
     }
 
-    pub(super) fn discard_file(&self, file: &DamagedFile) -> Result<bool> {
+    pub(super) fn discard_file(&self, file: &CorruptFile) -> Result<bool> {
         self.check_poison()?;
         let family = self.family(file.family);
         self.db

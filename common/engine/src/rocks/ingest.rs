@@ -13,7 +13,7 @@
 
 use super::Rocks;
 use super::error_location::corruption_error;
-use crate::ingest::{Intake, OrderCheck, Stage};
+use crate::ingest::{Ingest, IngestWriter, OrderCheck};
 use crate::{Error, Family, Result};
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::fs::File;
@@ -42,8 +42,8 @@ impl Rocks {
     }
 }
 
-impl Intake for Rocks {
-    fn stage(&self, name: &str) -> Result<Box<dyn Stage + '_>> {
+impl Ingest for Rocks {
+    fn stage(&self, name: &str) -> Result<Box<dyn IngestWriter + '_>> {
         self.discard(name)?;
         let folder = self.staging_dir().join(name);
         std::fs::create_dir_all(&folder).map_err(|error| io_error(&folder, &error))?;
@@ -130,7 +130,7 @@ impl SstIngestWriter<'_> {
     }
 }
 
-impl Stage for SstIngestWriter<'_> {
+impl IngestWriter for SstIngestWriter<'_> {
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
         self.order.check_next(family, key)?;
         if self.table.as_ref().is_none_or(|(open, _)| *open != family) {

@@ -28,10 +28,10 @@ mod stats;
 mod verify_log;
 
 pub use options::{BlockCache, CompactionFilter, Compression, FamilyOptions, Options};
-pub use stats::Activity;
+pub use stats::RocksStats;
 
 use crate::{
-    Cached, DamagedFile, Direction, Durability, Engine, Error, Extent, Family, LogEngine,
+    ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Error, Family, LogEngine,
     Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use approximate_size::SstTotalsCache;
@@ -295,7 +295,7 @@ impl LogEngine for Rocks {
         self.db.flush_wal(true).map_err(|error| self.poison(&error))
     }
 
-    fn give_back(&self) -> Result<()> {
+    fn release_spare_files(&self) -> Result<()> {
         Ok(())
     }
 
@@ -309,7 +309,7 @@ impl LogEngine for Rocks {
         Statistics {
             disk_bytes: self.property(properties::TOTAL_SST_FILES_SIZE)
                 + log_bytes(&self.directory),
-            kept_bytes: 0,
+            spare_bytes: 0,
             dead_bytes: 0,
             memory_bytes: self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
                 + self.property(properties::ESTIMATE_TABLE_READERS_MEM),
@@ -341,11 +341,16 @@ impl Engine for Rocks {
             .map_err(|error| self.read_error(&error))
     }
 
-    fn extent(&self, family: Family, start: &[u8], end: &[u8]) -> Result<Extent> {
+    fn approximate_size(
+        &self,
+        family: Family,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<ApproximateSize> {
         self.approximate_sst_size(family, start, end)
     }
 
-    fn is_behind(&self) -> bool {
+    fn has_compaction_backlog(&self) -> bool {
         self.has_level0_backlog()
     }
 
@@ -353,15 +358,15 @@ impl Engine for Rocks {
         Box::new(View::new(self, true))
     }
 
-    fn hold(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
+    fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
         owned_snapshot::hold(self)
     }
 
-    fn damaged(&self) -> Result<Vec<DamagedFile>> {
+    fn corrupt_files(&self) -> Result<Vec<CorruptFile>> {
         self.live_corrupt_files()
     }
 
-    fn discard_damaged(&self, file: &DamagedFile) -> Result<bool> {
+    fn discard_corrupt_file(&self, file: &CorruptFile) -> Result<bool> {
         self.discard_file(file)
     }
 }

@@ -97,7 +97,7 @@ pub struct FamilyOptions {
     pub prefix_bytes: usize,
     /// Enables the lazily sorted memtable. It speeds up writes that are not read soon, and costs
     /// about 60 bytes more per entry.
-    pub sorts_late: bool,
+    pub lazy_sort: bool,
     pub compression: Compression,
     /// The number of level 0 files that triggers a compaction, at least 2. Writes are throttled at
     /// three times this number. A higher value trades read amplification for less write
@@ -109,7 +109,7 @@ pub struct FamilyOptions {
     /// The factor by which the file size grows per level after the first two levels in use. It
     /// limits the number of files in a large database.
     pub table_growth: u8,
-    pub drop: Option<CompactionFilter>,
+    pub compaction_filter: Option<CompactionFilter>,
 }
 
 impl FamilyOptions {
@@ -120,12 +120,12 @@ impl FamilyOptions {
             block_bytes: 16 * 1024,
             bloom_bits_per_key: 10.0,
             prefix_bytes: 0,
-            sorts_late: false,
+            lazy_sort: false,
             compression: Compression::Lz4,
             level0_files: LEVEL0_FILES,
             table_bytes: 64 << 20,
             table_growth: 1,
-            drop: None,
+            compaction_filter: None,
         }
     }
 }
@@ -196,7 +196,7 @@ impl Options {
     }
 
     /// Disables the WAL, for a state machine that recovers by replaying the Raft log.
-    pub fn unlogged(mut self) -> Self {
+    pub fn without_wal(mut self) -> Self {
         self.wal = false;
         self
     }
@@ -270,7 +270,7 @@ impl Options {
             table.set_bloom_filter(family.bloom_bits_per_key, false);
         }
         let mut options = rocksdb::Options::default();
-        if family.sorts_late {
+        if family.lazy_sort {
             let with = options.get_options_from_string(memtable::option());
             options = with.expect("invariant: RocksDB knows this option");
         }
@@ -306,7 +306,7 @@ impl Options {
                 options.set_bottommost_compression_type(DBCompressionType::Zstd);
             }
         }
-        if let Some(drop) = family.drop.clone() {
+        if let Some(drop) = family.compaction_filter.clone() {
             options.set_compaction_filter("yadkv.drop", move |_level, key, value| {
                 if drop(key, value) {
                     Decision::Remove

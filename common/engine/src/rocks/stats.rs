@@ -12,7 +12,7 @@ use rocksdb::statistics::Ticker;
 
 /// Current gauges, and counters since the database was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Activity {
+pub struct RocksStats {
     /// Block cache hits.
     pub cache_hits: u64,
     /// Block cache misses.
@@ -43,14 +43,14 @@ pub struct Activity {
 }
 
 impl Rocks {
-    pub fn activity(&self) -> Activity {
+    pub fn stats(&self) -> RocksStats {
         let count = |ticker| self.database_options.get_ticker_count(ticker);
         let first = self.families.first().map(|name| self.handle(name));
         let of_all = |name| {
             let value = first.and_then(|family| self.db.property_int_value_cf(family, name).ok());
             value.flatten().unwrap_or(0)
         };
-        Activity {
+        RocksStats {
             cache_hits: count(Ticker::BlockCacheHit),
             cache_misses: count(Ticker::BlockCacheMiss),
             filtered: count(Ticker::BloomFilterUseful),

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use yadkv_tls::authority::{Authority, Pair, replace};
-use yadkv_tls::{Connection, Settings, Speaks, Tls};
+use yadkv_tls::{Connection, Protocol, Settings, Tls};
 
 pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ pub(crate) fn pair(authority: &Authority) -> Pair {
 /// Serves until the test ends.
 pub(crate) async fn serve(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut incoming = tls.incoming(listener, Speaks::Both);
+    let mut incoming = tls.incoming(listener, Protocol::Both);
     let address = incoming.local_addr().unwrap();
     tokio::spawn(async move {
         loop {

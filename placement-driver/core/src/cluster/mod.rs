@@ -236,7 +236,7 @@ impl Cluster {
     }
 
     /// Returns the incarnations of the admitted members, ordered by id.
-    pub fn lives(&self) -> &[MemberLife] {
+    pub fn incarnations(&self) -> &[MemberLife] {
         &self.meta.lives
     }
 
@@ -245,7 +245,7 @@ impl Cluster {
     }
 
     /// Returns a member's incarnation, if it has been admitted.
-    pub fn life(&self, member: PeerId) -> Option<&MemberLife> {
+    pub fn incarnation(&self, member: PeerId) -> Option<&MemberLife> {
         let mut incarnations = self.meta.lives.iter();
         incarnations.find(|life| life.member_id == member.0)
     }
@@ -489,7 +489,7 @@ impl Cluster {
     }
 
     fn admit_member(&mut self, admit: &AdmitMember) -> ApplyResult {
-        let known = self.life(PeerId(admit.member_id));
+        let known = self.incarnation(PeerId(admit.member_id));
         let replaced = known.map_or(0, |known| known.life) == admit.replaces;
         let member = self.meta.member_ids.contains(&admit.member_id);
         if !replaced || !member || [0, admit.replaces].contains(&admit.life) {

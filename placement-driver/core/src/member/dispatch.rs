@@ -4,11 +4,11 @@
 
 use super::leader::Leader;
 use super::read;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::Replica;
 use crate::service::admin::membership;
 use crate::service::admin::{decommission, region};
-use crate::service::call::{AdminReply, Call, Order, Reply};
+use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
 use crate::service::gc::barriers;
 use crate::service::query::{members, request_cluster_id, unsupported};
 use crate::service::split::{report, scatter};
@@ -22,7 +22,7 @@ use yadkv_proto::yadkvpb::ReportWaitsResponse;
 pub(super) fn serve_locally(
     replica: &Replica,
     request: &PdRequest,
-) -> Option<Result<PdResponse, Refusal>> {
+) -> Option<Result<PdResponse, RequestError>> {
     if !matches!(
         request,
         PdRequest::GetMembers(_) | PdRequest::GetClusterInfo(_)
@@ -30,7 +30,7 @@ pub(super) fn serve_locally(
         return None;
     }
     let Some(ClusterId(id)) = replica.cluster().id() else {
-        return Some(Err(Refusal::Unavailable(
+        return Some(Err(RequestError::Unavailable(
             "the cluster has no id yet: no leader has been elected",
         )));
     };
@@ -56,13 +56,13 @@ pub(super) fn dispatch(leader: &mut Leader<'_>, call: Call, deadline: Moment) {
 }
 
 /// Checks that a request is meant for this cluster and asks for nothing that PD does not support.
-fn check_request(replica: &Replica, request: &PdRequest) -> Result<(), Refusal> {
+fn check_request(replica: &Replica, request: &PdRequest) -> Result<(), RequestError> {
     let expected = replica.cluster().id().unwrap_or_default();
     let named = request_cluster_id(request).map(ClusterId);
     if let Some(found) = named.filter(|found| *found != expected) {
-        return Err(Refusal::ClusterMismatch { expected, found });
+        return Err(RequestError::ClusterMismatch { expected, found });
     }
-    unsupported::check(request).map_err(|reason| Refusal::Invalid(reason.into()))
+    unsupported::check(request).map_err(|reason| RequestError::Invalid(reason.into()))
 }
 
 fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, deadline: Moment) {
@@ -131,34 +131,39 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
     }
 }
 
-fn dispatch_admin(leader: &mut Leader<'_>, command: Order, reply: AdminReply, deadline: Moment) {
+fn dispatch_admin(
+    leader: &mut Leader<'_>,
+    command: AdminCommand,
+    reply: AdminReply,
+    deadline: Moment,
+) {
     match command {
-        Order::AddPeer(id, _)
-        | Order::RemovePeer(id, _)
-        | Order::MovePeer(id, ..)
-        | Order::TransferLeader(id, _)
-        | Order::Merge(id, _)
-        | Order::Cancel(id) => {
+        AdminCommand::AddPeer(id, _)
+        | AdminCommand::RemovePeer(id, _)
+        | AdminCommand::MovePeer(id, ..)
+        | AdminCommand::TransferLeader(id, _)
+        | AdminCommand::Merge(id, _)
+        | AdminCommand::Cancel(id) => {
             let (services, ctx) = &mut leader.services();
             region::execute(ctx, &mut services.scheduler, id, command, reply, deadline);
         }
-        Order::Store(store, command) => {
+        AdminCommand::Store(store, command) => {
             let (_, ctx) = &mut leader.services();
             decommission::execute(ctx, store, command, reply);
         }
-        Order::ReplaceMember(old, new) => {
+        AdminCommand::ReplaceMember(old, new) => {
             let (_, ctx) = &mut leader.members();
             membership::replace(ctx, (old, new), reply, deadline);
         }
-        Order::AddMember(id) => {
+        AdminCommand::PromoteMember(id) => {
             let (_, ctx) = &mut leader.members();
             membership::promote(ctx, id, reply);
         }
-        Order::RemoveMember(id) => {
+        AdminCommand::RemoveMember(id) => {
             let (_, ctx) = &mut leader.members();
             membership::remove(ctx, id, reply, deadline);
         }
-        Order::LeadMember(id) => {
+        AdminCommand::TransferPdLeader(id) => {
             let (_, ctx) = &mut leader.members();
             membership::transfer_leader(ctx, id, reply, deadline);
         }

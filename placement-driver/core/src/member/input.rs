@@ -1,7 +1,9 @@
 //! The events that a driver delivers to a member.
 
 use crate::config::{ConfigError, OnlineConfig};
-use crate::service::call::{AdminReply, ExplainReply, Order, OverviewReply, RegionsReply, Reply};
+use crate::service::call::{
+    AdminCommand, AdminReply, ExplainReply, OverviewReply, RegionsReply, Reply,
+};
 use bytes::Bytes;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::id::{Index, PeerId, RegionId};
@@ -16,7 +18,7 @@ pub enum Input {
     /// 100 ms have passed. Missed ticks are coalesced.
     Tick,
     /// No request is waiting, so the scheduler may run its next step.
-    GoOn,
+    ContinueScheduling,
     /// A message from another member.
     Raft(Envelope),
     /// A request from a client or store.
@@ -28,7 +30,7 @@ pub enum Input {
     /// A request to explain a region's placement.
     Explain(RegionId, ExplainReply),
     /// An admin command.
-    Order(Order, AdminReply),
+    Admin(AdminCommand, AdminReply),
     /// New settings for this member. The reply follows once they are effective or rejected.
     Configure(Box<OnlineConfig>, ConfigureReply),
     /// A message to this member could not be delivered.
@@ -36,7 +38,7 @@ pub enum Input {
     /// A liveness probe, whose callback runs immediately.
     Ping(Box<dyn FnOnce() + Send>),
     /// This member is shutting down and should transfer leadership. Repeated until it has.
-    Leave,
+    Resign,
     /// Another member reports that this one was removed ([`super::Member::has_removed`]).
     Removed,
     /// The state engine is durable up to this index, as [`super::Member::flush`] requested.

@@ -6,7 +6,7 @@
 use crate::cluster::id_allocator::IdAllocator;
 use crate::cluster::pending_regions::PendingRegions;
 use crate::cluster::reports::Reports;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::Replica;
 use crate::replica::read::ReadQueue;
 use crate::replica::write::ProposalQueue;
@@ -103,7 +103,7 @@ impl LeaderState {
     }
 
     /// Ends the term and fails all requests in progress.
-    pub(super) fn step_down(mut self, error: &Refusal) {
+    pub(super) fn step_down(mut self, error: &RequestError) {
         tracing::info!(term = self.term.0, "stepped down as PD leader");
         self.proposals.reject_all();
         self.services.splits.reject_all(error);

@@ -36,10 +36,10 @@ pub use leader::{LeaderState, Leadership};
 use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
 use crate::config::{Config, ConfigError, HOLD_MAX, MemberAddress, OnlineConfig};
-use crate::error::{Fatal, OpenError, Refusal};
+use crate::error::{Fatal, OpenError, RequestError};
 use crate::planted::{self, Planted};
 use crate::replica::Replica;
-use crate::replica::incarnation::Standing;
+use crate::replica::incarnation::MemberStatus;
 use crate::replica::membership::Membership;
 use crate::replica::ready::Round;
 use crate::replica::snapshot::SnapshotStats;
@@ -88,16 +88,16 @@ impl Member {
         let now = self.read_clock(now);
         match input {
             Input::Tick => self.tick(now),
-            Input::GoOn => self.if_leader(now, |leader| leader.schedule()),
+            Input::ContinueScheduling => self.if_leader(now, |leader| leader.schedule()),
             Input::Raft(envelope) => self.replica.step(envelope, now),
             Input::Request(request, reply) => self.serve(Call::Pd(request, reply), now),
             Input::Overview(reply) => self.serve(Call::Overview(reply), now),
             Input::Regions(from, reply) => self.serve(Call::Regions(from, reply), now),
             Input::Explain(region, reply) => self.serve(Call::Explain(region, reply), now),
-            Input::Order(command, reply) => self.serve(Call::Admin(command, reply), now),
+            Input::Admin(command, reply) => self.serve(Call::Admin(command, reply), now),
             Input::Unreachable(member) => self.replica.report_unreachable(member),
             Input::Durable(index) => self.replica.on_flushed(index),
-            Input::Leave => self.if_leader(now, |leader| leader.replica.resign(now)),
+            Input::Resign => self.if_leader(now, |leader| leader.replica.resign(now)),
             Input::Removed => self.replica.on_removed(),
             Input::Ping(pong) => pong(),
             Input::Configure(config, reply) => reply(self.configure(*config, now)),
@@ -139,7 +139,7 @@ impl Member {
     /// Completes a round whose batch is written, and synced if required. Returns messages to send.
     pub fn persisted(&mut self, round: Round, now: Now) -> Result<Vec<Envelope>, Fatal> {
         let now = self.read_clock(now);
-        if round.installs() {
+        if round.installs_snapshot() {
             self.parked.wake();
         }
         let mut messages = self.replica.persisted(round, now)?;
@@ -163,16 +163,16 @@ impl Member {
 
     /// Takes the new instructions for region leaders, with their stores. The driver sends them on
     /// open heartbeat streams; an operator's step also reaches the next heartbeat response.
-    pub fn pushes(&mut self) -> Vec<(StoreId, RegionHeartbeatResponse)> {
+    pub fn take_pushes(&mut self) -> Vec<(StoreId, RegionHeartbeatResponse)> {
         match &mut self.leadership {
             Leadership::Leader(state) => state.services.scheduler.controller().take_pushes(),
             _ => Vec::new(),
         }
     }
 
-    /// Returns whether the scheduler wants [`Input::GoOn`] as soon as no request is
+    /// Returns whether the scheduler wants [`Input::ContinueScheduling`] as soon as no request is
     /// waiting. Without that input it continues at the next tick.
-    pub fn goes_on(&self) -> bool {
+    pub fn has_scheduling_work(&self) -> bool {
         self.leader_state()
             .is_some_and(|state| state.services.scheduler.has_work())
     }
@@ -188,7 +188,7 @@ impl Member {
         self.follow_role(now);
         let timeout = match self.leadership {
             Leadership::Follower => self.not_leader(),
-            _ => Refusal::Unavailable("the leader could not serve in time"),
+            _ => RequestError::Unavailable("the leader could not serve in time"),
         };
         self.parked.expire(now, &timeout);
         self.parked.wake();
@@ -216,13 +216,13 @@ impl Member {
             },
             call => call,
         };
-        if matches!(self.standing(), Standing::Lost | Standing::Replaced) {
+        if matches!(self.status(), MemberStatus::Lost | MemberStatus::Replaced) {
             let reason = "this member is inactive (see its log): try another member";
-            return call.reject(Refusal::Unavailable(reason));
+            return call.reject(RequestError::Unavailable(reason));
         }
         match &self.leadership {
             Leadership::Follower => match self.replica.leader_url() {
-                Some(url) => call.reject(Refusal::NotLeader { leader: Some(url) }),
+                Some(url) => call.reject(RequestError::NotLeader { leader: Some(url) }),
                 None => self.parked.park(call, deadline),
             },
             Leadership::Elected { .. } => self.parked.park(call, deadline),
@@ -320,8 +320,8 @@ impl Member {
         self.parked.wake();
     }
 
-    fn not_leader(&self) -> Refusal {
-        Refusal::NotLeader {
+    fn not_leader(&self) -> RequestError {
+        RequestError::NotLeader {
             leader: self.replica.leader_url(),
         }
     }
@@ -383,17 +383,17 @@ impl Member {
         self.replica.config()
     }
 
-    pub fn roster(&self) -> &Membership {
+    pub fn membership(&self) -> &Membership {
         self.replica.membership()
     }
 
-    pub fn standing(&self) -> Standing {
+    pub fn status(&self) -> MemberStatus {
         self.replica.status()
     }
 
     /// Returns whether a member id has been removed, so that its messages are ignored.
     pub fn has_removed(&self, member: PeerId) -> bool {
-        member.0 < self.cluster().member_id_bound() && self.roster().get(member).is_none()
+        member.0 < self.cluster().member_id_bound() && self.membership().get(member).is_none()
     }
 
     /// Returns the number of calls that are parked or wait for timestamps or ReadIndex.
@@ -407,7 +407,7 @@ impl Member {
         self.replica.dropped()
     }
 
-    pub fn transfers(&self) -> SnapshotStats {
+    pub fn snapshot_stats(&self) -> SnapshotStats {
         self.replica.snapshot_stats()
     }
 
@@ -417,7 +417,7 @@ impl Member {
     }
 
     /// Describes how the projected store load differs from a recomputation, for the simulation.
-    pub fn miscounted(&self) -> Option<String> {
+    pub fn projection_mismatch(&self) -> Option<String> {
         let state = self.leader_state()?;
         let scheduler = &state.services.scheduler;
         scheduler.projection_mismatch(self.replica.cluster(), state.reports())

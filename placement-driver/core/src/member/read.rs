@@ -1,7 +1,7 @@
 //! Executes read-only calls against the services, and passes them through the read queue.
 
 use super::leader::{Leader, Services};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
 use crate::schedule::View;
@@ -11,7 +11,8 @@ use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
 use crate::service::query::{self};
 use yadkv_consensus::{ReadReady, ReadToken};
 
-const NOT_A_READ: Refusal = Refusal::Unavailable("the leader cannot serve this request as a read");
+const NOT_A_READ: RequestError =
+    RequestError::Unavailable("the leader cannot serve this request as a read");
 
 /// Executes a read and holds its response for the lease check of the next round.
 pub(super) fn hold(leader: &mut Leader<'_>, call: Call) {

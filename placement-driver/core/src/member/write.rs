@@ -2,7 +2,7 @@
 
 use super::leader::Leader;
 use crate::cluster::{ApplyResult, CommandError};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::group::AppliedEntry;
 use crate::service::admin::membership;
 use crate::service::completion::Completion;
@@ -39,7 +39,7 @@ pub(super) fn on_applied(leader: &mut Leader<'_>, entries: Vec<AppliedEntry>) {
 fn complete(leader: &mut Leader<'_>, completion: Completion, result: ApplyResult) {
     let (services, ctx) = &mut leader.services();
     let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
-    let invalid = |error: CommandError| Refusal::Invalid(error.to_string());
+    let invalid = |error: CommandError| RequestError::Invalid(error.to_string());
     match completion {
         Completion::FormCluster | Completion::Nothing => {}
         Completion::TsoBound => services.tso.on_bound_applied(ctx),

@@ -8,7 +8,7 @@ use crate::error::{Fatal, OpenError};
 use prost::Message;
 use std::sync::Arc;
 use yadkv_consensus::{
-    FIRST_INDEX, FIRST_TERM, LogStore, MEMBERS_ENTRY, Members, MembersChange, Node, Ready, Start,
+    CONF_CHANGE_ENTRY, ConfChange, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Ready, Start,
 };
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
@@ -40,7 +40,7 @@ pub(super) struct Group {
     pub(super) cluster: Cluster,
     pub(super) membership: Membership,
     /// Applied conf changes, which the node accepts only after the round is persisted.
-    conf_changes: Vec<(MembersChange, Members)>,
+    conf_changes: Vec<(ConfChange, Members)>,
 }
 
 impl Group {
@@ -111,7 +111,7 @@ impl Group {
                     let apply = |command| self.cluster.apply(command, &mut batch);
                     commands.map(apply).collect()
                 }
-                MEMBERS_ENTRY => {
+                CONF_CHANGE_ENTRY => {
                     self.apply_conf_change(entry).map_err(fatal)?;
                     vec![Ok(())]
                 }
@@ -136,7 +136,7 @@ impl Group {
     pub(super) fn persisted(&mut self, ready: Ready, now: Now) -> Vec<RaftMessage> {
         let messages = self.node.persisted(ready, now.moment);
         for (change, members) in std::mem::take(&mut self.conf_changes) {
-            self.node.change_members(&change, &members, now.moment);
+            self.node.apply_conf_change(&change, &members, now.moment);
             // A promoted member cannot lead until it learns that the change is committed.
             self.node.announce_commit();
         }
@@ -222,7 +222,7 @@ fn open_node(
 
 /// Returns whether an entry adds other members. An undecodable entry counts as doing so.
 fn adds_other_members(entry: &LogEntry, own: PeerId) -> bool {
-    if entry.kind == MEMBERS_ENTRY {
+    if entry.kind == CONF_CHANGE_ENTRY {
         return true;
     }
     let Ok(commands) = Cluster::decode(&entry.data) else {
@@ -259,7 +259,7 @@ mod tests {
             }))
         };
         let members = LogEntry {
-            kind: MEMBERS_ENTRY,
+            kind: CONF_CHANGE_ENTRY,
             ..LogEntry::default()
         };
         let corrupt = LogEntry {

@@ -58,10 +58,10 @@ pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A member's membership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Standing {
+pub enum MemberStatus {
     /// The member takes part in Raft.
     #[default]
-    Member,
+    Active,
     /// Its directory is empty in an initialised cluster. It waits for admission and a snapshot.
     Waiting,
     /// Its directory is empty, but another incarnation is known. It stays out of Raft until an
@@ -122,7 +122,7 @@ impl Incarnations {
         self.initialized = true;
     }
 
-    pub(super) fn status(&self, group: &Group) -> Standing {
+    pub(super) fn status(&self, group: &Group) -> MemberStatus {
         let Self {
             own,
             admitted,
@@ -130,23 +130,23 @@ impl Incarnations {
             ..
         } = *self;
         if self.removed || group.membership.get(group.config.member).is_none() {
-            return Standing::Removed;
+            return MemberStatus::Removed;
         }
         if own == 0 || planted::is(Planted::LostMemberCounts) {
-            return Standing::Member;
+            return MemberStatus::Active;
         }
         let other = admitted.0 != 0 && admitted.0 != own;
         match group.is_empty() {
-            true if other => Standing::Lost,
-            true if initialized => Standing::Waiting,
-            false if other && admitted.1 > self.admitted_at(group) => Standing::Replaced,
-            _ => Standing::Member,
+            true if other => MemberStatus::Lost,
+            true if initialized => MemberStatus::Waiting,
+            false if other && admitted.1 > self.admitted_at(group) => MemberStatus::Replaced,
+            _ => MemberStatus::Active,
         }
     }
 
     /// Returns the index at which the local state admitted this incarnation, or 0.
     fn admitted_at(&self, group: &Group) -> u64 {
-        let known = group.cluster.life(group.config.member);
+        let known = group.cluster.incarnation(group.config.member);
         known
             .filter(|known| known.life == self.own)
             .map_or(0, |known| known.since)
@@ -155,7 +155,7 @@ impl Incarnations {
     /// Returns whether to tick Raft. Ticks make a follower campaign, and a deposed leader step
     /// down.
     pub(super) fn should_tick(&self, group: &Group) -> bool {
-        self.status(group) == Standing::Member || group.node.role() == Role::Leader
+        self.status(group) == MemberStatus::Active || group.node.role() == Role::Leader
     }
 
     /// Records that an entry with commands was received or proposed. An append that an empty log
@@ -171,7 +171,7 @@ impl Incarnations {
         clock: &ClusterClock,
         to: PeerId,
     ) -> Option<Greeting> {
-        let known = group.cluster.life(to).copied().unwrap_or_default();
+        let known = group.cluster.incarnation(to).copied().unwrap_or_default();
         (self.own != 0).then(|| Greeting {
             life: self.own,
             since: self.admitted_at(group),
@@ -194,7 +194,7 @@ impl Incarnations {
         payload: &Payload,
         now: Now,
     ) -> bool {
-        let known = group.cluster.life(from);
+        let known = group.cluster.incarnation(from);
         let is_current = match (known, &header) {
             (None, _) => true,
             (Some(known), Some(peer)) => peer.life == known.life || peer.since > known.since,
@@ -211,12 +211,12 @@ impl Incarnations {
             self.observe(group, &peer);
         }
         match self.status(group) {
-            Standing::Member => is_current || planted::is(Planted::LostMemberCounts),
+            MemberStatus::Active => is_current || planted::is(Planted::LostMemberCounts),
             // Accept only the snapshot from the leader that admitted this incarnation.
-            Standing::Waiting => {
+            MemberStatus::Waiting => {
                 is_current && self.admitted.0 == self.own && matches!(payload, Payload::Snapshot(_))
             }
-            Standing::Lost | Standing::Replaced | Standing::Removed => false,
+            MemberStatus::Lost | MemberStatus::Replaced | MemberStatus::Removed => false,
         }
     }
 
@@ -258,14 +258,17 @@ impl Incarnations {
     /// Returns whether a member is caught up and responsive. Both matter, because a dead member
     /// stays caught up while nothing is written.
     pub(super) fn is_up(&self, group: &Group, member: PeerId, now: Now) -> bool {
-        group.node.follows(member) && self.since_last_contact(member, now) < CONTACT_TIMEOUT
+        group.node.is_caught_up(member) && self.since_last_contact(member, now) < CONTACT_TIMEOUT
     }
 
     /// Returns whether a member reports an empty directory with an incarnation that is not
     /// admitted.
     pub(super) fn is_lost(&self, group: &Group, member: PeerId, now: Now) -> bool {
         let contact = self.contacts.get(&member);
-        let known = group.cluster.life(member).map_or(0, |known| known.life);
+        let known = group
+            .cluster
+            .incarnation(member)
+            .map_or(0, |known| known.life);
         contact.is_some_and(|peer| {
             peer.awaits_snapshot
                 && peer.incarnation != known
@@ -275,8 +278,10 @@ impl Incarnations {
 
     /// Rejects a snapshot that predates this member's admission.
     pub(super) fn check_snapshot(&self, group: &Group, state: &Cluster) -> Result<(), String> {
-        let known = state.life(group.config.member).map(|known| known.life);
-        match self.status(group) == Standing::Waiting && known != Some(self.own) {
+        let known = state
+            .incarnation(group.config.member)
+            .map(|known| known.life);
+        match self.status(group) == MemberStatus::Waiting && known != Some(self.own) {
             true => Err("the snapshot predates this member's admission: send a newer one".into()),
             false => Ok(()),
         }
@@ -292,7 +297,7 @@ impl Incarnations {
     pub(super) fn awaiting_snapshot(&self, group: &Group, now: Now) -> Vec<PeerId> {
         let contact = self.contacts.iter();
         let waiting = contact.filter(|(id, peer)| {
-            let known = group.cluster.life(**id).map(|known| known.life);
+            let known = group.cluster.incarnation(**id).map(|known| known.life);
             peer.awaits_snapshot
                 && known == Some(peer.incarnation)
                 && now.moment.since(peer.at) < CONTACT_TIMEOUT
@@ -306,7 +311,7 @@ impl Incarnations {
         let contact = |id: &PeerId| self.contacts.get(id).map(|peer| peer.incarnation);
         let others = group.config.members.iter().map(|member| member.id);
         let others: Vec<PeerId> = others.filter(|id| *id != group.config.member).collect();
-        let all_support = match (group.cluster.lives(), group.cluster.id()) {
+        let all_support = match (group.cluster.incarnations(), group.cluster.id()) {
             ([_, ..], _) => true,
             ([], None) => others.iter().all(|id| contact(id) != Some(0)),
             ([], Some(_)) => others.iter().all(|id| contact(id).unwrap_or(0) != 0),
@@ -318,7 +323,9 @@ impl Incarnations {
         let admitted = others.iter().filter_map(|id| Some((*id, contact(id)?)));
         std::iter::once(own)
             .chain(admitted)
-            .filter(|(id, incarnation)| *incarnation != 0 && group.cluster.life(*id).is_none())
+            .filter(|(id, incarnation)| {
+                *incarnation != 0 && group.cluster.incarnation(*id).is_none()
+            })
             .map(|(id, incarnation)| AdmitMember {
                 member_id: id.0,
                 life: incarnation,
@@ -353,7 +360,10 @@ impl Incarnations {
                  retry"
             ));
         };
-        let known = group.cluster.life(member).map_or(0, |known| known.life);
+        let known = group
+            .cluster
+            .incarnation(member)
+            .map_or(0, |known| known.life);
         if !contact.awaits_snapshot {
             return Err(format!(
                 "member {id} has data in its directory: only an empty directory can replace a \

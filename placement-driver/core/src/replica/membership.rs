@@ -14,7 +14,7 @@
 //! Member ids are never reused, so a removed member is recognised by its id.
 
 use crate::config::{Config, MemberAddress, VOTERS_MAX};
-use yadkv_consensus::{MemberChange, Members, MembersChange};
+use yadkv_consensus::{ConfChange, MemberChange, Members};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::placementpb::{MemberRecord, MemberRole};
 
@@ -32,7 +32,7 @@ impl Membership {
             let record = |member: &MemberAddress| MemberRecord {
                 id: member.id.0,
                 address: address(&member.client_url).to_owned(),
-                role: match member.learns {
+                role: match member.is_learner {
                     true => MemberRole::Learner,
                     false => MemberRole::Voter,
                 } as i32,
@@ -59,7 +59,7 @@ impl Membership {
                 name: format!("pd-{}", member.id),
                 client_url: url.clone(),
                 peer_url: url,
-                learns: member.role() == MemberRole::Learner,
+                is_learner: member.role() == MemberRole::Learner,
             }
         };
         self.0.iter().map(place).collect()
@@ -164,7 +164,7 @@ impl Membership {
     }
 
     /// Returns the conf change that leads to `next`, or `None` unless exactly one is needed.
-    pub fn conf_change_to(&self, next: &Self) -> Option<MembersChange> {
+    pub fn conf_change_to(&self, next: &Self) -> Option<ConfChange> {
         let ids = self.0.iter().chain(&next.0).map(|member| PeerId(member.id));
         let mut changes = Vec::new();
         for id in ids {
@@ -185,9 +185,9 @@ impl Membership {
             }
         }
         match (self.is_joint(), next.is_joint(), &changes[..]) {
-            (false, false, [change]) => Some(MembersChange::Simple(*change)),
-            (false, true, [_, ..]) => Some(MembersChange::Enter(changes)),
-            (true, false, []) => Some(MembersChange::Leave),
+            (false, false, [change]) => Some(ConfChange::Simple(*change)),
+            (false, true, [_, ..]) => Some(ConfChange::Enter(changes)),
+            (true, false, []) => Some(ConfChange::Leave),
             _ => None,
         }
     }
@@ -219,7 +219,7 @@ mod tests {
         let change = MemberChange::Learner(PeerId(4));
         assert_eq!(
             old.conf_change_to(&is_learner),
-            Some(MembersChange::Simple(change))
+            Some(ConfChange::Simple(change))
         );
         let joint = is_learner.enter_joint(PeerId(2), PeerId(4));
         let changes = vec![
@@ -228,13 +228,13 @@ mod tests {
         ];
         assert_eq!(
             is_learner.conf_change_to(&joint),
-            Some(MembersChange::Enter(changes))
+            Some(ConfChange::Enter(changes))
         );
         let raft = joint.to_raft();
         assert_eq!(raft.voters, [1, 3, 4].map(PeerId));
         assert_eq!(raft.outgoing, [1, 2, 3].map(PeerId));
         let settled = joint.leave_joint();
-        assert_eq!(joint.conf_change_to(&settled), Some(MembersChange::Leave));
+        assert_eq!(joint.conf_change_to(&settled), Some(ConfChange::Leave));
         assert_eq!(settled.voters(), [1, 3, 4].map(PeerId));
         assert!(!settled.is_joint() && settled.get(PeerId(2)).is_none());
     }
@@ -246,13 +246,13 @@ mod tests {
         let change = MemberChange::Voter(PeerId(4));
         assert_eq!(
             is_learner.conf_change_to(&votes),
-            Some(MembersChange::Simple(change))
+            Some(ConfChange::Simple(change))
         );
         let less = votes.without(PeerId(1));
         let change = MemberChange::Remove(PeerId(1));
         assert_eq!(
             votes.conf_change_to(&less),
-            Some(MembersChange::Simple(change))
+            Some(ConfChange::Simple(change))
         );
         assert_eq!(
             old.conf_change_to(&votes),

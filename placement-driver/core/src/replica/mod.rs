@@ -24,7 +24,7 @@ use crate::cluster::record::{self, FORMAT};
 use crate::config::{Config, ConfigError, MemberAddress, OnlineConfig};
 use crate::error::OpenError;
 use group::{GROUP, Group};
-use incarnation::{Incarnations, Standing};
+use incarnation::{Incarnations, MemberStatus};
 use log_compaction::LogCompaction;
 use membership::Membership;
 use message::{Payload, new_envelope, open_envelope};
@@ -85,7 +85,7 @@ impl Replica {
             incarnations.on_joined();
         }
         if incarnations.should_tick(&group) && group.has_always_been_alone()? {
-            group.node.lead_alone(now.moment);
+            group.node.campaign_alone(now.moment);
         }
         Ok(Self {
             group,
@@ -246,7 +246,7 @@ impl Replica {
         });
         self.group
             .node
-            .propose_change(&change, entry, now.moment)
+            .propose_conf_change(&change, entry, now.moment)
             .ok()
     }
 
@@ -265,7 +265,7 @@ impl Replica {
         let others =
             others.filter(|other| *other != self.group.config.member && self.is_up(*other, now));
         let idle = |other| (other, self.incarnations.since_last_contact(other, now));
-        let transferee = self.group.node.heir(others.map(idle));
+        let transferee = self.group.node.choose_transferee(others.map(idle));
         if let Some(transferee) = transferee.filter(|_| self.group.node.role() == Role::Leader) {
             // A transfer that is already in progress continues.
             self.transfer_leader(transferee, now);
@@ -340,7 +340,7 @@ impl Replica {
             .map(|leader| leader.client_url.clone())
     }
 
-    pub(crate) fn status(&self) -> Standing {
+    pub(crate) fn status(&self) -> MemberStatus {
         self.incarnations.status(&self.group)
     }
 
@@ -372,7 +372,7 @@ impl Replica {
     /// them.
     pub(crate) fn all_members_admitted(&self) -> bool {
         let mut members = self.group.config.members.iter();
-        members.all(|member| self.group.cluster.life(member.id).is_some())
+        members.all(|member| self.group.cluster.incarnation(member.id).is_some())
     }
 
     /// Returns the commands that admit the first incarnations of members.

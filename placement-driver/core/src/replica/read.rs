@@ -10,7 +10,7 @@
 use super::Replica;
 use super::write::Callback;
 use crate::config::{HOLD_MAX, PARKED_MAX};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use std::collections::BTreeMap;
 use yadkv_consensus::{ReadReady, ReadToken};
 use yadkv_proto::id::Index;
@@ -134,14 +134,14 @@ impl<R: Read> ReadQueue<R> {
     }
 
     /// Fails the reads that wait for the lease check.
-    pub(crate) fn reject_held(&mut self, error: &Refusal) {
+    pub(crate) fn reject_held(&mut self, error: &RequestError) {
         for (read, _) in self.held.drain(..) {
             read.reject(error.clone());
         }
     }
 
     /// Fails all remaining reads after leadership is lost.
-    pub(crate) fn reject_all(mut self, error: &Refusal) {
+    pub(crate) fn reject_all(mut self, error: &RequestError) {
         self.reject_held(error);
         let unconfirmed = self.unconfirmed.into_values().flat_map(|(reads, _)| reads);
         let confirmed = self.confirmed.into_iter().flat_map(|(_, reads)| reads);
@@ -153,6 +153,6 @@ impl<R: Read> ReadQueue<R> {
 
 fn fail(reads: Vec<impl Callback>, reason: &'static str) {
     for read in reads {
-        read.reject(Refusal::Unavailable(reason));
+        read.reject(RequestError::Unavailable(reason));
     }
 }

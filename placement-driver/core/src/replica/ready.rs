@@ -6,7 +6,7 @@ use super::log_compaction::LogCompaction;
 use super::snapshot::install;
 use super::snapshot::receive::CompleteSnapshot;
 use crate::error::Fatal;
-use yadkv_consensus::{MEMBERS_ENTRY, ReadReady, ReadToken, Ready};
+use yadkv_consensus::{CONF_CHANGE_ENTRY, ReadReady, ReadToken, Ready};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::time::Now;
@@ -36,7 +36,7 @@ enum Work {
 
 impl Round {
     /// Returns whether a snapshot has replaced the state, so that the batch resets the log.
-    pub fn installs(&self) -> bool {
+    pub fn installs_snapshot(&self) -> bool {
         matches!(self.work, Work::Install(_))
     }
 
@@ -76,7 +76,7 @@ impl Replica {
 
     /// Starts a round, which must then pass through [`Self::apply`] and [`Self::collect_messages`].
     pub(crate) fn ready(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
-        if let Some(corruption) = self.group.node.damage() {
+        if let Some(corruption) = self.group.node.corruption() {
             return Err(Fatal::Log(corruption));
         }
         let mut batch = WriteBatch::new();
@@ -106,7 +106,7 @@ impl Replica {
             self.compaction.on_applied(&self.group.config.log, entry);
         }
         let applied = self.group.apply(&entries)?;
-        if entries.iter().any(|entry| entry.kind == MEMBERS_ENTRY) {
+        if entries.iter().any(|entry| entry.kind == CONF_CHANGE_ENTRY) {
             self.incarnations.prune_contacts(&self.group);
         }
         Ok(applied)

@@ -8,7 +8,7 @@
 //! See also "Safety hazards" in the manual.
 
 use super::Replica;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use prost::Message;
 use std::collections::BTreeMap;
 use yadkv_consensus::Proposal;
@@ -25,7 +25,7 @@ const QUEUED_MAX: usize = 65_536;
 
 /// A request that waits in one of the leader's queues and may have to be failed.
 pub(crate) trait Callback {
-    fn reject(self, error: Refusal);
+    fn reject(self, error: RequestError);
 }
 
 /// The queued commands, and the callbacks of proposed ones.
@@ -47,7 +47,9 @@ impl<C: Callback> ProposalQueue<C> {
 
     pub(crate) fn queue(&mut self, operation: Operation, callback: C) {
         if self.queued.len() + self.in_flight >= QUEUED_MAX {
-            callback.reject(Refusal::Unavailable("too many proposals are in flight"));
+            callback.reject(RequestError::Unavailable(
+                "too many proposals are in flight",
+            ));
             return;
         }
         self.queued.push((
@@ -95,7 +97,7 @@ impl<C: Callback> ProposalQueue<C> {
                     tracing::warn!(%error, "proposal rejected");
                     for callback in callbacks {
                         on_dropped(&callback);
-                        callback.reject(Refusal::Unavailable(
+                        callback.reject(RequestError::Unavailable(
                             "the Raft log is not accepting entries; retry",
                         ));
                     }
@@ -114,7 +116,7 @@ impl<C: Callback> ProposalQueue<C> {
             return callbacks;
         }
         for callback in callbacks {
-            callback.reject(Refusal::Unavailable(
+            callback.reject(RequestError::Unavailable(
                 "another leader overwrote the entry; the outcome is unknown",
             ));
         }
@@ -128,12 +130,12 @@ impl<C: Callback> ProposalQueue<C> {
             .into_values()
             .flat_map(|(_, callbacks)| callbacks);
         for callback in in_flight {
-            callback.reject(Refusal::Unavailable(
+            callback.reject(RequestError::Unavailable(
                 "leadership was lost; the outcome is unknown",
             ));
         }
         for (_, callback) in self.queued {
-            callback.reject(Refusal::Unavailable("leadership was lost"));
+            callback.reject(RequestError::Unavailable("leadership was lost"));
         }
     }
 }

@@ -31,7 +31,7 @@ impl Bootstrapper {
         if ctx.cluster.is_bootstrapped() || ctx.cluster.id().is_none() || stores.len() < wanted {
             return;
         }
-        let boundaries = bootstrap::borders(&ctx.config.bootstrap.borders);
+        let boundaries = bootstrap::boundaries(&ctx.config.bootstrap.borders);
         let needed = bootstrap::ids_needed(boundaries.len(), stores.len());
         let open_v1 = ctx.replica.no_member_outdated();
         // Configured split keys count as manual splits.

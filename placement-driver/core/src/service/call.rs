@@ -1,7 +1,7 @@
 //! Requests and admin commands, with the callbacks that receive their responses.
 
 use super::query::overview::{Overview, RegionOverview};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
 use crate::schedule::explain::Explanation;
@@ -10,32 +10,32 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 
 /// The callback for a response. Like every reply, it is called exactly once.
-pub type Reply = Box<dyn FnOnce(Result<PdResponse, Refusal>) + Send>;
+pub type Reply = Box<dyn FnOnce(Result<PdResponse, RequestError>) + Send>;
 
-pub type OverviewReply = Box<dyn FnOnce(Result<Overview, Refusal>) + Send>;
+pub type OverviewReply = Box<dyn FnOnce(Result<Overview, RequestError>) + Send>;
 
-pub type RegionsReply = Box<dyn FnOnce(Result<Vec<RegionOverview>, Refusal>) + Send>;
+pub type RegionsReply = Box<dyn FnOnce(Result<Vec<RegionOverview>, RequestError>) + Send>;
 
 /// The callback for an explanation, which is `None` if the region is unknown or has not reported.
-pub type ExplainReply = Box<dyn FnOnce(Result<Option<Explanation>, Refusal>) + Send>;
+pub type ExplainReply = Box<dyn FnOnce(Result<Option<Explanation>, RequestError>) + Send>;
 
 /// The callback that learns whether an admin command was accepted.
-pub type AdminReply = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
+pub type AdminReply = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
 
 /// An admin command for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StoreOrder {
+pub enum StoreCommand {
     /// Moves its replicas away and removes it permanently.
     Remove,
     /// Moves its replicas away and keeps it empty.
     Drain,
     /// Cancels a removal or drain.
-    Keep,
+    Recommission,
 }
 
 /// An admin command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum AdminCommand {
     /// Adds a voter on a store.
     AddPeer(RegionId, StoreId),
     RemovePeer(RegionId, StoreId),
@@ -46,18 +46,18 @@ pub enum Order {
     Merge(RegionId, RegionId),
     /// Cancels the region's operator.
     Cancel(RegionId),
-    Store(StoreId, StoreOrder),
+    Store(StoreId, StoreCommand),
     /// Replaces a PD member with a learner. If none is named and the member has an empty directory,
     /// admits that directory.
     ReplaceMember(PeerId, Option<PeerId>),
     /// Promotes a PD learner to voter.
-    AddMember(PeerId),
+    PromoteMember(PeerId),
     RemoveMember(PeerId),
     /// Transfers PD leadership to a member.
-    LeadMember(PeerId),
+    TransferPdLeader(PeerId),
 }
 
-impl Order {
+impl AdminCommand {
     /// Returns the store on which the command creates a replica.
     pub(crate) fn new_replica_store(self) -> Option<StoreId> {
         match self {
@@ -75,7 +75,7 @@ pub(crate) enum Call {
     Overview(OverviewReply),
     Regions(Bytes, RegionsReply),
     Explain(RegionId, ExplainReply),
-    Admin(Order, AdminReply),
+    Admin(AdminCommand, AdminReply),
 }
 
 /// The response to a read, held until leadership is confirmed.
@@ -87,7 +87,7 @@ pub(crate) enum ReadResponse {
 }
 
 impl Callback for Call {
-    fn reject(self, error: Refusal) {
+    fn reject(self, error: RequestError) {
         match self {
             Self::Pd(_, reply) => reply(Err(error)),
             Self::Overview(reply) => reply(Err(error)),

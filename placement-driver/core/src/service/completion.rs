@@ -1,7 +1,7 @@
 //! The continuations that wait in the proposal queue until their commands are applied.
 
 use super::call::{AdminReply, Reply};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::write::Callback;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{PeerId, RegionId};
@@ -37,7 +37,7 @@ pub(crate) enum Completion {
 }
 
 impl Callback for Completion {
-    fn reject(self, error: Refusal) {
+    fn reject(self, error: RequestError) {
         match self {
             Self::PutStore(reply, _)
             | Self::GcSafePoint(_, reply)
@@ -84,7 +84,7 @@ pub(crate) enum Caller {
 }
 
 impl Callback for Caller {
-    fn reject(self, error: Refusal) {
+    fn reject(self, error: RequestError) {
         let (Self::Heartbeat(_, reply) | Self::Split(reply)) = self;
         reply(Err(error));
     }
@@ -101,7 +101,7 @@ pub(crate) enum BarrierReply {
 }
 
 impl Callback for BarrierReply {
-    fn reject(self, error: Refusal) {
+    fn reject(self, error: RequestError) {
         let (Self::Service(_, reply) | Self::Set(_, reply) | Self::Deleted(_, reply)) = self;
         reply(Err(error));
     }
@@ -114,7 +114,7 @@ pub(crate) enum KeyspaceReply {
 }
 
 impl Callback for KeyspaceReply {
-    fn reject(self, error: Refusal) {
+    fn reject(self, error: RequestError) {
         let (Self::Created(_, reply) | Self::Changed(_, reply)) = self;
         reply(Err(error));
     }

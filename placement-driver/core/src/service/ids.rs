@@ -4,7 +4,7 @@ use super::call::{Call, Reply};
 use super::context::Context;
 use super::query::header;
 use crate::cluster::id_allocator;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb;
 use yadkv_proto::time::Moment;
@@ -18,7 +18,7 @@ pub(crate) fn alloc_id(
 ) {
     let count = u64::from(request.count.max(1));
     if count > id_allocator::COUNT_MAX {
-        return reply(Err(Refusal::Invalid(format!(
+        return reply(Err(RequestError::Invalid(format!(
             "{count} ids requested, but the limit is {}",
             id_allocator::COUNT_MAX
         ))));

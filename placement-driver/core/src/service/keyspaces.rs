@@ -13,7 +13,7 @@ use super::query::{error, header};
 use super::scheduler::Scheduler;
 use super::split::request::SplitRequests;
 use crate::cluster::{ApplyResult, CommandError, keyspace_boundaries};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace;
 use yadkv_proto::keyspacepb::{UpdateKeyspaceStateRequest, UpdateKeyspaceStateResponse};
@@ -63,11 +63,11 @@ pub(crate) fn create(ctx: &mut Context<'_>, request: MakeKeyspaceRequest, reply:
         let reason = format!(
             "a keyspace name must have 1 to {NAME_BYTES_MAX} letters, digits, \"-\" and \"_\""
         );
-        return reply(Err(Refusal::Invalid(reason)));
+        return reply(Err(RequestError::Invalid(reason)));
     }
     if !ctx.cluster.is_bootstrapped() {
         let reason = "there are no regions yet: retry once the stores have joined";
-        return reply(Err(Refusal::Unavailable(reason)));
+        return reply(Err(RequestError::Unavailable(reason)));
     }
     if let Err(error) = check_supported(ctx) {
         return reply(Err(error));
@@ -92,7 +92,7 @@ pub(crate) fn set_state(ctx: &mut Context<'_>, request: &UpdateKeyspaceStateRequ
         Some(Keyspace::KeyspaceIdentity(identity)) => identity.keyspace_id,
         None => {
             let reason = "specify the keyspace by its id";
-            return reply(Err(Refusal::Invalid(reason.into())));
+            return reply(Err(RequestError::Invalid(reason.into())));
         }
     };
     let set = Operation::SetKeyspaceState(SetKeyspaceState {
@@ -155,13 +155,13 @@ fn split_and_respond(
     reply: Reply,
     response: MakeKeyspaceResponse,
 ) {
-    let on_split = Box::new(move |result: Result<PdResponse, Refusal>| {
+    let on_split = Box::new(move |result: Result<PdResponse, RequestError>| {
         reply(match result {
             Ok(PdResponse::SplitRegions(SplitRegionsResponse {
                 finished_percentage: 100,
                 ..
             })) => Ok(PdResponse::MakeKeyspace(response)),
-            Ok(_) => Err(Refusal::Unavailable(
+            Ok(_) => Err(RequestError::Unavailable(
                 "the keyspace was created, but its regions are not split yet: clients can \
                      use it once they are",
             )),
@@ -178,10 +178,10 @@ fn split_and_respond(
 }
 
 /// Checks that every member supports the keyspace commands.
-fn check_supported(ctx: &Context<'_>) -> Result<(), Refusal> {
+fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
     match ctx.replica.all_members_upgraded() {
         true => Ok(()),
-        false => Err(Refusal::Unavailable(
+        false => Err(RequestError::Unavailable(
             "keyspaces cannot be changed until every PD member runs this release",
         )),
     }

@@ -5,7 +5,7 @@
 
 use super::call::Call;
 use crate::config::PARKED_MAX;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::write::Callback;
 use std::collections::VecDeque;
 use yadkv_proto::time::{Moment, Now};
@@ -22,7 +22,7 @@ impl ParkedCalls {
     /// Parks a call, or rejects it if the queue is full.
     pub(crate) fn park(&mut self, call: Call, deadline: Moment) {
         if self.calls.len() >= PARKED_MAX {
-            return call.reject(Refusal::Unavailable(
+            return call.reject(RequestError::Unavailable(
                 "too many requests are waiting; retry later",
             ));
         }
@@ -64,7 +64,7 @@ impl ParkedCalls {
     }
 
     /// Fails the calls whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Now, error: &Refusal) {
+    pub(crate) fn expire(&mut self, now: Now, error: &RequestError) {
         let (overdue, waiting) = std::mem::take(&mut self.calls)
             .into_iter()
             .partition::<VecDeque<_>, _>(|(_, deadline)| now.moment >= *deadline);

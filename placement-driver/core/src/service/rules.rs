@@ -6,7 +6,7 @@
 use super::call::Reply;
 use super::completion::Completion;
 use super::context::Context;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::schedule::Stores;
 use crate::schedule::rules;
 use prost::Message;
@@ -33,11 +33,11 @@ pub(crate) fn set(ctx: &mut Context<'_>, request: SetRuleRequest, reply: Reply) 
         Err(reason + ". Add matching stores, or force it with --anyway")
     }));
     if let Err(reason) = checked {
-        return reply(Err(Refusal::Invalid(reason)));
+        return reply(Err(RequestError::Invalid(reason)));
     }
     if !all_members_support(ctx, &rule) {
         let reason = "placement rules are unavailable until every PD member runs this release";
-        return reply(Err(Refusal::Unavailable(reason)));
+        return reply(Err(RequestError::Unavailable(reason)));
     }
     let response = Box::new(PdResponse::SetRule(SetRuleResponse {}));
     let set = Operation::SetRule(SetRule { rule: Some(rule) });
@@ -47,7 +47,9 @@ pub(crate) fn set(ctx: &mut Context<'_>, request: SetRuleRequest, reply: Reply) 
 /// Handles `RemoveRule`.
 pub(crate) fn remove(ctx: &mut Context<'_>, name: String, reply: Reply) {
     if !ctx.cluster.rules().contains_key(&name) {
-        return reply(Err(Refusal::Invalid(format!("there is no rule {name:?}"))));
+        return reply(Err(RequestError::Invalid(format!(
+            "there is no rule {name:?}"
+        ))));
     }
     let response = Box::new(PdResponse::RemoveRule(RemoveRuleResponse {}));
     let remove = Operation::RemoveRule(RemoveRule { name });

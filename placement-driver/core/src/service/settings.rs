@@ -10,7 +10,7 @@
 use super::call::Reply;
 use super::completion::Completion;
 use super::context::Context;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::placementpb::SetSettings;
 use yadkv_proto::placementpb::command::Operation;
@@ -25,7 +25,7 @@ pub(crate) fn share(ctx: &mut Context<'_>, settings: Vec<Setting>, reply: Reply)
     let bytes = |one: &Setting| one.name.len() + one.value.len();
     if settings.iter().any(|one| bytes(one) > BYTES_MAX) {
         let reason = format!("a setting has at most {BYTES_MAX} bytes");
-        return reply(Err(Refusal::Invalid(reason)));
+        return reply(Err(RequestError::Invalid(reason)));
     }
     // If the state already has settings, every member supports the command.
     let in_use = !ctx.cluster.settings().is_empty();

@@ -6,7 +6,7 @@ use super::context::Context;
 use super::query::stores::unknown_store;
 use super::query::{error, header};
 use crate::cluster::{ApplyResult, CommandError};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::schedule::topology::check_labels;
 use prost::Message;
 use yadkv_proto::api::PdResponse;
@@ -26,12 +26,12 @@ pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply
     let store = store.unwrap_or_default();
     let labels = check_labels(&store, &ctx.config.schedule.levels);
     if let Err(reason) = check_registration(&store).and(labels) {
-        return reply(Err(Refusal::Invalid(reason)));
+        return reply(Err(RequestError::Invalid(reason)));
     }
     // A log or snapshot may contain entries that this store cannot apply.
     let wanted = ctx.cluster.entry_version().unwrap_or(0);
     if release::entries(&store) < wanted {
-        return reply(Err(Refusal::Invalid(format!(
+        return reply(Err(RequestError::Invalid(format!(
             "store {} runs release {}, which cannot apply this cluster's log entries: run \
                  the same release as the other stores",
             store.id,

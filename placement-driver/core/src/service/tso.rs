@@ -13,7 +13,7 @@ use super::completion::Completion;
 use super::context::Context;
 use super::query::header;
 use crate::config::PARKED_MAX;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::Replica;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
@@ -62,10 +62,10 @@ impl TsoService {
         };
         if !(1..=LOGICAL_MAX).contains(&count) {
             let reason = format!("{count} timestamps requested: use 1 to {LOGICAL_MAX}");
-            return call.reject(Refusal::Invalid(reason));
+            return call.reject(RequestError::Invalid(reason));
         }
         if self.queue.len() >= PARKED_MAX {
-            return call.reject(Refusal::Unavailable(
+            return call.reject(RequestError::Unavailable(
                 "too many requests are waiting for timestamps",
             ));
         }
@@ -163,11 +163,11 @@ impl TsoService {
             && let Some(request) = self.queue.pop_front()
         {
             let reason = "timed out waiting for a lease or a higher timestamp bound";
-            request.call.reject(Refusal::Unavailable(reason));
+            request.call.reject(RequestError::Unavailable(reason));
         }
     }
 
-    pub(crate) fn reject_all(self, error: &Refusal) {
+    pub(crate) fn reject_all(self, error: &RequestError) {
         let held = self.held.into_iter().map(|(request, _)| request);
         for request in held.chain(self.queue) {
             request.call.reject(error.clone());

@@ -4,7 +4,7 @@ use super::call::Reply;
 use super::completion::Completion;
 use super::context::Context;
 use crate::cluster::{ApplyResult, CommandError};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::placementpb::ClaimV1;
 use yadkv_proto::placementpb::command::Operation;
@@ -14,7 +14,7 @@ use yadkv_proto::yadkvpb::ClaimV1Response;
 /// Handles `ClaimV1`. Only a claim that changes the owner needs a log entry.
 pub(crate) fn claim(ctx: &mut Context<'_>, owner: V1Owner, reply: Reply) {
     if !ctx.cluster.is_bootstrapped() {
-        return reply(Err(Refusal::Unavailable("there are no regions yet")));
+        return reply(Err(RequestError::Unavailable("there are no regions yet")));
     }
     if let Err(error) = ctx.cluster.check_claim(owner) {
         return respond(ctx, reply, Err(error));

@@ -14,7 +14,7 @@ use yadkv_engine::{Durability, LogEngine};
 use yadkv_placement_core::key_text;
 use yadkv_placement_core::service::query::overview::append;
 use yadkv_placement_core::{
-    Config, FAMILIES, Input, Member, MemberAddress, OpenError, Order, Overview, Refusal,
+    AdminCommand, Config, FAMILIES, Input, Member, MemberAddress, OpenError, Overview, RequestError,
 };
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::PeerId;
@@ -96,7 +96,7 @@ pub struct Harness {
 }
 
 pub type Slot<T> = Arc<Mutex<Option<T>>>;
-pub type Response = Result<PdResponse, Refusal>;
+pub type Response = Result<PdResponse, RequestError>;
 
 impl Harness {
     pub fn new(members: u64, seed: u64) -> Self {
@@ -105,7 +105,7 @@ impl Harness {
             name: format!("pd{id}"),
             client_url: format!("http://pd{id}:2379"),
             peer_url: format!("http://pd{id}:2379"),
-            learns: false,
+            is_learner: false,
         });
         let config = Config::new(PeerId(1), list.collect(), 1, seed);
         let mut harness = Self {
@@ -123,7 +123,12 @@ impl Harness {
     }
 
     /// Sends `JoinMember` to `target`, and creates a host for the new member.
-    pub fn join(&mut self, target: u64, address: &str, incarnation: u64) -> Result<u64, Refusal> {
+    pub fn join(
+        &mut self,
+        target: u64,
+        address: &str,
+        incarnation: u64,
+    ) -> Result<u64, RequestError> {
         let request = JoinMemberRequest {
             address: address.to_owned(),
             life: incarnation,
@@ -139,7 +144,7 @@ impl Harness {
             name: format!("pd{}", member.id),
             client_url: format!("http://{}", member.address),
             peer_url: format!("http://{}", member.address),
-            learns: member.id == id,
+            is_learner: member.id == id,
         };
         let mut host = Host::new(incarnation);
         host.joined_members = Some(joined.members.iter().map(place).collect());
@@ -309,7 +314,7 @@ impl Harness {
             else {
                 continue;
             };
-            let crash_point = host.crash_point.take_if(|_| round.installs());
+            let crash_point = host.crash_point.take_if(|_| round.installs_snapshot());
             if crash_point == Some(CrashPoint::BeforeLog) {
                 return self.kill(id, true);
             }
@@ -437,17 +442,17 @@ impl Harness {
         panic!("a call was not answered within 4 s");
     }
 
-    pub fn admin(&mut self, id: u64, command: Order) -> Result<(), Refusal> {
-        let slot: Slot<Result<(), Refusal>> = Slot::default();
+    pub fn admin(&mut self, id: u64, command: AdminCommand) -> Result<(), RequestError> {
+        let slot: Slot<Result<(), RequestError>> = Slot::default();
         let fill = slot.clone();
         let reply = Box::new(move |response| {
             fill.lock().expect("one thread").replace(response);
         });
-        self.input(id, Input::Order(command, reply));
+        self.input(id, Input::Admin(command, reply));
         self.wait(&slot)
     }
 
-    pub fn overview(&mut self, id: u64) -> Result<Overview, Refusal> {
+    pub fn overview(&mut self, id: u64) -> Result<Overview, RequestError> {
         let mut regions = Vec::new();
         let mut from = Some(Bytes::new());
         while let Some(key) = from {
@@ -460,9 +465,9 @@ impl Harness {
     fn query<T: Send + 'static>(
         &mut self,
         id: u64,
-        input: impl FnOnce(Box<dyn FnOnce(Result<T, Refusal>) + Send>) -> Input,
-    ) -> Result<T, Refusal> {
-        let slot: Slot<Result<T, Refusal>> = Slot::default();
+        input: impl FnOnce(Box<dyn FnOnce(Result<T, RequestError>) + Send>) -> Input,
+    ) -> Result<T, RequestError> {
+        let slot: Slot<Result<T, RequestError>> = Slot::default();
         let fill = slot.clone();
         let reply = Box::new(move |response| {
             fill.lock().expect("one thread").replace(response);

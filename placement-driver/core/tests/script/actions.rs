@@ -5,7 +5,7 @@ use goldenscript::ArgumentConsumer;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::time::Duration;
-use yadkv_placement_core::{Input, OnlineConfig, Order, StoreOrder};
+use yadkv_placement_core::{AdminCommand, Input, OnlineConfig, StoreCommand};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::Store;
@@ -67,7 +67,7 @@ impl Script {
         match name {
             "run" => harness.run(id),
             "kill" => harness.kill(id, args.take_key("power").is_some()),
-            "leave" => harness.input(id, Input::Leave),
+            "leave" => harness.input(id, Input::Resign),
             "lose-directory" => harness.lose_directory(id),
             "restore-directory" => harness.restore_directory(id),
             "unreachable" => harness.input(leader, Input::Unreachable(PeerId(id))),
@@ -136,25 +136,25 @@ impl Script {
         let mut number =
             || -> Result<u64, Box<dyn Error>> { Ok(args.next_pos().unwrap_or("0").parse()?) };
         let command = match name.as_str() {
-            "remove-store" => Order::Store(StoreId(number()?), StoreOrder::Remove),
-            "drain-store" => Order::Store(StoreId(number()?), StoreOrder::Drain),
-            "keep-store" => Order::Store(StoreId(number()?), StoreOrder::Keep),
+            "remove-store" => AdminCommand::Store(StoreId(number()?), StoreCommand::Remove),
+            "drain-store" => AdminCommand::Store(StoreId(number()?), StoreCommand::Drain),
+            "keep-store" => AdminCommand::Store(StoreId(number()?), StoreCommand::Recommission),
             "replace-member" => {
                 let (old, new) = (PeerId(number()?), number()?);
-                Order::ReplaceMember(old, (new != 0).then_some(PeerId(new)))
+                AdminCommand::ReplaceMember(old, (new != 0).then_some(PeerId(new)))
             }
-            "add-member" => Order::AddMember(PeerId(number()?)),
-            "remove-member" => Order::RemoveMember(PeerId(number()?)),
-            "lead-member" => Order::LeadMember(PeerId(number()?)),
+            "add-member" => AdminCommand::PromoteMember(PeerId(number()?)),
+            "remove-member" => AdminCommand::RemoveMember(PeerId(number()?)),
+            "lead-member" => AdminCommand::TransferPdLeader(PeerId(number()?)),
             _ => {
                 let (region, store) = (RegionId(number()?), StoreId(number()?));
                 match name.as_str() {
-                    "add-peer" => Order::AddPeer(region, store),
-                    "remove-peer" => Order::RemovePeer(region, store),
-                    "transfer-leader" => Order::TransferLeader(region, store),
-                    "move-peer" => Order::MovePeer(region, store, StoreId(number()?)),
-                    "merge" => Order::Merge(region, RegionId(store.0)),
-                    "cancel" => Order::Cancel(region),
+                    "add-peer" => AdminCommand::AddPeer(region, store),
+                    "remove-peer" => AdminCommand::RemovePeer(region, store),
+                    "transfer-leader" => AdminCommand::TransferLeader(region, store),
+                    "move-peer" => AdminCommand::MovePeer(region, store, StoreId(number()?)),
+                    "merge" => AdminCommand::Merge(region, RegionId(store.0)),
+                    "cancel" => AdminCommand::Cancel(region),
                     other => return Err(format!("unknown admin command {other}").into()),
                 }
             }

@@ -3,7 +3,7 @@
 use super::{Output, Script};
 use crate::harness::{EPOCH_MS, FIRST_TIMESTAMP, Response, show_region};
 use std::fmt::Write as _;
-use yadkv_placement_core::Standing;
+use yadkv_placement_core::MemberStatus;
 use yadkv_placement_core::schedule::operator::{Operator, Status};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::pdpb;
@@ -25,8 +25,8 @@ impl Script {
             };
             let leader = member.leader().map_or("no leader", |leader| &leader.name);
             write!(output, "pd{id} {role} in {}, sees {leader}", member.term()).unwrap();
-            match member.standing() {
-                Standing::Member => writeln!(output).unwrap(),
+            match member.status() {
+                MemberStatus::Active => writeln!(output).unwrap(),
                 status => writeln!(output, ", inactive: {status:?}").unwrap(),
             }
         }
@@ -58,7 +58,7 @@ impl Script {
                 writeln!(output, "pd{id} down").unwrap();
                 continue;
             };
-            let (entries, transfers) = (member.log_entries(), member.transfers());
+            let (entries, transfers) = (member.log_entries(), member.snapshot_stats());
             let applied = member.cluster().applied().0;
             write!(output, "pd{id} applied {applied}, {entries} in the log").unwrap();
             let counts = [
@@ -82,7 +82,7 @@ impl Script {
             let Some(member) = harness.member(id) else {
                 continue;
             };
-            let incarnations = member.cluster().lives().iter();
+            let incarnations = member.cluster().incarnations().iter();
             let shown: Vec<_> = incarnations
                 .map(|one| format!("{}={}", one.member_id, one.life))
                 .collect();
@@ -116,7 +116,7 @@ impl Script {
             let Some(member) = harness.member(id) else {
                 continue;
             };
-            let members = member.roster().records().iter();
+            let members = member.membership().records().iter();
             let shown: Vec<_> = members
                 .map(|member| match member.role() {
                     MemberRole::Voter => member.id.to_string(),

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use yadkv_placement_core::schedule::operator::{Operator, Status};
-use yadkv_placement_core::{Order, StoreOrder};
+use yadkv_placement_core::{AdminCommand, StoreCommand};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 
 /// The JSON body of `POST /pd/api/v1/operators`.
@@ -53,7 +53,7 @@ enum OperatorBody {
     },
 }
 
-impl From<OperatorBody> for Order {
+impl From<OperatorBody> for AdminCommand {
     fn from(written: OperatorBody) -> Self {
         match written {
             OperatorBody::AddPeer {
@@ -130,7 +130,7 @@ pub(super) async fn cancel(
         Ok(id) => id,
         Err(error) => return *error,
     };
-    let command = Order::Cancel(RegionId(region));
+    let command = AdminCommand::Cancel(RegionId(region));
     http.execute(command, &headers, (Method::DELETE, uri, Bytes::new()))
         .await
 }
@@ -145,7 +145,7 @@ pub(super) async fn remove_store(
         Ok(id) => id,
         Err(error) => return *error,
     };
-    let command = Order::Store(StoreId(store), StoreOrder::Remove);
+    let command = AdminCommand::Store(StoreId(store), StoreCommand::Remove);
     http.execute(command, &headers, (Method::DELETE, uri, Bytes::new()))
         .await
 }
@@ -163,7 +163,7 @@ pub(super) async fn replace_member(
     uri: Uri,
 ) -> Response {
     let by = successor.by.map(PeerId);
-    let command = |member| Order::ReplaceMember(member, by);
+    let command = |member| AdminCommand::ReplaceMember(member, by);
     http.execute_for_member(&member, command, &headers, (Method::POST, uri))
         .await
 }
@@ -174,8 +174,13 @@ pub(super) async fn add_member(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    http.execute_for_member(&member, Order::AddMember, &headers, (Method::POST, uri))
-        .await
+    http.execute_for_member(
+        &member,
+        AdminCommand::PromoteMember,
+        &headers,
+        (Method::POST, uri),
+    )
+    .await
 }
 
 pub(super) async fn remove_member(
@@ -186,7 +191,7 @@ pub(super) async fn remove_member(
 ) -> Response {
     http.execute_for_member(
         &member,
-        Order::RemoveMember,
+        AdminCommand::RemoveMember,
         &headers,
         (Method::DELETE, uri),
     )
@@ -199,8 +204,13 @@ pub(super) async fn transfer_leader(
     headers: HeaderMap,
     uri: Uri,
 ) -> Response {
-    http.execute_for_member(&member, Order::LeadMember, &headers, (Method::POST, uri))
-        .await
+    http.execute_for_member(
+        &member,
+        AdminCommand::TransferPdLeader,
+        &headers,
+        (Method::POST, uri),
+    )
+    .await
 }
 
 #[derive(Deserialize)]
@@ -221,9 +231,9 @@ pub(super) async fn set_store_state(
         Err(error) => return *error,
     };
     let command = match wanted.state.as_str() {
-        "Up" => StoreOrder::Keep,
-        "Draining" => StoreOrder::Drain,
-        "Offline" => StoreOrder::Remove,
+        "Up" => StoreCommand::Recommission,
+        "Draining" => StoreCommand::Drain,
+        "Offline" => StoreCommand::Remove,
         other => {
             let reason = format!(
                 "invalid store state {other:?}: use ?state=Up, ?state=Offline or ?state=Draining\n"
@@ -231,7 +241,7 @@ pub(super) async fn set_store_state(
             return (StatusCode::BAD_REQUEST, reason).into_response();
         }
     };
-    let command = Order::Store(StoreId(store), command);
+    let command = AdminCommand::Store(StoreId(store), command);
     http.execute(command, &headers, (Method::POST, uri, Bytes::new()))
         .await
 }
@@ -241,7 +251,7 @@ impl Http {
     async fn execute_for_member(
         &self,
         member: &str,
-        command: impl FnOnce(PeerId) -> Order,
+        command: impl FnOnce(PeerId) -> AdminCommand,
         headers: &HeaderMap,
         (method, uri): (Method, Uri),
     ) -> Response {
@@ -259,7 +269,7 @@ impl Http {
     /// Executes a command here, or forwards the original request to the leader.
     async fn execute(
         &self,
-        command: Order,
+        command: AdminCommand,
         headers: &HeaderMap,
         request: (Method, Uri, Bytes),
     ) -> Response {

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use yadkv_placement_core::schedule::explain::{Explanation, Move};
 use yadkv_placement_core::service::query::overview::{DrainProgress, StoreOverview};
-use yadkv_placement_core::{Overview, Refusal};
+use yadkv_placement_core::{Overview, RequestError};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
 
@@ -80,7 +80,7 @@ pub(super) async fn why(
     };
     let ask = || async {
         let why = http.dispatcher.handle.explain(RegionId(id)).await?;
-        Ok::<_, Refusal>(match why {
+        Ok::<_, RequestError>(match why {
             Some(why) => Json(show(id, &why)).into_response(),
             None => {
                 let reason =

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
-use yadkv_placement_core::{Overview, Refusal};
+use yadkv_placement_core::{Overview, RequestError};
 
 const CACHE_TTL: Duration = Duration::from_secs(2);
 /// The limit on cached responses.
@@ -124,7 +124,7 @@ async fn runbook(Path(page): Path<String>) -> Response {
 
 impl Http {
     /// Returns an overview no older than [`CACHE_TTL`]. Only the leader can refresh it.
-    pub(super) async fn cached_overview(&self) -> Result<Arc<Overview>, Refusal> {
+    pub(super) async fn cached_overview(&self) -> Result<Arc<Overview>, RequestError> {
         let mut last = self.cache.0.lock().await;
         if let Some(entry) = &*last
             && entry.since.elapsed() < CACHE_TTL

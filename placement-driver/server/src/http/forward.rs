@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
-use yadkv_placement_core::Refusal;
+use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::RequestHeader;
@@ -39,9 +39,9 @@ impl Http {
         headers: &HeaderMap,
         request: (Method, Uri, Bytes),
         serve: impl Fn() -> F,
-    ) -> Result<Response, Refusal>
+    ) -> Result<Response, RequestError>
     where
-        F: Future<Output = Result<Response, Refusal>>,
+        F: Future<Output = Result<Response, RequestError>>,
     {
         let deadline = Instant::now() + HOLD_MAX;
         loop {
@@ -50,7 +50,11 @@ impl Http {
                 Err(error) => error,
             };
             let url = match &error {
-                Refusal::NotLeader { leader: Some(url) } if !headers.contains_key(FORWARDED) => url,
+                RequestError::NotLeader { leader: Some(url) }
+                    if !headers.contains_key(FORWARDED) =>
+                {
+                    url
+                }
                 _ => return Err(error),
             };
             let forwarded = forward(self.dispatcher.forwarder.tls(), url, headers, &request);

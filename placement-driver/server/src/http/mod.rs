@@ -59,7 +59,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_metrics::Meters;
-use yadkv_placement_core::{MemberAddress, Overview, Refusal};
+use yadkv_placement_core::{MemberAddress, Overview, RequestError};
 use yadkv_proto::id::PeerId;
 use yadkv_settings::local::LocalOnly;
 use yadkv_settings::page;
@@ -314,9 +314,9 @@ impl Http {
 }
 
 /// Converts a request error to an HTTP response.
-fn error_response(error: &Refusal) -> Response {
+fn error_response(error: &RequestError) -> Response {
     let code = match error {
-        Refusal::Invalid(_) => StatusCode::BAD_REQUEST,
+        RequestError::Invalid(_) => StatusCode::BAD_REQUEST,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     (code, format!("{error}\n")).into_response()
@@ -328,7 +328,7 @@ fn show_member(member: &MemberAddress) -> Value {
         "member_id": member.id.0,
         "peer_urls": [member.peer_url],
         "client_urls": [member.client_url],
-        "is_learner": member.learns,
+        "is_learner": member.is_learner,
     })
 }
 

@@ -5,7 +5,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_metrics::{Error, IntCounterVec, IntGauge, IntGaugeVec, Meters, about, level};
+use yadkv_metrics::{Error, IntCounterVec, IntGauge, IntGaugeVec, Meters, about, gauge_value};
 use yadkv_placement_core::Overview;
 use yadkv_placement_core::cluster::reports::StoreStatus;
 use yadkv_placement_core::schedule::operator::{FinishedCounts, Status};
@@ -127,7 +127,7 @@ impl Cluster {
             let stores = overview.stores.iter();
             let count = stores.filter(|store| store.status == status).count();
             let gauge = self.stores.with_label_values(&[status.name()]);
-            gauge.set(level(count));
+            gauge.set(gauge_value(count));
         }
         self.replicas.reset();
         self.leaders.reset();
@@ -136,10 +136,10 @@ impl Cluster {
             let id = [store.store.id.to_string()];
             self.replicas
                 .with_label_values(&id)
-                .set(level(store.regions));
+                .set(gauge_value(store.regions));
             self.leaders
                 .with_label_values(&id)
-                .set(level(store.leaders));
+                .set(gauge_value(store.leaders));
         }
         let (percent, imbalance) = (
             |part: f64| (100.0 * part).round() as i64,
@@ -153,7 +153,7 @@ impl Cluster {
         for (what, part) in parts {
             self.imbalance.with_label_values(&[what]).set(percent(part));
         }
-        self.stuck.set(level(overview.stuck.len()));
+        self.stuck.set(gauge_value(overview.stuck.len()));
         let age = i64::try_from(overview.gc.age.as_secs());
         self.safe_point_age.set(age.unwrap_or(i64::MAX));
         let garbage = i64::try_from(overview.gc.garbage);
@@ -166,7 +166,7 @@ impl Cluster {
         let regions = &overview.regions;
         let count = |state: &str, count: usize| {
             let gauge = self.regions.with_label_values(&[state]);
-            gauge.set(level(count));
+            gauge.set(gauge_value(count));
         };
         count("all", regions.len());
         let live = live_stores(&overview.stores);
@@ -185,7 +185,7 @@ impl Cluster {
         let running = overview.operators.iter();
         let running = running.filter(|operator| operator.status == Status::Running);
         let gauge = self.running.with_label_values(&["running"]);
-        gauge.set(level(running.count()));
+        gauge.set(gauge_value(running.count()));
         let before = std::mem::replace(&mut *self.counted.lock(), overview.finished);
         let counts = [
             ("success", overview.finished.success, before.success),

@@ -9,7 +9,7 @@ pub mod cluster;
 use clock::Clock;
 use yadkv_metrics::{
     Description, Error, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Meters,
-    about, level,
+    about, gauge_value,
 };
 use yadkv_placement_core::Member;
 use yadkv_proto::api::PdRequest;
@@ -62,7 +62,7 @@ impl Metrics {
             forwarded,
             state_transfers,
             clock: Clock::new(meters)?,
-            log_write_seconds: meters.times(about(
+            log_write_seconds: meters.latency(about(
                 "log_write_seconds",
                 "Time to write a batch of log entries, with its fsync.",
                 "Is the disk slow?",
@@ -117,13 +117,13 @@ impl Metrics {
     /// Updates the gauges from the member's state.
     pub fn update(&self, member: &Member) {
         self.leads.set(member.is_leader().into());
-        self.term.set(level(member.term().0));
-        self.waiting.set(level(member.waiting()));
-        self.log_entries.set(level(member.log_entries()));
+        self.term.set(gauge_value(member.term().0));
+        self.waiting.set(gauge_value(member.waiting()));
+        self.log_entries.set(gauge_value(member.log_entries()));
         self.clock.update(member.clock());
         let cluster = member.cluster();
-        self.map_stores.set(level(cluster.stores().len()));
-        self.map_regions.set(level(cluster.regions().len()));
+        self.map_stores.set(gauge_value(cluster.stores().len()));
+        self.map_regions.set(gauge_value(cluster.regions().len()));
     }
 }
 
@@ -162,7 +162,7 @@ fn calls(meters: &Meters) -> Result<(HistogramVec, IntCounterVec, IntCounterVec)
         refused.with_label_values(&[*name]);
         forwarded.with_label_values(&[*name]);
     }
-    Ok((meters.times_by(seconds, "call")?, refused, forwarded))
+    Ok((meters.latency_by(seconds, "call")?, refused, forwarded))
 }
 
 /// Describes all PD metrics, for the generated docs and dashboards.

@@ -119,7 +119,7 @@ impl Cluster for Etcd {
             name: member.name.clone(),
             peer_ur_ls: vec![member.peer_url.clone()],
             client_ur_ls: vec![member.client_url.clone()],
-            is_learner: member.learns,
+            is_learner: member.is_learner,
         };
         let members = self.dispatcher.handle.members();
         let members = members.iter().map(show).collect();

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;
 use tonic::{Response, Status, Streaming};
-use yadkv_placement_core::Refusal;
+use yadkv_placement_core::RequestError;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::StoreId;
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse, ResponseHeader};
@@ -125,7 +125,7 @@ async fn serve_requests(
 
 /// Drops a response that has neither an instruction nor an error.
 fn non_empty(
-    result: Result<PdResponse, Refusal>,
+    result: Result<PdResponse, RequestError>,
 ) -> Option<Result<RegionHeartbeatResponse, Status>> {
     let response = match result {
         Ok(PdResponse::RegionHeartbeat(response)) => response,

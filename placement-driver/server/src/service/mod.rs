@@ -18,7 +18,7 @@ use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
-use yadkv_placement_core::Refusal;
+use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
 
@@ -42,12 +42,14 @@ pub struct Service {
 }
 
 /// Converts a request error to a gRPC status.
-pub fn status(error: &Refusal) -> Status {
+pub fn status(error: &RequestError) -> Status {
     let message = error.to_string();
     match error {
-        Refusal::NotLeader { .. } | Refusal::Unavailable(_) => Status::unavailable(message),
-        Refusal::ClusterMismatch { .. } => Status::failed_precondition(message),
-        Refusal::Invalid(_) => Status::invalid_argument(message),
+        RequestError::NotLeader { .. } | RequestError::Unavailable(_) => {
+            Status::unavailable(message)
+        }
+        RequestError::ClusterMismatch { .. } => Status::failed_precondition(message),
+        RequestError::Invalid(_) => Status::invalid_argument(message),
     }
 }
 
@@ -56,7 +58,7 @@ impl Dispatcher {
     pub fn request(
         &self,
         request: PdRequest,
-    ) -> impl Future<Output = Result<PdResponse, Refusal>> + Send + use<> {
+    ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
         self.metrics.observe_request(&request);
         let seconds = &self.metrics.request_seconds;
         let timer = seconds.with_label_values(&[request.name()]).start_timer();
@@ -105,7 +107,7 @@ impl Dispatcher {
                 Err(reason) => reason,
             };
             let url = match &reason {
-                Refusal::NotLeader { leader: Some(url) } if may_forward => url,
+                RequestError::NotLeader { leader: Some(url) } if may_forward => url,
                 _ => return Err(status(&reason)),
             };
             self.metrics

@@ -129,7 +129,7 @@ mod tests {
                 name: String::new(),
                 client_url: String::new(),
                 peer_url: String::new(),
-                learns: false,
+                is_learner: false,
             }),
             is_leader: false,
             cluster_id: 7,

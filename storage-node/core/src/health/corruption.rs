@@ -17,21 +17,21 @@ use crate::region::layout::META;
 use crate::region::records::{StoreError, load_regions};
 use crate::region::registry::RegionRegistry;
 use std::collections::BTreeSet;
-use yadkv_engine::{DamagedFile, Engine, Error};
+use yadkv_engine::{CorruptFile, Engine, Error};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Corruption {
-    pub files: Vec<DamagedFile>,
+    pub files: Vec<CorruptFile>,
     /// Regions whose local replica overlaps one of the files.
     pub regions: BTreeSet<RegionId>,
 }
 
 /// Finds the corrupt files and the regions that they overlap. An error is fatal for the node.
 pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
-    let files = kv.damaged()?;
+    let files = kv.corrupt_files()?;
     if files.is_empty() {
         return Ok(Corruption::default());
     }
@@ -67,8 +67,8 @@ pub fn report(kv: &dyn Engine, registry: &RegionRegistry) -> Result<Corruption, 
 /// remove. `kept` is the previous result. Must not run concurrently with snapshot installation.
 pub fn discard_files(
     kv: &dyn Engine,
-    kept: &[DamagedFile],
-) -> Result<Vec<DamagedFile>, StoreError> {
+    kept: &[CorruptFile],
+) -> Result<Vec<CorruptFile>, StoreError> {
     let Corruption { files, regions } = find(kv)?;
     let mut stay = Vec::new();
     if regions.is_empty() || planted::is(Planted::DamagedFileDiscardedEarly) {
@@ -77,7 +77,7 @@ pub fn discard_files(
             kv.sync()?;
         }
         for file in files {
-            if !kv.discard_damaged(&file)? {
+            if !kv.discard_corrupt_file(&file)? {
                 stay.push(file);
             }
         }
@@ -85,7 +85,7 @@ pub fn discard_files(
     Ok(stay)
 }
 
-fn overlaps(file: &DamagedFile, record: &RegionRecord) -> bool {
+fn overlaps(file: &CorruptFile, record: &RegionRecord) -> bool {
     let Some(region) = &record.region else {
         return false;
     };

@@ -16,7 +16,7 @@
 //! roles.
 
 use crate::planted::{self, Planted};
-use yadkv_consensus::{MemberChange, Members, MembersChange};
+use yadkv_consensus::{ConfChange, MemberChange, Members};
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
@@ -60,22 +60,22 @@ fn is_transient(role: PeerRole) -> bool {
 pub fn apply(
     region: &Region,
     changes: &[ChangePeer],
-) -> Result<(Region, MembersChange), InvalidChange> {
+) -> Result<(Region, ConfChange), InvalidChange> {
     let mut next = region.clone();
     let joint = is_joint(region);
     let (count, change) = match (changes, joint) {
-        ([], true) => (leave(&mut next), MembersChange::Leave),
+        ([], true) => (leave(&mut next), ConfChange::Leave),
         ([], false) => return Err(invalid("there is no joint state to leave")),
         (_, true) => return Err(invalid("the region is in a joint state; leave it first")),
         ([change], false) if !demotes(region, change) => {
             let change = simple(&mut next, change)?;
-            (1, MembersChange::Simple(change))
+            (1, ConfChange::Simple(change))
         }
         (changes, false) => {
             let entered: Result<Vec<_>, _> = (changes.iter())
                 .map(|change| enter(&mut next, change))
                 .collect();
-            (changes.len() as u64, MembersChange::Enter(entered?))
+            (changes.len() as u64, ConfChange::Enter(entered?))
         }
     };
     if members(&next).voters.is_empty() {
@@ -257,14 +257,14 @@ mod tests {
             MemberChange::Voter(PeerId(13)),
             MemberChange::Learner(PeerId(10)),
         ];
-        assert_eq!(entered, MembersChange::Enter(wanted));
+        assert_eq!(entered, ConfChange::Enter(wanted));
         let members = members(&joint);
         assert_eq!(members.voters, [11, 12, 13].map(PeerId));
         assert_eq!(members.outgoing, [10, 11, 12].map(PeerId));
         assert_eq!(members.demoted, [PeerId(10)]);
         assert!(apply(&joint, &swap).is_err(), "it must be left first");
         let (left, change_left) = apply(&joint, &[]).expect("leaves");
-        assert_eq!(change_left, MembersChange::Leave);
+        assert_eq!(change_left, ConfChange::Leave);
         assert_eq!(roles(&left), [Learner, Voter, Voter, Voter]);
         assert_eq!(conf_ver(&left), 10);
         let (gone, _) = apply(&left, &[change(RemoveNode, 10, 1)]).expect("a learner leaves");

@@ -282,7 +282,7 @@ pub struct Round {
 pub(crate) struct RegionRound {
     pub(crate) region: RegionId,
     pub(crate) node: u64,
-    pub(crate) number: yadkv_consensus::RoundNumber,
+    pub(crate) number: yadkv_consensus::ReadyNumber,
 }
 
 impl Round {

@@ -154,11 +154,11 @@ impl RawValue {
     /// Encodes a value without copying it.
     pub fn stored(value: Bytes, expires_ms: Option<u64>) -> Value {
         let Some(expires_ms) = expires_ms else {
-            return Value::behind(&[0], value);
+            return Value::with_prefix(&[0], value);
         };
         let mut head = [FLAG_EXPIRES; 1 + size_of::<u64>()];
         head[1..].copy_from_slice(&expires_ms.to_be_bytes());
-        Value::behind(&head, value)
+        Value::with_prefix(&head, value)
     }
 
     pub fn decode(mut stored: Bytes) -> Result<Self, RecordError> {

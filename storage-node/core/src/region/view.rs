@@ -373,30 +373,30 @@ impl RegionView {
 
     /// Prefetches the fields that raw writes and their Raft messages read.
     pub(crate) fn prefetch(&self) {
-        prefetch::shared(&self.region.id);
-        prefetch::shared(&self.region.region_epoch);
-        prefetch::shared(&self.region.peers);
-        prefetch::shared(&self.range);
-        prefetch::shared(&self.peer);
-        prefetch::shared(&self.shared);
-        prefetch::shared(&self.delegate);
+        prefetch::for_read(&self.region.id);
+        prefetch::for_read(&self.region.region_epoch);
+        prefetch::for_read(&self.region.peers);
+        prefetch::for_read(&self.range);
+        prefetch::for_read(&self.peer);
+        prefetch::for_read(&self.shared);
+        prefetch::for_read(&self.delegate);
     }
 
     pub(super) fn prefetch_shared(&self) {
-        prefetch::shared(&*self.shared);
+        prefetch::for_read(&*self.shared);
     }
 
     /// Prefetches the start and end keys.
     pub(crate) fn prefetch_range(&self) {
-        prefetch::shared(&self.range.start[..]);
-        prefetch::shared(&self.range.end[..]);
+        prefetch::for_read(&self.range.start[..]);
+        prefetch::for_read(&self.range.end[..]);
     }
 
     /// Prefetches the fields that a leader updates to publish its lease.
     pub(crate) fn prefetch_lease(&self) {
-        prefetch::shared(&self.shared.applied_term);
+        prefetch::for_read(&self.shared.applied_term);
         if let Some(delegate) = &*self.delegate.load() {
-            prefetch::shared::<ReadDelegate>(delegate);
+            prefetch::for_read::<ReadDelegate>(delegate);
         }
     }
 

@@ -179,7 +179,7 @@ pub fn due_regions(
         let waited_ms = (safe_point >> LOGICAL_BITS) - (before >> LOGICAL_BITS);
         let range = view.range();
         let bytes = [WRITE, DEFAULT].map(|family| {
-            let extent = engine.extent(family, &range.start, &range.end);
+            let extent = engine.approximate_size(family, &range.start, &range.end);
             extent.map_or(0, |extent| extent.bytes)
         });
         let worth = u128::from(garbage) * u128::from(waited_ms) * BYTES_PER_ROW;

@@ -3,7 +3,7 @@
 use crate::{Failure, Script, operand};
 use goldenscript::ArgumentConsumer;
 use std::sync::atomic::Ordering;
-use yadkv_engine::{DamagedFile, Durability, LogEngine, WriteBatch};
+use yadkv_engine::{CorruptFile, Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::health::disk_space::DiskSpace;
@@ -15,12 +15,14 @@ impl Script {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let (family, first, last) = (layout::RAW, operand(args)?, operand(args)?);
         let name = "000007.sst".to_owned();
-        self.cluster.stores[&store].kv.damage(DamagedFile {
-            name,
-            family,
-            first,
-            last,
-        });
+        self.cluster.stores[&store]
+            .kv
+            .corrupt_and_detect(CorruptFile {
+                name,
+                family,
+                first,
+                last,
+            });
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use yadkv_consensus::LogStore;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Durability, Engine, Intake, LogEngine};
+use yadkv_engine::{Durability, Engine, Ingest, LogEngine};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::epoch;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
@@ -268,7 +268,7 @@ impl Cluster {
 
     fn check_corruption(&mut self, id: u64) {
         let store = &self.stores[&id];
-        if store.running.is_none() || store.kv.damaged().unwrap().is_empty() {
+        if store.running.is_none() || store.kv.corrupt_files().unwrap().is_empty() {
             return;
         }
         corruption::discard_files(&store.kv, &[]).unwrap();

@@ -52,7 +52,7 @@ impl ApplyMetrics {
             "How far is apply behind?",
         );
         Ok(Self {
-            seconds: meters.times(seconds)?,
+            seconds: meters.latency(seconds)?,
             entries: meters.counter(entries)?,
             bytes: meters.counter(bytes)?,
             keys: meters.counter(keys)?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use yadkv_metrics::{
     About, Counter, CounterVec, Error, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    Meters, about, level,
+    Meters, about, gauge_value,
 };
 use yadkv_storage_core::raftstore::inspect::PendingRequests;
 use yadkv_storage_core::raftstore::stats::RaftStats;
@@ -122,14 +122,14 @@ impl RaftMetrics {
 
     /// Updates one worker's share of the gauge from `before` to `now`.
     pub fn update_hibernating(&self, now: usize, before: usize) {
-        self.hibernating.add(level(now) - level(before));
+        self.hibernating.add(gauge_value(now) - gauge_value(before));
     }
 
     /// Updates one worker's share of the gauges from `before` to `now`.
     pub fn update_pending(&self, now: PendingRequests, before: PendingRequests) {
         let change = |stage, now: usize, before: usize| {
             let gauge = self.waiting.with_label_values(&[stage]);
-            gauge.add(level(now) - level(before));
+            gauge.add(gauge_value(now) - gauge_value(before));
         };
         change("queued", now.queued, before.queued);
         change("proposed", now.proposed, before.proposed);
@@ -149,7 +149,7 @@ fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
         "Duration of Raft log fsyncs.",
         "Is the disk slow?",
     );
-    Ok((meters.times(write)?, meters.times(sync)?))
+    Ok((meters.latency(write)?, meters.latency(sync)?))
 }
 
 fn deferred() -> About {
@@ -187,6 +187,6 @@ fn proposals(meters: &Meters) -> Result<Proposals, Error> {
         meters.counter(proposals)?,
         meters.counter(commands)?,
         meters.counter(committed)?,
-        meters.times(seconds)?,
+        meters.latency(seconds)?,
     ))
 }

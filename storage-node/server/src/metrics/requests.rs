@@ -23,7 +23,7 @@ impl RequestMetrics {
             "Request latency from arrival to response, by RPC.",
             "Which RPCs does the store serve, and which are slow?",
         );
-        let seconds = meters.times_by(seconds, "call")?;
+        let seconds = meters.latency_by(seconds, "call")?;
         let errors = about(
             "request_errors_total",
             "Requests that failed with a region error, by kind.",

@@ -67,10 +67,10 @@ pub enum NodeError {
     /// A compaction hit corruption, so the data engine rejects all writes. After a restart, the
     /// node avoids the file and has its replicas replaced.
     #[error("{0}")]
-    Damaged(String),
-    /// The disk is full. Restart after [`crate::disk::wait_for_room`].
+    Corrupt(String),
+    /// The disk is full. Restart after [`crate::disk::wait_for_space`].
     #[error("{0}: free space on the disk")]
-    Full(String),
+    DiskFull(String),
 }
 
 /// Runs a node until a fatal error or shutdown. `leave` starts a graceful shutdown, which transfers
@@ -85,7 +85,7 @@ pub async fn run(
     config.validate()?;
     let tls = Tls::server(&config.tls)?;
     let data = DataDir::open(&config).map_err(|error| match is_full(&error) {
-        true => NodeError::Full(error.to_string()),
+        true => NodeError::DiskFull(error.to_string()),
         false => error.into(),
     })?;
     let pd = Pd::new(&config.store.pd, tls.clone());
@@ -121,8 +121,8 @@ pub async fn run(
     failure.stop.cancel();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;
     match failure.take() {
-        Some(reason) if is_full(&reason) => Err(NodeError::Full(reason)),
-        Some(reason) if is_corrupt(&*kv, &*raft) => Err(NodeError::Damaged(reason)),
+        Some(reason) if is_full(&reason) => Err(NodeError::DiskFull(reason)),
+        Some(reason) if is_corrupt(&*kv, &*raft) => Err(NodeError::Corrupt(reason)),
         Some(reason) => Err(NodeError::Fatal(reason)),
         None => ended
             .map_err(|error| NodeError::Fatal(error.to_string()))
@@ -132,7 +132,7 @@ pub async fn run(
 
 /// Returns whether corruption in the data engine is the only cause of the write failure.
 fn is_corrupt(kv: &dyn Engine, raft: &dyn LogEngine) -> bool {
-    let known = kv.damaged().is_ok_and(|files| !files.is_empty());
+    let known = kv.corrupt_files().is_ok_and(|files| !files.is_empty());
     known && kv.sync().is_err() && raft.sync().is_ok()
 }
 

@@ -33,7 +33,7 @@ use yadkv_proto::release;
 use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
-use yadkv_tls::Speaks;
+use yadkv_tls::Protocol;
 
 /// The time for calls in flight to finish on shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -95,7 +95,7 @@ impl Node {
         let addresses = Addresses::of(config, bound, status).map_err(NodeError::Address)?;
         let service = self.service().await;
         let stop = self.failure.stop.clone();
-        let connections = self.tls.incoming(listener, Speaks::Grpc).into_stream();
+        let connections = self.tls.incoming(listener, Protocol::Grpc).into_stream();
         let clients = self.raft_receiver().intercept(connections);
         let clients = clients.filter_map(|connection| std::future::ready(connection.ok()));
         let service = Guarded::new(service, config.cross_site_guard());
@@ -103,7 +103,7 @@ impl Node {
         if let Some((listener, more)) = status_server {
             let state = self.status_state(config);
             let stopped = stop.clone().cancelled_owned();
-            let incoming = self.tls.incoming(listener, Speaks::Pages);
+            let incoming = self.tls.incoming(listener, Protocol::Http);
             tokio::spawn(status::serve(incoming, state, more, stopped));
         }
         let (address, status) = (&addresses.clients, &addresses.status);

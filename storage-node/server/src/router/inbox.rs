@@ -175,7 +175,7 @@ mod tests {
     use std::thread;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
-    use yadkv_tls::{Speaks, Tls};
+    use yadkv_tls::{Protocol, Tls};
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -190,7 +190,7 @@ mod tests {
         let mut far = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         far.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         far.write_all(&[0]).unwrap();
-        let mut incoming = Tls::off().incoming(listener, Speaks::Grpc);
+        let mut incoming = Tls::off().incoming(listener, Protocol::Grpc);
         (far, incoming.accept().await.0)
     }
 

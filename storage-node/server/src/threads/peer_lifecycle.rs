@@ -9,7 +9,7 @@ use crate::metrics::Metrics;
 use crate::router::Router;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
-use yadkv_engine::DamagedFile;
+use yadkv_engine::CorruptFile;
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::raftstore::snapshot::install::{
     Engines, LifecycleJob, LifecycleTask, advance,
@@ -69,13 +69,13 @@ impl LifecycleThread {
     fn wait_for_compaction(&self) {
         let begun = Instant::now();
         let waits = || begun.elapsed() < COMPACTION_WAIT_MAX && !self.failure.stop.is_cancelled();
-        while self.engines.kv.is_behind() && waits() {
+        while self.engines.kv.has_compaction_backlog() && waits() {
             std::thread::sleep(COMPACTION_POLL);
         }
     }
 
     /// Discards corrupt files. No task may be running.
-    fn discard_corrupt_files(&self, kept: &mut Vec<DamagedFile>) -> Result<(), StoreError> {
+    fn discard_corrupt_files(&self, kept: &mut Vec<CorruptFile>) -> Result<(), StoreError> {
         let found = corruption::discard_files(&*self.engines.kv, kept)?;
         for file in found.iter().filter(|file| !kept.contains(file)) {
             tracing::error!(

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
-use yadkv_metrics::level;
+use yadkv_metrics::gauge_value;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::time::Now;
 use yadkv_storage_core::dispatch::Dispatcher;
@@ -357,9 +357,9 @@ impl WorkerThread {
     fn update_metrics(&self, reported: &mut Reported) {
         let (tasks, evicted, bytes) = self.apply.waiting();
         let metrics = &self.metrics.apply;
-        metrics.queue.set(level(tasks));
-        metrics.queue_evicted.set(level(evicted));
-        metrics.queue_bytes.set(level(bytes));
+        metrics.queue.set(gauge_value(tasks));
+        metrics.queue_evicted.set(gauge_value(evicted));
+        metrics.queue_bytes.set(gauge_value(bytes));
         let waiting = self.worker.pending_requests();
         let before = std::mem::replace(&mut reported.waiting, waiting);
         self.metrics.raft.update_pending(waiting, before);

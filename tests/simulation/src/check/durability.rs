@@ -7,7 +7,7 @@
 
 use crate::planted::{self, Planted};
 use std::sync::Arc;
-use yadkv_consensus::{LogStore, acknowledges, grants_vote};
+use yadkv_consensus::{LogStore, grants_vote, is_append_ack};
 use yadkv_engine::memory::Memory;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::yadkvpb::Envelope;
@@ -21,7 +21,7 @@ const UNWATCHED: [Planted; 2] = [Planted::FsyncSkipped, Planted::VoteBeforeHardS
 pub fn check_message(disk: &Memory, envelope: &Envelope) -> Option<String> {
     let message = envelope.message.as_ref()?;
     let votes = grants_vote(message);
-    if !(votes || acknowledges(message)) || UNWATCHED.into_iter().any(planted::is) {
+    if !(votes || is_append_ack(message)) || UNWATCHED.into_iter().any(planted::is) {
         return None;
     }
     let sound = "the simulated log is valid";

@@ -4,7 +4,7 @@
 use crate::scheduler::Scheduler;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{DamagedFile, Direction, Engine, Family};
+use yadkv_engine::{CorruptFile, Direction, Engine, Family};
 use yadkv_placement_core::FAMILIES;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
@@ -73,11 +73,11 @@ pub fn placement_state(kv: &Memory) -> Vec<Pair> {
 /// Returns the data in a range, or `None` if it overlaps a corrupt file. Reading that file would
 /// reveal the corruption to the store.
 pub fn content(kv: &Memory, range: &KeyRange) -> Option<Vec<Pair>> {
-    let inside = |file: &DamagedFile| {
+    let inside = |file: &CorruptFile| {
         range.start <= file.last && (range.end.is_empty() || file.first < range.end)
     };
     let mut pairs = Vec::new();
-    if kv.rotten().iter().any(inside) {
+    if kv.all_corrupt_files().iter().any(inside) {
         return None;
     }
     for family in DATA {

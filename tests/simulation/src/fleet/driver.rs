@@ -7,7 +7,9 @@ use yadkv_consensus::{LogStore, Start};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine};
 use yadkv_placement_core::schedule::operator::Operator;
-use yadkv_placement_core::{Config, FAMILIES, Input, Leadership, Member, Order, Refusal};
+use yadkv_placement_core::{
+    AdminCommand, Config, FAMILIES, Input, Leadership, Member, RequestError,
+};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::{Moment, Now};
@@ -22,7 +24,7 @@ pub(super) struct Driver {
     config: Config,
     kv: Memory,
     log: Memory,
-    answers: Arc<Mutex<Vec<Result<PdResponse, Refusal>>>>,
+    answers: Arc<Mutex<Vec<Result<PdResponse, RequestError>>>>,
 }
 
 pub(super) fn at(ms: u64) -> Now {
@@ -59,8 +61,8 @@ impl Driver {
 
     pub(super) fn tick(&mut self, now_ms: u64) {
         self.member.handle(Input::Tick, at(now_ms));
-        while self.member.goes_on() {
-            self.member.handle(Input::GoOn, at(now_ms));
+        while self.member.has_scheduling_work() {
+            self.member.handle(Input::ContinueScheduling, at(now_ms));
         }
         self.turn(now_ms);
     }
@@ -83,11 +85,11 @@ impl Driver {
         answer.and_then(Result::ok)
     }
 
-    pub(super) fn order(&mut self, order: Order, now_ms: u64) -> Result<(), Refusal> {
+    pub(super) fn order(&mut self, order: AdminCommand, now_ms: u64) -> Result<(), RequestError> {
         let outcome = Arc::new(Mutex::new(Ok(())));
         let slot = outcome.clone();
         let reply = Box::new(move |answer| *slot.lock() = answer);
-        self.member.handle(Input::Order(order, reply), at(now_ms));
+        self.member.handle(Input::Admin(order, reply), at(now_ms));
         self.turn(now_ms);
         outcome.lock().clone()
     }
@@ -120,7 +122,7 @@ impl Driver {
 
     /// Takes the new operators that PD pushes to region leaders.
     pub(super) fn pushes(&mut self) -> Vec<RegionHeartbeatResponse> {
-        let pushes = self.member.pushes();
+        let pushes = self.member.take_pushes();
         pushes.into_iter().map(|(_, response)| response).collect()
     }
 

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
 use std::time::Duration;
-use yadkv_placement_core::{Config, MemberAddress, Order, StoreOrder};
+use yadkv_placement_core::{AdminCommand, Config, MemberAddress, StoreCommand};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::{PeerId, StoreId};
@@ -202,7 +202,7 @@ impl Fleet {
             name: "pd".into(),
             client_url: url.clone(),
             peer_url: url,
-            learns: false,
+            is_learner: false,
         };
         let mut config = Config::new(PeerId(1), vec![member], 1, 1);
         let parts = if regions > FIRST_REGIONS_MAX {
@@ -399,7 +399,7 @@ impl Fleet {
             }
         }
         if self.violation.is_none() {
-            self.violation = self.pd.member().miscounted();
+            self.violation = self.pd.member().projection_mismatch();
         }
     }
 
@@ -692,7 +692,7 @@ impl Fleet {
     }
 
     fn remove(&mut self, id: u64) {
-        let order = Order::Store(StoreId(id), StoreOrder::Remove);
+        let order = AdminCommand::Store(StoreId(id), StoreCommand::Remove);
         if let Err(refusal) = self.pd.order(order, self.now_ms) {
             self.violation
                 .get_or_insert(format!("removing store {id} failed: {refusal}"));

@@ -19,9 +19,9 @@ use crate::store::StoreHost;
 use crate::world::World;
 use bytes::Bytes;
 use std::time::Duration;
-use yadkv_engine::DamagedFile;
+use yadkv_engine::CorruptFile;
 use yadkv_placement_core::cluster::is_drained;
-use yadkv_placement_core::{Order, StoreOrder};
+use yadkv_placement_core::{AdminCommand, StoreCommand};
 use yadkv_proto::codec;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Store, StoreState};
@@ -39,12 +39,12 @@ const PREFIX: &str = "r\0\0\0";
 const ADMIN_RETRY: Duration = Duration::from_secs(1);
 
 impl FileRange {
-    fn file(self, name: String) -> DamagedFile {
+    fn file(self, name: String) -> CorruptFile {
         let stored = |key: &str| match self.v2 {
             true => codec::encode(format!("{PREFIX}{key}").as_bytes()),
             false => Bytes::copy_from_slice(key.as_bytes()),
         };
-        DamagedFile {
+        CorruptFile {
             name,
             family: if self.v2 { RAW2 } else { RAW },
             first: stored(self.first),
@@ -104,7 +104,7 @@ impl World {
         }
         let number = self.scheduler.lock().id();
         let file = file_range.file(format!("{number:06}.sst"));
-        self.stores[store].kv.rot(file);
+        self.stores[store].kv.corrupt(file);
     }
 
     /// Returns whether every region on a store has a quorum of initialised voters elsewhere. A
@@ -144,12 +144,12 @@ impl World {
     /// Returns whether any store other than `store` has corrupt data.
     pub(super) fn has_corruption_except(&self, store: Option<usize>) -> bool {
         let mut others = self.stores.iter().filter(|host| Some(host.number) != store);
-        others.any(|host| !host.kv.rotten().is_empty())
+        others.any(|host| !host.kv.all_corrupt_files().is_empty())
     }
 
     /// Lets a compaction find latent corruption, which stops the engine and restarts the process.
     pub(super) fn compact_data(&mut self, store: usize) {
-        if self.now() < self.faults_until && self.stores[store].kv.meet_damage() {
+        if self.now() < self.faults_until && self.stores[store].kv.detect_corruption() {
             let soon = Duration::from_millis(200);
             self.take_down(Machine::Store(store), false, soon);
         }
@@ -256,7 +256,7 @@ impl World {
             })
         };
         let elsewhere = voters.iter().filter(whole).count();
-        let changes = leader.node().is_joint() || leader.node().is_changing();
+        let changes = leader.node().is_joint() || leader.node().has_pending_conf_change();
         !changes && elsewhere * 2 > voters.len()
     }
 
@@ -270,7 +270,7 @@ impl World {
             if known.is_some_and(leaves) {
                 return;
             }
-            let order = Order::Store(StoreId(store), StoreOrder::Remove);
+            let order = AdminCommand::Store(StoreId(store), StoreCommand::Remove);
             self.pds[leader].order(&self.scheduler, order);
         }
         self.follow(ADMIN_RETRY, Action::RemoveStore(store));

@@ -3,7 +3,7 @@
 
 use crate::fault::Action;
 use crate::world::World;
-use yadkv_placement_core::{Order, StoreOrder};
+use yadkv_placement_core::{AdminCommand, StoreCommand};
 use yadkv_proto::id::StoreId;
 use yadkv_storage_core::region::records;
 
@@ -25,10 +25,10 @@ impl World {
             return;
         };
         let order = match away {
-            true => StoreOrder::Drain,
-            false => StoreOrder::Keep,
+            true => StoreCommand::Drain,
+            false => StoreCommand::Recommission,
         };
-        let order = Order::Store(StoreId(record.store_id), order);
+        let order = AdminCommand::Store(StoreId(record.store_id), order);
         self.pds[leader].order(&self.scheduler, order);
     }
 }

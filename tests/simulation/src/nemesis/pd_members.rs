@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use crate::machine::PD_MEMBERS;
 use crate::world::World;
 use std::time::Duration;
-use yadkv_placement_core::{Member, Order, Standing};
+use yadkv_placement_core::{AdminCommand, Member, MemberStatus};
 use yadkv_proto::placementpb::MemberRole;
 
 /// The retry interval for replacing a member.
@@ -60,9 +60,9 @@ impl World {
     fn lose_member(&mut self, pd: usize, down: Duration) {
         let whole = |pd: usize| {
             self.member(pd).is_some_and(|member| {
-                let lives = member.cluster().lives().len();
-                let votes = member.roster().voters().len() == self.pds.len();
-                member.standing() == Standing::Member && lives == self.pds.len() && votes
+                let lives = member.cluster().incarnations().len();
+                let votes = member.membership().voters().len() == self.pds.len();
+                member.status() == MemberStatus::Active && lives == self.pds.len() && votes
             })
         };
         if !(0..self.pds.len()).all(whole) {
@@ -86,21 +86,21 @@ impl World {
 
     /// Asks the leader to readmit or replace a member, and retries until it is a voter.
     fn replace_member(&mut self, pd: usize) {
-        let standing = self.member(pd).map(Member::standing);
+        let standing = self.member(pd).map(Member::status);
         // Before it hears from the others, an empty member believes that it is bootstrapping a new
         // cluster.
         let knows = self
             .member(pd)
             .is_some_and(|member| member.cluster_id().is_some());
         let (own, former) = (self.pds[pd].id, self.pds[pd].former);
-        let votes = |member: &Member| member.roster().role(own) == Some(MemberRole::Voter);
-        if standing == Some(Standing::Member) && knows && self.member(pd).is_some_and(votes) {
+        let votes = |member: &Member| member.membership().role(own) == Some(MemberRole::Voter);
+        if standing == Some(MemberStatus::Active) && knows && self.member(pd).is_some_and(votes) {
             self.pds[pd].former = None;
             return;
         }
         let order = match (standing, former) {
-            (Some(Standing::Lost), None) => Some(Order::ReplaceMember(own, None)),
-            (Some(_), Some(former)) => Some(Order::ReplaceMember(former, Some(own))),
+            (Some(MemberStatus::Lost), None) => Some(AdminCommand::ReplaceMember(own, None)),
+            (Some(_), Some(former)) => Some(AdminCommand::ReplaceMember(former, Some(own))),
             _ => None,
         };
         if let (Some(leader), Some(order)) = (self.pd_leader(), order) {

@@ -167,7 +167,7 @@ fn shown(world: &World, region: u64, store: usize) -> String {
 /// Lists corrupt files that still exist, and stores that lost their disks but are not tombstones.
 fn disk_problems(world: &World) -> Vec<String> {
     let damaged = |host: &StoreHost| {
-        let files = host.kv.damaged().unwrap_or_default();
+        let files = host.kv.corrupt_files().unwrap_or_default();
         let names = files.into_iter().map(|file| file.name);
         let description = |name| format!("{name} of store{} is corrupt", host.number);
         names.map(description).collect::<Vec<_>>()
@@ -278,7 +278,7 @@ fn placement_differences(world: &World) -> Vec<String> {
             .then(|| format!("the log of pd{} has {entries} entries", host.number))
     });
     let learning = world.pds.iter().filter_map(|host| {
-        let roster = host.process.as_ref()?.member.roster();
+        let roster = host.process.as_ref()?.member.membership();
         (roster.voters().len() != world.pds.len())
             .then(|| format!("pd{} knows {roster:?}", host.number))
     });

@@ -58,7 +58,11 @@ impl StoreHost {
     }
 
     pub(super) fn on_deletion_timer(&mut self, scheduler: &Shared) {
-        self.later(&mut scheduler.lock(), INTERVAL, StoreEvent::DeleteCorruptFiles);
+        self.later(
+            &mut scheduler.lock(),
+            INTERVAL,
+            StoreEvent::DeleteCorruptFiles,
+        );
         self.delete_corrupt_files(scheduler);
     }
 
@@ -68,7 +72,7 @@ impl StoreHost {
             return;
         };
         let kv = running.rows.clone();
-        if running.lifecycle.is_moving() || kv.damaged().is_ok_and(|files| files.is_empty()) {
+        if running.lifecycle.is_moving() || kv.corrupt_files().is_ok_and(|files| files.is_empty()) {
             return;
         }
         match corruption::discard_files(&*kv, &[]) {

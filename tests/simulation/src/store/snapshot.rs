@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_engine::{Engine, Intake};
+use yadkv_engine::{Engine, Ingest};
 use yadkv_proto::api::GetRegionById;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RequestHeader};

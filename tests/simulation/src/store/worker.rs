@@ -19,7 +19,7 @@ use crate::scheduler::Shared;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use yadkv_consensus::{grants_vote, is_heartbeat, misses_leader};
+use yadkv_consensus::{grants_vote, is_heartbeat, is_pre_vote};
 use yadkv_engine::journal::SYNCS_MAX;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
@@ -439,7 +439,7 @@ impl StoreHost {
                 continue;
             };
             let message = envelope.message.as_ref();
-            scheduler.missed_leaders += usize::from(message.is_some_and(misses_leader));
+            scheduler.missed_leaders += usize::from(message.is_some_and(is_pre_vote));
             let heartbeat = message.is_some_and(is_heartbeat);
             if !heartbeat && envelope.beat.is_none() {
                 crate::note!(

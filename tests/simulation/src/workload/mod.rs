@@ -20,7 +20,7 @@ pub mod two_phase;
 pub mod unique_insert;
 
 use crate::history::History;
-use crate::machine::{PD_MEMBERS, Machine};
+use crate::machine::{Machine, PD_MEMBERS};
 use crate::random::Random;
 use crate::scheduler::Shared;
 use crate::sdk_runtime::SimulatedRuntime;

@@ -20,7 +20,11 @@ impl ClientTask {
                 let takes = self.random.chance(600);
                 let start = start.version();
                 let end = self.insert_or_delete(transaction, takes).await;
-                let attempt = Attempt { start, is_insert: takes, end };
+                let attempt = Attempt {
+                    start,
+                    is_insert: takes,
+                    end,
+                };
                 crate::note!(
                     self.scheduler.lock(),
                     "client{} unique insert: {attempt:?}",

@@ -73,7 +73,7 @@ impl Options {
 
     /// Returns the number of spare segments to keep. Any others are deleted.
     fn spare_max(&self) -> usize {
-        let fit = self.kept_bytes / self.segment_bytes.max(1);
+        let fit = self.spare_bytes / self.segment_bytes.max(1);
         fit.clamp(1, SPARE_MAX) as usize
     }
 }
@@ -121,7 +121,7 @@ impl Shared {
         let has_work = state.spares.is_empty() || self.must_clean(&state);
         match (has_work, unmarked) {
             (true, _) => {}
-            (false, true) => drop(self.wake.wait_for(&mut state, self.options.quiet)),
+            (false, true) => drop(self.wake.wait_for(&mut state, self.options.marker_delay)),
             (false, false) => self.wake.wait(&mut state),
         }
         state.healthy()?;
@@ -210,7 +210,7 @@ impl Shared {
         if seen == marked || quiet.sequence != seen {
             *quiet = IdleTimer::from_now(seen);
         }
-        if quiet.since.elapsed() < self.options.quiet {
+        if quiet.since.elapsed() < self.options.marker_delay {
             return true;
         }
         // If the current segment is full, the marker would wait for the segment being filled and

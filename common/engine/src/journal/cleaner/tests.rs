@@ -1,6 +1,6 @@
 //! Tests of segment cleaning, recycling and deletion.
 
-use super::super::{Journal, Keys, QUIET, UNINDEXED_MAX};
+use super::super::{Journal, Keys, MARKER_DELAY, UNINDEXED_MAX};
 use super::*;
 use crate::{Durability, LogEngine};
 use parking_lot::MutexGuard;
@@ -48,8 +48,8 @@ fn open_with(directory: &Path, segment_bytes: u64) -> Journal {
     let options = Options {
         families: vec![Keys::Any],
         segment_bytes,
-        kept_bytes: SPARE_BYTES,
-        quiet: QUIET,
+        spare_bytes: SPARE_BYTES,
+        marker_delay: MARKER_DELAY,
     };
     Journal::open(directory, options).expect("opens")
 }
@@ -137,8 +137,8 @@ fn larger_segments_mean_fewer_spares() {
         let options = Options {
             families: Vec::new(),
             segment_bytes: mebibytes << 20,
-            kept_bytes: SPARE_BYTES,
-            quiet: QUIET,
+            spare_bytes: SPARE_BYTES,
+            marker_delay: MARKER_DELAY,
         };
         assert_eq!(options.spare_max(), spare_count, "{mebibytes} MiB");
     }
@@ -183,10 +183,10 @@ fn spare_space_is_counted_and_released() {
     };
     assert!(prepared.iter().any(|bytes| *bytes > SMALL), "{prepared:?}");
     assert_eq!(used(), newest + prepared.iter().sum::<u64>());
-    let kept_bytes = || journal.statistics().kept_bytes;
+    let kept_bytes = || journal.statistics().spare_bytes;
     assert_eq!(kept_bytes(), prepared.iter().skip(1).sum::<u64>());
 
-    journal.give_back().expect("spares are released");
+    journal.release_spare_files().expect("spares are released");
     assert_eq!(kept_bytes(), 0);
     assert_eq!(journal.shared.state.lock().spares.len(), 1);
     assert_eq!(spare_count(&journal), 1);
@@ -284,8 +284,8 @@ fn sync_marker_does_not_deadlock_with_zero_filling() {
     let options = Options {
         families: vec![Keys::Numbered],
         segment_bytes: 8 << 10,
-        kept_bytes: SPARE_BYTES,
-        quiet: Duration::ZERO,
+        spare_bytes: SPARE_BYTES,
+        marker_delay: Duration::ZERO,
     };
     // If the cleaner deadlocks, dropping the journal would hang the test.
     let journal = ManuallyDrop::new(Journal::open(directory.path(), options).expect("opens"));
@@ -330,8 +330,8 @@ fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
     let options = Options {
         families: vec![Keys::Numbered],
         segment_bytes: SMALL,
-        kept_bytes: SPARE_BYTES,
-        quiet,
+        spare_bytes: SPARE_BYTES,
+        marker_delay: quiet,
     };
     Journal::open(directory, options).expect("opens")
 }
@@ -339,7 +339,7 @@ fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
 /// The last pair is not indexed until its segment ends or a sync marker follows it.
 #[test]
 fn dead_segments_are_retired_without_reads() {
-    for (quiet, puts) in [(Duration::from_secs(3600), 3), (QUIET, 2)] {
+    for (quiet, puts) in [(Duration::from_secs(3600), 3), (MARKER_DELAY, 2)] {
         let directory = tempfile::tempdir().expect("a directory");
         let journal = open_numbered(directory.path(), quiet);
         for _ in 0..puts {

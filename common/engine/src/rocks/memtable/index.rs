@@ -174,14 +174,14 @@ impl<'a> Position<'a> {
     /// Prefetches the entries for the next steps of size `by`.
     fn prefetch(&self, by: isize) {
         if let Some(later) = self.peek(by * KEY_AHEAD) {
-            prefetch::shared(&later.bytes[0]);
+            prefetch::for_read(&later.bytes[0]);
         }
         // Readers usually skip older versions without reading their values.
         if let Some(soon) = self.peek(by * VALUE_AHEAD)
             && let Some(before) = self.peek(by * (VALUE_AHEAD - 1))
             && !soon.has_same_key(before)
         {
-            prefetch::shared(&soon.bytes[..soon.bytes.len().min(PREFETCHED_BYTES)]);
+            prefetch::for_read(&soon.bytes[..soon.bytes.len().min(PREFETCHED_BYTES)]);
         }
     }
 }

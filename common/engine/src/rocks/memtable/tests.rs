@@ -37,8 +37,8 @@ fn encode(key: &[u8], sequence: u64) -> Vec<u8> {
 
 fn open(write_buffer_bytes: usize) -> (Rocks, tempfile::TempDir) {
     let mut families = ["skiplist", "late"].map(FamilyOptions::new);
-    families[usize::from(LAZY.0)].sorts_late = true;
-    let mut options = Options::new(families.into(), BlockCache::new(1 << 20)).unlogged();
+    families[usize::from(LAZY.0)].lazy_sort = true;
+    let mut options = Options::new(families.into(), BlockCache::new(1 << 20)).without_wal();
     options.write_buffer_bytes = write_buffer_bytes;
     let directory = tempfile::tempdir().unwrap();
     (Rocks::open(directory.path(), &options).unwrap(), directory)

@@ -21,7 +21,7 @@ use crate::planted::{self, Planted};
 use crate::replica::group::Group;
 use crate::replica::incarnation::Incarnations;
 use std::time::Duration;
-use yadkv_consensus::{Opener, Role};
+use yadkv_consensus::{ChunkDecoder, Role};
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::{Moment, Now};
@@ -48,7 +48,7 @@ struct IncomingSnapshot {
     id: TransferId,
     cluster_id: u64,
     position: (Index, Term),
-    decoder: Opener,
+    decoder: ChunkDecoder,
     records: Records,
     /// Replaces the whole state.
     batch: WriteBatch,
@@ -75,7 +75,7 @@ impl IncomingSnapshot {
             id,
             cluster_id: head.cluster_id,
             position,
-            decoder: Opener::default(),
+            decoder: ChunkDecoder::default(),
             records: Records::default(),
             batch,
             last_chunk: now,
@@ -86,7 +86,7 @@ impl IncomingSnapshot {
     fn add_chunk(&mut self, chunk: SnapshotChunk) -> Result<bool, String> {
         let pairs = self
             .decoder
-            .open(chunk)
+            .decode(chunk)
             .map_err(|error| error.to_string())?;
         let Some(SnapshotPairs { family, pairs }) = pairs else {
             return Ok(true);
@@ -170,14 +170,14 @@ impl SnapshotReceiver {
         now: Now,
     ) -> Option<What> {
         receiving.last_chunk = now.moment;
-        let is_duplicate = chunk.number < receiving.decoder.wanted();
+        let is_duplicate = chunk.number < receiving.decoder.expected();
         let finished = match is_duplicate {
             true => Ok(false),
             false => receiving.add_chunk(chunk),
         };
         match finished {
             Ok(false) => {
-                let wanted = receiving.decoder.wanted();
+                let wanted = receiving.decoder.expected();
                 self.receiving = Some(receiving);
                 Some(What::Wanted(wanted))
             }
@@ -207,7 +207,7 @@ impl SnapshotReceiver {
             Ok((_, position)) if !needs_snapshot(group, position) => What::Taken(true),
             Ok((head, position)) => {
                 let receiving = IncomingSnapshot::begin(id, head, position, now.moment);
-                let wanted = receiving.decoder.wanted();
+                let wanted = receiving.decoder.expected();
                 self.receiving = Some(receiving);
                 What::Wanted(wanted)
             }

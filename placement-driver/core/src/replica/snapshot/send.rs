@@ -21,7 +21,7 @@ use crate::cluster::record::{self, FORMAT};
 use crate::replica::group::Group;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use yadkv_consensus::{Cutter, Role, chunk};
+use yadkv_consensus::{ChunkEncoder, Role, chunk};
 use yadkv_engine::Snapshot;
 use yadkv_proto::id::{PeerId, Term};
 use yadkv_proto::key::KeyRange;
@@ -57,7 +57,7 @@ struct TermTransfers {
 
 struct OutgoingSnapshot {
     view: Box<dyn Snapshot + Send>,
-    chunker: Cutter,
+    chunker: ChunkEncoder,
     transfer: u64,
     /// The chunk in flight.
     chunk: SnapshotChunk,
@@ -121,7 +121,7 @@ impl SnapshotSender {
                 ..TermTransfers::default()
             };
         }
-        let view = group.kv.clone().hold();
+        let view = group.kv.clone().owned_snapshot();
         let found = view.get(record::META, record::CLUSTER_KEY);
         let found = found.map_err(|error| error.to_string())?;
         let bytes = found.ok_or("no entry was applied yet")?;
@@ -143,7 +143,7 @@ impl SnapshotSender {
         let bytes_max = usize::try_from(group.config.log.chunk_bytes).unwrap_or(usize::MAX);
         Ok(OutgoingSnapshot {
             view,
-            chunker: Cutter::new(&record::ALL, KeyRange::default(), bytes_max),
+            chunker: ChunkEncoder::new(&record::ALL, KeyRange::default(), bytes_max),
             transfer: self.current.started,
             chunk: chunk::first(head),
             sent: now.moment,

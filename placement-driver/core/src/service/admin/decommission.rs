@@ -7,10 +7,10 @@
 
 use crate::cluster::is_drained;
 use crate::cluster::reports::StoreStatus;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::schedule::projected_load::ProjectedLoad;
 use crate::schedule::rules::Rules;
-use crate::service::call::{AdminReply, StoreOrder};
+use crate::service::call::{AdminReply, StoreCommand};
 use crate::service::completion::Completion;
 use crate::service::context::Context;
 use crate::service::regions::RegionService;
@@ -70,20 +70,20 @@ impl Decommissioner {
 pub(crate) fn execute(
     ctx: &mut Context<'_>,
     store: StoreId,
-    command: StoreOrder,
+    command: StoreCommand,
     reply: AdminReply,
 ) {
     match validate(ctx, store, command) {
         Ok(true) => {}
         Ok(false) => return reply(Ok(())),
-        Err(reason) => return reply(Err(Refusal::Invalid(reason))),
+        Err(reason) => return reply(Err(RequestError::Invalid(reason))),
     }
     tracing::info!(store = store.0, ?command, "store state change requested");
     let state = match command {
-        StoreOrder::Keep => StoreState::Up,
-        StoreOrder::Drain | StoreOrder::Remove => StoreState::Offline,
+        StoreCommand::Recommission => StoreState::Up,
+        StoreCommand::Drain | StoreCommand::Remove => StoreState::Offline,
     };
-    let stays = command == StoreOrder::Drain;
+    let stays = command == StoreCommand::Drain;
     ctx.propose(
         set_state(store, state, stays),
         Completion::StoreState(reply),
@@ -91,7 +91,7 @@ pub(crate) fn execute(
 }
 
 /// Returns whether the command changes the store's state, or why it is not allowed.
-fn validate(ctx: &Context<'_>, id: StoreId, command: StoreOrder) -> Result<bool, String> {
+fn validate(ctx: &Context<'_>, id: StoreId, command: StoreCommand) -> Result<bool, String> {
     let config = &ctx.config.schedule;
     let status = |id: &StoreId| {
         let store = ctx.cluster.stores().get(id)?;
@@ -105,11 +105,11 @@ fn validate(ctx: &Context<'_>, id: StoreId, command: StoreOrder) -> Result<bool,
         return Err(format!("store {} was removed: {advice}", id.0));
     }
     let wanted = match command {
-        StoreOrder::Keep => return Ok(current.is_draining()),
-        StoreOrder::Drain => StoreStatus::Draining,
-        StoreOrder::Remove => StoreStatus::Offline,
+        StoreCommand::Recommission => return Ok(current.is_draining()),
+        StoreCommand::Drain => StoreStatus::Draining,
+        StoreCommand::Remove => StoreStatus::Offline,
     };
-    if command == StoreOrder::Drain && !ctx.replica.all_members_admitted() {
+    if command == StoreCommand::Drain && !ctx.replica.all_members_admitted() {
         return Err(
             "not every PD member is known to support draining: run this release on all of \
                  them, or remove the store"

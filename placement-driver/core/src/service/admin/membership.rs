@@ -14,12 +14,12 @@
 //! admitted again. See section 6 of the Raft paper and section 4.2 of the thesis.
 
 use crate::config::VOTERS_MAX;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::Replica;
 use crate::replica::incarnation::CONTACT_TIMEOUT;
 use crate::replica::membership::{MEMBERS_MAX, Membership};
 use crate::replica::write::{Callback, ProposalQueue};
-use crate::service::call::{AdminReply, Call, Order, Reply};
+use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
 use crate::service::completion::Completion;
 use crate::service::parked::ParkedCalls;
 use crate::service::query::header;
@@ -110,8 +110,8 @@ impl MembershipService {
         &self,
         ctx: &MembershipContext<'_>,
         request: &JoinMemberRequest,
-    ) -> Result<JoinPlan, Refusal> {
-        let invalid = |reason: String| Err(Refusal::Invalid(reason));
+    ) -> Result<JoinPlan, RequestError> {
+        let invalid = |reason: String| Err(RequestError::Invalid(reason));
         let port = request
             .address
             .rsplit_once(':')
@@ -124,7 +124,7 @@ impl MembershipService {
                 "a new member must run the same release as the others, or a later one".into(),
             );
         }
-        let incarnations = ctx.replica.cluster().lives();
+        let incarnations = ctx.replica.cluster().incarnations();
         if let Some(known) = incarnations.iter().find(|known| known.life == request.life) {
             return Ok(JoinPlan::Known(PeerId(known.member_id)));
         }
@@ -145,7 +145,7 @@ impl MembershipService {
                 replaces: ctx
                     .replica
                     .cluster()
-                    .life(PeerId(id))
+                    .incarnation(PeerId(id))
                     .map_or(0, |known| known.life),
             }));
         }
@@ -157,7 +157,7 @@ impl MembershipService {
         // After one membership change, every member supports the entry.
         let in_use = !ctx.replica.cluster().members().is_empty();
         if !(in_use || self.live_members_upgraded(ctx)) {
-            return Err(Refusal::Unavailable(
+            return Err(RequestError::Unavailable(
                 "a member runs an earlier release or has not been reached yet: start all \
                  members with this release and retry",
             ));
@@ -227,7 +227,7 @@ pub(crate) fn remove(
         ctx.replica.resign(ctx.now);
         return ctx
             .parked
-            .park(Call::Admin(Order::RemoveMember(id), reply), deadline);
+            .park(Call::Admin(AdminCommand::RemoveMember(id), reply), deadline);
     }
     let next = ctx.replica.membership().without(id);
     let checked = match ctx.replica.membership().role(id) {
@@ -255,7 +255,7 @@ pub(crate) fn replace(
     };
     if old == ctx.replica.config().member {
         ctx.replica.resign(ctx.now);
-        let command = Order::ReplaceMember(old, Some(new));
+        let command = AdminCommand::ReplaceMember(old, Some(new));
         return ctx.parked.park(Call::Admin(command, reply), deadline);
     }
     let next = ctx.replica.membership().enter_joint(old, new);
@@ -290,7 +290,7 @@ fn readmit(ctx: &mut MembershipContext<'_>, member: PeerId, reply: AdminReply) {
             ctx.proposals
                 .queue(admit, Completion::Admission(Some(reply)));
         }
-        Err(reason) => reply(Err(Refusal::Invalid(reason))),
+        Err(reason) => reply(Err(RequestError::Invalid(reason))),
     }
 }
 
@@ -308,18 +308,19 @@ pub(crate) fn transfer_leader(
         Some(_) => {
             // A failed transfer is retried on the next tick.
             ctx.replica.transfer_leader(id, ctx.now);
-            return ctx
-                .parked
-                .park(Call::Admin(Order::LeadMember(id), reply), deadline);
+            return ctx.parked.park(
+                Call::Admin(AdminCommand::TransferPdLeader(id), reply),
+                deadline,
+            );
         }
         None => unknown_member(ctx, id),
     };
-    reply(Err(Refusal::Invalid(checked)));
+    reply(Err(RequestError::Invalid(checked)));
 }
 
 /// Leaves joint consensus, if the group is in it.
 pub(crate) fn leave_joint(ctx: &mut MembershipContext<'_>) {
-    if !ctx.replica.membership().is_joint() || ctx.replica.node().is_changing() {
+    if !ctx.replica.membership().is_joint() || ctx.replica.node().has_pending_conf_change() {
         return;
     }
     match ctx.replica.membership().role(ctx.replica.config().member) {
@@ -340,7 +341,7 @@ fn propose_or_reject(
 ) {
     match next {
         Ok(next) => propose(ctx, &next, 0, Completion::Members(reply)),
-        Err(reason) => reply(Err(Refusal::Invalid(reason))),
+        Err(reason) => reply(Err(RequestError::Invalid(reason))),
     }
 }
 
@@ -352,7 +353,7 @@ fn propose(
 ) {
     match ctx.replica.propose_membership(next, incarnation, ctx.now) {
         Some(proposal) => ctx.proposals.track(proposal, vec![completion]),
-        None => completion.reject(Refusal::Unavailable(
+        None => completion.reject(RequestError::Unavailable(
             "a membership change or leader transfer is in progress: retry later",
         )),
     }

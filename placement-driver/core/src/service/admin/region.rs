@@ -5,12 +5,12 @@
 
 use crate::bootstrap::fixed_boundaries;
 use crate::cluster::keyspace_boundaries;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::schedule::checker::merge;
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::{Step, assign_peer_ids, learner, move_peer};
 use crate::schedule::{RegionView, View};
-use crate::service::call::{AdminReply, Call, Order};
+use crate::service::call::{AdminCommand, AdminReply, Call};
 use crate::service::context::Context;
 use crate::service::scheduler::Scheduler;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
@@ -22,16 +22,16 @@ pub(crate) fn execute(
     ctx: &mut Context<'_>,
     scheduler: &mut Scheduler,
     id: RegionId,
-    command: Order,
+    command: AdminCommand,
     reply: AdminReply,
     deadline: Moment,
 ) {
     let steps = match plan(ctx, scheduler, command, id) {
         Ok(steps) => steps,
-        Err(reason) => return reply(Err(Refusal::Invalid(reason))),
+        Err(reason) => return reply(Err(RequestError::Invalid(reason))),
     };
     let Some(region) = ctx.cluster.regions().by_id(id).cloned() else {
-        return reply(Err(Refusal::Invalid(unknown(id))));
+        return reply(Err(RequestError::Invalid(unknown(id))));
     };
     let Some(mut steps) = steps else {
         scheduler.controller().cancel(id);
@@ -54,7 +54,7 @@ pub(crate) fn execute(
             "region {} or its merge partner already has an operator: cancel it first",
             id.0
         );
-        return reply(Err(Refusal::Invalid(reason)));
+        return reply(Err(RequestError::Invalid(reason)));
     }
     reply(Ok(()));
 }
@@ -63,10 +63,10 @@ pub(crate) fn execute(
 fn plan(
     ctx: &Context<'_>,
     scheduler: &Scheduler,
-    command: Order,
+    command: AdminCommand,
     id: RegionId,
 ) -> Result<Option<Vec<Step>>, String> {
-    if matches!(command, Order::Cancel(_)) {
+    if matches!(command, AdminCommand::Cancel(_)) {
         let running = scheduler.operators().of(id);
         let none = || format!("region {} has no operator", id.0);
         return running.map(|_| None).ok_or_else(none);
@@ -80,7 +80,7 @@ fn plan(
 fn steps(
     ctx: &Context<'_>,
     view: &View<'_>,
-    command: Order,
+    command: AdminCommand,
     id: RegionId,
 ) -> Result<Vec<Step>, String> {
     let region = &reported(view, id)?;
@@ -88,11 +88,11 @@ fn steps(
         view.check_target(region, store)?;
     }
     let steps = match command {
-        Order::AddPeer(_, store) => {
+        AdminCommand::AddPeer(_, store) => {
             let new = new_peer(store);
             vec![Step::AddLearner(new), Step::Promote(new)]
         }
-        Order::RemovePeer(_, store) => {
+        AdminCommand::RemovePeer(_, store) => {
             let peer = region.peer_on(store)?;
             let voters = region.region.peers.iter();
             let voters = voters.filter(|peer| peer.role() == PeerRole::Voter).count();
@@ -101,9 +101,9 @@ fn steps(
             }
             vec![Step::Remove(peer)]
         }
-        Order::MovePeer(_, from, to) => move_peer(&region.region, region.peer_on(from)?, to),
-        Order::Merge(_, target) => plan_merge(ctx, view, region, target)?,
-        Order::TransferLeader(_, store) => {
+        AdminCommand::MovePeer(_, from, to) => move_peer(&region.region, region.peer_on(from)?, to),
+        AdminCommand::Merge(_, target) => plan_merge(ctx, view, region, target)?,
+        AdminCommand::TransferLeader(_, store) => {
             let to = region.peer_on(store)?;
             if region.leader == store {
                 return Err(format!(

@@ -3,7 +3,7 @@
 use super::LOGICAL_BITS;
 use super::all_members_support_gc;
 use crate::cluster::{ApplyResult, CommandError};
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::replica::write::Callback;
 use crate::service::call::Reply;
 use crate::service::completion::{BarrierReply, Completion};
@@ -55,7 +55,7 @@ pub(crate) fn update_service_safe_point(
 pub(crate) fn set_gc_barrier(ctx: &mut Context<'_>, request: SetGcBarrierRequest, reply: Reply) {
     if request.ttl_seconds <= 0 || request.barrier_id.is_empty() || request.barrier_ts == 0 {
         let reason = "a GC barrier needs a name, a timestamp and a time to live";
-        return reply(Err(Refusal::Invalid(reason.into())));
+        return reply(Err(RequestError::Invalid(reason.into())));
     }
     let barrier = GcBarrier {
         name: request.barrier_id,
@@ -73,7 +73,7 @@ fn set_barrier(
     let reply = reply(barrier.clone());
     if barrier.name.len() > NAME_BYTES_MAX {
         let reason = format!("the name of a GC barrier has at most {NAME_BYTES_MAX} bytes");
-        return reply.reject(Refusal::Invalid(reason));
+        return reply.reject(RequestError::Invalid(reason));
     }
     // Capping it instead would stop GC at a timestamp that the client did not ask for.
     let latest_ms = ctx.now.wall_ms.max(ctx.cluster.tso_bound_ms());
@@ -82,11 +82,11 @@ fn set_barrier(
             "GC barrier timestamp {} is in the future: use a timestamp that PD has issued",
             barrier.ts
         );
-        return reply.reject(Refusal::Invalid(reason));
+        return reply.reject(RequestError::Invalid(reason));
     }
     if !all_members_support_gc(ctx) {
         let reason = "GC barriers are unavailable until every PD member runs this release";
-        return reply.reject(Refusal::Unavailable(reason));
+        return reply.reject(RequestError::Unavailable(reason));
     }
     let set = Operation::SetBarrier(SetBarrier {
         barrier: Some(barrier),

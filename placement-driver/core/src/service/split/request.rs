@@ -5,7 +5,7 @@
 //! Scattering also waits for the new regions to report their leaders.
 
 use super::scatter::scatter_regions;
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::service::call::Reply;
 use crate::service::context::Context;
 use crate::service::query::header;
@@ -60,15 +60,15 @@ impl SplitRequests {
         let is_boundary = |key: &Bytes| !key.is_empty() && codec::is_legal_border(key);
         if !(1..=KEYS_MAX).contains(&keys.len()) || !keys.iter().all(is_boundary) {
             let reason = format!("specify 1 to {KEYS_MAX} valid split keys");
-            return reply(Err(Refusal::Invalid(reason)));
+            return reply(Err(RequestError::Invalid(reason)));
         }
         if !ctx.cluster.is_bootstrapped() {
             let reason = "there are no regions yet: retry once the stores have joined";
-            return reply(Err(Refusal::Unavailable(reason)));
+            return reply(Err(RequestError::Unavailable(reason)));
         }
         if self.waiting.len() >= CALLS_MAX {
             let reason = "too many split requests are in progress: retry later";
-            return reply(Err(Refusal::Unavailable(reason)));
+            return reply(Err(RequestError::Unavailable(reason)));
         }
         self.waiting.push(SplitRequest {
             keys,
@@ -133,7 +133,7 @@ impl SplitRequests {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn reject_all(self, error: &Refusal) {
+    pub(crate) fn reject_all(self, error: &RequestError) {
         for request in self.waiting {
             (request.reply)(Err(error.clone()));
         }

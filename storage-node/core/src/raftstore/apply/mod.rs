@@ -44,7 +44,7 @@ use rustc_hash::FxBuildHasher;
 use staged::Staged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use yadkv_consensus::{LogStore, MEMBERS_ENTRY};
+use yadkv_consensus::{CONF_CHANGE_ENTRY, LogStore};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::metapb::{Region, RegionEpoch};
@@ -516,7 +516,7 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
     };
     let (changes_members, packed) = match entry.kind {
         0 => (false, &entry.data),
-        MEMBERS_ENTRY => (true, &entry.context),
+        CONF_CHANGE_ENTRY => (true, &entry.context),
         other => {
             let reason = format!("entry kind {other} is not known to this release");
             return Err(invalid(reason));
@@ -546,7 +546,7 @@ impl ApplyBatch {
         for (number, region, (index, asked_by)) in self.checks {
             let progress = &mut all[number].1;
             let at = (index, progress.applied.clock_ms);
-            let view = self.engine.clone().hold();
+            let view = self.engine.clone().owned_snapshot();
             progress.check = Some(Box::new(CheckSnapshot::new(region, at, asked_by, view)));
         }
         for (view, progress) in all {

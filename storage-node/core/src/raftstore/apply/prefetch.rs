@@ -17,7 +17,7 @@ const ENTRY_BYTES: usize = 32 << 10;
 /// Prefetches an entry. Each command's length locates the next, so decoding would otherwise miss
 /// serially, and copying the values would miss again.
 pub(super) fn entry(packed: &[u8]) {
-    prefetch::shared(&packed[..packed.len().min(ENTRY_BYTES)]);
+    prefetch::for_read(&packed[..packed.len().min(ENTRY_BYTES)]);
 }
 
 impl Applier {
@@ -30,14 +30,14 @@ impl Applier {
         let known = |task: &ApplyTask| self.replicas.get(&task.region)?.as_deref();
         let replicas: Vec<&Replica> = tasks.iter().filter_map(known).collect();
         let firsts = || tasks.iter().filter_map(|task| task.entries.first());
-        prefetch::own_all(&replicas);
-        firsts().for_each(prefetch::shared);
+        prefetch::all_for_write(&replicas);
+        firsts().for_each(prefetch::for_read);
         self.registry.prefetch(tasks.iter().map(|task| task.region));
         for replica in replicas {
-            prefetch::shared(&replica.region.peers[..]);
+            prefetch::for_read(&replica.region.peers[..]);
         }
         for entry in firsts() {
-            prefetch::shared(&entry.data[..entry.data.len().min(HEAD_BYTES)]);
+            prefetch::for_read(&entry.data[..entry.data.len().min(HEAD_BYTES)]);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::region::records;
 use crate::region::records::ApplyState;
 use bytes::Bytes;
 use prost::Message;
-use yadkv_consensus::MembersChange;
+use yadkv_consensus::ConfChange;
 use yadkv_engine::Engine;
 use yadkv_proto::id::{Index, PeerId, RegionId};
 use yadkv_proto::key::KeyRange;
@@ -76,7 +76,7 @@ pub struct ConfChangeResult {
     /// The new descriptor. If it lacks the local peer, that peer's data is already deleted.
     pub region: Region,
     /// The change for the Raft node.
-    pub change: MembersChange,
+    pub change: ConfChange,
 }
 
 /// A split that was applied.

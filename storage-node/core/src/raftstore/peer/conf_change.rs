@@ -12,7 +12,7 @@ use crate::raftstore::conf_change::{self, InvalidChange};
 use crate::raftstore::message::{ConfChangeTask, Effects};
 use crate::region::layout::FORMAT;
 use prost::Message;
-use yadkv_consensus::{MemberChange, MembersChange};
+use yadkv_consensus::{ConfChange, MemberChange};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
@@ -55,7 +55,7 @@ impl Peer {
             commands: vec![command],
         };
         let context = entry.encode_to_vec().into();
-        let proposed = self.node.propose_change(&change, context, now.moment);
+        let proposed = self.node.propose_conf_change(&change, context, now.moment);
         match proposed {
             Ok(proposal) => {
                 tracing::info!(
@@ -74,18 +74,18 @@ impl Peer {
     fn validate_conf_change(
         &self,
         next: &Region,
-        change: &MembersChange,
+        change: &ConfChange,
         now: Moment,
     ) -> Result<(), InvalidChange> {
         let own = PeerId(self.view.peer().id);
         let each = match change {
-            MembersChange::Simple(change) => std::slice::from_ref(change),
-            MembersChange::Enter(changes) => changes,
-            MembersChange::Leave => &[],
+            ConfChange::Simple(change) => std::slice::from_ref(change),
+            ConfChange::Enter(changes) => changes,
+            ConfChange::Leave => &[],
         };
         for change in each {
             match change {
-                MemberChange::Voter(peer) if !self.node.follows(*peer) => {
+                MemberChange::Voter(peer) if !self.node.is_caught_up(*peer) => {
                     let reason = format!("peer {} is lagging and cannot be promoted yet", peer.0);
                     return Err(InvalidChange(reason));
                 }
@@ -101,10 +101,10 @@ impl Peer {
         // An uninitialised peer answers heartbeats but cannot acknowledge entries.
         let serves = |peer: &&PeerId| {
             self.is_responsive(**peer, now)
-                && (**peer == own || !self.node.knows_nothing_of(**peer))
+                && (**peer == own || !self.node.is_progress_unknown(**peer))
         };
         let serving = voters.iter().filter(serves).count();
-        if serving * 2 <= voters.len() && *change != MembersChange::Leave {
+        if serving * 2 <= voters.len() && *change != ConfChange::Leave {
             return Err(InvalidChange(
                 "the change would leave no responsive quorum".into(),
             ));
@@ -115,7 +115,7 @@ impl Peer {
     /// Leaves a joint state without waiting for PD.
     pub(super) fn leave_joint(&mut self, now: Now) {
         let joint = self.is_leader() && conf_change::is_joint(self.view.region());
-        if !joint || self.node.is_changing() {
+        if !joint || self.node.has_pending_conf_change() {
             return;
         }
         if self.view.peer().role() == PeerRole::DemotingVoter {
@@ -149,7 +149,7 @@ impl Peer {
             // The remaining peers can continue only if they know that the change is committed.
             return self.node.announce_commit();
         }
-        self.node.change_members(&done.change, &members, now);
+        self.node.apply_conf_change(&done.change, &members, now);
         if self.is_leader() {
             self.node.announce_commit();
             self.heartbeat_pd(effects);

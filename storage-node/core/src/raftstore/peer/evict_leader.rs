@@ -64,7 +64,7 @@ impl Peer {
     /// Returns whether a peer is up to date and responsive. In an idle region, even a dead peer is
     /// up to date.
     pub(super) fn can_become_leader(&self, peer: PeerId, now: Moment) -> bool {
-        self.node.follows(peer) && self.since_last_message(peer, now) < UNRESPONSIVE_AFTER
+        self.node.is_caught_up(peer) && self.since_last_message(peer, now) < UNRESPONSIVE_AFTER
     }
 
     /// Picks a transfer target among the voters that are not being demoted.
@@ -76,7 +76,7 @@ impl Peer {
         };
         let peers = self.view.region().peers.iter().filter(is_eligible).copied();
         let with_age = |peer: metapb::Peer| (peer, self.since_last_message(PeerId(peer.id), now));
-        self.node.heir(peers.map(with_age))
+        self.node.choose_transferee(peers.map(with_age))
     }
 
     pub(super) fn evict_leader_if_due(&mut self, now: Moment) {

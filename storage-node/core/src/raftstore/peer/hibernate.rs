@@ -129,7 +129,7 @@ impl Peer {
         for peer in others.filter(|peer| peer.id != own) {
             let id = PeerId(peer.id);
             match self.liveness.is_alive(StoreId(peer.store_id), now) {
-                true if self.node.holds_all(id) => peers.push(*peer),
+                true if self.node.has_whole_log(id) => peers.push(*peer),
                 true => return None,
                 false if self.since_last_message(id, now) < LEGACY_PEER_WINDOW => return None,
                 false if planted::is(Planted::RestsWithAllOnly) => return None,
@@ -144,7 +144,7 @@ impl Peer {
         let entries =
             self.applied.index.0 - self.node.truncated_index().0.min(self.applied.index.0);
         let expires = self.applied.latest_expiry_ms > self.applied.clock_ms;
-        self.node.is_quiet()
+        self.node.is_idle()
             && self.applied.index == self.node.last_index()
             && self.applied.term == self.node.term()
             && self.pending_requests() == PendingRequests::default()
@@ -185,7 +185,7 @@ impl Peer {
             && leads
             && self.is_at(message)
         {
-            self.node.heard_leader();
+            self.node.reset_election_timer();
             self.hibernation.announced = (now, false);
             self.hibernation.announcement = Some(Announcement {
                 leader: from,

@@ -109,7 +109,7 @@ impl Peer {
         let own = self.view.peer().id;
         let others = self.view.region().peers.iter();
         let mut others = others.filter(|peer| peer.id != own);
-        let is_replicated = others.all(|peer| self.node.follows(PeerId(peer.id)))
+        let is_replicated = others.all(|peer| self.node.is_caught_up(PeerId(peer.id)))
             && self.node.replicated_index() == Some(last)
             && self.applied.index == last;
         if !is_replicated {

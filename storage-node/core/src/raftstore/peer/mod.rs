@@ -38,7 +38,7 @@ use crate::region::view::RegionView;
 use crate::request::region_error;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use yadkv_consensus::{FIRST_INDEX, Node, Role, acts_as_leader, asks_for_index, is_vote_request};
+use yadkv_consensus::{FIRST_INDEX, Node, Role, is_from_leader, is_read_index, is_vote_request};
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::kvrpcpb::Context;
@@ -216,7 +216,7 @@ impl Peer {
         read_ts: u64,
         now: Moment,
     ) -> Result<(), yadkv_consensus::StepError> {
-        let (from, leads) = (PeerId(message.from), acts_as_leader(&message));
+        let (from, leads) = (PeerId(message.from), is_from_leader(&message));
         if let Some(message) = self.hold_read_index(read_ts, message) {
             self.node.step(message, now)?;
         }
@@ -282,13 +282,13 @@ impl Peer {
             };
             // A store that has no replica yet needs the descriptor.
             let elects = is_vote_request(&message) && self.node.commit() <= FIRST_INDEX;
-            let may_be_missing = elects || self.node.knows_nothing_of(PeerId(to.id));
+            let may_be_missing = elects || self.node.is_progress_unknown(PeerId(to.id));
             out.push(Envelope {
                 region_id: region.id,
                 from: Some(*self.view.peer()),
                 to: Some(to),
                 epoch: region.region_epoch,
-                reads_at: match asks_for_index(&message) {
+                reads_at: match is_read_index(&message) {
                     true => self.reads.read_ts,
                     false => 0,
                 },

@@ -103,7 +103,7 @@ impl Peer {
         let own = self.view.peer().id;
         let peers = self.view.region().peers.iter();
         peers
-            .filter(|peer| peer.id != own && !self.node.follows(PeerId(peer.id)))
+            .filter(|peer| peer.id != own && !self.node.is_caught_up(PeerId(peer.id)))
             .copied()
             .collect()
     }

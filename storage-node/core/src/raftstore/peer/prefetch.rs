@@ -19,7 +19,7 @@ impl Peer {
     }
 
     pub(crate) fn prefetch_far(&self) {
-        prefetch::shared(&self.view.region().peers[..]);
+        prefetch::for_read(&self.view.region().peers[..]);
         if self.published.is_some() {
             self.view.prefetch_range();
             self.view.prefetch_lease();
@@ -37,7 +37,7 @@ impl Peer {
     /// A follower needs the peer list to address its acknowledgement.
     pub(crate) fn prefetch_synced_far(&self) {
         if self.published.is_none() {
-            prefetch::shared(&self.view.region().peers[..]);
+            prefetch::for_read(&self.view.region().peers[..]);
         }
     }
 }

@@ -259,17 +259,17 @@ impl Peer {
                 commands: std::mem::take(&mut packed.commands),
             };
             let data = entry.encode_to_vec().into();
-            match self.node.propose_without(slowest, data, now.moment) {
+            match self.node.propose_deferring(slowest, data, now.moment) {
                 Ok(proposal) => {
                     self.stats.proposals += 1;
-                    self.stats.deferred += u64::from(self.node.has_put_off());
+                    self.stats.deferred += u64::from(self.node.has_deferred_appends());
                     self.stats.commands += packed.responders.len() as u64;
                     self.proposals.push(proposal, now.moment, packed.responders);
                 }
                 Err(
                     ProposeError::Busy
                     | ProposeError::Transferring
-                    | ProposeError::Changing
+                    | ProposeError::ConfChangePending
                     | ProposeError::Joint,
                 ) => {
                     packed.commands = entry.commands;
@@ -282,7 +282,7 @@ impl Peer {
                         .into_iter()
                         .for_each(|responder| responder.reject(error.clone()));
                 }
-                Err(ProposeError::NotLeader { .. } | ProposeError::Damaged) => {
+                Err(ProposeError::NotLeader { .. } | ProposeError::Corrupt) => {
                     let error = self.not_leader();
                     packed
                         .responders
@@ -294,8 +294,8 @@ impl Peer {
     }
 
     pub(super) fn prefetch_writes(&self) {
-        prefetch::ends(&self.queue.commands);
-        prefetch::ends(&self.proposals.entries);
+        prefetch::queue_ends(&self.queue.commands);
+        prefetch::queue_ends(&self.proposals.entries);
     }
 
     /// Returns false while apply is far behind, or during a split or merge.

@@ -16,7 +16,7 @@ use crate::raftstore::thrifty_replication::ThriftyReplication;
 use crate::region::view::RegionView;
 use crate::request::region_error;
 use std::sync::Arc;
-use yadkv_consensus::{Role, RoleChange, RoundNumber};
+use yadkv_consensus::{ReadyNumber, Role, RoleChange};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry};
@@ -61,7 +61,7 @@ impl Peer {
             round.must_sync |= ready.must_sync;
             round.unsynced.push(RegionRound {
                 region: self.id(),
-                node: self.node.life(),
+                node: self.node.instance(),
                 number: self.node.written(ready),
             });
         } else {
@@ -75,7 +75,7 @@ impl Peer {
 
     /// Records that all rounds up to `number` are durable. Entries that this commits appear in the
     /// next round.
-    pub fn synced(&mut self, number: RoundNumber, now: Now, send: &mut Vec<Envelope>) {
+    pub fn synced(&mut self, number: ReadyNumber, now: Now, send: &mut Vec<Envelope>) {
         let messages = self.node.synced(number, now.moment);
         self.publish_lease();
         self.envelopes(messages, send);

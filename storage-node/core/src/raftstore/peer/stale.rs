@@ -53,7 +53,7 @@ impl Contacts {
     }
 
     pub(super) fn prefetch(&self) {
-        prefetch::own(&self.members[..]);
+        prefetch::for_write(&self.members[..]);
     }
 }
 

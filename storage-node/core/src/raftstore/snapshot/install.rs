@@ -30,7 +30,7 @@ use prost::Message;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
-use yadkv_engine::{Direction, Durability, Engine, Intake, WriteBatch};
+use yadkv_engine::{Direction, Durability, Engine, Ingest, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
@@ -54,7 +54,7 @@ pub struct LifecycleDone {
 pub struct Engines {
     pub kv: Arc<dyn Engine>,
     /// The data engine's SST ingestion interface.
-    pub intake: Arc<dyn Intake>,
+    pub intake: Arc<dyn Ingest>,
     pub log: LogStore,
 }
 

@@ -6,8 +6,8 @@
 use super::FORMAT;
 use crate::region::layout;
 use crate::region::registry::RegionRegistry;
-use yadkv_consensus::{ChunkError, Opener};
-use yadkv_engine::{Family, Intake, Stage};
+use yadkv_consensus::{ChunkDecoder, ChunkError};
+use yadkv_engine::{Family, Ingest, IngestWriter};
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
@@ -116,23 +116,23 @@ impl Header {
 /// A snapshot that is arriving.
 pub struct SnapshotReceiver<'a> {
     range: KeyRange,
-    stage: Box<dyn Stage + 'a>,
-    opener: Opener,
+    stage: Box<dyn IngestWriter + 'a>,
+    opener: ChunkDecoder,
 }
 
 impl<'a> SnapshotReceiver<'a> {
     /// Begins to stage, after the first chunk.
-    pub fn begin(intake: &'a dyn Intake, head: &Header) -> Result<Self, ReceiveError> {
+    pub fn begin(intake: &'a dyn Ingest, head: &Header) -> Result<Self, ReceiveError> {
         Ok(Self {
             range: KeyRange::of(&head.region),
             stage: intake.stage(&head.staging_name())?,
-            opener: Opener::default(),
+            opener: ChunkDecoder::default(),
         })
     }
 
     /// Stages a chunk and returns whether it was the last.
     pub fn add_chunk(&mut self, chunk: SnapshotChunk) -> Result<bool, ReceiveError> {
-        let Some(pairs) = self.opener.open(chunk)? else {
+        let Some(pairs) = self.opener.decode(chunk)? else {
             return Ok(true);
         };
         let family = layout::DATA
@@ -155,7 +155,7 @@ impl<'a> SnapshotReceiver<'a> {
 
     /// Syncs the staged files after the last chunk.
     pub fn finish(self) -> Result<(), ReceiveError> {
-        if !self.opener.is_over() {
+        if !self.opener.is_finished() {
             return Err(malformed("the last chunk is missing"));
         }
         Ok(self.stage.finish()?)

@@ -8,7 +8,7 @@ use super::FORMAT;
 use crate::planted::{self, Planted};
 use crate::region::layout::{self, LoadError};
 use bytes::Bytes;
-use yadkv_consensus::{Cutter, chunk};
+use yadkv_consensus::{ChunkEncoder, chunk};
 use yadkv_engine::Snapshot;
 use yadkv_proto::id::{ClusterId, Index, RegionId, Term};
 use yadkv_proto::key::KeyRange;
@@ -54,7 +54,7 @@ pub struct SnapshotSender<'a> {
     head: SnapshotHead,
     /// Set once the header chunk has been returned.
     header_sent: bool,
-    chunker: Cutter,
+    chunker: ChunkEncoder,
 }
 
 impl<'a> SnapshotSender<'a> {
@@ -113,7 +113,7 @@ impl<'a> SnapshotSender<'a> {
             view,
             head,
             header_sent: false,
-            chunker: Cutter::new(&layout::DATA, range, CHUNK_BYTES),
+            chunker: ChunkEncoder::new(&layout::DATA, range, CHUNK_BYTES),
         })
     }
 

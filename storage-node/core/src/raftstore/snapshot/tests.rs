@@ -7,7 +7,7 @@ use crate::region::layout::{self, FORMAT, META, RAW, RAW2};
 use prost::Message;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Direction, Durability, Engine, Intake, LogEngine, WriteBatch};
+use yadkv_engine::{Direction, Durability, Engine, Ingest, LogEngine, WriteBatch};
 use yadkv_proto::id::{ClusterId, Index, RegionId, StoreId, Term};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::storagepb::{AppliedRecord, PeerState};

@@ -1,7 +1,7 @@
 //! Size checks, which run on a background thread.
 //!
 //! An exact check scans the region. An approximate one uses the engine's SST statistics
-//! ([`Engine::extent`]), which omit memtables and include recently deleted data. It therefore reads
+//! ([`Engine::approximate_size`]), which omit memtables and include recently deleted data. It therefore reads
 //! up to [`PROBE`] of each column family to detect an emptied range. A region with more data left
 //! may appear as large as before the deletions.
 //!
@@ -11,7 +11,7 @@ use super::measure::{Amount, Limits, Measurement, measure};
 use crate::region::layout::DATA;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use yadkv_engine::{Direction, Engine, Extent, Family};
+use yadkv_engine::{ApproximateSize, Direction, Engine, Family};
 use yadkv_proto::key::KeyRange;
 
 /// The most that an approximate check reads per column family. Every replica runs one at startup.
@@ -52,7 +52,7 @@ impl SizeCheck {
     ) -> yadkv_engine::Result<SizeCheckResult> {
         Ok(match self {
             Self::Exact(limits) => {
-                SizeCheckResult::Exact(measure(&*engine.clone().hold(), range, limits)?)
+                SizeCheckResult::Exact(measure(&*engine.clone().owned_snapshot(), range, limits)?)
             }
             Self::Approximate(None) => SizeCheckResult::Approximate(approximate(engine, range)?),
             Self::Approximate(Some(parent)) => {
@@ -97,7 +97,8 @@ fn extent(engine: &dyn Engine, range: &KeyRange) -> yadkv_engine::Result<Amount>
 }
 
 fn sst_size(engine: &dyn Engine, family: Family, range: &KeyRange) -> yadkv_engine::Result<Amount> {
-    let Extent { bytes, keys } = engine.extent(family, &range.start, &range.end)?;
+    let ApproximateSize { bytes, keys } =
+        engine.approximate_size(family, &range.start, &range.end)?;
     Ok(Amount { bytes, keys })
 }
 
@@ -131,7 +132,7 @@ fn count_if_few(
     };
     let (start, end) = (&range.start, &range.end);
     // Reads through a held snapshot bypass the cache.
-    let view = engine.clone().hold();
+    let view = engine.clone().owned_snapshot();
     view.scan(family, start, end, Direction::Forward, &mut visit)?;
     Ok((!PROBE.are_reached(found)).then_some(found))
 }

@@ -118,7 +118,7 @@ impl Worker {
                 self.hibernation.awake.remove(&region);
                 continue;
             };
-            if let Some(reason) = peer.node().damage() {
+            if let Some(reason) = peer.node().corruption() {
                 return Err(StoreError::Region { region, reason });
             }
             peer.set_disk_unhealthy(disk_unhealthy);

@@ -48,7 +48,7 @@ use rustc_hash::FxBuildHasher;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
-use yadkv_engine::{Engine, Intake, WriteBatch};
+use yadkv_engine::{Engine, Ingest, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, StoreId};
 use yadkv_proto::time::{Moment, Now};
 
@@ -63,7 +63,7 @@ pub struct Shared {
     pub config: Config,
     pub kv: Arc<dyn Engine>,
     /// The data engine's SST ingestion interface.
-    pub intake: Arc<dyn Intake>,
+    pub intake: Arc<dyn Ingest>,
     pub log: LogStore,
     pub registry: Arc<RegionRegistry>,
 }

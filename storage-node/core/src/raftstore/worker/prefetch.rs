@@ -38,7 +38,7 @@ impl Worker {
         }
         let regions = regions.take(PREFETCHED);
         let peers: SmallVec<_> = regions.filter_map(|region| self.peer(region)).collect();
-        prefetch::own_all(&peers);
+        prefetch::all_for_write(&peers);
         peers
     }
 }

@@ -16,7 +16,7 @@
 use super::Worker;
 use crate::health::disk_space::DiskSpace;
 use crate::region::records::StoreError;
-use yadkv_consensus::{acknowledges, acts_as_leader, is_heartbeat, is_vote_request};
+use yadkv_consensus::{is_append_ack, is_from_leader, is_heartbeat, is_vote_request};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, RegionEpoch};
 use yadkv_proto::time::Now;
@@ -68,7 +68,7 @@ impl Worker {
             return Err("not addressed to this store");
         }
         if to.id != own.id {
-            let from_leader = envelope.message.as_ref().is_some_and(acts_as_leader);
+            let from_leader = envelope.message.as_ref().is_some_and(is_from_leader);
             if to.id > own.id && sender_conf_ver > local_conf_ver && from_leader {
                 self.destroy(region, now);
             }
@@ -113,7 +113,7 @@ impl Worker {
         }
         if !is_member {
             if sender_conf_ver == local_conf_ver
-                || !(acts_as_leader(&message) || is_vote_request(&message))
+                || !(is_from_leader(&message) || is_vote_request(&message))
             {
                 return Err("sender is no member");
             }
@@ -139,7 +139,7 @@ impl Worker {
             self.hibernation.wake(region);
         }
         self.touched.push(region);
-        let counts = self.thrifty.counts_acks() && acknowledges(&message);
+        let counts = self.thrifty.counts_acks() && is_append_ack(&message);
         peer.step(message, reads_at, now.moment).map_err(|error| {
             tracing::debug!(region = region.0, %error, "message dropped");
             error.reason()

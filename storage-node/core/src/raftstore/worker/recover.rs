@@ -27,7 +27,7 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 use yadkv_proto::time::Now;
 
-/// The follower's apply batch ([`NodeConfig::gathered_bytes_max`]): about 1 ms of work with 1 KiB
+/// The follower's apply batch ([`NodeConfig::follower_batch_bytes_max`]): about 1 ms of work with 1 KiB
 /// values.
 const FOLLOWER_BATCH_BYTES_MAX: u64 = 512 << 10;
 
@@ -214,7 +214,7 @@ fn open_node(
         (shared.config.entry_bytes_max + crate::config::ENTRY_OVERHEAD_BYTES) as u64;
     let members = conf_change::members(region);
     config.sends_snapshots = true;
-    config.gathered_bytes_max = FOLLOWER_BATCH_BYTES_MAX;
+    config.follower_batch_bytes_max = FOLLOWER_BATCH_BYTES_MAX;
     Node::open(
         config,
         shared.log.clone(),

@@ -14,7 +14,7 @@ use crate::region::layout;
 use crate::region::records::{StoreError, inconsistent};
 use crate::region::view::RegionView;
 use std::sync::Arc;
-use yadkv_consensus::{is_vote_request, says_nothing_is_here};
+use yadkv_consensus::{is_vote_request, uninitialized_response};
 use yadkv_engine::{Durability, WriteBatch};
 use yadkv_proto::epoch;
 use yadkv_proto::id::{PeerId, RegionId};
@@ -45,7 +45,7 @@ impl Worker {
         let response = match self.can_create(region, to, &envelope.merged)? {
             Err(reason) => return Ok(Err(reason)),
             Ok(()) if is_vote_request(message) => self.vote(region, message)?,
-            Ok(()) if self.shared.kv.damaged()?.is_empty() => says_nothing_is_here(message),
+            Ok(()) if self.shared.kv.corrupt_files()?.is_empty() => uninitialized_response(message),
             Ok(()) => return Ok(Err("data files are damaged here")),
         };
         let Some(response) = response else {

@@ -101,7 +101,7 @@ impl Worker {
                 number,
             } = next[0];
             let peer = self.peers.get_mut(&region);
-            let Some(peer) = peer.filter(|peer| peer.node().life() == node) else {
+            let Some(peer) = peer.filter(|peer| peer.node().instance() == node) else {
                 continue;
             };
             peer.synced(number, now, &mut send);

@@ -22,7 +22,7 @@ use tokio::time::{Instant as TokioInstant, MissedTickBehavior, timeout};
 use tokio_util::codec::FramedRead;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::yadkvpb::Envelope;
-use yadkv_tls::{Connection, Pace};
+use yadkv_tls::{Connection, LogThrottle};
 
 /// Messages packed into one frame.
 const ENVELOPES_MAX: usize = 4096;
@@ -56,7 +56,7 @@ pub(super) async fn run(
         opened: VecDeque::new(),
     };
     let mut backoff = BACKOFF_MIN;
-    let mut warnings = Pace::default();
+    let mut warnings = LogThrottle::default();
     loop {
         let ended = tokio::select! {
             () = shared.stop.cancelled() => return,

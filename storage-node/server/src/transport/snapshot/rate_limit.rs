@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
-use yadkv_metrics::{Histogram, level};
+use yadkv_metrics::{Histogram, gauge_value};
 use yadkv_storage_core::dispatch::Dispatcher;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ impl RateLimiter {
             let slow = times.is_slow(took) || dispatcher.disk_stalls.is_stalled(clock::moment());
             let rate = next_rate(self.rate.load(Ordering::Relaxed), self.limit(), slow);
             self.rate.store(rate, Ordering::Relaxed);
-            metrics.regions.snapshot_rate.set(level(rate));
+            metrics.regions.snapshot_rate.set(gauge_value(rate));
         }
     }
 }
@@ -194,7 +194,7 @@ mod tests {
     fn mean_covers_only_new_observations() {
         let meters = yadkv_metrics::Meters::new("test");
         let about = yadkv_metrics::about("seconds", "Time.", "How long?");
-        let times = meters.times(about).expect("a new name");
+        let times = meters.latency(about).expect("a new name");
         let mut mean = Mean::default();
         assert_eq!(mean.since(&times), None);
         times.observe(1.0);

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Status, Streaming};
-use yadkv_engine::Intake;
+use yadkv_engine::Ingest;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotEnd};
 use yadkv_storage_core::dispatch::Dispatcher;
@@ -27,7 +27,7 @@ const CHUNKS_IN_FLIGHT: usize = 4;
 pub struct IncomingSnapshots {
     pub cluster: ClusterId,
     pub dispatcher: Arc<Dispatcher>,
-    pub intake: Arc<dyn Intake>,
+    pub intake: Arc<dyn Ingest>,
     pub router: Router,
     pub slots: Slots,
     /// Regions whose snapshot is arriving.
@@ -145,7 +145,7 @@ impl IncomingSnapshots {
 }
 
 fn stage(
-    intake: &dyn Intake,
+    intake: &dyn Ingest,
     head: &Header,
     chunks: &mut mpsc::Receiver<SnapshotChunk>,
 ) -> Result<(), ReceiveError> {
@@ -158,7 +158,7 @@ fn stage(
     receiving.finish()
 }
 
-async fn discard(intake: Arc<dyn Intake>, set: String) {
+async fn discard(intake: Arc<dyn Ingest>, set: String) {
     let discarded = tokio::task::spawn_blocking(move || intake.discard(&set)).await;
     if let Ok(Err(error)) = discarded {
         tracing::warn!(%error, "cannot discard staged files until the next start");

@@ -235,7 +235,7 @@ impl OutgoingSnapshots {
         chunks: &mpsc::Sender<SnapshotChunk>,
         sent: &AtomicU64,
     ) -> Result<(), SendError> {
-        let view = self.context.kv.clone().hold();
+        let view = self.context.kv.clone().owned_snapshot();
         let mut sending = SnapshotSender::begin(&*view, self.context.cluster, task)?;
         while let Some(chunk) = sending.next_chunk()? {
             let bytes = chunk.pairs.len();
