@@ -6,7 +6,7 @@
 use crate::error::{CliResult, Context};
 use std::path::Path;
 use toml::Table;
-use yadkv_settings::written::{self, Assignment};
+use yadkv_settings::parse::{self, Assignment};
 
 /// Reads the file, if there is one, and applies the overrides.
 pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Table> {
@@ -26,7 +26,7 @@ pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Tabl
 
 /// Splits `KEY=VALUE` into key and value.
 pub(crate) fn split(one: &str) -> CliResult<(&str, &str)> {
-    written::split(one).context("--set")
+    parse::split(one).context("--set")
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::time::Duration;
-use yadkv_tls::{Connector, host_and_port, words};
+use yadkv_tls::{Connector, error_text, host_and_port};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the initial probe.
@@ -54,7 +54,7 @@ async fn first(pd: &Endpoints) -> CliResult<String> {
         let attempt = exchange((pd, member), Method::GET, "/health", Bytes::new());
         match tokio::time::timeout(PROBE_TIMEOUT, attempt).await {
             Ok(Ok(_)) => Ok(member),
-            Ok(Err(error)) => Err(format!("{member}: {}", words::cause(&*error))),
+            Ok(Err(error)) => Err(format!("{member}: {}", error_text::cause(&*error))),
             Err(_) => Err(format!("{member} did not respond")),
         }
     };
@@ -104,7 +104,7 @@ async fn request_with_failover(
             }
             Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => last = text(&response),
             Ok(Ok((_, response))) => return Err(CliError(text(&response))),
-            Ok(Err(error)) => last = format!("{member}: {}", words::cause(&*error)),
+            Ok(Err(error)) => last = format!("{member}: {}", error_text::cause(&*error)),
             Err(_) => last = format!("{member} did not respond"),
         }
     }
@@ -119,7 +119,7 @@ pub(crate) async fn fetch(servers: &Endpoints, path: &str, limit: Duration) -> C
         Ok(Ok((StatusCode::OK, response))) => Ok(response),
         Ok(Ok((_, response))) => Err(CliError(text(&response))),
         Ok(Err(error)) => {
-            let reason = words::cause(&*error);
+            let reason = error_text::cause(&*error);
             Err(CliError(format!("{server}: {reason}")))
         }
         Err(_) => Err(CliError(format!(
@@ -146,7 +146,7 @@ pub(crate) async fn query_status(server: &Endpoints, path: &str) -> Result<Value
     let (code, response) = match result {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {
-            let reason = words::cause(&*error);
+            let reason = error_text::cause(&*error);
             return Err(QueryError::Unreachable(format!("{server}: {reason}")));
         }
         Err(_) => {

@@ -13,7 +13,7 @@ use std::process::Command;
 use yadkv_storage_node::config::Config;
 use yadkv_storage_node::disk::wait_for_space;
 use yadkv_storage_node::node::{self, NodeError};
-use yadkv_storage_node::online;
+use yadkv_storage_node::online_config;
 
 /// The environment variable that counts the restarts caused by corruption.
 const RESTARTS: &str = "YADKV_RESTARTS";
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> CliResult {
     };
     let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.store.data_dir.clone();
-    let routes = routes(log, online::local_only(&config));
+    let routes = routes(log, online_config::local_only(&config));
     let ended = node::run(
         config,
         listener,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 use tonic::transport::Channel;
 use yadkv_proto::grpc::PIECE;
-use yadkv_tls::{Connector, Tls, words};
+use yadkv_tls::{Connector, Tls, error_text};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -121,7 +121,7 @@ impl Connection {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
         match connected {
             Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) => Err(words::cause(&error)),
+            Ok(Err(error)) => Err(error_text::cause(&error)),
             Err(_) => Err(format!("no connection within {CONNECT_TIMEOUT:?}")),
         }
     }

@@ -24,7 +24,7 @@ pub mod memory;
 pub mod prefetch;
 #[cfg(feature = "rocks")]
 pub mod rocks;
-pub mod rows;
+pub mod row_cache;
 
 pub use batch::{Operation, Value, WriteBatch};
 pub use ingest::{Ingest, IngestWriter};

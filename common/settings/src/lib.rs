@@ -6,8 +6,8 @@
 
 pub mod address;
 pub mod cross_site;
+pub mod http;
 pub mod live;
-pub mod local;
-pub mod page;
+pub mod loopback_only;
+pub mod parse;
 pub mod size;
-pub mod written;

@@ -3,7 +3,7 @@
 //! Changes are serialized and atomic. Each one is parsed like a configuration file, validated
 //! together with the other settings, applied by the server, and only then published to watchers.
 
-use crate::written::Assignment;
+use crate::parse::Assignment;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

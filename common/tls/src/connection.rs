@@ -4,7 +4,7 @@
 //! completed. An outbound connection therefore translates an error in its first read into a
 //! handshake error message.
 
-use crate::{ClientAuth, PEERS, PEERS_FIRST, words};
+use crate::{ClientAuth, PEERS, PEERS_FIRST, error_text};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::net::SocketAddr;
@@ -143,10 +143,12 @@ impl Connection {
             return read.map(|_| ());
         };
         let (kind, reason) = match (read, &self.transport) {
-            (Ok(first), Transport::Plain(_)) if words::is_tls(first) => {
-                (ErrorKind::InvalidData, words::wants_tls(&address))
+            (Ok(first), Transport::Plain(_)) if error_text::is_tls(first) => {
+                (ErrorKind::InvalidData, error_text::wants_tls(&address))
             }
-            (Err(error), Transport::Tls(_)) => (error.kind(), words::of_refusal(&address, &error)),
+            (Err(error), Transport::Tls(_)) => {
+                (error.kind(), error_text::of_refusal(&address, &error))
+            }
             (read, _) => return read.map(|_| ()),
         };
         *refusal.lock() = Some(reason.clone());

@@ -4,7 +4,7 @@
 //! name or address. The caller sets the connect timeout.
 
 use crate::connection::{Dialled, buffered};
-use crate::{Connection, Protocol, Tls, words};
+use crate::{Connection, Protocol, Tls, error_text};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -26,7 +26,7 @@ pub enum ConnectError {
     #[error("{0} is not an address: use host:port")]
     Address(String),
     /// The server is unreachable. Retry, or try another server.
-    #[error("{address}: {}", words::cause(source.as_ref()))]
+    #[error("{address}: {}", error_text::cause(source.as_ref()))]
     Tcp {
         address: String,
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -79,7 +79,8 @@ impl Connector {
 
     /// Describes a failed call. The connector must be used for only one server.
     pub fn explain(&self, status: &Status) -> String {
-        self.refusal().unwrap_or_else(|| words::of_status(status))
+        self.refusal()
+            .unwrap_or_else(|| error_text::of_status(status))
     }
 
     /// Returns the reason why the server rejected the last connection, if it did.
@@ -123,7 +124,7 @@ async fn handshake(
     let handshake_result = TlsConnector::from(config).connect(name, buffered(stream));
     match handshake_result.await {
         Ok(stream) => Ok(Connection::tls(stream)),
-        Err(error) => Err(ConnectError::Tls(words::of_server(address, &error))),
+        Err(error) => Err(ConnectError::Tls(error_text::of_server(address, &error))),
     }
 }
 

@@ -7,7 +7,7 @@
 #[cfg(feature = "axum")]
 use crate::Caller;
 use crate::connection::buffered;
-use crate::{Connection, LogThrottle, Protocol, Tls, words};
+use crate::{Connection, LogThrottle, Protocol, Tls, error_text};
 use futures::Stream;
 use rustls::ServerConfig;
 use std::io;
@@ -182,7 +182,7 @@ async fn accept_tls(config: Arc<ServerConfig>, stream: TcpStream) -> Result<Conn
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return Err(Failure::Nothing);
     }
-    let reason = words::of_client(&error);
+    let reason = error_text::of_client(&error);
     // Give the client time to read the alert.
     let lingering = async {
         let mut sink = [0; 1024];

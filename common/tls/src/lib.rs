@@ -13,18 +13,18 @@ pub mod admit;
 pub mod authority;
 mod connection;
 mod connector;
+pub mod error_text;
 mod files;
 mod incoming;
-mod pace;
+mod log_throttle;
 mod reload;
 pub mod settings;
-pub mod words;
 
 pub use connection::{Caller, Connection};
 pub use connector::{ConnectError, Connector};
 pub use files::LoadError;
 pub use incoming::Incoming;
-pub use pace::LogThrottle;
+pub use log_throttle::LogThrottle;
 pub use reload::{Tls, host_and_port};
 pub use settings::{ClientAuth, Settings};
 

@@ -12,7 +12,7 @@ use tonic::transport::Server;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use yadkv_tls::authority::Authority;
-use yadkv_tls::{Protocol, Tls, words};
+use yadkv_tls::{Protocol, Tls, error_text};
 
 async fn serve(tls: &Tls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -66,7 +66,7 @@ async fn a_status_says_what_is_wrong() {
         (&server, plain, "speaks plain text, no TLS"),
     ] {
         let status = call(tls, address).await.unwrap_err();
-        let message = words::of_status(&status);
+        let message = error_text::of_status(&status);
         assert!(
             message.contains(words),
             "{message:?} without {words:?}: {status:?}"

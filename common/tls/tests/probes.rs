@@ -136,6 +136,6 @@ async fn a_grpc_only_port_always_requires_a_certificate() {
     call(&known, address).await.unwrap();
     let anonymous = dir.client("anonymous", &ca.pem(), None);
     let refused = call(&anonymous, address).await.unwrap_err();
-    let message = yadkv_tls::words::of_status(&refused);
+    let message = yadkv_tls::error_text::of_status(&refused);
     assert!(message.contains("asks for a certificate"), "{message}");
 }

@@ -76,7 +76,7 @@ const CLIENT: &[TopicPrefixes] = &[
 const PROCESS: &str = "process_";
 
 pub fn components() -> Result<Vec<Component>, Error> {
-    let store = yadkv_storage_node::resources::describe()?;
+    let store = yadkv_storage_node::status::resources::describe()?;
     let pd = yadkv_placement_driver::metrics::describe()?;
     let client = yadkv_client::metrics::describe()?;
     let (process, store): (Vec<_>, Vec<_>) = store

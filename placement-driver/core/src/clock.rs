@@ -16,7 +16,7 @@
 //! *Limits*: when all members have restarted, no monotonic clock has measured the downtime, and the first leader has to trust the
 //! median wall clock. A paused virtual machine whose monotonic clock stood still looks like a jump.
 //!
-//! Timestamps increase strictly whatever this clock says: the replicated bound of [`crate::tso`] guarantees that.
+//! Timestamps increase strictly whatever this clock says: the replicated bound of [`crate::service::tso::oracle`] guarantees that.
 
 use crate::planted::{self, Planted};
 use std::collections::BTreeMap;

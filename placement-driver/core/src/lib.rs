@@ -38,10 +38,9 @@
 //! 2. `AllocID` returns a store id, and `PutStore` registers it.
 //! 3. The store sends `StoreHeartbeat` periodically and waits for `IsBootstrapped`.
 //! 4. It lists all regions with `ScanRegions` and creates its initial peers (see
-//!    [`crate::bootstrap`]).
+//!    [`crate::cluster::bootstrap`]).
 //! 5. Every region leader sends `RegionHeartbeat`.
 
-pub mod bootstrap;
 pub mod clock;
 pub mod cluster;
 pub mod config;
@@ -52,7 +51,6 @@ pub mod planted;
 pub mod replica;
 pub mod schedule;
 pub mod service;
-pub mod tso;
 
 pub use cluster::record::FAMILIES;
 pub use config::{

@@ -112,7 +112,7 @@ async fn request_join(
     tls: &Tls,
 ) -> Result<JoinMemberResponse, Status> {
     let unavailable =
-        |error: tonic::transport::Error| Status::unavailable(yadkv_tls::words::cause(&error));
+        |error: tonic::transport::Error| Status::unavailable(yadkv_tls::error_text::cause(&error));
     let endpoint = tls.endpoint(member).map_err(unavailable)?;
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)

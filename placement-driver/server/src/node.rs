@@ -39,7 +39,7 @@ use yadkv_proto::pdpb::pd_server::PdServer;
 use yadkv_proto::yadkvpb::placement_server::PlacementServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_settings::cross_site::{Guard, require_grpc};
-use yadkv_settings::local::LocalOnly;
+use yadkv_settings::loopback_only::LocalOnly;
 use yadkv_tls::admit::admit;
 use yadkv_tls::{LoadError, Protocol, Tls};
 

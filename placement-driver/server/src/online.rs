@@ -22,8 +22,8 @@ use yadkv_proto::storagepb::Setting;
 use yadkv_proto::yadkvpb::{ShareSettingsRequest, ShareSettingsResponse};
 use yadkv_settings::changeable;
 use yadkv_settings::live::{ChangeError, Changeable, Live, UNTIL_RESTART, flatten};
-use yadkv_settings::local::LocalOnly;
-use yadkv_settings::written::Assignment;
+use yadkv_settings::loopback_only::LocalOnly;
+use yadkv_settings::parse::Assignment;
 
 /// The effective settings.
 pub type Settings = Arc<Live<Config>>;
@@ -184,7 +184,7 @@ pub fn local_only(config: &Config) -> LocalOnly {
 mod tests {
     use super::*;
     use yadkv_settings::live;
-    use yadkv_settings::written::Assignment;
+    use yadkv_settings::parse::Assignment;
 
     /// A setting that does not reach the core would appear effective but do nothing.
     #[test]

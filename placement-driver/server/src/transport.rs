@@ -23,7 +23,7 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::transport_server::Transport;
 use yadkv_proto::yadkvpb::{Envelope, Frame, FrameEnd, SnapshotChunk, SnapshotEnd, SnapshotOffer};
-use yadkv_tls::{Connector, LogThrottle, Tls, words};
+use yadkv_tls::{Connector, LogThrottle, Tls, error_text};
 
 /// The version of the frame format.
 pub const FORMAT: u32 = 1;
@@ -145,7 +145,7 @@ impl Link {
                     let reason = self.stream(client, &connector).await;
                     (begin.elapsed(), reason)
                 }
-                Err(error) => (Duration::ZERO, words::cause(&error)),
+                Err(error) => (Duration::ZERO, error_text::cause(&error)),
             };
             backoff = if lasted >= BACKOFF_MAX {
                 BACKOFF_MIN

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use yadkv_consensus::LogStore;
 use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
-use yadkv_engine::rows::RowCache;
+use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{Engine, Ingest};
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::region::records::StoreError;

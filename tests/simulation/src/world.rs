@@ -286,7 +286,8 @@ impl World {
     /// Returns whether every bootstrap region has a leader.
     pub fn is_serving(&self) -> bool {
         let regions = self.regions();
-        let expected = yadkv_placement_core::bootstrap::boundaries(&split_keys()).len() + 1;
+        let expected =
+            yadkv_placement_core::cluster::bootstrap::boundaries(&split_keys()).len() + 1;
         regions.len() == expected && regions.iter().all(|region| self.leader(*region).is_some())
     }
 

@@ -17,7 +17,7 @@ use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;
 use serde_json::{Map, Value, json};
-use yadkv_settings::written::Assignment;
+use yadkv_settings::parse::Assignment;
 
 const PATH: &str = "/config";
 

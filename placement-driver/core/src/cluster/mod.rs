@@ -15,6 +15,7 @@
 //!
 //! See also "Safety hazards" in the manual.
 
+pub mod bootstrap;
 pub mod id_allocator;
 pub mod pending_regions;
 pub mod record;

@@ -46,7 +46,7 @@ use crate::replica::snapshot::SnapshotStats;
 use crate::replica::write::Callback;
 use crate::service::call::Call;
 use crate::service::parked::ParkedCalls;
-use crate::tso::AHEAD_MAX_MS;
+use crate::service::tso::oracle::AHEAD_MAX_MS;
 use leader::Leader;
 use std::sync::Arc;
 use yadkv_consensus::{LogStore, Role, Start};

@@ -2,7 +2,7 @@
 
 use super::completion::Completion;
 use super::context::Context;
-use crate::bootstrap;
+use crate::cluster::bootstrap;
 use yadkv_proto::id::{StoreId, Term};
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::placementpb::command::Operation;

@@ -61,8 +61,8 @@ use tokio_util::sync::CancellationToken;
 use yadkv_metrics::Meters;
 use yadkv_placement_core::{MemberAddress, Overview, RequestError};
 use yadkv_proto::id::PeerId;
-use yadkv_settings::local::LocalOnly;
-use yadkv_settings::page;
+use yadkv_settings::http;
+use yadkv_settings::loopback_only::LocalOnly;
 
 /// The liveness timeout, which exceeds any write on a slow disk.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,7 +111,7 @@ impl KeyFormat {
 
 /// Returns PD's own endpoints. They need the caller's identity from [`yadkv_tls::admit`].
 pub fn routes(http: Http) -> Router {
-    let settings = page::routes(http.settings.clone(), http.local_only);
+    let settings = http::routes(http.settings.clone(), http.local_only);
     Router::new()
         .route("/pd/api/v1/regions", get(regions::list))
         .route("/pd/api/v1/region/id/{region}", get(regions::get))

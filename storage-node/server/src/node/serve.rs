@@ -19,7 +19,7 @@ use crate::transport::raft::receive::RaftReceiver;
 use crate::transport::snapshot::receive::IncomingSnapshots;
 use crate::transport::snapshot::service::SnapshotService;
 use crate::transport::snapshot::slots::Slots;
-use crate::{clock, grpc, labels, lock_resolver, online, status};
+use crate::{clock, grpc, labels, lock_resolver, online_config, status};
 use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,7 +135,7 @@ impl Node {
             snapshot_progress: self.snapshot_progress.clone(),
             lifecycle: self.lifecycle.clone(),
             settings: self.settings.clone(),
-            local_only: online::local_only(config),
+            local_only: online_config::local_only(config),
             guard: config.cross_site_guard(),
         }
     }

@@ -13,6 +13,7 @@ use crate::service::admission::Admission;
 use crate::service::read_pool;
 use crate::service::read_pool::{PoolScheduler, ReadThread};
 use crate::service::response_budget::ResponseBudget;
+use crate::status::resources;
 use crate::threads::apply::{ApplySender, ApplyThread};
 use crate::threads::digests::DigestThread;
 use crate::threads::flush::FlushThread;
@@ -24,7 +25,7 @@ use crate::threads::{Failure, digests, flush, peer_lifecycle, size_check};
 use crate::transport::AddressResolver;
 use crate::transport::raft::RaftClient;
 use crate::transport::snapshot::send::{OutgoingSnapshots, SendContext, SnapshotProgress};
-use crate::{clock, metrics, online, resources};
+use crate::{clock, metrics, online_config};
 use crossbeam::channel::{self, Receiver, Sender};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -152,7 +153,7 @@ impl Node {
             meters,
             sources: None,
             snapshot_progress: SnapshotProgress::default(),
-            settings: online::settings(config),
+            settings: online_config::settings(config),
             failure,
             pd_channels: Mutex::new(Some(PdChannels {
                 reports: reported,

@@ -17,7 +17,7 @@ use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::region::layout::FORMAT;
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_tls::words;
+use yadkv_tls::error_text;
 
 const RETRY: Duration = Duration::from_millis(200);
 
@@ -60,7 +60,7 @@ where
                 return Err(RegisterError::Refused(status.message().into()));
             }
             Err(status) => {
-                let reason = words::of_status(&status);
+                let reason = error_text::of_status(&status);
                 if last_reason.as_ref() != Some(&reason) {
                     tracing::info!(reason, "waiting for the placement driver to {what}");
                     last_reason = Some(reason);

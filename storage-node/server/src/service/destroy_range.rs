@@ -25,7 +25,7 @@ use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
 use yadkv_storage_core::mvcc::{keys, reader};
 use yadkv_storage_core::region::{layout, records};
-use yadkv_tls::{Tls, words};
+use yadkv_tls::{Tls, error_text};
 
 const CALLS_MAX: usize = 4;
 const CONCURRENCY: usize = 16;
@@ -194,7 +194,7 @@ impl Destroyer {
         let slow = |_| DeleteError::Retry(format!("region {id} timed out"));
         let response: kv::DeleteRangeResponse = response
             .map_err(slow)?
-            .map_err(|status| DeleteError::Retry(words::of_status(&status)))?;
+            .map_err(|status| DeleteError::Retry(error_text::of_status(&status)))?;
         done(response.region_error)?;
         if !response.error.is_empty() {
             return Err(DeleteError::Fatal(response.error));
@@ -212,7 +212,7 @@ impl Destroyer {
         let response = timeout(CALL_TIMEOUT, self.handler.call(barrier.into())).await;
         let response: kv::ScanLockResponse = response
             .map_err(slow)?
-            .map_err(|status| DeleteError::Retry(words::of_status(&status)))?;
+            .map_err(|status| DeleteError::Retry(error_text::of_status(&status)))?;
         done(response.region_error)
     }
 
@@ -225,7 +225,7 @@ impl Destroyer {
         let address =
             address.ok_or_else(|| tonic::Status::unavailable("the leader's address is unknown"))?;
         let unreachable = |error: tonic::transport::Error| {
-            tonic::Status::unavailable(format!("{address}: {}", words::cause(&error)))
+            tonic::Status::unavailable(format!("{address}: {}", error_text::cause(&error)))
         };
         let endpoint = self.tls.endpoint(&address).map_err(unreachable)?;
         let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT);

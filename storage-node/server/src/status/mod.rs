@@ -11,9 +11,10 @@
 
 mod live;
 mod regions;
+pub mod resources;
 
 use crate::lifecycle::Lifecycle;
-use crate::online::Settings;
+use crate::online_config::Settings;
 use crate::router::Router as Workers;
 use crate::transport::snapshot::send::SnapshotProgress;
 use axum::Router;
@@ -24,8 +25,8 @@ use std::future::Future;
 use yadkv_metrics::Meters;
 use yadkv_proto::id::StoreId;
 use yadkv_settings::cross_site::Guard;
-use yadkv_settings::local::LocalOnly;
-use yadkv_settings::page;
+use yadkv_settings::http;
+use yadkv_settings::loopback_only::LocalOnly;
 use yadkv_tls::admit::admit;
 use yadkv_tls::{Caller, Incoming};
 
@@ -56,7 +57,7 @@ pub async fn serve(
         .route("/ready", get(ready))
         .with_state(state.clone())
         .merge(live::routes(state.clone()))
-        .merge(page::routes(state.settings.clone(), state.local_only))
+        .merge(http::routes(state.settings.clone(), state.local_only))
         .merge(more)
         .merge(regions::routes(state.clone()));
     let app = state.guard.protect(app);

@@ -30,7 +30,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
-use yadkv_placement_core::tso::AHEAD_MAX_MS;
+use yadkv_placement_core::service::tso::oracle::AHEAD_MAX_MS;
 
 /// The time for which clients continue after the faults are healed.
 pub const QUIET: Duration = Duration::from_secs(6);

@@ -31,7 +31,7 @@ use worker::WorkerHost;
 use yadkv_client::runtime::CallError;
 use yadkv_consensus::LogStore;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::rows::RowCache;
+use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};

@@ -3,7 +3,7 @@
 //! A manual operator pre-empts a scheduler's, and a region has at most one. An invalid command is
 //! rejected with advice and has no effect.
 
-use crate::bootstrap::fixed_boundaries;
+use crate::cluster::bootstrap::fixed_boundaries;
 use crate::cluster::keyspace_boundaries;
 use crate::error::RequestError;
 use crate::schedule::checker::merge;

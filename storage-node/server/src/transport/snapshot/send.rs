@@ -28,7 +28,7 @@ use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotOffer};
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::snapshot::send::{SendError, SendTask, SnapshotSender};
-use yadkv_tls::{Tls, words};
+use yadkv_tls::{Tls, error_text};
 
 /// Chunks on their way into a connection.
 const CHUNKS_IN_FLIGHT: usize = 4;
@@ -198,7 +198,9 @@ impl OutgoingSnapshots {
             .tcp_nodelay(true);
         let connector = self.context.tls.connector();
         let connecting = endpoint.connect_with_connector(connector.clone());
-        let channel = connecting.await.map_err(|error| words::cause(&error))?;
+        let channel = connecting
+            .await
+            .map_err(|error| error_text::cause(&error))?;
         let mut client = TransportClient::new(channel);
         let offer = SnapshotOffer {
             region_id: task.region.0,

@@ -99,7 +99,7 @@ fn keyspace_boundaries_are_fixed() {
             .all(|boundary| is_fixed(boundary))
     );
     assert!(
-        crate::bootstrap::fixed_boundaries()
+        crate::cluster::bootstrap::fixed_boundaries()
             .iter()
             .all(|one| is_fixed(one))
     );

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use yadkv_settings::changeable;
 use yadkv_settings::live::{ChangeError, Changeable, Live, UNTIL_RESTART};
-use yadkv_settings::local::LocalOnly;
+use yadkv_settings::loopback_only::LocalOnly;
 
 /// The effective settings.
 pub type Settings = Arc<Live<Config>>;
@@ -71,7 +71,7 @@ pub fn local_only(config: &Config) -> LocalOnly {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use yadkv_settings::written::Assignment;
+    use yadkv_settings::parse::Assignment;
 
     async fn change(settings: &Settings, wanted: &[&str]) -> Result<(), String> {
         let written = wanted.iter().map(|text| Assignment::parse(text).unwrap());

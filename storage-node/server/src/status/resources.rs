@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use yadkv_consensus::LogStore;
 use yadkv_engine::LogEngine;
 use yadkv_engine::rocks::{Rocks, RocksStats};
-use yadkv_engine::rows::{RowCache, RowCacheStats};
+use yadkv_engine::row_cache::{RowCache, RowCacheStats};
 use yadkv_metrics::{
     Counter, Description, Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Meters, about,
     catch_up, catch_up_micros, gauge_value,

@@ -2,12 +2,12 @@
 //!
 //! `GET` returns the effective settings. `PUT` and `POST` change them atomically, given a JSON
 //! object or `NAME=VALUE` pairs separated by newlines or `&`. A change fails without effect with
-//! 400 if it is invalid, 403 if the client is not [local](crate::local), and 503 if the server is
+//! 400 if it is invalid, 403 if the client is not [local](crate::loopback_only), and 503 if the server is
 //! busy.
 
 use crate::live::{ChangeError, Live, Row};
-use crate::local::LocalOnly;
-use crate::written::Assignment;
+use crate::loopback_only::LocalOnly;
+use crate::parse::Assignment;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
 use axum::routing::{get, put};

@@ -8,16 +8,18 @@
 //! At most [`PARKED_MAX`] requests wait, each for at most 1.5 s and for 1 to 2^18 timestamps. See
 //! `proto/README.md`.
 
+pub mod oracle;
+
 use super::call::{Call, ReadResponse};
 use super::completion::Completion;
 use super::context::Context;
 use super::query::header;
+use super::tso::oracle::{Allocation, Block, LOGICAL_MAX, Oracle};
 use crate::config::PARKED_MAX;
 use crate::error::RequestError;
 use crate::replica::Replica;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
-use crate::tso::{Allocation, Block, LOGICAL_MAX, Oracle};
 use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_proto::api::{PdRequest, PdResponse};
