@@ -11,7 +11,7 @@ tests:
         values: "1x4 0x10 1x5"
       - series: 'up{job="yadkv-pd", instance="fine"}'
         values: "1x20"
-      - series: 'up{job="somebody-else", instance="other"}'
+      - series: 'up{job="unrelated", instance="other"}'
         values: "0x20"
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="YadkvTargetDown", alertstate="firing"})
@@ -44,7 +44,7 @@ tests:
         values: "100x5 200x5 300x5 400x100"
       - series: 'process_start_time_seconds{job="yadkv-store", instance="fine"}'
         values: "100x50 200x70"
-      - series: 'process_start_time_seconds{job="somebody-else", instance="other"}'
+      - series: 'process_start_time_seconds{job="unrelated", instance="other"}'
         values: "1x5 2x5 3x5 4x5 5x100"
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="YadkvRestarts", alertstate="firing"})

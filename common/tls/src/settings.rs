@@ -15,10 +15,10 @@ pub struct Settings {
     pub cert: PathBuf,
     /// The PEM file of the unencrypted private key.
     pub key: PathBuf,
-    /// The policy for client certificates: `required`, `except-probes` or `none`.
+    /// The policy for client certificates: `required` (the default), `except-probes` or `none`.
     pub client_auth: ClientAuth,
-    /// The minimum time between checks for changed files, from 10 ms to 1 h. A short interval slows
-    /// down new connections, and a long one delays a new certificate.
+    /// The minimum time between checks for changed files, from 10 ms to 1 h; default 5 s. A short
+    /// interval slows down new connections, and a long one delays a new certificate.
     #[serde(with = "humantime_serde")]
     pub reload_interval: Duration,
 }

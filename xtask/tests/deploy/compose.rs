@@ -117,11 +117,11 @@ fn complaints(value: &Value) -> Vec<String> {
         };
         check(
             given(&start, own) == Some(format!("{name}:{port}")),
-            format!("{name}: is not told its own name"),
+            format!("{name}: does not advertise its own name"),
         );
         check(
             given(&start, "--pd") == Some(pds.join(",")),
-            format!("{name}: is told of other placement drivers"),
+            format!("{name}: lists other placement drivers"),
         );
     }
     found

@@ -139,14 +139,14 @@ fn checked(answer: &'static str) -> (bool, String) {
 }
 
 #[test]
-fn the_health_check_tells_good_from_bad() {
+fn the_health_check_passes_only_on_status_200() {
     let good = checked("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok");
     assert_eq!(good, (true, "GET /ready HTTP/1.1".into()));
     assert!(!checked("HTTP/1.1 503 Service Unavailable\r\n\r\n").0);
     assert!(!checked("").0);
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = nobody.local_addr().unwrap().port().to_string();
-    drop(nobody);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port().to_string();
+    drop(listener);
     let output = Command::new(root().join(HEALTHCHECK)).arg(port).output();
     assert!(!output.unwrap().status.success());
 }
