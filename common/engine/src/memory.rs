@@ -193,7 +193,7 @@ impl Memory {
         let detected = Arc::default();
         self.disk.lock().corruptions.push(Corruption {
             file,
-            detected: detected,
+            detected,
         });
     }
 

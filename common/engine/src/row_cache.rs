@@ -239,7 +239,7 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         let version = rows.version();
         Err(Miss {
             shard: number,
-            version: version,
+            version,
         })
     }
 

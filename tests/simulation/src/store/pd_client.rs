@@ -444,7 +444,7 @@ async fn run_gc(
         for view in &directory.all() {
             let now = || pd.scheduler.lock().moment(pd.machine);
             // Include the locks that clients have encountered but cannot resolve.
-            left.extend(unresolved::take_due(&view, now(), kv).unwrap_or_default());
+            left.extend(unresolved::take_due(view, now(), kv).unwrap_or_default());
             if target == 0 {
                 continue;
             }
