@@ -8,7 +8,8 @@ use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb::{
-    AllocIdRequest, PutStoreRequest, SplitRegionsRequest, UpdateServiceGcSafePointRequest,
+    AllocIdRequest, PutStoreRequest, SplitRegionsRequest, UpdateGcSafePointRequest,
+    UpdateServiceGcSafePointRequest,
 };
 
 fn at_k(harness: &Harness) -> SplitRegionsRequest {
@@ -94,4 +95,23 @@ fn concurrent_split_requests_are_limited() {
         };
         assert_eq!(response.finished_percentage, 0, "no store has split");
     }
+}
+
+/// The id allocator proposes one bound at a time. If it does not learn that a full queue rejected
+/// that proposal, it waits for the rest of the term.
+#[test]
+fn ids_are_allocated_after_the_proposal_queue_was_full() {
+    let mut harness = Harness::new(3, 1);
+    harness.start_all();
+    let leader = harness.await_leader();
+    let mut last = None;
+    for safe_point in 0..=65_536 {
+        let header = harness.header();
+        last = Some(harness.send(leader, UpdateGcSafePointRequest { header, safe_point }));
+    }
+    let (header, count) = (harness.header(), 1);
+    let ids = harness.send(leader, AllocIdRequest { header, count });
+    let error = harness.wait(&last.unwrap()).unwrap_err().to_string();
+    assert!(error.contains("too many proposals"), "{error}");
+    harness.wait(&ids).unwrap();
 }

@@ -31,6 +31,9 @@ pub(crate) trait Callback {
 /// The queued commands, and the callbacks of proposed ones.
 pub(crate) struct ProposalQueue<C> {
     queued: Vec<(Command, C)>,
+    /// The callbacks of the commands that did not fit since the last round, which rejects them. Their
+    /// services must learn of that, or they would wait for the result forever.
+    overflow: Vec<C>,
     proposed: BTreeMap<Index, (Term, Vec<C>)>,
     /// The number of callbacks in `proposed`.
     in_flight: usize,
@@ -40,6 +43,7 @@ impl<C: Callback> ProposalQueue<C> {
     pub(crate) fn new() -> Self {
         Self {
             queued: Vec::new(),
+            overflow: Vec::new(),
             proposed: BTreeMap::new(),
             in_flight: 0,
         }
@@ -47,9 +51,7 @@ impl<C: Callback> ProposalQueue<C> {
 
     pub(crate) fn queue(&mut self, operation: Operation, callback: C) {
         if self.queued.len() + self.in_flight >= QUEUED_MAX {
-            callback.reject(RequestError::Unavailable(
-                "too many proposals are in flight",
-            ));
+            self.overflow.push(callback);
             return;
         }
         self.queued.push((
@@ -72,7 +74,7 @@ impl<C: Callback> ProposalQueue<C> {
     }
 
     pub(crate) fn has_queued(&self) -> bool {
-        !self.queued.is_empty()
+        !self.queued.is_empty() || !self.overflow.is_empty()
     }
 
     /// Proposes all queued commands. `on_dropped` sees each one that did not enter the log.
@@ -82,6 +84,12 @@ impl<C: Callback> ProposalQueue<C> {
         now: Now,
         mut on_dropped: impl FnMut(&C),
     ) {
+        for callback in self.overflow.drain(..) {
+            on_dropped(&callback);
+            callback.reject(RequestError::Unavailable(
+                "too many proposals are in flight",
+            ));
+        }
         while self.has_queued() {
             let mut bytes = 0;
             let fits = |(command, _): &&(Command, C)| {
@@ -134,7 +142,8 @@ impl<C: Callback> ProposalQueue<C> {
                 "leadership was lost; the outcome is unknown",
             ));
         }
-        for (_, callback) in self.queued {
+        let queued = self.queued.into_iter().map(|(_, callback)| callback);
+        for callback in queued.chain(self.overflow) {
             callback.reject(RequestError::Unavailable("leadership was lost"));
         }
     }
