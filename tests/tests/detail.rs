@@ -192,8 +192,8 @@ fn check_status_port(cluster: &Cluster, all: &[Value]) {
     assert_eq!(seen, known, "each once, in order");
     for (path, code, sign) in [
         ("/regions/99999", 404, "no replica"),
-        ("/regions/x", 400, "no region"),
-        ("/regions/-1", 400, "no region"),
+        ("/regions/x", 400, "not a region id"),
+        ("/regions/-1", 400, "not a region id"),
         ("/regions?limit=0", 400, "up to 256"),
         ("/regions?limit=257", 400, "up to 256"),
         ("/regions?limit=all", 400, "up to 256"),
