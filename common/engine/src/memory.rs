@@ -191,10 +191,10 @@ impl Memory {
     /// Corrupts a file. This stays undetected until a read touches its key range.
     pub fn corrupt(&self, file: CorruptFile) {
         let detected = Arc::default();
-        self.disk.lock().corruptions.push(Corruption {
-            file,
-            detected,
-        });
+        self.disk
+            .lock()
+            .corruptions
+            .push(Corruption { file, detected });
     }
 
     /// Returns all corrupt files, including undetected ones.

@@ -39,14 +39,15 @@ pub struct Digest {
 }
 
 impl Digest {
-    pub fn from_message(digest: DigestPart) -> Self {
-        Self {
-            // An invalid number maps to one that equals no real column family.
-            family: Family(u8::try_from(digest.family).unwrap_or(u8::MAX)),
+    /// Rejects an unknown column family, which the leader could neither scan nor name.
+    pub fn from_message(digest: DigestPart) -> std::result::Result<Self, String> {
+        Ok(Self {
+            family: data_family(digest.family)
+                .ok_or_else(|| format!("unknown column family {}", digest.family))?,
             first: digest.first,
             pairs: digest.pairs,
             hash: digest.hash,
-        }
+        })
     }
 
     pub fn into_message(self) -> DigestPart {
@@ -74,8 +75,7 @@ pub struct Scope {
 impl Scope {
     /// Returns `None` for an unknown column family.
     pub fn from_message(scope: DigestScope) -> Option<Self> {
-        let mut data = DATA.into_iter();
-        let family = data.find(|family| u32::from(family.0) == scope.family)?;
+        let family = data_family(scope.family)?;
         let range = KeyRange::new(scope.start, scope.end);
         Some(Self { family, range })
     }
@@ -174,6 +174,11 @@ pub fn first_difference(lists: &[&[Digest]]) -> Option<Scope> {
         family,
         range: KeyRange::new(start.clone(), end.unwrap_or_default()),
     })
+}
+
+fn data_family(number: u32) -> Option<Family> {
+    DATA.into_iter()
+        .find(|family| u32::from(family.0) == number)
 }
 
 /// Returns false for an expired raw value. An undecodable value counts as present.
@@ -306,5 +311,27 @@ mod tests {
             |clock_ms| range_digests(&*memory.snapshot(), &KeyRange::default(), clock_ms).unwrap();
         assert_eq!(digest(5), lasting);
         assert_ne!(digest(4), lasting);
+    }
+
+    #[test]
+    fn digest_of_an_unknown_column_family_is_rejected() {
+        let parse = |family| {
+            Digest::from_message(DigestPart {
+                family,
+                ..Default::default()
+            })
+        };
+        for family in DATA {
+            assert_eq!(
+                parse(family.0.into()).map(|digest| digest.family),
+                Ok(family)
+            );
+        }
+        for number in [6, 255, 256, u32::MAX] {
+            assert_eq!(
+                parse(number),
+                Err(format!("unknown column family {number}"))
+            );
+        }
     }
 }

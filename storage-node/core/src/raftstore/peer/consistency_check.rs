@@ -209,11 +209,11 @@ impl Peer {
     ) {
         let index = Index(message.index);
         let list = |digests: Digests| {
-            Ok(digests
+            digests
                 .parts
                 .into_iter()
                 .map(Digest::from_message)
-                .collect())
+                .collect()
         };
         let (is_pairs, reply) = match message.what {
             Some(What::List(scope)) => {
