@@ -104,7 +104,7 @@ async fn keys_values_and_ranges_out_of_bounds() {
         .put_with_ttl("ttl", "v", Duration::MAX)
         .await
         .unwrap_err();
-    assert!(error.to_string().contains("live"), "{error}");
+    assert!(error.to_string().contains("TTL"), "{error}");
     assert!(
         raw.delete_range("b", "a").await.is_err(),
         "a reversed range"
@@ -271,10 +271,10 @@ fn send_as_unknown_store(address: &str, cluster: u64) {
     for (begin, sent, error_text) in [
         (preamble, framed(&foreign), "frame of cluster"),
         (preamble, framed(&later), "frame format 2 is not known"),
-        (preamble, b"\0\0\0\x02\xff\xff".to_vec(), "no frame"),
+        (preamble, b"\0\0\0\x02\xff\xff".to_vec(), "invalid frame"),
         (preamble, b"\xff\xff\xff\xff".to_vec(), "frame size too big"),
-        (b"YADKV\x02", framed(&ours), "upgrade it"),
-        (b"Yellow", framed(&ours), "upgrade it"),
+        (b"YADKV\x02", framed(&ours), "upgrade the receiving store"),
+        (b"Yellow", framed(&ours), "upgrade the receiving store"),
     ] {
         let received = send_as_peer(address, &[&begin[..], &sent].concat(), None);
         let received = String::from_utf8_lossy(&received);

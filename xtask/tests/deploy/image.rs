@@ -109,7 +109,7 @@ fn errors_in_the_image_are_reported() {
         ("USER 10001:10001", "USER root"),
         ("STOPSIGNAL SIGTERM", "STOPSIGNAL SIGKILL"),
         ("COPY LICENSE", "COPY LICENCE"),
-        ("deploy/docker/healthcheck /", "deploy/README.md /"),
+        ("deploy/docker/healthcheck /", ".ci/run /"),
     ] {
         assert!(dockerfile.contains(of), "{of}");
         assert_eq!(complaints(&dockerfile.replace(of, by)).len(), 1, "{by}");

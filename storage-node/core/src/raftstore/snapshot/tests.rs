@@ -117,10 +117,10 @@ fn the_pairs_of_a_region_arrive_and_no_others() {
 fn corrupt_incomplete_or_misaddressed_snapshot_is_rejected() {
     type Fault = fn(&mut Vec<SnapshotChunk>);
     let cases: [(Fault, &str); 7] = [
-        (|chunks| drop(chunks.remove(1)), "chunk 2 instead of 1"),
+        (|chunks| drop(chunks.remove(1)), "expected chunk 1, got 2"),
         (|chunks| chunks[1].checksum ^= 1, "wrong checksum"),
         (|chunks| drop(chunks.pop()), "the last chunk is missing"),
-        (|chunks| chunks.swap(1, 2), "chunk 2 instead of 1"),
+        (|chunks| chunks.swap(1, 2), "expected chunk 1, got 2"),
         (|chunks| head(chunks).cluster_id = 8, "of cluster 8"),
         (|chunks| head(chunks).format = 2, "upgrade this store"),
         (
