@@ -22,9 +22,6 @@ const CHUNK_OVERHEAD: usize = 64;
 /// The approximate overhead of an in-memory pair beyond its key and value, in bytes.
 const PAIR_OVERHEAD: usize = 128;
 
-/// A key in a numbered column family.
-pub(super) type Number = [u8; size_of::<u128>()];
-
 /// The location of a value on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
@@ -78,12 +75,6 @@ impl Index {
     /// Returns whether the key is valid for this index.
     pub(super) fn accepts(&self, key: &[u8]) -> bool {
         matches!(self, Self::InMemory { .. }) || key.len() == size_of::<u128>()
-    }
-
-    /// Returns the key if this index is numbered. Such a key can be inserted without its value.
-    pub(super) fn number(&self, key: &[u8]) -> Option<Number> {
-        let is_numbered = matches!(self, Self::Numbered(_));
-        key.try_into().ok().filter(|_| is_numbered)
     }
 
     /// Inserts a key and returns the location of its previous value.

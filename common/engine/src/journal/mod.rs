@@ -5,8 +5,7 @@
 //! LSM tree.
 //!
 //! A write appends one record to the in-memory tail of the newest segment and updates the index.
-//! Numbered keys are indexed in batches, at the latest before the next read. A sync writes all
-//! buffered records at once, and concurrent callers share it (group commit).
+//! A sync writes all buffered records at once, and concurrent callers share it (group commit).
 //!
 //! When a segment is full, the journal rotates to the next one. The `cleaner` thread rewrites any
 //! live pairs in the oldest segment and recycles its file under a new number.
@@ -20,6 +19,7 @@
 //!
 //! - A batch is one record, so a crash keeps or loses it as a whole.
 //! - A segment receives records only after all earlier segments are durable.
+//! - No thread holds the state lock during an fsync or a direct write.
 //! - Segments are removed oldest first, so a tombstone outlives the data that it deletes.
 //!
 //! # Limits
@@ -39,6 +39,7 @@ mod header;
 mod index;
 mod record;
 mod recovery;
+mod rotation;
 mod salt;
 mod segment;
 mod tail;
@@ -52,7 +53,7 @@ use crate::{
 };
 use bytes::Bytes;
 use group_commit::GroupCommit;
-use index::{Found, Index, Location, Number};
+use index::{Found, Index, Location};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use record::{Draft, Kind, Span, Stamp};
 use segment::{Handles, Segment};
@@ -69,13 +70,11 @@ use std::time::Duration;
 pub const SLACK: u64 = 4;
 /// The number of keys that a scan looks up per lock acquisition.
 const SCAN_STEP: usize = 128;
-/// The maximum number of deferred index insertions. With hundreds of active logs, each single
-/// insertion would miss the CPU cache. In a batch of this size, several hit the same chunk.
-const UNINDEXED_MAX: usize = 4096;
 /// The approximate on-disk size of a pair, excluding its value.
 const PAIR_BYTES: u64 = 32;
-/// The time that [`LogEngine::recent_statistics`] waits for the state lock. A thread that holds the
-/// lock for longer is waiting for the disk, as during a rotation.
+
+/// The time that [`LogEngine::recent_statistics`] waits for the state lock. Without direct I/O, an
+/// append holds it while writing to the page cache, which can block.
 const STATISTICS_LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The key format of a column family.
@@ -125,7 +124,7 @@ struct Shared {
     state: Mutex<State>,
     /// Wakes the cleaner.
     wake: Condvar,
-    /// Wakes writers that are waiting for a segment to be prepared.
+    /// Wakes threads that are waiting for a rotation, or for a segment to be prepared.
     spare_ready: Condvar,
     /// Stops zero-filling because a writer needs the segment or the journal is closed. It changes
     /// only while `state` is locked.
@@ -137,11 +136,7 @@ struct Shared {
 }
 
 struct State {
-    /// Read this through [`State::family`], which applies the deferred insertions.
     index: Vec<Index>,
-    /// Deferred index insertions for numbered keys in the newest segment, oldest first. The values
-    /// that they replace still count as live.
-    unindexed: Vec<(Family, Number, Location)>,
     /// The segments in use, oldest first. The last one is active.
     segments: VecDeque<Arc<Segment>>,
     /// The sync handles of the active segment.
@@ -150,6 +145,8 @@ struct State {
     spares: VecDeque<Arc<Segment>>,
     /// True while the file with the next segment number is being created or deleted.
     preparing: bool,
+    /// True from the active segment's end record until it is durable. Appends wait meanwhile.
+    rotating: bool,
     /// The sequence number of the last record.
     sequence: u64,
     /// The sequence number up to which records are covered by a sync marker.
@@ -169,7 +166,7 @@ impl Journal {
     /// durable data is corrupt or missing.
     pub fn open(directory: impl AsRef<Path>, options: Options) -> Result<Self> {
         let directory = directory.as_ref().to_path_buf();
-        let (mut state, direct) = recovery::open(&directory, &options)?;
+        let (state, direct) = recovery::open(&directory, &options)?;
         let syncs = GroupCommit::new(state.sequence, SYNC_GAP);
         let last = Mutex::new(state.statistics());
         let shared = Arc::new(Shared {
@@ -267,7 +264,7 @@ impl LogEngine for Journal {
     fn recent_statistics(&self) -> Statistics {
         let state = self.shared.state.try_lock_for(STATISTICS_LOCK_TIMEOUT);
         let mut last = self.last_statistics.lock();
-        if let Some(mut state) = state {
+        if let Some(state) = state {
             *last = state.statistics();
         }
         *last
@@ -285,7 +282,7 @@ impl Shared {
         (start, end): (&[u8], &[u8]),
         direction: Direction,
     ) -> Vec<Pair> {
-        let mut state = self.state.lock();
+        let state = self.state.lock();
         let pairs = state.family(family).range(start, end, direction, SCAN_STEP);
         let with_segment = |(key, found)| {
             let segment = state.segment_of(&found);
@@ -298,16 +295,26 @@ impl Shared {
     fn append(&self, batch: &WriteBatch) -> Result<u64> {
         let draft = Draft::new(batch);
         let mut state = self.state.lock();
-        state.healthy()?;
-        self.add(&mut state, draft, batch)
+        self.make_room(&mut state, draft.len())?;
+        self.add_and_unlock(state, draft, batch)
     }
 
-    fn add(
+    /// Adds a batch, and then keeps the write buffer within its bound.
+    fn add_and_unlock(
         &self,
-        state: &mut MutexGuard<'_, State>,
-        mut draft: Draft<'_>,
+        mut state: MutexGuard<'_, State>,
+        draft: Draft<'_>,
         batch: &WriteBatch,
     ) -> Result<u64> {
+        let sequence = self.add(&mut state, draft, batch)?;
+        let segment = state.current().clone();
+        drop(state);
+        let written = segment.write_out_if_full();
+        written.map_err(|error| self.poison(&mut self.state.lock(), &error))?;
+        Ok(sequence)
+    }
+
+    fn add(&self, state: &mut State, mut draft: Draft<'_>, batch: &WriteBatch) -> Result<u64> {
         let spans = std::mem::take(&mut draft.spans);
         let (segment, offset) = self.write(state, Kind::Batch, draft)?;
         state.apply(batch, &spans, segment, offset);
@@ -319,17 +326,13 @@ impl Shared {
         Ok(state.sequence)
     }
 
-    /// Appends a record, rotating first if necessary, and returns its segment and offset.
+    /// Appends a record after [`Self::make_room`], and returns its segment and offset.
     fn write(
         &self,
-        state: &mut MutexGuard<'_, State>,
+        state: &mut State,
         kind: Kind,
         mut draft: Draft<'_>,
     ) -> Result<(NonZeroU32, u32)> {
-        let bytes = draft.len() as u64;
-        while state.current().is_full(bytes, self.options.segment_bytes) {
-            self.rotate(state)?;
-        }
         let segment = state.current().clone();
         let offset = u32::try_from(segment.end.load(Ordering::Relaxed));
         let offset = offset.expect("a segment is full before 4 GiB");
@@ -346,36 +349,6 @@ impl Shared {
             sequence: state.sequence,
             durable: self.group_commit.durable(),
         }
-    }
-
-    /// Durably closes the active segment and starts the next one, unless another thread did so
-    /// while this one waited.
-    fn rotate(&self, state: &mut MutexGuard<'_, State>) -> Result<()> {
-        let last = state.current().clone();
-        while state.preparing && state.spares.is_empty() {
-            self.stop_filling.store(true, Ordering::Relaxed);
-            self.spare_ready.wait(state);
-        }
-        state.healthy()?;
-        if state.current().number != last.number {
-            return Ok(());
-        }
-        state.flush_index();
-        let ended = last
-            .append(&Draft::empty().seal(self.stamp(state, Kind::End), last.salt))
-            .and_then(|()| last.sync());
-        ended.map_err(|error| self.poison(state, &error))?;
-        self.group_commit.advance_durable(state.sequence);
-        let next = match state.spares.pop_front() {
-            Some(next) => next,
-            None => self
-                .create(state.next_number(), |_| false)
-                .map_err(|error| self.poison(state, &error))?,
-        };
-        state.handles = next.handles().map_err(|error| self.poison(state, &error))?;
-        state.segments.push_back(next);
-        self.wake.notify_one();
-        Ok(())
     }
 
     /// Creates a segment with [`Segment::create`] and syncs its directory entry.
@@ -424,22 +397,13 @@ impl State {
         }
     }
 
-    fn family(&mut self, family: Family) -> &Index {
-        self.flush_index();
+    fn family(&self, family: Family) -> &Index {
         self.index
             .get(usize::from(family.0))
             .expect("the engine was opened with this column family")
     }
 
-    /// Applies the deferred index insertions.
-    fn flush_index(&mut self) {
-        for (family, key, location) in self.unindexed.drain(..) {
-            let old = self.index[usize::from(family.0)].put(&key, [&[], &[]], location);
-            count_dead(&self.segments, old);
-        }
-    }
-
-    fn lookup(&mut self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
+    fn lookup(&self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
         let found = self.family(family).get(key)?;
         let segment = self.segment_of(&found);
         Some((found, segment))
@@ -452,8 +416,7 @@ impl State {
         }
     }
 
-    fn statistics(&mut self) -> Statistics {
-        self.flush_index();
+    fn statistics(&self) -> Statistics {
         let files = self.segments.iter().chain(&self.spares);
         Statistics {
             disk_bytes: files.map(|file| file.bytes_on_disk()).sum(),
@@ -496,7 +459,7 @@ impl State {
         let mut spans = spans.iter();
         for operation in batch.operations() {
             let family = usize::from(operation.family().0);
-            let index = self.index.get(family);
+            let index = self.index.get_mut(family);
             let index = index.expect("the engine was opened with this column family");
             match operation {
                 Operation::Put(_, key, value) => {
@@ -506,26 +469,16 @@ impl State {
                         ..span
                     };
                     let location = Location { segment, span };
-                    if let Some(number) = index.number(key) {
-                        self.unindexed.push((operation.family(), number, location));
-                    } else {
-                        let old = self.index[family].put(key, value.parts(), location);
-                        count_dead(&self.segments, old);
-                    }
+                    count_dead(&self.segments, index.put(key, value.parts(), location));
                 }
                 Operation::Delete(_, key) => {
-                    self.flush_index();
-                    count_dead(&self.segments, self.index[family].delete(key));
+                    count_dead(&self.segments, index.delete(key));
                 }
                 Operation::DeleteRange(_, start, end) => {
-                    self.flush_index();
-                    for old in self.index[family].delete_range(start, end) {
+                    for old in index.delete_range(start, end) {
                         count_dead(&self.segments, Some(old));
                     }
                 }
-            }
-            if self.unindexed.len() >= UNINDEXED_MAX {
-                self.flush_index();
             }
         }
     }

@@ -242,11 +242,11 @@ impl Recovery {
         }
         let mut state = State {
             index: self.index,
-            unindexed: Vec::new(),
             segments: self.segments,
             handles: Arc::new([]),
             spares: VecDeque::new(),
             preparing: false,
+            rotating: false,
             sequence,
             marked: sequence,
             poisoned: None,

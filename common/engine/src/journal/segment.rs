@@ -16,6 +16,7 @@ use crate::{Error, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io;
 use std::num::NonZeroU32;
@@ -66,7 +67,11 @@ impl Segment {
             .write(true)
             .create_new(true)
             .open(&path)?;
-        fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+        match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+            // A sparse file also reads as zeros, but its blocks are allocated by later syncs.
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.set_len(bytes)?,
+            allocated => allocated?,
+        }
         if direct && overwrites_in_place(directory) {
             tail::zero_fill(&path, bytes, keep_filling)?;
         }
@@ -151,9 +156,15 @@ impl Segment {
     /// Appends a record, which may stay in memory until the next sync.
     pub(super) fn append(&self, record: &[&[u8]]) -> io::Result<()> {
         let end = self.end.load(Ordering::Relaxed);
-        let is_full = self.tail.lock().append(&self.file, end, record)?;
+        self.tail.lock().append(&self.file, end, record)?;
         let bytes: usize = record.iter().map(|piece| piece.len()).sum();
         self.end.store(end + bytes as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Writes the buffered records to the file if they have reached their bound.
+    pub(super) fn write_out_if_full(&self) -> io::Result<()> {
+        let is_full = self.tail.lock().is_full();
         match is_full {
             true => self.write_out(),
             false => Ok(()),

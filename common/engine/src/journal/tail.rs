@@ -12,8 +12,8 @@
 //!   [ block ][ block ][ rec|0000 ]
 //! ```
 //!
-//! Each buffer holds at most [`BUFFERED_MAX`] bytes plus one record. Zero-filling uses two more
-//! chunks of memory.
+//! Each buffer holds at most [`BUFFERED_MAX`] bytes plus one record per writer. Zero-filling uses
+//! two more chunks of memory.
 
 use crate::direct::{self, BLOCK, Buffer};
 use std::fs::File;
@@ -81,14 +81,17 @@ impl Tail {
         Ok(end)
     }
 
-    /// Appends bytes at `end`, and returns whether the buffer should be written out now.
-    pub(super) fn append(&mut self, file: &File, end: u64, pieces: &[&[u8]]) -> Result<bool> {
+    /// Appends bytes at `end`.
+    pub(super) fn append(&mut self, file: &File, end: u64, pieces: &[&[u8]]) -> Result<()> {
         let Self::Direct(buffers) = self else {
-            file.write_all_at(&pieces.concat(), end)?;
-            return Ok(false);
+            return file.write_all_at(&pieces.concat(), end);
         };
         buffers.filling.add(pieces);
-        Ok(buffers.filling.filled >= BUFFERED_MAX)
+        Ok(())
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self, Self::Direct(buffers) if buffers.filling.filled >= BUFFERED_MAX)
     }
 
     /// Swaps the buffers and returns the one to write, if there is new data. It stays readable

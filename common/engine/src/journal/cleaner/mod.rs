@@ -24,7 +24,6 @@ use super::segment::{self, Segment, corruption};
 use super::{Options, SLACK, Shared, State, recovery};
 use crate::{Error, Family, Result, WriteBatch};
 use bytes::Bytes;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -167,11 +166,13 @@ impl Shared {
         if state.healthy()?.sequence != last || state.marked == last {
             return Ok(());
         }
+        self.make_room(&mut state, Draft::empty().len())?;
+        // A marker proves nothing about records that were appended during a rotation.
+        if self.group_commit.durable() != state.sequence {
+            return Ok(());
+        }
         self.write(&mut state, Kind::SyncMarker, Draft::empty())?;
         state.marked = state.sequence;
-        // Update the live byte counts, because the cleaner checks them only once more before it
-        // sleeps.
-        state.flush_index();
         let mark = state.sequence;
         drop(state);
         self.sync(mark)
@@ -191,7 +192,7 @@ impl Shared {
                 state.should_zero_fill(),
             )
         };
-        self.prepare_with(|number| {
+        self.add_spare(&mut self.state.lock(), |number| {
             self.create(number, |_| fills && self.should_keep_filling(&mut quiet))
         })
     }
@@ -216,28 +217,6 @@ impl Shared {
         // If the current segment is full, the marker would wait for the segment being filled and
         // deadlock. A failed marker has already poisoned the journal.
         !full && self.write_sync_marker(seen).is_ok()
-    }
-
-    /// Calls `make` to prepare the segment with the next number. A writer that needs it meanwhile
-    /// waits.
-    fn prepare_with(
-        &self,
-        make: impl FnOnce(NonZeroU32) -> std::io::Result<Arc<Segment>>,
-    ) -> Result<()> {
-        let number = {
-            let mut state = self.state.lock();
-            state.healthy()?;
-            state.preparing = true;
-            self.stop_filling.store(false, Ordering::Relaxed);
-            state.next_number()
-        };
-        let made = make(number);
-        let mut state = self.state.lock();
-        state.preparing = false;
-        let done = made.map_err(|error| self.poison(&mut state, &error));
-        state.spares.extend(done.as_ref().ok().cloned());
-        self.spare_ready.notify_all();
-        done.map(drop)
     }
 
     /// Frees the space of deleted data in all but the newest segment. Also deletes all spare
@@ -333,21 +312,29 @@ impl Shared {
         self.rewrite_batch(&bytes, some)
     }
 
-    fn rewrite_batch(&self, bytes: &Bytes, pairs: Vec<(Family, Bytes, Location)>) -> Result<()> {
-        let mut state = self.state.lock();
-        state.healthy()?;
-        let mut batch = WriteBatch::new();
-        for (family, key, location) in pairs {
-            if state.family(family).location(&key) == Some(location) {
+    fn rewrite_batch(
+        &self,
+        bytes: &Bytes,
+        mut pairs: Vec<(Family, Bytes, Location)>,
+    ) -> Result<()> {
+        while !pairs.is_empty() {
+            let mut batch = WriteBatch::new();
+            for (family, key, location) in &pairs {
                 let Span { offset, length, .. } = location.span;
                 let value = offset as usize..offset as usize + length as usize;
-                batch.put(family, key, bytes.slice(value));
+                batch.put(*family, key.clone(), bytes.slice(value));
+            }
+            let draft = Draft::new(&batch);
+            let mut state = self.state.lock();
+            self.make_room(&mut state, draft.len())?;
+            pairs.retain(|(family, key, location)| {
+                state.family(*family).location(key) == Some(*location)
+            });
+            if pairs.len() == batch.operations().len() {
+                return self.add_and_unlock(state, draft, &batch).map(drop);
             }
         }
-        match batch.is_empty() {
-            true => Ok(()),
-            false => self.add(&mut state, Draft::new(&batch), &batch).map(drop),
-        }
+        Ok(())
     }
 
     /// Recycles or deletes the oldest segment, which must have no live data.
@@ -355,8 +342,6 @@ impl Shared {
         let again = {
             let mut state = self.state.lock();
             state.healthy()?;
-            // Point the index at the rewritten pairs before their old segment disappears.
-            state.flush_index();
             state.segments.pop_front();
             // New readers can no longer find the segment, but earlier ones may still hold it.
             let read = Arc::strong_count(&oldest) > 1;
@@ -364,7 +349,7 @@ impl Shared {
             !read && !large && state.spares.len() < spare_max
         };
         if again {
-            return self.prepare_with(|number| {
+            return self.add_spare(&mut self.state.lock(), |number| {
                 let (old, directory) = (oldest.path(), &self.directory);
                 let segment = Segment::recycle(old, directory, number, self.direct)?;
                 Ok(Arc::new(segment))

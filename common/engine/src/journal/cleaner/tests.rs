@@ -1,6 +1,6 @@
 //! Tests of segment cleaning, recycling and deletion.
 
-use super::super::{Journal, Keys, MARKER_DELAY, UNINDEXED_MAX};
+use super::super::{Journal, Keys, MARKER_DELAY};
 use super::*;
 use crate::{Durability, LogEngine};
 use parking_lot::MutexGuard;
@@ -310,6 +310,40 @@ fn sync_marker_does_not_deadlock_with_zero_filling() {
 }
 
 #[test]
+fn a_stalled_rotation_blocks_only_appends() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let journal = open_with(directory.path(), SMALL);
+    fill(&journal, 0..1);
+    std::thread::scope(|scope| {
+        let mut state = journal.shared.state.lock();
+        wait(&journal, &mut state, |state| !state.spares.is_empty());
+        let rotated = journal.shared.rotate(&mut state, |segment| {
+            assert!(
+                journal
+                    .shared
+                    .state
+                    .try_lock_for(Duration::from_secs(20))
+                    .is_some()
+            );
+            scope.spawn(|| journal.write(put(1), Durability::Synced).expect("a record"));
+            assert!(journal.get(Family(0), &[0]).expect("readable").is_some());
+            journal.sync().expect("earlier records become durable");
+            segment.sync()
+        });
+        rotated.expect("the next segment is active");
+    });
+    drop(journal);
+    // Recovery would not find a record that followed the end record.
+    let journal = open_with(directory.path(), SMALL);
+    assert!(
+        journal
+            .get(Family(0), &[7; 16])
+            .expect("readable")
+            .is_some()
+    );
+}
+
+#[test]
 fn recent_statistics_do_not_block_on_a_stalled_writer() {
     let directory = tempfile::tempdir().expect("a directory");
     let journal = open_with(directory.path(), SMALL);
@@ -322,7 +356,7 @@ fn recent_statistics_do_not_block_on_a_stalled_writer() {
         );
     }
     let last = journal.recent_statistics();
-    let _ends_a_segment = journal.shared.state.lock();
+    let _stalled_append = journal.shared.state.lock();
     assert_eq!(journal.recent_statistics(), last);
 }
 
@@ -336,7 +370,6 @@ fn open_numbered(directory: &Path, quiet: Duration) -> Journal {
     Journal::open(directory, options).expect("opens")
 }
 
-/// The last pair is not indexed until its segment ends or a sync marker follows it.
 #[test]
 fn dead_segments_are_retired_without_reads() {
     for (quiet, puts) in [(Duration::from_secs(3600), 3), (MARKER_DELAY, 2)] {
@@ -350,22 +383,4 @@ fn dead_segments_are_retired_without_reads() {
             state.segments.len() < puts
         });
     }
-}
-
-#[test]
-fn deferred_index_insertions_are_bounded_and_visible() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let journal = open_numbered(directory.path(), Duration::from_secs(3600));
-    let key = |number: usize| (number as u128).to_be_bytes().to_vec();
-    let mut batch = WriteBatch::new();
-    for number in 0..UNINDEXED_MAX + 2 {
-        batch.put(Family(0), key(number), vec![1]);
-    }
-    let last = key(UNINDEXED_MAX + 1);
-    batch.put(Family(0), last.clone(), vec![2]);
-    let written = journal.write(batch, Durability::Buffered);
-    written.expect("a record");
-    assert_eq!(journal.shared.state.lock().unindexed.len(), 3);
-    let found = journal.get(Family(0), &last).expect("readable");
-    assert_eq!(found.as_deref(), Some(&[2][..]));
 }
