@@ -16,8 +16,10 @@ mod tls;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use error::CliResult;
+use futures::future::LocalBoxFuture;
 use server::debug_routes::LogFilter;
 use std::process::ExitCode;
+use tokio::runtime::Builder;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -27,13 +29,15 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 ///
 /// - Transparent huge pages (`thp`) reduce TLB misses. Memtable and cache lookups access memory at
 ///   random, and in a virtual machine a page walk costs as much as the access itself.
+/// - Each arena (`narenas`) keeps huge pages of its own, so the default of four per CPU would take
+///   hundreds of megabytes on a large machine. Thread caches absorb most allocations.
 /// - Heap profiling is enabled but inactive. Sampling makes allocation slower, and it can be
 ///   activated later only if the process started with `prof:true`.
 #[allow(unsafe_code)]
 // jemalloc looks up this symbol on Linux, where it replaces `malloc`.
 #[unsafe(export_name = "malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 57] =
-    b"thp:always,prof:true,prof_active:false,lg_prof_sample:19\0";
+static ALLOCATOR_SETTINGS: &[u8; 67] =
+    b"thp:always,narenas:4,prof:true,prof_active:false,lg_prof_sample:19\0";
 
 /// A distributed key-value store that speaks TiKV's protocol.
 #[derive(Parser)]
@@ -80,10 +84,8 @@ fn main() -> ExitCode {
     let log = LogFilter::new(subscriber.reload_handle());
     subscriber.init();
     abort_on_panic();
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if matches!(cli.command, Command::Pd(_) | Command::Store(_)) {
-        runtime.worker_threads(network_threads());
-    }
+    let mut runtime = Builder::new_multi_thread();
+    let task = prepare(cli.command, log, &mut runtime);
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -91,7 +93,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(run(cli.command, log));
+    let ended = runtime.block_on(task);
     // A thread may still be blocked on standard input.
     runtime.shutdown_background();
     match ended {
@@ -103,9 +105,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the number of network threads of a server: half the cores, which leaves the rest for
-/// Raft workers, apply and reads. One per core would wake more threads than there is work for.
-fn network_threads() -> usize {
+/// Returns half the cores. One network thread per core would wake more threads than there is work
+/// for.
+fn pd_network_threads() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (cores / 2).max(1)
 }
@@ -120,19 +122,35 @@ fn abort_on_panic() {
     }));
 }
 
-async fn run(command: Command, log: LogFilter) -> CliResult {
+/// Sizes the runtime for a command, and returns the task that runs it.
+fn prepare(
+    command: Command,
+    log: LogFilter,
+    runtime: &mut Builder,
+) -> LocalBoxFuture<'static, CliResult> {
     match command {
-        Command::Pd(args) => server::pd::run(args, log).await,
-        Command::Store(args) => server::store::run(args, log).await,
-        Command::Playground(args) => server::playground::run(args).await,
-        Command::Raw(args) => commands::raw::run(args).await,
-        Command::Txn(args) => commands::txn::run(args).await,
-        Command::Ctl(args) => commands::ctl::run(args).await,
-        Command::Bench(args) => commands::bench::run(args).await,
-        Command::Completions { shell } => {
+        Command::Pd(args) => {
+            runtime.worker_threads(pd_network_threads());
+            Box::pin(server::pd::run(args, log))
+        }
+        Command::Store(args) => {
+            let config = server::store::config(&args);
+            runtime.worker_threads(
+                config
+                    .as_ref()
+                    .map_or(1, |config| config.store.network_threads),
+            );
+            Box::pin(server::store::run(args, config, log))
+        }
+        Command::Playground(args) => Box::pin(server::playground::run(args)),
+        Command::Raw(args) => Box::pin(commands::raw::run(args)),
+        Command::Txn(args) => Box::pin(commands::txn::run(args)),
+        Command::Ctl(args) => Box::pin(commands::ctl::run(args)),
+        Command::Bench(args) => Box::pin(commands::bench::run(args)),
+        Command::Completions { shell } => Box::pin(async move {
             clap_complete::generate(shell, &mut Cli::command(), "yadkv", &mut std::io::stdout());
             Ok(())
-        }
+        }),
     }
 }
 

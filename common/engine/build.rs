@@ -1,18 +1,24 @@
-//! Compiles the C++ adapters against the sources of the linked RocksDB.
+//! Compiles the C++ adapter against the sources of the linked RocksDB.
+
+#[cfg(feature = "rocks")]
+#[path = "build/prebuilt.rs"]
+mod prebuilt;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     #[cfg(feature = "rocks")]
     {
-        const ADAPTERS: [&str; 2] = [
-            "src/rocks/files/adapter.cc",
-            "src/rocks/memtable/adapter.cc",
-        ];
-        for adapter in ADAPTERS {
-            println!("cargo::rerun-if-changed={adapter}");
-        }
+        const ADAPTER: &str = "src/rocks/files/adapter.cc";
+        println!("cargo::rerun-if-changed={ADAPTER}");
         let sys = std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR");
         let sys = sys.expect("librocksdb-sys exports its source directory");
+        println!("cargo::rerun-if-env-changed=ROCKSDB_INCLUDE_DIR");
+        if let Some(include) = std::env::var_os("ROCKSDB_INCLUDE_DIR")
+            && let Err(reason) =
+                prebuilt::check(include.as_ref(), format!("{sys}/rocksdb/include").as_ref())
+        {
+            return println!("cargo::error={reason}");
+        }
         cc::Build::new()
             .cpp(true)
             .std("c++20")
@@ -23,7 +29,7 @@ fn main() {
             .flags(["-include", "cstdint"])
             .flags(["-isystem", &format!("{sys}/rocksdb")])
             .flags(["-isystem", &format!("{sys}/rocksdb/include")])
-            .files(ADAPTERS)
+            .file(ADAPTER)
             .compile("yadkv-adapters");
     }
 }

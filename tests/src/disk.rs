@@ -45,11 +45,20 @@ impl Disk {
 
     /// Mounts an ext4 image on a loop device. Unlike a tmpfs, it can be frozen.
     pub fn in_file(mount_point: PathBuf, mebibytes: u64) -> Self {
+        Self::formatted("mkfs.ext4", mount_point, mebibytes)
+    }
+
+    /// Mounts an ext3 image, which does not support `fallocate`.
+    pub fn without_fallocate(mount_point: PathBuf, mebibytes: u64) -> Self {
+        Self::formatted("mkfs.ext3", mount_point, mebibytes)
+    }
+
+    fn formatted(mkfs: &str, mount_point: PathBuf, mebibytes: u64) -> Self {
         fs::create_dir_all(&mount_point).expect("a folder");
         let image = mount_point.with_extension("image");
         let file = File::create(&image).expect("a file");
         file.set_len(mebibytes << 20).expect("space for the disk");
-        run("mkfs.ext4", &["-q", text(&image)]);
+        run(mkfs, &["-q", text(&image)]);
         run("mount", &["-o", "loop", text(&image), text(&mount_point)]);
         Self { mount_point }
     }

@@ -24,6 +24,7 @@ pub mod regions;
 pub mod repair;
 pub mod scatter;
 pub mod shared_cluster;
+pub mod stall;
 pub mod tools;
 
 use certificates::Certificates;
@@ -135,6 +136,19 @@ pub fn txn_split_key(key: &str) -> String {
     boundary.escape_ascii().to_string()
 }
 
+/// Returns `bytes` incompressible bytes that depend only on `number`.
+pub fn random_value(number: u64, bytes: usize) -> Vec<u8> {
+    let (mut value, mut state) = (Vec::with_capacity(bytes + 8), number);
+    while value.len() < bytes {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        value.extend_from_slice(&(state ^ (state >> 32)).to_le_bytes());
+    }
+    value.truncate(bytes);
+    value
+}
+
 /// Returns this process's random seed, from the `SEED` environment variable or else from the clock.
 pub fn seed() -> u64 {
     static CHOSEN: OnceLock<u64> = OnceLock::new();
@@ -220,6 +234,20 @@ impl Process {
     pub fn data(&self) -> &Path {
         // KIND --addr ADDRESS --data-dir FOLDER …
         Path::new(&self.args[4])
+    }
+
+    /// Returns the sizes and paths of the SST files, in ascending order.
+    pub fn sst_files(&self) -> Vec<(u64, PathBuf)> {
+        let entries = self.data().join("kv").read_dir().expect("a database");
+        let mut files: Vec<_> = entries
+            .flatten()
+            .map(|entry| entry.path())
+            .filter(|path| path.extension().is_some_and(|kind| kind == "sst"))
+            // A compaction may have deleted the file by now.
+            .filter_map(|path| Some((path.metadata().ok()?.len(), path)))
+            .collect();
+        files.sort();
+        files
     }
 
     pub fn start(&mut self) {

@@ -26,7 +26,7 @@ fn check(cluster: &Cluster, region: &[&str]) -> (Vec<Value>, bool, String) {
 /// Writes a pair directly into the engine of a stopped store.
 fn diverge(data: &Path, key: &str) {
     let families = FAMILIES.map(FamilyOptions::new).into();
-    let options = Options::new(families, BlockCache::new(1 << 20)).without_wal();
+    let options = Options::new(families, BlockCache::new(1 << 20));
     let engine = Rocks::open(data.join("kv"), &options).unwrap();
     let mut batch = WriteBatch::new();
     batch.put(RAW, key.to_owned(), RawValue::encode(b"from nowhere", None));

@@ -283,13 +283,13 @@ fn policies(process: Option<u32>) -> BTreeMap<u32, usize> {
 }
 
 #[test]
-fn store_threads_use_sched_batch_unless_disabled() {
+fn store_threads_use_sched_batch_only_on_request() {
     const BATCH: u32 = 3;
     // Servers inherit the test's policy.
     let usual = policies(Some(std::process::id()));
     let usual = *usual.keys().next().unwrap();
-    let wanted = Cluster::start(&[]);
-    let unwanted = Cluster::start(&["store.batch_threads=false"]);
+    let wanted = Cluster::start(&["store.batch_threads=true"]);
+    let unwanted = Cluster::start(&[]);
     for (cluster, expected) in [(&wanted, BATCH), (&unwanted, usual)] {
         for store in &cluster.stores {
             let found = policies(store.id());

@@ -8,7 +8,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::{Cluster, eventually};
+use yadkv_tests::{Cluster, Process, eventually, random_value};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const KEYS: u64 = 2000;
@@ -25,16 +25,8 @@ fn key(number: u64) -> String {
     format!("key{number:06}")
 }
 
-/// Returns an incompressible value.
 fn value(number: u64) -> Vec<u8> {
-    let mut state = number + 1;
-    let mut next = || {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (state >> 56) as u8
-    };
-    (0..512).map(|_| next()).collect()
+    random_value(number, 512)
 }
 
 async fn fill(raw: &RawClient) {
@@ -74,14 +66,11 @@ fn run_operator(cluster: &Cluster, args: &[&str]) {
 
 /// Returns the SST file that the snapshot ingested. There must be only one: a second would shadow
 /// the first and be in level 0, from which files cannot be deleted.
-fn sst_file(data: &Path) -> PathBuf {
-    let entries = std::fs::read_dir(data.join("kv")).unwrap();
-    let paths = entries.map(|entry| entry.unwrap().path());
-    let tables = paths.filter(|path| path.extension().is_some_and(|kind| kind == "sst"));
-    let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > KEYS * 512);
-    let mut large: Vec<_> = tables.filter(is_large).collect();
+fn sst_file(store: &Process) -> PathBuf {
+    let mut large = store.sst_files();
+    large.retain(|(bytes, _)| *bytes > KEYS * 512);
     assert_eq!(large.len(), 1, "expected one snapshot: {large:?}");
-    large.remove(0)
+    large.remove(0).1
 }
 
 fn flip(path: &Path) {
@@ -102,7 +91,7 @@ fn corrupt(cluster: &Cluster, place: usize) -> PathBuf {
         region(cluster)["id"].to_string(),
         cluster.store_id(place).to_string(),
     );
-    let sst_file = sst_file(cluster.stores[place].data());
+    let sst_file = sst_file(&cluster.stores[place]);
     flip(&sst_file);
     // The store may lead only briefly, but the later consistency check reads all its data.
     run_operator(cluster, &["transfer-leader", &id, &store]);

@@ -223,3 +223,18 @@ async fn random_bit_flips() {
     recorder.stop().await;
     injector.wait_until_healthy(&cluster);
 }
+
+#[test]
+fn a_disk_that_lacks_fallocate_holds_a_store() {
+    let mut cluster = cluster(|folder| Disk::without_fallocate(folder.to_owned(), 600));
+    let probe = std::fs::File::create(cluster.stores[STORE].data().join("probe")).unwrap();
+    let allocated = rustix::fs::fallocate(&probe, rustix::fs::FallocateFlags::empty(), 0, 4096);
+    assert_eq!(allocated, Err(rustix::io::Errno::OPNOTSUPP));
+    // Every quorum now includes that store.
+    cluster.stores[0].kill();
+    let pd = cluster.pd();
+    cluster.run(&["raw", "--pd", &pd, "put", "key", "value"]);
+    cluster.stores[STORE].kill();
+    cluster.stores[STORE].start();
+    assert_eq!(cluster.run(&["raw", "--pd", &pd, "get", "key"]), "value\n");
+}

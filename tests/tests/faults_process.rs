@@ -9,20 +9,18 @@ use std::time::{Duration, Instant};
 use yadkv_client::{Client, Options};
 use yadkv_tests::random_faults::{Fault, FaultInjector};
 use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, Setup, eventually, presplit_setting, seed};
+use yadkv_tests::{Cluster, Setup, presplit_setting, seed};
 
 const CLIENTS: usize = 16;
 const FAULT_DURATION: Duration = Duration::from_secs(12);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Injects one kind of fault repeatedly. The worker count is explicit because its default depends
-/// on the machine: a single worker reads Raft connections itself, while with several the runtime
-/// does.
-async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
+/// on the machine.
+async fn run_with_faults(fault: Fault, workers: u8) {
     let settings = [
         &*presplit_setting(8),
         &*format!("store.workers={workers}"),
-        &*format!("region.thrifty_from={}", u8::from(is_thrifty)),
+        &*format!("store.apply_threads={workers}"),
         "schedule.interval=200ms",
         // PD truncates its log early, so that lagging members need snapshots.
         "log.keep_entries=16",
@@ -51,36 +49,32 @@ async fn run_with_faults(fault: Fault, workers: u8, is_thrifty: bool) {
     }
     recorder.wait_for_progress(1000, "afterwards");
     println!("{:?}", injector.done);
-    eventually("thrifty replication follows its setting", TIMEOUT, || {
-        let deferred = cluster.metric("yadkv_store_raft_put_off_proposals_total")?;
-        ((deferred > 0.0) == is_thrifty).then_some(())
-    });
     recorder.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_kills() {
-    run_with_faults(Fault::Kill, 1, true).await;
+    run_with_faults(Fault::Kill, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_kills_with_several_workers() {
-    run_with_faults(Fault::Kill, 3, false).await;
+    run_with_faults(Fault::Kill, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_pauses() {
-    run_with_faults(Fault::Pause, 1, true).await;
+    run_with_faults(Fault::Pause, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_pauses_with_several_workers() {
-    run_with_faults(Fault::Pause, 3, true).await;
+    run_with_faults(Fault::Pause, 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_clock_jumps() {
-    run_with_faults(Fault::ClockJump, 1, false).await;
+    run_with_faults(Fault::ClockJump, 1).await;
 }
 
 /// RocksDB keeps every SST file open, and shells often set a soft limit of 1024 files.

@@ -7,7 +7,7 @@
 //! store, with the same [`EngineSizes`].
 //!
 //! Clients wait once [`QUEUE`] requests are queued. The target runs inside the load generator, so
-//! its CPU time counts as the client's, and unlike a store it does not use `SCHED_BATCH`.
+//! its CPU time counts as the client's.
 
 use super::process::failed;
 use super::{CallResult, Target};
@@ -30,9 +30,6 @@ use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
 const NAME: &str = "floor";
 const REPLICAS: usize = 3;
 const FAMILY: Family = Family(0);
-/// RocksDB's background threads are shared by the process, and a quarter of them flush. This gives
-/// each replica one flush thread, as in a store.
-const BACKGROUND_JOBS: u16 = 4 * REPLICAS as u16;
 const QUEUE: usize = 4096;
 /// The maximum number of requests per batch.
 const BATCH_REQUESTS_MAX: usize = 256;
@@ -143,11 +140,11 @@ impl Replica {
             marker_delay: MARKER_DELAY,
         };
         let families = vec![FamilyOptions::new("data")];
-        let mut data =
-            Options::new(families, BlockCache::new(engine_sizes.cache_bytes)).without_wal();
+        let mut data = Options::new(families, BlockCache::new(engine_sizes.cache_bytes));
         data.write_buffer_bytes = engine_sizes.memtable_bytes;
         data.background_rate = engine_sizes.background_rate;
-        data.background_jobs = BACKGROUND_JOBS;
+        // The replicas share this process's thread pools.
+        (data.compaction_threads, data.flush_threads) = (2 * REPLICAS, REPLICAS);
         std::fs::create_dir_all(folder)
             .map_err(|error| yadkv_engine::Error::Read(error.to_string()))?;
         Ok(Self {

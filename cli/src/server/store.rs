@@ -20,13 +20,12 @@ const RESTARTS: &str = "YADKV_RESTARTS";
 /// More restarts than this indicate a problem that restarting does not solve.
 const RESTARTS_MAX: u32 = 8;
 
-pub(crate) async fn run(args: ServerArgs, log: LogFilter) -> CliResult {
+pub(crate) async fn run(args: ServerArgs, config: CliResult<Config>, log: LogFilter) -> CliResult {
     if args.print_default_config {
         let settings = toml::to_string_pretty(&Config::default()).context("default settings")?;
         return print_line(settings.trim_end());
     }
-    let config = config(&args)?;
-    config.validate().context("settings")?;
+    let config = config?;
     if config.store.batch_threads
         && let Err(error) = scheduling::batch()
     {
@@ -93,7 +92,8 @@ fn restart(count: u32) -> std::io::Error {
         .exec()
 }
 
-fn config(args: &ServerArgs) -> CliResult<Config> {
+/// Loads and validates the settings.
+pub(crate) fn config(args: &ServerArgs) -> CliResult<Config> {
     let table = settings::table(args.config.as_deref(), &args.set)?;
     let mut config: Config = table.try_into().context("settings")?;
     if let Some(addr) = &args.addr {
@@ -109,5 +109,6 @@ fn config(args: &ServerArgs) -> CliResult<Config> {
             .collect();
     }
     args.tls.set(&mut config.tls);
+    config.validate().context("settings")?;
     Ok(config)
 }

@@ -10,7 +10,6 @@ use raft::eraftpb::Entry;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use yadkv_engine::prefetch;
 use yadkv_proto::id::Index;
 
 const ENTRY_OVERHEAD_BYTES: usize = 96;
@@ -87,14 +86,6 @@ impl EntryCache {
         if self.expected > 0 {
             let bytes = std::mem::take(&mut self.expected);
             self.budget.expected.fetch_sub(bytes, Ordering::Relaxed);
-        }
-    }
-
-    /// See [`crate::Node::prefetch`]. A leader reads its last entry when it commits.
-    pub(crate) fn prefetch(&self, leads: bool) {
-        prefetch::queue_back(&self.entries);
-        if let Some(last) = self.entries.back().filter(|_| leads) {
-            prefetch::for_write(last);
         }
     }
 

@@ -7,6 +7,7 @@
 //! | `state` | `00` | store format: `01` |
 //! | `state` | `01` group:8 `01` | hard state: `01` peer:8 term:8 vote:8 commit:8 |
 //! | `state` | `01` group:8 `02` | truncated state: `01` index:8 term:8 |
+//! | `state` | `01` group:8 `03` | origin, if a split created the group: `01` parent:8 index:8 |
 //! | `log` | group:8 index:8 | entry: `01`, then `yadkvpb.LogEntry` in protobuf |
 //!
 //! The first byte of a value is its format version. The hard state includes the peer id, so that a
@@ -36,6 +37,7 @@ pub(crate) const FORMAT: u8 = 1;
 const GROUP: u8 = 1;
 const HARD_STATE: u8 = 1;
 const TRUNCATED: u8 = 2;
+const ORIGIN: u8 = 3;
 /// Format of hard state, truncated and entry records.
 const RECORD: u8 = 1;
 /// The protobuf tag of `LogEntry::data`: field 4, length-delimited.
@@ -65,6 +67,17 @@ pub(crate) struct HardState {
 pub(crate) struct Truncated {
     pub(crate) index: Index,
     pub(crate) term: Term,
+}
+
+/// The split entry that created a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    pub parent: RegionId,
+    pub index: Index,
+}
+
+pub(crate) fn origin_key(group: RegionId) -> Bytes {
+    state_key(group, ORIGIN)
 }
 
 pub(crate) fn hard_state_key(group: RegionId) -> Bytes {
@@ -125,6 +138,18 @@ pub(crate) fn decode_truncated(value: &[u8]) -> Result<Truncated, Malformed> {
     Ok(Truncated {
         index: Index(index),
         term: Term(term),
+    })
+}
+
+pub(crate) fn encode_origin(origin: Origin) -> Bytes {
+    record(&[origin.parent.0, origin.index.0])
+}
+
+pub(crate) fn decode_origin(value: &[u8]) -> Result<Origin, Malformed> {
+    let [parent, index] = numbers(value)?;
+    Ok(Origin {
+        parent: RegionId(parent),
+        index: Index(index),
     })
 }
 
@@ -199,6 +224,7 @@ mod tests {
 
     #[test]
     fn golden_keys() {
+        assert_eq!(hex(&origin_key(RegionId(2))), "01000000000000000203");
         assert_eq!(hex(&hard_state_key(RegionId(2))), "01000000000000000201");
         assert_eq!(hex(&truncated_key(RegionId(2))), "01000000000000000202");
         assert_eq!(
@@ -229,6 +255,13 @@ mod tests {
         let bytes = encode_truncated(&truncated);
         assert_eq!(hex(&bytes), "0100000000000000050000000000000005");
         assert_eq!(decode_truncated(&bytes), Ok(truncated));
+        let origin = Origin {
+            parent: RegionId(2),
+            index: Index(9),
+        };
+        let bytes = encode_origin(origin);
+        assert_eq!(hex(&bytes), "0100000000000000020000000000000009");
+        assert_eq!(decode_origin(&bytes), Ok(origin));
 
         let entry = LogEntry {
             kind: 0,

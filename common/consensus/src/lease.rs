@@ -18,7 +18,6 @@
 
 use std::collections::VecDeque;
 use std::time::Duration;
-use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::Moment;
 
@@ -113,13 +112,6 @@ impl Lease {
     pub(crate) fn revoke(&mut self) {
         if let Some(leader) = &mut self.leader {
             leader.revoked = true;
-        }
-    }
-
-    /// See [`crate::Node::prefetch`].
-    pub(crate) fn prefetch(&self) {
-        if let Some(leader) = &self.leader {
-            prefetch::queue_ends(&leader.proposals);
         }
     }
 

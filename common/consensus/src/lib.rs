@@ -56,7 +56,7 @@ pub use chunk::{ChunkDecoder, ChunkEncoder, ChunkError};
 pub use config::{Config, ConfigError};
 pub use election::Start;
 pub use error::{OpenError, ProposeError, ReadError, StepError, TransferError};
-pub use layout::FAMILIES;
+pub use layout::{FAMILIES, Origin};
 pub use log_store::{FIRST_INDEX, FIRST_TERM, LogStore};
 pub use membership::{ConfChange, MemberChange, Members};
 pub use message::{

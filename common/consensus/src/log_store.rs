@@ -9,7 +9,7 @@
 
 use crate::entry_cache::Budget;
 use crate::error::OpenError;
-use crate::layout::{self, HardState, Malformed, Truncated};
+use crate::layout::{self, HardState, Malformed, Origin, Truncated};
 use crate::planted::{self, Planted};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -125,6 +125,25 @@ impl LogStore {
         Ok(true)
     }
 
+    /// Adds the record of the split that created a group to `batch`.
+    pub fn set_origin(&self, group: RegionId, origin: Origin, batch: &mut WriteBatch) {
+        batch.put(
+            layout::STATE,
+            layout::origin_key(group),
+            layout::encode_origin(origin),
+        );
+    }
+
+    /// Returns the split that created a group, if one is recorded.
+    pub fn origin(&self, group: RegionId) -> Result<Option<Origin>, OpenError> {
+        let found = self.engine.get(layout::STATE, &layout::origin_key(group))?;
+        let decoded = found.as_deref().map(layout::decode_origin).transpose();
+        decoded.map_err(|error| OpenError::Corrupt {
+            group,
+            reason: format!("origin: {error}"),
+        })
+    }
+
     /// Resets the log to start after a snapshot at (`index`, `term`).
     ///
     /// The same peer keeps its term and vote, whereas an earlier peer's state is discarded. This is
@@ -168,6 +187,7 @@ impl LogStore {
         self.delete_log(group, batch);
         batch.delete(layout::STATE, layout::hard_state_key(group));
         batch.delete(layout::STATE, layout::truncated_key(group));
+        batch.delete(layout::STATE, layout::origin_key(group));
     }
 
     /// Returns the peer that owns a group's log. An uninitialized peer has none, even if it has

@@ -73,7 +73,7 @@ pub struct Ready {
     pub role: Option<RoleChange>,
     /// True if the batch must be synced before [`crate::Node::persisted`].
     pub must_sync: bool,
-    pub(crate) number: ReadyNumber,
+    pub(crate) raft: raft::Ready,
     /// True if the round has writes, or messages that wait for earlier rounds.
     pub(crate) is_pending: bool,
 }

@@ -201,11 +201,6 @@ impl GroupLog {
         self.cache.expect(bytes);
     }
 
-    /// See [`crate::Node::prefetch`].
-    pub(crate) fn prefetch(&self, leads: bool) {
-        self.cache.prefetch(leads);
-    }
-
     /// Evicts the cached entries up to `index`.
     pub(crate) fn release(&mut self, index: Index) {
         self.cache.release(index);

@@ -7,9 +7,7 @@ use harness::{Cluster, kind_number, parse_change};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_consensus::{
-    Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Role, Start,
-};
+use yadkv_consensus::{Config, FAMILIES, FIRST_INDEX, FIRST_TERM, LogStore, Members, Node, Start};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{PeerId, RegionId};
@@ -231,44 +229,4 @@ fn a_read_whose_heartbeats_were_lost_gets_others() {
     cluster.work(1);
     cluster.network.clear();
     assert!(sends_heartbeats(&mut cluster, 3));
-}
-
-/// Ticks node 3 without leader contact. Returns the number of cheap ticks, and the tick at which it
-/// campaigns.
-fn ticks_alone(may_count: bool) -> (usize, usize) {
-    let mut cluster = with_leader(0);
-    put(&mut cluster, 1);
-    let mut counted = 0;
-    let campaigns = |_| {
-        cluster.advance(100);
-        let now = cluster.now;
-        let node = cluster.node(3);
-        match may_count && node.count_tick() {
-            true => counted += 1,
-            false => node.tick(now),
-        }
-        node.role() != Role::Follower
-    };
-    let at = (0..100).position(campaigns).expect("it campaigns");
-    (counted, at)
-}
-
-#[test]
-fn cheap_ticks_do_not_delay_an_election() {
-    let (_, at) = ticks_alone(false);
-    assert_eq!(ticks_alone(true), (3, at));
-}
-
-#[test]
-fn leaders_and_reading_followers_need_full_ticks() {
-    let mut cluster = with_leader(0);
-    put(&mut cluster, 1);
-    let now = cluster.now;
-    cluster.node(3).read_index(now).unwrap();
-    let counts = [2, 3].map(|id| cluster.node(id).count_tick());
-    assert_eq!(counts, [true, false]);
-    for _ in 0..20 {
-        assert!(!cluster.node(1).count_tick());
-        cluster.tick_all();
-    }
 }

@@ -21,7 +21,6 @@ mod direct;
 pub mod ingest;
 pub mod journal;
 pub mod memory;
-pub mod prefetch;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod row_cache;
@@ -40,8 +39,7 @@ pub struct Family(pub u8);
 /// The durability of a write when the call returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// The write may be lost in a power failure or, if the engine has no WAL, when the process
-    /// exits.
+    /// The write may be lost in a crash.
     Buffered,
     /// The write and all earlier writes are on disk.
     Synced,

@@ -3,7 +3,7 @@
 //!
 //! # Crashes
 //!
-//! The engine models the crash guarantees of ext4 and RocksDB's WAL. A write is applied to
+//! The engine models the crash guarantees of the journal and RocksDB. A write is applied to
 //! `visible` and appended to `unsynced`. A sync copies `visible` to `durable`, which takes O(1)
 //! with persistent maps, and clears `unsynced`. Replaying `unsynced` on `durable` always yields
 //! `visible`.

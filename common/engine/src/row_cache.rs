@@ -20,7 +20,6 @@
 //! evicted first, using the `quick_cache` implementation of "CLOCK-Pro: an effective improvement of
 //! the CLOCK replacement" (Jiang, Chen and Zhang, USENIX 2005).
 
-use crate::prefetch;
 use crate::{
     ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Family, Ingest,
     IngestWriter, LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
@@ -39,8 +38,6 @@ pub const SHARDS: usize = u64::BITS as usize;
 pub const VALUE_BYTES_MAX: usize = 16 << 10;
 /// The largest value that shares an allocation with its key.
 const INLINE_BYTES_MAX: usize = 4 << 10;
-/// The length to prefetch on a hit. The hardware prefetcher handles the rest.
-const PREFETCHED_BYTES: usize = 1 << 10;
 /// The approximate overhead of a row beyond its key and value.
 const ROW_BYTES: usize = 128;
 
@@ -229,9 +226,6 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         let shard = &self.shards[number];
         let rows = shard.rows.read();
         if let Some(value) = rows.cache.get(row) {
-            // The value loads while the other gets in the frame are looked up. Their responses are
-            // encoded together.
-            prefetch::for_read(&value[..value.len().min(PREFETCHED_BYTES)]);
             shard.hits.fetch_add(1, Ordering::Relaxed);
             return Ok(value.clone());
         }

@@ -19,7 +19,6 @@ fn options() -> Options {
     let mut families: Vec<_> = ["a", "b"].map(FamilyOptions::new).into();
     // Disable compression so that file offsets are predictable and every flipped byte matters.
     families[0].compression = Compression::None;
-    families[0].lazy_sort = true;
     Options::new(families, BlockCache::new(1 << 20))
 }
 
@@ -28,8 +27,8 @@ const KILLED_DIRECTORY: &str = "YADKV_TEST_KILLED_DIRECTORY";
 /// The last batch that the child process syncs.
 const SYNCED: usize = 100;
 
-fn unlogged() -> Options {
-    let mut options = options().without_wal();
+fn small_memtables() -> Options {
+    let mut options = options();
     options.write_buffer_bytes = 4 << 20;
     options
 }
@@ -54,12 +53,9 @@ fn put(number: usize, size: usize) -> WriteBatch {
 
 fn fill(engine: &Rocks, numbers: std::ops::Range<usize>) {
     for number in numbers {
-        let durability = if number % 10 == 0 {
-            Durability::Synced
-        } else {
-            Durability::Buffered
-        };
-        engine.write(put(number, 100), durability).unwrap();
+        engine
+            .write(put(number, 100), Durability::Buffered)
+            .unwrap();
     }
 }
 
@@ -111,37 +107,6 @@ fn open_corruption(directory: &Path, options: &Options) -> (String, String) {
 }
 
 #[test]
-fn a_killed_process_leaves_a_prefix() {
-    let directory = tempfile::tempdir().unwrap();
-    let engine = Rocks::open(directory.path(), &options().verified()).unwrap();
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            // Write less than one memtable. A copy taken during a flush would not be a valid crash
-            // state.
-            for number in 0..3000 {
-                let durability = if number % 8 == 0 {
-                    Durability::Synced
-                } else {
-                    Durability::Buffered
-                };
-                engine.write(put(number, 3000), durability).unwrap();
-            }
-        });
-        let mut before = 0;
-        for _ in 0..10 {
-            // Copying during writes tears the end of the WAL, as a kill would.
-            let copy = copy(directory.path());
-            let left = Rocks::open(copy.path(), &options().verified()).unwrap();
-            let found = count(&left, A);
-            assert_eq!(found, count(&left, Family(1)), "a torn batch");
-            assert!(found >= before);
-            before = found;
-        }
-        assert!(before > 0);
-    });
-}
-
-#[test]
 fn error_names_a_locked_directory() {
     let directory = tempfile::tempdir().unwrap();
     let _engine = Rocks::open(directory.path(), &options()).unwrap();
@@ -158,49 +123,14 @@ fn error_names_a_locked_directory() {
     }
 }
 
-#[test]
-fn a_torn_tail_of_the_log_is_dropped() {
-    let directory = tempfile::tempdir().unwrap();
-    fill(&Rocks::open(directory.path(), &options()).unwrap(), 0..100);
-    let log = file(directory.path(), ".log");
-    let length = log.metadata().unwrap().len();
-    std::fs::File::options()
-        .write(true)
-        .open(&log)
-        .unwrap()
-        .set_len(length - 5)
-        .unwrap();
-    let engine = Rocks::open(directory.path(), &options().verified()).unwrap();
-    assert_eq!(count(&engine, A), 99);
-}
-
-#[test]
-fn corrupt_wal_is_reported_with_file_and_offset() {
-    let directory = tempfile::tempdir().unwrap();
-    fill(&Rocks::open(directory.path(), &options()).unwrap(), 0..100);
-    let length = file(directory.path(), ".log").metadata().unwrap().len() as usize;
-    // All records have the same length, so the last header is one record before the end.
-    let record = length / 100;
-    for at in [4, 300, length / 2, length - record + 4, length - 1] {
-        let copy = copy(directory.path());
-        let log = file(copy.path(), ".log");
-        flip(&log, at);
-        let (place, _) = open_corruption(copy.path(), &options().verified());
-        let (named, offset) = place.split_once(" offset ").unwrap();
-        assert_eq!(named, log.display().to_string());
-        let offset: usize = offset.parse().unwrap();
-        assert!(offset <= at && at < offset + record + 7, "{at}: {place}");
-    }
-}
-
-/// The child process of [`a_killed_process_without_a_log_leaves_a_prefix`].
+/// The child process of [`a_killed_process_leaves_a_prefix`].
 #[test]
 #[ignore = "runs until it is killed"]
-fn write_without_a_log_until_killed() {
+fn write_until_killed() {
     let Ok(directory) = std::env::var(KILLED_DIRECTORY) else {
         return;
     };
-    let engine = Rocks::open(directory, &unlogged()).unwrap();
+    let engine = Rocks::open(directory, &small_memtables()).unwrap();
     for number in 0..1_000_000 {
         let mut batch = put(number, 10);
         batch.put(A, key(number), vec![number as u8; 3000]);
@@ -225,11 +155,11 @@ impl Drop for KillOnDrop {
 /// The first column family fills its memtables much faster than the second. Without atomic flushes,
 /// a kill would leave them inconsistent.
 #[test]
-fn a_killed_process_without_a_log_leaves_a_prefix() {
+fn a_killed_process_leaves_a_prefix() {
     for _ in 0..3 {
         let directory = tempfile::tempdir().unwrap();
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "write_without_a_log_until_killed"])
+            .args(["--exact", "write_until_killed"])
             .args(["--ignored", "--nocapture"])
             .env(KILLED_DIRECTORY, directory.path())
             .stdout(Stdio::piped())
@@ -246,7 +176,7 @@ fn a_killed_process_without_a_log_leaves_a_prefix() {
             std::thread::yield_now();
         }
         drop(child);
-        let left = Rocks::open(directory.path(), &unlogged()).unwrap();
+        let left = Rocks::open(directory.path(), &small_memtables()).unwrap();
         let found = count(&left, A);
         assert_eq!(found, count(&left, Family(1)), "a torn flush");
         assert!(found > SYNCED, "{found}");
@@ -254,13 +184,14 @@ fn a_killed_process_without_a_log_leaves_a_prefix() {
 }
 
 #[test]
-fn synced_write_without_a_wal_flushes() {
+fn synced_write_flushes() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Rocks::open(directory.path(), &unlogged()).unwrap();
-    fill(&engine, 0..11);
+    let engine = Rocks::open(directory.path(), &small_memtables()).unwrap();
+    fill(&engine, 0..10);
+    engine.write(put(10, 100), Durability::Synced).unwrap();
     engine.write(put(11, 100), Durability::Buffered).unwrap();
     let copied = copy(directory.path());
-    let left = Rocks::open(copied.path(), &unlogged()).unwrap();
+    let left = Rocks::open(copied.path(), &small_memtables()).unwrap();
     assert_eq!(count(&left, A), 11);
     let durable = |number| engine.get_durable(A, key(number).as_bytes()).unwrap();
     assert_eq!(durable(10), Some(vec![10; 100].into()));
@@ -268,7 +199,7 @@ fn synced_write_without_a_wal_flushes() {
     engine.write(WriteBatch::new(), Durability::Synced).unwrap();
     assert_eq!(durable(11), Some(vec![11; 100].into()));
     let copied = copy(directory.path());
-    let left = Rocks::open(copied.path(), &unlogged()).unwrap();
+    let left = Rocks::open(copied.path(), &small_memtables()).unwrap();
     assert_eq!(count(&left, A), 12);
 }
 
@@ -289,14 +220,7 @@ fn corrupt_sst_block_is_never_served() {
     let table = &tables[0];
     flip(table, 40_000);
 
-    // With verification, opening fails.
-    let (place, reason) = open_corruption(directory.path(), &options().verified());
-    assert!(
-        place.starts_with(&format!("{} offset ", table.display())),
-        "{place}: {reason}"
-    );
-
-    // Without it, only reads of the corrupt block fail.
+    // Only reads of the corrupt block fail.
     let engine = Rocks::open(directory.path(), &options()).unwrap();
     let mut damaged = 0;
     // The file may belong to either column family.
@@ -306,8 +230,11 @@ fn corrupt_sst_block_is_never_served() {
         match engine.get(family, key(number).as_bytes()) {
             Ok(Some(value)) => assert_eq!(value, vec![number as u8; 100]),
             Ok(None) => panic!("{number} vanished"),
-            Err(Error::Corrupt { place: named, .. }) => {
-                assert_eq!(named, place);
+            Err(Error::Corrupt { place, .. }) => {
+                assert!(
+                    place.starts_with(&format!("{} offset ", table.display())),
+                    "{place}"
+                );
                 damaged += 1;
             }
             Err(other) => panic!("{other}"),
@@ -397,21 +324,6 @@ fn failed_write_poisons_the_engine() {
     assert!(matches!(engine.sync(), Err(Error::Poisoned(_))));
 }
 
-#[test]
-fn compaction_applies_the_filter() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut options = options();
-    options.families[0].compaction_filter = Some(Arc::new(|found, _| found < key(50).as_bytes()));
-    let engine = Rocks::open(directory.path(), &options).unwrap();
-    fill(&engine, 0..100);
-    engine.flush().unwrap();
-    engine.compact();
-    assert_eq!(engine.get(A, key(49).as_bytes()).unwrap(), None);
-    assert!(engine.get(A, key(50).as_bytes()).unwrap().is_some());
-    assert!(engine.get(Family(1), key(49).as_bytes()).unwrap().is_some());
-    assert!(engine.statistics().disk_bytes > 0);
-}
-
 /// Many small keys produce an SST file with a large index and filter. Both must be partitioned so
 /// that the bytes read per lookup do not grow with the file.
 #[test]
@@ -495,7 +407,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
     {
-        let engine = Rocks::open(&path, &unlogged()).unwrap();
+        let engine = Rocks::open(&path, &small_memtables()).unwrap();
         fill(&engine, 0..100);
         engine.flush().unwrap();
         engine.compact();
@@ -505,7 +417,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
     flip(&table, 200);
     let name = table.file_name().unwrap().to_str().unwrap().to_owned();
     {
-        let engine = Rocks::open(&path, &unlogged()).unwrap();
+        let engine = Rocks::open(&path, &small_memtables()).unwrap();
         let fails = |key: &String| match engine.get(A, key.as_bytes()) {
             Err(Error::Corrupt { .. }) => true,
             other => other.unwrap().is_none(),
@@ -521,7 +433,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
     }
     // After a restart, the file is known to be corrupt before any read, and compactions stay
     // disabled.
-    let engine = Rocks::open(&path, &unlogged()).unwrap();
+    let engine = Rocks::open(&path, &small_memtables()).unwrap();
     let file = engine.corrupt_files().unwrap().remove(0);
     for round in 0..8 {
         engine
@@ -535,7 +447,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
     assert!(engine.get(Family(1), &file.first).unwrap().is_some());
     assert!(engine.get(A, key(203).as_bytes()).unwrap().is_some());
     drop(engine);
-    let engine = Rocks::open(&path, &unlogged()).unwrap();
+    let engine = Rocks::open(&path, &small_memtables()).unwrap();
     assert_eq!(engine.corrupt_files().unwrap(), []);
     engine.compact();
     assert!(engine.get(A, key(207).as_bytes()).unwrap().is_some());
@@ -555,8 +467,9 @@ fn ingested_files_are_placed_below_level_0() {
     use yadkv_engine::Ingest;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("kv");
-    let engine = Rocks::open(&path, &unlogged()).unwrap();
+    let engine = Rocks::open(&path, &small_memtables()).unwrap();
     fill(&engine, 500..600);
+    engine.flush().unwrap();
     let mut stage = engine.stage("set").unwrap();
     for number in 0..400 {
         stage.put(A, key(number).as_bytes(), &[7; 100]).unwrap();
@@ -567,7 +480,7 @@ fn ingested_files_are_placed_below_level_0() {
     let table = largest_table(&path);
     flip(&table, 2000);
     drop(engine);
-    let engine = Rocks::open(&path, &unlogged()).unwrap();
+    let engine = Rocks::open(&path, &small_memtables()).unwrap();
     let detected = (0..400).any(|number| engine.get(A, key(number).as_bytes()).is_err());
     assert!(detected);
     let file = engine.corrupt_files().unwrap().remove(0);
@@ -577,7 +490,7 @@ fn ingested_files_are_placed_below_level_0() {
 #[test]
 fn range_size_is_estimated_from_sst_metadata() {
     let directory = tempfile::tempdir().unwrap();
-    let mut options = unlogged();
+    let mut options = small_memtables();
     options.families[0].compression = Compression::Lz4;
     // Make the memtable large enough to prevent automatic flushes.
     options.write_buffer_bytes = 16 << 20;
@@ -610,25 +523,13 @@ fn range_size_is_estimated_from_sst_metadata() {
     assert_eq!(extent(&key(9), &key(9)).keys, 0);
 
     // New SST files, including many small ones, invalidate the cached totals immediately.
-    fill(&engine, 20_000..20_300);
+    for first in (20_000..20_300).step_by(10) {
+        fill(&engine, first..first + 10);
+        engine.flush().unwrap();
+    }
     assert!(extent("", "").keys.abs_diff(20_299) < 400);
     engine
         .write(put(30_000, 4 << 20), Durability::Synced)
         .unwrap();
     assert!(extent(&key(30_000), "").bytes > 3 << 20);
-}
-
-#[test]
-fn engine_reports_a_compaction_backlog() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut options = unlogged();
-    // Prevent compactions.
-    options.families[0].level0_files = 100;
-    let engine = Rocks::open(directory.path(), &options).unwrap();
-    for number in 0..15 {
-        engine.write(put(number, 10), Durability::Synced).unwrap();
-    }
-    assert!(!engine.has_compaction_backlog());
-    engine.write(put(15, 10), Durability::Synced).unwrap();
-    assert!(engine.has_compaction_backlog());
 }

@@ -8,7 +8,7 @@
 //! - `get K…`, `scan FAMILY A..B [reverse] [limit=N]`: reads.
 //! - `view NAME`: takes a snapshot, which reads select with `view=NAME`.
 //! - `sync`: makes all writes durable.
-//! - `crash`: restarts the process without a power loss.
+//! - `crash`: restarts the process, which loses all unsynced writes.
 //! - `stage NAME K=V…`, `ingest NAME`, `discard NAME`, `staged`: bulk ingestion.
 #![allow(clippy::unwrap_used)]
 
@@ -35,7 +35,7 @@ struct MemoryHost(Memory);
 
 impl Host for MemoryHost {
     fn open(&mut self) -> &'static dyn TestEngine {
-        self.0.restart();
+        self.0.power_loss(0);
         Box::leak(Box::new(self.0.clone()))
     }
 }
@@ -54,11 +54,8 @@ impl Host for RocksHost {
             // The leaked engine keeps writing to this directory.
             std::mem::forget(before);
         }
-        let families = (0..FAMILIES).map(|family| FamilyOptions {
-            lazy_sort: family == 0,
-            ..FamilyOptions::new(format!("f{family}"))
-        });
-        let options = Options::new(families.collect(), BlockCache::new(1 << 20)).verified();
+        let families = (0..FAMILIES).map(|family| FamilyOptions::new(format!("f{family}")));
+        let options = Options::new(families.collect(), BlockCache::new(1 << 20));
         let engine = Rocks::open(directory.path().join("db"), &options).unwrap();
         self.0 = Some(directory);
         Box::leak(Box::new(engine))

@@ -8,7 +8,6 @@ use crate::{ClientAuth, PEERS, PEERS_FIRST, error_text};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -118,16 +117,6 @@ impl Connection {
             silent: Some(dialled),
             ..self
         }
-    }
-
-    /// Moves the socket to the current tokio runtime. An error leaves it unchanged.
-    pub fn move_here(&mut self) -> Result<()> {
-        let socket = match &mut self.transport {
-            Transport::Plain(stream) => stream,
-            Transport::Tls(stream) => stream.get_mut().0.get_mut(),
-        };
-        *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
-        Ok(())
     }
 
     fn socket(&self) -> &TcpStream {

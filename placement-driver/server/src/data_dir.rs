@@ -339,7 +339,7 @@ fn open_state(
         .iter()
         .map(|name| FamilyOptions::new(*name))
         .collect();
-    let mut options = Options::new(families, cache.clone()).without_wal();
+    let mut options = Options::new(families, cache.clone());
     options.write_buffer_bytes = write_buffer_bytes;
     Ok(Arc::new(Rocks::open(path, &options)?))
 }

@@ -79,10 +79,6 @@ pub struct Config {
     /// ms. With a small value, a short pause costs the next read a round trip; a large one spends
     /// CPU on idle regions.
     pub hibernate_after: Duration,
-    /// Regions per worker round from which leaders batch appends to their slowest follower. Default
-    /// 24; 0 disables it. With a small value, a stalled follower briefly delays writes even under
-    /// light load; a large one lowers write throughput across many regions.
-    pub thrifty_from: usize,
     /// The Raft tick. Default 100 ms; 90 to 150 ms, because the 550 ms lease must be above 3 ticks
     /// and well below 8.
     pub tick: Duration,
@@ -109,7 +105,6 @@ impl Default for Config {
             lag_bytes: 256 << 20,
             check_interval: Duration::from_secs(24 * 3600),
             hibernate_after: Duration::from_secs(10),
-            thrifty_from: 24,
             tick: Duration::from_millis(100),
         }
     }
@@ -156,7 +151,6 @@ impl Config {
             lag_bytes: wanted.lag_bytes,
             check_interval: wanted.check_interval,
             hibernate_after: wanted.hibernate_after,
-            thrifty_from: wanted.thrifty_from,
         };
         *self != before
     }

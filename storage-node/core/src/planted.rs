@@ -22,7 +22,7 @@ pub enum Planted {
     LeaseRenewedDuringSplit,
     /// Apply does not recheck a command's epoch, and writes do not wait for a split.
     EpochUncheckedAtApply,
-    /// The data engine is not synced before the peers of a split start.
+    /// A split that a crash has undone is not replayed at startup.
     SplitNotSynced,
     /// The log is compacted beyond the durable applied index.
     LogTruncatedBeforeFlush,

@@ -31,7 +31,7 @@
 //! - `crash S`, `power_loss S`, `start S`. `crash_in N` stops lifecycle tasks after N steps.
 //! - `stall S` and `unstall S` pause and resume apply.
 //! - `flushes`, `split_reports`, `split_ids`, `snapshots` and `merges` take a boolean, and enable
-//!   or drop those operations.
+//!   or disable those operations.
 //! - `disk_space S normal|almost_full|full`, `disk_stall S BOOL`.
 //! - `corrupt S A B` corrupts an SST file with that raw key range. `diverge S K V` writes a pair to
 //!   one store. `lose_region S R` deletes a region's metadata.
@@ -702,6 +702,11 @@ fn consistency_check() {
 #[test]
 fn log_compaction() {
     run("log_compaction");
+}
+
+#[test]
+fn unflushed_split() {
+    run("unflushed_split");
 }
 
 #[test]

@@ -3,10 +3,12 @@
 //! Unknown names are rejected. [`Config::validate`] runs before anything is opened.
 
 use crate::labels;
+use crate::machine::Machine;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
+use yadkv_engine::Statistics;
 use yadkv_settings::address;
 use yadkv_settings::cross_site::Guard;
 use yadkv_storage_core::config::{ConfigError, check};
@@ -24,6 +26,10 @@ pub struct Config {
     pub tls: TlsSection,
 }
 
+/// Upper bound of [`Config::data_memtable_bytes`]. Larger memtables would lengthen flushes and
+/// recovery, so the block cache gets the rest of their share.
+const MEMTABLE_BYTES_MAX: usize = 768 << 20;
+const MEMORY_MIN: ByteSize = ByteSize::mib(64);
 /// Bounds of [`Config::log_segment_bytes`].
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -53,22 +59,34 @@ pub struct StoreSection {
     /// Up to 16 location labels for replica placement, such as `zone=a,rack=3,host=h7`. None by
     /// default.
     pub labels: String,
-    /// The memory budget for caches and queues. Default 1 GiB; at least 64 MiB. A small value sends
-    /// reads to disk; a large one starves the OS page cache.
+    /// The memory budget for caches and queues. Defaults to half the memory of the machine or of
+    /// the store's cgroup; at least 64 MiB. Set it if several stores share a host. A small value
+    /// sends reads to disk; a large one starves the OS page cache.
     ///
     /// In sixteenths: block cache 3, row cache 2, memtables 6, Raft log index 1, Raft entry cache
     /// 1, requests 1, responses 1, incoming Raft messages 0.5 and the apply queue 0.5. Outgoing
     /// Raft messages may hold another 1, but share their buffers with requests or the entry cache.
-    /// The process needs about 60 MiB more.
+    /// Memtables get at most 768 MiB, and the block cache the rest. The process needs up to 128 MiB
+    /// more.
     #[serde(with = "yadkv_settings::size")]
     pub memory: ByteSize,
     /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub log_size: ByteSize,
-    /// Raft worker threads. Defaults to half the CPU cores; 1 to 64.
+    /// Raft worker threads. Defaults to a quarter of the CPU cores, at most 16; 1 to 64.
     pub workers: usize,
-    /// Threads for reads and transactional commands that need the disk. Default 2; 1 to 64.
+    /// Threads that apply committed entries. Defaults to a quarter of the CPU cores, at most 16; 1
+    /// to 64.
+    pub apply_threads: usize,
+    /// Threads for reads and transactional commands that need the disk. Defaults to the number of
+    /// CPU cores, at least 4 and at most 64; 1 to 256.
     pub read_threads: usize,
+    /// Threads for connections and cached reads. Defaults to half the CPU cores, at most 32; 1 to
+    /// 64.
+    pub network_threads: usize,
+    /// RocksDB compaction threads. Defaults to half the CPU cores, at least 2 and at most 16; 1 to
+    /// 64. Too few cause throttled writes.
+    pub compaction_threads: usize,
     /// Maximum concurrent snapshots in each direction. Default 4; 1 to 64. A small value slows
     /// re-replication; a large one takes disk bandwidth and memory from requests.
     pub snapshots: usize,
@@ -80,9 +98,9 @@ pub struct StoreSection {
     /// least 8 MiB. A small value causes write stalls; a large one raises write latency during
     /// compactions.
     pub background_rate: ByteSize,
-    /// Run threads under `SCHED_BATCH`, so that they preempt each other less. Default true. Disable
-    /// it if other processes keep all cores busy, because batch threads then run last and latency
-    /// rises.
+    /// Run threads under `SCHED_BATCH`, so that they preempt each other less. Default false. It can
+    /// raise throughput on a host with few cores, but adds latency if other processes keep all
+    /// cores busy.
     pub batch_threads: bool,
     /// Capacity of each Raft worker's input queue. Default 16,384; at least 256. A small value
     /// rejects bursts; a large one adds memory use and latency under overload.
@@ -142,8 +160,7 @@ pub struct RegionSection {
     /// Idle time after which a region hibernates. Default 10 s.
     #[serde(with = "humantime_serde")]
     pub rest_after: Duration,
-    /// Regions per Raft worker round from which leaders batch appends to their slowest follower
-    /// (thrifty replication). Default 24; 0 disables it.
+    /// Has no effect. It is accepted so that existing configurations keep working.
     pub thrifty_from: usize,
     /// The Raft tick. Default 100 ms.
     #[serde(with = "humantime_serde")]
@@ -152,8 +169,19 @@ pub struct RegionSection {
 
 impl Default for StoreSection {
     fn default() -> Self {
+        Self::for_machine(Machine::detect())
+    }
+}
+
+impl StoreSection {
+    /// Returns the defaults for a machine.
+    pub fn for_machine(
+        Machine {
+            cores,
+            memory_bytes,
+        }: Machine,
+    ) -> Self {
         let core = yadkv_storage_core::config::Config::default();
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             addr: "127.0.0.1:20160".into(),
             advertise_addr: String::new(),
@@ -161,14 +189,17 @@ impl Default for StoreSection {
             data_dir: PathBuf::from("data/store"),
             pd: vec!["127.0.0.1:2379".into()],
             labels: String::new(),
-            memory: ByteSize::gib(1),
+            memory: ByteSize::mib((memory_bytes / 2) >> 20).max(MEMORY_MIN),
             log_size: ByteSize::b(core.log_bytes_max),
-            workers: (cores / 2).clamp(1, 64),
-            read_threads: 2,
+            workers: (cores / 4).clamp(1, 16),
+            apply_threads: (cores / 4).clamp(1, 16),
+            read_threads: cores.clamp(4, 64),
+            network_threads: (cores / 2).clamp(1, 32),
+            compaction_threads: (cores / 2).clamp(2, 16),
             snapshots: 4,
             snapshot_rate: ByteSize::mib(100),
             background_rate: ByteSize::mib(64 * cores as u64),
-            batch_threads: true,
+            batch_threads: false,
             inbox: 16_384,
             heartbeat_interval: Duration::from_secs(3),
             open_pages: false,
@@ -195,7 +226,7 @@ impl Default for RegionSection {
             lag_size: ByteSize::b(core.lag_bytes),
             check_interval: core.check_interval,
             rest_after: core.hibernate_after,
-            thrifty_from: core.thrifty_from,
+            thrifty_from: 0,
             tick: core.tick,
         }
     }
@@ -217,7 +248,7 @@ impl Config {
 
     /// The block cache.
     pub fn cache_bytes(&self) -> usize {
-        self.memory(6)
+        self.memory(18) - self.data_memtable_bytes()
     }
 
     /// The row cache.
@@ -227,12 +258,18 @@ impl Config {
 
     /// The data engine's memtables.
     pub fn data_memtable_bytes(&self) -> usize {
-        self.memory(12)
+        self.memory(12).min(MEMTABLE_BYTES_MAX)
     }
 
     /// The Raft log index. Exceeding it triggers log compaction.
     pub fn log_index_bytes(&self) -> usize {
         self.memory(2)
+    }
+
+    /// Returns whether the Raft logs use half of `store.log_size`, or their index all its memory.
+    pub fn must_compact_logs(&self, log: &Statistics) -> bool {
+        log.disk_bytes.saturating_sub(log.spare_bytes) > self.store.log_size.as_u64() / 2
+            || log.memory_bytes > self.log_index_bytes() as u64
     }
 
     /// The size of a log segment, which the cleaner reads whole.
@@ -296,7 +333,6 @@ impl Config {
             lag_bytes: self.region.lag_size.as_u64(),
             check_interval: self.region.check_interval,
             hibernate_after: self.region.rest_after,
-            thrifty_from: self.region.thrifty_from,
             tick: self.region.tick,
             ..yadkv_storage_core::config::Config::default()
         }
@@ -333,28 +369,30 @@ impl StoreSection {
         )?;
         labels::parse(&self.labels)?;
         check(
-            self.memory >= ByteSize::mib(64),
+            self.memory >= MEMORY_MIN,
             "store.memory",
             self.memory.to_string(),
             "64MiB or more",
         )?;
+        for (name, count) in [
+            ("store.workers", self.workers),
+            ("store.apply_threads", self.apply_threads),
+            ("store.network_threads", self.network_threads),
+            ("store.compaction_threads", self.compaction_threads),
+            ("store.snapshots", self.snapshots),
+        ] {
+            check(
+                (1..=64).contains(&count),
+                name,
+                count.to_string(),
+                "1 to 64",
+            )?;
+        }
         check(
-            (1..=64).contains(&self.workers),
-            "store.workers",
-            self.workers.to_string(),
-            "1 to 64",
-        )?;
-        check(
-            (1..=64).contains(&self.read_threads),
+            (1..=256).contains(&self.read_threads),
             "store.read_threads",
             self.read_threads.to_string(),
-            "1 to 64",
-        )?;
-        check(
-            (1..=64).contains(&self.snapshots),
-            "store.snapshots",
-            self.snapshots.to_string(),
-            "1 to 64",
+            "1 to 256",
         )?;
         check(
             self.snapshot_rate >= ByteSize::mib(1),
@@ -393,6 +431,40 @@ impl StoreSection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn defaults_follow_the_machine() {
+        for (cores, mib, threads, memtables, cache) in [
+            (1, 100, [1, 1, 4, 1, 2], 24, 12),
+            (16, 65_536, [4, 4, 16, 8, 8], 768, 17_664),
+            (256, 65_536, [16, 16, 64, 32, 16], 768, 17_664),
+        ] {
+            let store = StoreSection::for_machine(Machine {
+                cores,
+                memory_bytes: mib << 20,
+            });
+            let found = [
+                store.workers,
+                store.apply_threads,
+                store.read_threads,
+                store.network_threads,
+                store.compaction_threads,
+            ];
+            assert_eq!(found, threads);
+            let config = Config {
+                store,
+                ..Config::default()
+            };
+            assert_eq!(config.validate(), Ok(()));
+            assert_eq!(
+                (
+                    config.data_memtable_bytes() >> 20,
+                    config.cache_bytes() >> 20
+                ),
+                (memtables, cache)
+            );
+        }
+    }
 
     #[test]
     fn log_segments_are_a_fraction_of_the_log_size() {

@@ -20,18 +20,61 @@ use std::path::Path;
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
 use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
-use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
+use yadkv_engine::rocks::{BlockCache, Compression, FamilyOptions, Options, Rocks};
 use yadkv_engine::row_cache::RowCache;
-use yadkv_engine::{Engine, Ingest};
+use yadkv_engine::{Engine, Family, Ingest};
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::{layout, records};
 
-/// The SST file size of the transactional column families. It is small because each GC batch causes
-/// the files of its key range to be rewritten.
-const TXN_SST_BYTES: u64 = 2 << 20;
-/// The growth factor per level. Files reach 8 MiB with hundreds of gigabytes of data.
-const TXN_SST_GROWTH: u8 = 2;
+/// Returns the tuning of a column family.
+fn family_options(family: Family) -> FamilyOptions {
+    let base = FamilyOptions::new(layout::FAMILIES[usize::from(family.0)]);
+    // User data dominates the disk, so it gets the least write amplification and best compression.
+    let data = FamilyOptions {
+        level0_files: 16,
+        compression: Compression::Lz4ThenZstd,
+        ..base.clone()
+    };
+    // Each GC batch causes the files of its key range to be rewritten, so they start small.
+    let versions = FamilyOptions {
+        table_bytes: 8 << 20,
+        table_growth: 2,
+        ..data.clone()
+    };
+    match family {
+        layout::RAW | layout::RAW2 => FamilyOptions {
+            blobs: true,
+            filtered: true,
+            ..data
+        },
+        layout::DEFAULT => FamilyOptions {
+            blobs: true,
+            ..versions
+        },
+        // Every transactional read and write looks up one of these small rows.
+        layout::WRITE => FamilyOptions {
+            block_bytes: 8 << 10,
+            level0_files: 8,
+            memtable_divisor: 2,
+            ..versions
+        },
+        // Locks are deleted within seconds, and every scan has to skip their tombstones.
+        layout::LOCK => FamilyOptions {
+            block_bytes: 4 << 10,
+            level0_files: 2,
+            memtable_divisor: 2,
+            table_bytes: 8 << 20,
+            compression: Compression::None,
+            ..base
+        },
+        _ => FamilyOptions {
+            block_bytes: 4 << 10,
+            memtable_divisor: 16,
+            ..base
+        },
+    }
+}
 
 /// Raises the open file limit, often 1,024, to its maximum, because RocksDB keeps every SST file
 /// open.
@@ -73,7 +116,7 @@ pub struct DataDir {
     pub kv: Arc<dyn Engine>,
     /// Its SST ingestion interface.
     pub intake: Arc<dyn Ingest>,
-    /// RocksDB itself, for statistics only. Writes must go through `kv` and `intake`.
+    /// RocksDB itself, for statistics and maintenance. Writes must go through `kv` and `intake`.
     pub rocks: Arc<Rocks>,
     pub rows: Arc<RowCache<Rocks>>,
     pub log: LogStore,
@@ -100,19 +143,13 @@ impl DataDir {
         let raft_path = root.join("raft");
         let raft_existed = journal::exists(&raft_path);
         let cache = BlockCache::new(config.cache_bytes());
-        let mut families = layout::FAMILIES.map(FamilyOptions::new);
-        for family in layout::TRANSACTIONAL {
-            let family = &mut families[usize::from(family.0)];
-            family.table_bytes = TXN_SST_BYTES;
-            family.table_growth = TXN_SST_GROWTH;
-        }
-        // Transactions gain little from lazily sorted memtables, whose index does not count towards
-        // the shared memtable budget. `meta` suits them: its apply states are written with every
-        // batch and seldom read.
-        for family in [layout::RAW, layout::RAW2, layout::META] {
-            families[usize::from(family.0)].lazy_sort = true;
-        }
-        let mut options = Options::new(families.into(), cache).without_wal();
+        let families = (0..layout::FAMILIES.len() as u8)
+            .map(Family)
+            .map(family_options);
+        let mut options = Options::new(families.collect(), cache);
+        options.compaction_threads = config.store.compaction_threads;
+        // At most two memtables wait for a flush without stopping writes.
+        options.flush_threads = config.store.compaction_threads.div_ceil(4).min(2);
         options.write_buffer_bytes = config.data_memtable_bytes();
         options.background_rate = config.store.background_rate.as_u64();
         raise_open_file_limit();

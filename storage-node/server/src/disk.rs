@@ -7,6 +7,7 @@
 //! - Log compaction is forced when the logs, excluding recycled segments, reach half of
 //!   `store.log_size`, or when their index exceeds its memory budget. A full disk does not force
 //!   it, because it needs a flush of the data engine.
+//! - A store whose level 0 is full while corruption pauses compaction counts as having a full disk.
 //! - Large logs are rewritten in the background if a sixteenth of them is dead, or if that unblocks
 //!   writes. This is skipped once most of the reserve is used.
 //! - Recycled segments are deleted only if that unblocks writes. Otherwise they are the log's own
@@ -23,6 +24,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use yadkv_consensus::LogStore;
 use yadkv_engine::Statistics;
+use yadkv_engine::rocks::Rocks;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::health::disk_space::DiskSpace;
 use yadkv_storage_core::raftstore::message::Input;
@@ -48,8 +50,7 @@ pub struct DiskWatch {
     /// Notified when writes are blocked or unblocked.
     pub changed: Arc<Notify>,
     pub settings: watch::Receiver<Config>,
-    /// The memory budget of the log index.
-    index_bytes_max: u64,
+    rocks: Arc<Rocks>,
     /// The free bytes at the last check.
     free: u64,
     reclaiming: Option<JoinHandle<()>>,
@@ -59,17 +60,14 @@ impl DiskWatch {
     pub fn new(
         dispatcher: Arc<Dispatcher>,
         router: Router,
-        log: LogStore,
+        (log, rocks): (LogStore, Arc<Rocks>),
         settings: watch::Receiver<Config>,
         changed: Arc<Notify>,
     ) -> Self {
-        let (data_dir, index_bytes_max) = {
-            let config = settings.borrow();
-            (config.store.data_dir.clone(), config.log_index_bytes())
-        };
+        let data_dir = settings.borrow().store.data_dir.clone();
         Self {
             data_dir,
-            index_bytes_max: index_bytes_max as u64,
+            rocks,
             settings,
             dispatcher,
             router,
@@ -95,7 +93,7 @@ impl DiskWatch {
     fn reclaim(&mut self) {
         let log = self.log.engine().recent_statistics();
         let bytes_max = self.log_bytes_max();
-        if is_large(&log, bytes_max) || log.memory_bytes > self.index_bytes_max {
+        if self.settings.borrow().must_compact_logs(&log) {
             self.router.offer(|| Input::CompactLogs);
         }
         let runs = self
@@ -130,7 +128,9 @@ impl DiskWatch {
         let log_bytes = self.log_bytes();
         let available = fs4::available_space(&self.data_dir);
         let free = *available.as_ref().unwrap_or(&0);
+        let is_stuck = self.rocks.is_level0_stuck();
         let level = match free {
+            _ if is_stuck => DiskSpace::Full,
             RESERVE_BYTES.. => DiskSpace::Normal,
             CRITICAL_BYTES.. => DiskSpace::AlmostFull,
             _ => DiskSpace::Full,
@@ -144,7 +144,9 @@ impl DiskWatch {
             self.changed.notify_one();
         }
         let data_dir = self.data_dir.display();
-        if full && !was {
+        if is_stuck && !was {
+            tracing::warn!(%data_dir, "writes are refused until the corrupt SST files are gone, because level 0 is full");
+        } else if full && !was {
             tracing::warn!(
                 %data_dir,
                 ?available,

@@ -26,6 +26,7 @@ pub mod grpc;
 pub mod labels;
 pub mod lifecycle;
 pub mod lock_resolver;
+pub mod machine;
 pub mod metrics;
 pub mod node;
 pub mod online_config;

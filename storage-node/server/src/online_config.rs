@@ -18,7 +18,7 @@ pub type Settings = Arc<Live<Config>>;
 /// - Addresses, `store.data_dir`, `store.pd`, `store.labels`: they identify the store and are in
 ///   use.
 /// - `store.memory`: it is divided at startup, and not every cache and queue can be resized.
-/// - `store.workers`, `store.read_threads`, `store.inbox`: regions are sharded by worker count, and
+/// - `store.workers`, `store.*_threads`, `store.inbox`: regions are sharded by worker count, and
 ///   threads and inboxes are created once.
 /// - `store.batch_threads`: the scheduling policy is set once.
 /// - `region.entry_size`: followers drop larger entries, so all stores must raise it before any
@@ -124,7 +124,9 @@ mod tests {
     /// A setting without a consumer would appear effective but change nothing.
     #[tokio::test]
     async fn every_online_setting_has_a_consumer() {
+        // These are read outside the core, except for the first, which is documented as obsolete.
         let watched = [
+            "region.thrifty_from",
             "store.heartbeat_interval",
             "store.snapshot_rate",
             "store.snapshots",

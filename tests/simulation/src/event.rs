@@ -60,12 +60,12 @@ pub enum StoreEvent {
     LogSynced(usize),
     /// A worker's background sync has finished, covering this many batches.
     SyncEnded(usize, u64),
-    /// The apply thread builds a batch from its queue.
-    ApplyPrepare,
+    /// An apply thread builds a batch from its queue.
+    ApplyPrepare(usize),
     /// The apply batch reaches the data engine.
-    ApplyWritten,
-    /// The apply thread sends its responses.
-    ApplyFinished,
+    ApplyWritten(usize),
+    /// An apply thread sends its responses.
+    ApplyFinished(usize),
     /// A read or transaction command takes its next step.
     Read(u64),
     /// PD has returned the bootstrap regions.

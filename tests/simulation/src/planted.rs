@@ -96,7 +96,7 @@ pub enum Planted {
     TsoBoundReadTooEarly,
     LeaseRenewedDuringSplit,
     EpochUncheckedAtApply,
-    /// The storage core omits the sync, and the consensus crate overwrites existing Raft state.
+    /// The storage core omits the replay, and the consensus crate overwrites existing Raft state.
     SplitNotSynced,
     LogTruncatedBeforeFlush,
     LogKeptOnResume,

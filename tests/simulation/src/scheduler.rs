@@ -73,8 +73,6 @@ pub struct Scheduler {
     /// Requests that stores have accepted and not answered, in arrival order: the store, its boot
     /// id and the request's name.
     pub unanswered: BTreeMap<u64, (Machine, u64, &'static str)>,
-    /// Proposals that thrifty replication deferred for a follower.
-    pub deferred: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
     /// RPCs in flight.
@@ -124,7 +122,6 @@ impl Scheduler {
             compared: 0,
             missed_leaders: 0,
             unanswered: BTreeMap::new(),
-            deferred: 0,
             pd_snapshots: 0,
             calls: Calls::default(),
             timers: BTreeMap::new(),

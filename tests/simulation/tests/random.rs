@@ -17,7 +17,7 @@ fn number(name: &str) -> Option<u64> {
 fn seeds_uphold_all_invariants() {
     let first = number("SEED").unwrap_or(0);
     let count = number("SEEDS").unwrap_or(if number("SEED").is_some() { 1 } else { 50 });
-    let (mut undecided, mut copies, mut deferred) = (0, 0, 0);
+    let (mut undecided, mut copies) = (0, 0);
     let (mut merged, mut compared, mut pd_snapshots) = (0, 0, 0);
     let reports = Mutex::new(Vec::new());
     run_many(first..first + count, cpu_count(), run_untraced, |report| {
@@ -37,14 +37,12 @@ fn seeds_uphold_all_invariants() {
         assert!(report.faults >= 5, "seed {seed} has too few faults");
         undecided += report.undecided;
         copies += report.copies;
-        deferred += report.deferred;
         merged += report.merged;
         compared += report.compared;
         pd_snapshots += report.pd_snapshots;
     }
     if count >= 10 {
         assert!(copies > 0, "no write was sent again");
-        assert!(deferred > 0, "thrifty replication deferred nothing");
         assert!(merged > 0, "no region was merged");
         assert!(compared > 0, "no replicas were compared");
         assert!(pd_snapshots > 0, "no PD member installed a snapshot");

@@ -4,7 +4,6 @@
 //! raft-rs never replaces it with an empty entry. If a committed change leaves raft-rs (`Changer`)
 //! and the caller with different members, the node is quarantined. See `tests/scripts/conf_change`.
 
-use super::thrifty_replication::Deferral;
 use super::{Node, Proposal};
 use crate::error::ProposeError;
 use crate::membership::{ConfChange, Members};
@@ -74,7 +73,6 @@ impl Node {
                 .record_corruption(format!("cannot apply conf change {change:?}: {reason}"));
         }
         self.raw.mut_store().set_members(members);
-        self.deferral = Deferral::new(members);
         self.after_input(now);
     }
 

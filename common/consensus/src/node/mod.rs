@@ -33,8 +33,6 @@ use bytes::Bytes;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message, MessageType};
 use std::collections::{BTreeMap, VecDeque};
-use std::hint::black_box;
-use yadkv_engine::prefetch;
 use yadkv_proto::id::{Index, PeerId, Term};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
@@ -45,7 +43,6 @@ mod hibernate;
 mod pending_conf_change;
 mod ready;
 mod snapshot;
-mod thrifty_replication;
 mod tick;
 mod transfer;
 
@@ -95,7 +92,6 @@ pub struct Node {
     /// The committed entries from the first conf change that waits for a durable commit index.
     held: Vec<LogEntry>,
     apply_batch: follower_batching::ApplyBatch,
-    deferral: thrifty_replication::Deferral,
 }
 
 impl Node {
@@ -149,7 +145,6 @@ impl Node {
             delivered_snapshots: BTreeMap::new(),
             held: Vec::new(),
             apply_batch: follower_batching::ApplyBatch::default(),
-            deferral: thrifty_replication::Deferral::new(&members),
             config,
             raw,
         };
@@ -173,8 +168,8 @@ impl Node {
         if kind == MessageType::MsgAppend {
             self.delay_commit(&mut message, now);
         }
-        let acknowledges = message::is_append_ack(&message);
-        let stepped = self.step_message(message::message_in(message)?, acknowledges);
+        // `RawNode::step` would only repeat the checks that validation has made.
+        let stepped = self.raw.raft.step(message::message_in(message)?);
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
             && term == self.raw.raft.term
             && from == self.raw.raft.leader_id;
@@ -209,20 +204,9 @@ impl Node {
         self.campaign(now);
     }
 
+    // ANCHOR: propose
     /// Appends `data` to the log if this replica is the leader.
     pub fn propose(&mut self, data: Bytes, now: Moment) -> Result<Proposal, ProposeError> {
-        self.propose_deferring(None, data, now)
-    }
-
-    // ANCHOR: propose
-    /// Appends `data` to the log if this replica is the leader. The append to `follower` may be
-    /// deferred until the next heartbeat.
-    pub fn propose_deferring(
-        &mut self,
-        follower: Option<PeerId>,
-        data: Bytes,
-        now: Moment,
-    ) -> Result<Proposal, ProposeError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
             return Err(ProposeError::Corrupt);
@@ -241,7 +225,7 @@ impl Node {
         }
         let mut message = local_message(MessageType::MsgPropose, data);
         message.from = self.config.peer.0;
-        let stepped = self.step_proposal(message, follower);
+        let stepped = self.raw.raft.step(message);
         stepped.map_err(|_| ProposeError::Busy)?;
         let proposal = Proposal {
             term: self.term(),
@@ -380,26 +364,6 @@ impl Node {
         self.raw.store().corruption()
     }
 
-    /// Prefetches the heap data that an append or acknowledgement needs into the CPU cache.
-    pub fn prefetch(&self) {
-        prefetch::list_end(&self.raw.raft.raft_log.unstable.entries);
-        self.raw.store().prefetch(self.role() == Role::Leader);
-        self.prefetch_synced();
-    }
-
-    /// Prefetches only what [`Self::synced`] needs.
-    pub fn prefetch_synced(&self) {
-        let raft = &self.raw.raft;
-        prefetch::queue_ends(&self.unsynced);
-        self.lease.prefetch();
-        if raft.state == raft::StateRole::Leader {
-            // raft-rs does not expose the addresses of its maps, so load them with a lookup.
-            let peers = raft.prs();
-            peers.iter().for_each(|(_, peer)| prefetch::for_write(peer));
-            black_box(peers.conf().voters().contains(raft.id));
-        }
-    }
-
     // Helpers.
 
     fn is_corrupt(&self) -> bool {
@@ -435,7 +399,6 @@ impl Node {
         if seen != self.seen {
             self.seen = seen;
             self.reads.fail_all();
-            self.deferral.clear();
             if seen.0 == Role::Leader {
                 // The last entry is the empty one with which raft-rs starts every term.
                 self.lease.start_term(term, self.last_index(), now);

@@ -85,8 +85,6 @@ impl Node {
         let must_sync = raft.must_sync() || self.must_write_commit();
         self.hard_state = hard_state.unwrap_or(self.hard_state);
         let number = ReadyNumber(raft.number());
-        // Advance now, while the replica is still in the CPU cache, rather than after the write.
-        self.raw.advance_append_async(raft);
         let is_pending = writes || !send.is_empty();
         if is_pending {
             self.unsynced.push_back(Unsynced {
@@ -94,10 +92,6 @@ impl Node {
                 hard_state,
                 send,
             });
-        } else if self.unsynced.is_empty() {
-            // raft-rs takes this to cover all earlier rounds too, so otherwise a later round
-            // reports it.
-            self.raw.on_persist_ready(number.0);
         }
         self.writing = true;
         Some(Ready {
@@ -108,7 +102,7 @@ impl Node {
             snapshots,
             role,
             must_sync,
-            number,
+            raft,
             is_pending,
         })
     }
@@ -119,12 +113,19 @@ impl Node {
         ready.must_sync || (ready.is_pending && self.unsynced.len() > 1)
     }
 
-    /// Accepts input again before `ready` is durable. Its batch must be written before the next
-    /// input, and the result is later passed to [`Self::synced`].
+    /// Records that the batch of `ready` is written, and accepts input again before it is durable.
+    /// The result is later passed to [`Self::synced`].
     pub fn written(&mut self, ready: Ready) -> ReadyNumber {
         assert!(self.writing, "a write follows ready");
         self.writing = false;
-        ready.number
+        let number = ready.raft.number();
+        // From here on, raft-rs expects to find the entries in the storage.
+        self.raw.advance_append_async(ready.raft);
+        // raft-rs takes this to cover all earlier rounds, so otherwise a later round reports it.
+        if self.unsynced.is_empty() {
+            self.raw.on_persist_ready(number);
+        }
+        ReadyNumber(number)
     }
 
     /// Records that all rounds up to `number` are durable, and returns their withheld messages.

@@ -37,19 +37,6 @@ impl Node {
         self.after_input(now);
     }
 
-    /// Tries a cheap substitute for [`Self::tick`] that touches few cache lines. It succeeds on a
-    /// follower with leader contact within the heartbeat interval and no pending reads.
-    pub fn count_tick(&mut self) -> bool {
-        self.assert_accepts_input();
-        let raft = &mut self.raw.raft;
-        let follows = raft.state == raft::StateRole::Follower && raft.leader_id != raft::INVALID_ID;
-        let only_counts = follows
-            && raft.election_elapsed < raft.heartbeat_timeout()
-            && !self.reads.has_pending();
-        raft.election_elapsed += usize::from(only_counts);
-        only_counts
-    }
-
     fn tick_leader(&mut self, now: Moment) {
         let raft = &self.raw.raft;
         let regular = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
@@ -70,22 +57,14 @@ impl Node {
         } else if due && !regular {
             self.raw.ping();
         }
-        if regular || self.commit() < self.ticked_at {
-            self.send_deferred();
-        }
     }
 
-    /// Returns whether every peer has acknowledged an entry since the last tick, or all that it was
-    /// sent if it is deferred. That renews the lease and resets election timers, so only reads
-    /// still need heartbeats.
+    /// Returns whether every peer has acknowledged an entry since the last tick. That renews the
+    /// lease and resets election timers, so only reads still need heartbeats.
     fn appends_suffice(&self) -> bool {
         let raft = &self.raw.raft;
-        let follows = |(id, peer): (&u64, &Progress)| {
-            let has_acknowledged = match self.deferral.is_deferred(*id) {
-                true => peer.matched + 1 >= peer.next_idx,
-                false => peer.matched > self.ticked_at.0,
-            };
-            peer.state == ProgressState::Replicate && has_acknowledged
+        let follows = |(_, peer): (&u64, &Progress)| {
+            peer.state == ProgressState::Replicate && peer.matched > self.ticked_at.0
         };
         raft.pending_read_count() == 0 && raft.prs().iter().all(follows)
     }

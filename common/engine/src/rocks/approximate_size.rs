@@ -6,9 +6,9 @@
 //!
 //! The estimate ignores memtables, and includes overwritten and deleted data until it is compacted.
 //! It is too low for data that compresses better than average. A range smaller than a block may
-//! appear empty.
+//! appear empty. Blob files are apportioned like the SST files that refer to them.
 
-use super::{AFTER_EVERY_KEY, Rocks};
+use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Rocks};
 use crate::{ApproximateSize, Error, Family, Result};
 use parking_lot::Mutex;
 use rocksdb::{Range, properties};
@@ -110,9 +110,11 @@ impl Rocks {
         let tables = text
             .as_deref()
             .and_then(|text| SstTotals::parse(text, file_bytes));
-        let tables = tables.ok_or_else(|| {
+        let mut tables = tables.ok_or_else(|| {
             Error::Read(format!("cannot parse RocksDB's table properties: {text:?}"))
         })?;
+        let blobs = |name| self.property_of(&self.families[usize::from(family.0)], name);
+        tables.logical.bytes += blobs(BLOB_BYTES).saturating_sub(blobs(BLOB_GARBAGE_BYTES));
         *known = version.map(|version| (version, tables));
         Ok(tables)
     }

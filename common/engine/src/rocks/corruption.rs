@@ -4,13 +4,18 @@
 //! `DIRECTORY.damaged`. It also disables compactions, because one that read the file would make
 //! RocksDB reject all writes. The caller moves the affected key range to other stores and calls
 //! `Engine::discard_corrupt_file`, after which compactions resume. In the meantime, level 0 files
-//! accumulate and eventually stall writes.
+//! accumulate up to [`Rocks::is_level0_stuck`].
+//!
+//! RocksDB's errors do not name a corrupt blob file. After a failed read, the SST files that may
+//! refer to the value count as corrupt instead. A failed compaction gives no key either, so it
+//! creates `DIRECTORY.damaged-blob`. Compactions then leave blobs unread for [`BLOB_PAUSE`], in
+//! which a consistency check finds the value.
 //!
 //! RocksDB's `DeleteFilesInRange` deletes only files that are entirely within the range and not in
 //! level 0. A corrupt level 0 file therefore requires emptying the data directory.
 
 use super::Rocks;
-use super::error_location::sst_name_in;
+use super::error_location::{corruption_error, is_blob_corruption, sst_name_in};
 use crate::{CorruptFile, Error, Family, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,6 +23,10 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Twice the default interval of consistency checks.
+const BLOB_PAUSE: Duration = Duration::from_hours(48);
 
 /// The names of a database's corrupt files.
 pub(super) struct CorruptFileList {
@@ -46,6 +55,18 @@ impl CorruptFileList {
         self.names.lock().is_empty()
     }
 
+    fn blob_marker(&self) -> PathBuf {
+        self.list.with_extension("damaged-blob")
+    }
+
+    /// Records a background error if a corrupt blob has caused it.
+    pub(super) fn record_blob_failure(&self, error: &rocksdb::Error) {
+        if is_blob_corruption(error) {
+            // If this fails, the corruption is detected again after a restart.
+            let _ = fs::write(self.blob_marker(), error.as_ref());
+        }
+    }
+
     /// Persists the list, so that compactions stay disabled after a restart.
     fn save(&self, names: &BTreeSet<String>) -> std::io::Result<()> {
         if names.is_empty() {
@@ -68,11 +89,49 @@ fn io_error(list: &Path, error: &std::io::Error) -> Error {
 impl Rocks {
     /// Records the SST file that an error names, if any.
     pub(super) fn record_corruption(&self, error: &rocksdb::Error) {
-        let Some(name) = sst_name_in(error.as_ref()) else {
-            return;
-        };
+        self.record_files(sst_name_in(error.as_ref()));
+    }
+
+    /// Returns whether a compaction has recently failed on a corrupt blob.
+    pub fn has_unlocated_corruption(&self) -> bool {
+        let written = self
+            .corrupt_list
+            .blob_marker()
+            .metadata()
+            .and_then(|marker| marker.modified());
+        written.is_ok_and(|time| time.elapsed().unwrap_or_default() < BLOB_PAUSE)
+    }
+
+    pub(super) fn get_error(&self, family: Family, key: &[u8], error: &rocksdb::Error) -> Error {
+        self.scan_error(family, (key, &[key, &[0]].concat()), error)
+    }
+
+    pub(super) fn scan_error(
+        &self,
+        family: Family,
+        (start, end): (&[u8], &[u8]),
+        error: &rocksdb::Error,
+    ) -> Error {
+        if !is_blob_corruption(error) {
+            return self.read_error(error);
+        }
+        let mut files = self.db.live_files().unwrap_or_default();
+        // Values move to blob files only when they leave level 0.
+        files.retain(|file| {
+            file.column_family_name == self.families[usize::from(family.0)]
+                && file.level > 0
+                && start <= file.end_key.as_deref().unwrap_or_default()
+                && (end.is_empty() || file.start_key.as_deref().unwrap_or_default() < end)
+        });
+        self.record_files(files.iter().filter_map(|file| sst_name_in(&file.name)));
+        corruption_error(&self.directory, error)
+    }
+
+    fn record_files(&self, found: impl IntoIterator<Item = String>) {
         let mut names = self.corrupt_list.names.lock();
-        if names.insert(name) {
+        let before = names.len();
+        names.extend(found);
+        if names.len() > before {
             self.set_compactions(false);
             // If saving fails, the corruption is detected again after a restart.
             let _ = self.corrupt_list.save(&names);

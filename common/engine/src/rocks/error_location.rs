@@ -42,6 +42,14 @@ pub(super) fn sst_name_in(text: &str) -> Option<String> {
     path.rsplit('/').next().map(str::to_owned)
 }
 
+/// Returns whether an error reports corruption in a blob file.
+pub(super) fn is_blob_corruption(error: &rocksdb::Error) -> bool {
+    let text = error.as_ref();
+    error.kind() == ErrorKind::Corruption
+        && sst_name_in(text).is_none()
+        && text.to_lowercase().contains("blob")
+}
+
 /// Finds `DIRECTORY/FILE [... offset N]` in a message.
 fn location_in(directory: &str, text: &str) -> String {
     let file = text
@@ -49,7 +57,7 @@ fn location_in(directory: &str, text: &str) -> String {
         .map(|word| word.trim_matches(|mark: char| ":;,()\"'".contains(mark)))
         .find(|word| {
             word.ends_with(".sst")
-                || word.ends_with(".log")
+                || word.ends_with(".blob")
                 || word.contains("MANIFEST-")
                 || word.ends_with("CURRENT")
         });

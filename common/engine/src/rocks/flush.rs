@@ -2,7 +2,7 @@
 //!
 //! By default, RocksDB delays a manual flush while it could cause a write stall, which can take
 //! minutes during a heavy import. Without a WAL, a synced write is a flush, so that delay would
-//! block the apply worker.
+//! block snapshot installation and log compaction.
 
 use librocksdb_sys as ffi;
 use rocksdb::FlushOptions;

@@ -1,14 +1,11 @@
 //! The RocksDB engine, which holds the state machines of stores and PD.
 //!
-//! A batch is appended to the write-ahead log (`*.log`), fsynced on request, and inserted into the
-//! memtables. Background flushes write the memtables to SST files (`*.sst`), after which the log
-//! file is deleted. With [`Options::without_wal`], as in a store's `kv/` directory, a synced write
-//! waits for a flush instead. All column families share one WAL or are flushed atomically, so a
-//! batch is atomic across a crash either way.
+//! It has no write-ahead log, because the Raft log replays unflushed writes. A synced write
+//! therefore waits for a flush. All column families are flushed atomically, so a crash preserves
+//! a prefix of the batches.
 //!
 //! Checksums are always verified. Corruption is reported as [`Error::Corrupt`] with its file and
-//! offset. The WAL and manifest are checked on open (`verify_log`). SST files are checked by every
-//! read and compaction, and also on open if [`Options::verify`] is set.
+//! offset. The manifest is checked on open, and SST files by every read and compaction.
 //!
 //! Opening a directory that is locked or holds foreign data returns [`Error::Open`]. A failed write
 //! or sync poisons the engine, because the state of the disk is unknown until the next recovery.
@@ -16,18 +13,22 @@
 //! RocksDB documents the underlying guarantees in `options.h` and `log_format.h`.
 
 mod approximate_size;
+mod compaction_filter;
 mod corruption;
 mod error_location;
 mod files;
 mod flush;
 mod ingest;
-mod memtable;
 mod options;
-mod owned_snapshot;
+mod pressure;
+mod reclaim;
+mod snapshot;
 mod stats;
-mod verify_log;
+mod verify_manifest;
 
-pub use options::{BlockCache, CompactionFilter, Compression, FamilyOptions, Options};
+pub use compaction_filter::CompactionFilter;
+pub use options::{BlockCache, Compression, FamilyOptions, Options};
+pub use reclaim::FamilyRange;
 pub use stats::RocksStats;
 
 use crate::{
@@ -36,10 +37,14 @@ use crate::{
 };
 use approximate_size::SstTotalsCache;
 use bytes::Bytes;
+use compaction_filter::FilterSlot;
 use corruption::CorruptFileList;
 use error_location::{corruption_error, open_error};
+use parking_lot::Mutex;
+use reclaim::ReclaimState;
 use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
-use std::ops::ControlFlow;
+use snapshot::View;
+use std::ffi::CStr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -50,8 +55,9 @@ const AFTER_EVERY_KEY: [u8; 16 * 1024] = [0xFF; 16 * 1024];
 /// The maximum overhead of an operation in a RocksDB write batch.
 const OPERATION_BYTES: usize = 16;
 
-/// The readahead for a full verification, which keeps one or two disk requests in flight.
-const VERIFY_READAHEAD_BYTES: usize = 2 * 1024 * 1024;
+/// The property for the size of a column family's blob files, including their garbage.
+const BLOB_BYTES: &CStr = c"rocksdb.live-blob-file-size";
+const BLOB_GARBAGE_BYTES: &CStr = c"rocksdb.live-blob-file-garbage-size";
 
 /// A RocksDB database.
 pub struct Rocks {
@@ -63,12 +69,15 @@ pub struct Rocks {
     database_options: rocksdb::Options,
     /// The options for writing each column family's SST files.
     table_options: Vec<rocksdb::Options>,
-    has_wal: bool,
     corrupt_list: CorruptFileList,
     sst_totals_cache: SstTotalsCache,
+    /// The compaction filter of each column family.
+    filters: Vec<Arc<FilterSlot>>,
+    reclaim: ReclaimState,
+    /// Serializes explicit flushes, because each takes one of the few immutable memtables.
+    flushing: Mutex<()>,
     poisoned: OnceLock<String>,
     buffered: WriteOptions,
-    synced: WriteOptions,
     read: ReadOptions,
     read_cached: ReadOptions,
     read_durable: ReadOptions,
@@ -86,23 +95,22 @@ impl Rocks {
             reason: error.to_string(),
         })?;
         check_current(&directory)?;
-        verify_log::verify(&directory)?;
+        verify_manifest::verify(&directory)?;
         let damage = CorruptFileList::load(&directory)?;
         let mut options = options.clone();
         options.compactions &= damage.is_empty();
         let options = &options;
         let database = options.database(crate::direct::is_supported(&directory));
-        let db = DB::open_cf_descriptors(&database, &directory, options.descriptors())
+        let filters: Vec<_> = options.families.iter().map(|_| Arc::default()).collect();
+        let db = DB::open_cf_descriptors(&database, &directory, options.descriptors(&filters))
             .map_err(|error| open_error(&directory, &error))?;
         let mut buffered = WriteOptions::default();
-        buffered.disable_wal(!options.wal);
-        let mut synced = WriteOptions::default();
-        synced.set_sync(true);
+        buffered.disable_wal(true);
         let mut read_cached = ReadOptions::default();
         read_cached.set_read_tier(ReadTier::BlockCache);
         let mut read_durable = ReadOptions::default();
         read_durable.set_read_tier(ReadTier::Persisted);
-        let engine = Self {
+        Ok(Self {
             db,
             directory,
             families: options
@@ -111,42 +119,23 @@ impl Rocks {
                 .map(|family| family.name.clone())
                 .collect(),
             table_options: options.tables(),
-            has_wal: options.wal,
             corrupt_list: damage,
             sst_totals_cache: SstTotalsCache::new(options.families.len()),
             database_options: database,
+            filters,
+            reclaim: ReclaimState::new(options),
+            flushing: Mutex::new(()),
             poisoned: OnceLock::new(),
             buffered,
-            synced,
             read: ReadOptions::default(),
             read_cached,
             read_durable,
-        };
-        if options.verify {
-            engine.verify()?;
-        }
-        Ok(engine)
+        })
     }
 
-    /// Verifies the checksum of every SST block without filling the block cache.
-    pub fn verify(&self) -> Result<()> {
-        for family in &self.families {
-            let mut options = ReadOptions::default();
-            options.fill_cache(false);
-            options.set_readahead_size(VERIFY_READAHEAD_BYTES);
-            options.set_total_order_seek(true);
-            let mut pairs = self.db.raw_iterator_cf_opt(self.handle(family), options);
-            pairs.seek_to_first();
-            while pairs.valid() {
-                pairs.next();
-            }
-            pairs.status().map_err(|error| self.read_error(&error))?;
-        }
-        Ok(())
-    }
-
-    /// Flushes all memtables to SST files, which makes the existing WAL obsolete.
+    /// Flushes all memtables to SST files.
     pub fn flush(&self) -> Result<()> {
+        let _flushing = self.flushing.lock();
         self.check_poison()?;
         let families: Vec<_> = self.families.iter().map(|name| self.handle(name)).collect();
         self.db
@@ -154,7 +143,7 @@ impl Rocks {
             .map_err(|error| self.poison(&error))
     }
 
-    /// Runs a full compaction, which applies tombstones and [`FamilyOptions::compaction_filter`].
+    /// Runs a full compaction, which applies tombstones and the compaction filter.
     /// This is slow because it rewrites all data.
     pub fn compact(&self) {
         for family in &self.families {
@@ -197,6 +186,7 @@ impl Rocks {
     fn poison(&self, error: &rocksdb::Error) -> Error {
         if error.kind() == ErrorKind::Corruption {
             self.record_corruption(error);
+            self.corrupt_list.record_blob_failure(error);
         }
         let reason = format!("{}: {error}", self.directory.display());
         Error::Poisoned(self.poisoned.get_or_init(|| reason).clone())
@@ -234,17 +224,18 @@ impl Rocks {
         out
     }
 
-    fn property(&self, name: &rocksdb::properties::PropName) -> u64 {
-        // An unreadable property counts as 0, because statistics must never fail a server.
+    /// Returns the sum of a property over all column families.
+    fn property(&self, name: &CStr) -> u64 {
         self.families
             .iter()
-            .filter_map(|family| {
-                self.db
-                    .property_int_value_cf(self.handle(family), name)
-                    .ok()
-                    .flatten()
-            })
+            .map(|family| self.property_of(family, name))
             .sum()
+    }
+
+    /// An unreadable property counts as 0, because statistics must never fail a server.
+    fn property_of(&self, family: &str, name: &CStr) -> u64 {
+        let value = self.db.property_int_value_cf(self.handle(family), name);
+        value.ok().flatten().unwrap_or(0)
     }
 }
 
@@ -253,7 +244,7 @@ impl LogEngine for Rocks {
         self.db
             .get_pinned_cf_opt(self.family(family), key, &self.read)
             .map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
-            .map_err(|error| self.read_error(&error))
+            .map_err(|error| self.get_error(family, key, &error))
     }
 
     fn scan(
@@ -269,30 +260,20 @@ impl LogEngine for Rocks {
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         self.check_poison()?;
-        let synced = durability == Durability::Synced;
-        let options = if synced && self.has_wal {
-            &self.synced
-        } else {
-            &self.buffered
-        };
         if !batch.is_empty() {
             self.db
-                .write_opt(self.translate(&batch), options)
+                .write_opt(self.translate(&batch), &self.buffered)
                 .map_err(|error| self.poison(&error))?;
+            self.reclaim.record_write(&batch);
         }
-        // RocksDB writes no WAL record for an empty batch, so the sync has to be explicit.
-        if synced && (batch.is_empty() || !self.has_wal) {
-            self.sync()?;
+        match durability {
+            Durability::Buffered => Ok(()),
+            Durability::Synced => self.flush(),
         }
-        Ok(())
     }
 
     fn sync(&self) -> Result<()> {
-        if !self.has_wal {
-            return self.flush();
-        }
-        self.check_poison()?;
-        self.db.flush_wal(true).map_err(|error| self.poison(&error))
+        self.flush()
     }
 
     fn release_spare_files(&self) -> Result<()> {
@@ -308,7 +289,7 @@ impl LogEngine for Rocks {
     fn statistics(&self) -> Statistics {
         Statistics {
             disk_bytes: self.property(properties::TOTAL_SST_FILES_SIZE)
-                + log_bytes(&self.directory),
+                + self.property(c"rocksdb.total-blob-file-size"),
             spare_bytes: 0,
             dead_bytes: 0,
             memory_bytes: self.property(properties::CUR_SIZE_ALL_MEM_TABLES)
@@ -331,10 +312,6 @@ impl Engine for Rocks {
     }
 
     fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
-        if self.has_wal {
-            // RocksDB does not distinguish synced from unsynced WAL records when reading.
-            self.sync()?;
-        }
         self.db
             .get_pinned_cf_opt(self.family(family), key, &self.read_durable)
             .map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
@@ -359,7 +336,7 @@ impl Engine for Rocks {
     }
 
     fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
-        owned_snapshot::hold(self)
+        snapshot::hold(self)
     }
 
     fn corrupt_files(&self) -> Result<Vec<CorruptFile>> {
@@ -368,71 +345,6 @@ impl Engine for Rocks {
 
     fn discard_corrupt_file(&self, file: &CorruptFile) -> Result<bool> {
         self.discard_file(file)
-    }
-}
-
-struct View<'a> {
-    engine: &'a Rocks,
-    snapshot: rocksdb::Snapshot<'a>,
-    /// True if scans add blocks to the block cache.
-    fills_cache: bool,
-}
-
-impl<'a> View<'a> {
-    fn new(engine: &'a Rocks, fills_cache: bool) -> Self {
-        Self {
-            engine,
-            snapshot: engine.db.snapshot(),
-            fills_cache,
-        }
-    }
-}
-
-impl Snapshot for View<'_> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
-        self.snapshot
-            .get_pinned_cf(self.engine.family(family), key)
-            .map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
-            .map_err(|error| self.engine.read_error(&error))
-    }
-
-    fn scan(
-        &self,
-        family: Family,
-        start: &[u8],
-        end: &[u8],
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<()> {
-        if !end.is_empty() && start >= end {
-            return Ok(());
-        }
-        let mut options = ReadOptions::default();
-        options.fill_cache(self.fills_cache);
-        options.set_total_order_seek(true);
-        options.set_iterate_lower_bound(start);
-        if !end.is_empty() {
-            options.set_iterate_upper_bound(end);
-        }
-        let mut pairs = self
-            .snapshot
-            .raw_iterator_cf_opt(self.engine.family(family), options);
-        match direction {
-            Direction::Forward => pairs.seek_to_first(),
-            Direction::Backward => pairs.seek_to_last(),
-        }
-        while let Some((key, value)) = pairs.item() {
-            if visit(key, value) == ControlFlow::Break(()) {
-                return Ok(());
-            }
-            match direction {
-                Direction::Forward => pairs.next(),
-                Direction::Backward => pairs.prev(),
-            }
-        }
-        pairs
-            .status()
-            .map_err(|error| self.engine.read_error(&error))
     }
 }
 
@@ -448,10 +360,8 @@ fn check_current(directory: &Path) -> Result<()> {
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect();
     let current = names.iter().any(|name| name == "CURRENT");
-    // An interrupted creation may leave a manifest, but only SST and WAL files hold data.
-    let data = names
-        .iter()
-        .find(|name| name.ends_with(".sst") || name.ends_with(".log"));
+    // An interrupted creation may leave a manifest, but only SST files hold data.
+    let data = names.iter().find(|name| name.ends_with(".sst"));
     match data {
         Some(data) if !current => Err(Error::Corrupt {
             place: directory.join("CURRENT").display().to_string(),
@@ -459,14 +369,4 @@ fn check_current(directory: &Path) -> Result<()> {
         }),
         _ => Ok(()),
     }
-}
-
-/// Returns the total size of the WAL files, or 0 if the directory is unreadable.
-fn log_bytes(directory: &Path) -> u64 {
-    let files = verify_log::log_files(directory).unwrap_or_default();
-    files
-        .iter()
-        .filter_map(|path| path.metadata().ok())
-        .map(|metadata| metadata.len())
-        .sum()
 }

@@ -1,11 +1,13 @@
 //! RocksDB tuning. Servers fill in [`Options`] from their configuration, and [`super::Rocks::open`]
 //! translates them.
 
-use super::{files, memtable};
+use super::compaction_filter::{self, FilterSlot};
+use super::files;
+use super::pressure::{LEVEL0_STALL, PENDING_BYTES_STALL};
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
-    DBRecoveryMode, LogLevel, SliceTransform, compaction_filter::Decision,
+    LogLevel,
 };
 use std::ffi::c_int;
 use std::sync::Arc;
@@ -14,9 +16,11 @@ use std::sync::Arc;
 const INFO_LOGS_MAX: usize = 4;
 const INFO_LOG_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The number of memtables per column family at which writes stall. One is active, and the others
-/// are being flushed.
-const MEMTABLES_PER_FAMILY_MAX: c_int = 4;
+/// The number of unflushed memtables per column family at which writes stop.
+///
+/// RocksDB is given half of the memtable budget. It flushes at 7/8 of that, or at half of it while
+/// an earlier flush is running. Three memtables therefore take 7/16 + 1/4 + 1/4 of the budget.
+const MEMTABLES_PER_FAMILY_MAX: c_int = 3;
 
 /// The partition size of SST indexes and filters, so that a lookup loads only the two blocks that
 /// it needs. Unpartitioned, they can exceed a block cache shard, and every lookup would then reread
@@ -34,12 +38,7 @@ const DELETIONS_RATIO: f64 = 0.3;
 const RESTART_INTERVAL: c_int = 4;
 
 /// The fraction of a memtable used for its Bloom filter, which lets most lookups skip the memtable.
-const MEMTABLE_BLOOM_RATIO: f64 = 0.02;
-
-/// The estimated size of a block cache entry, between that of metadata and data blocks. If it is
-/// too high, the cache runs out of slots before it is full. If it is too low, unused slots waste
-/// memory.
-const ENTRY_BYTES: usize = 8 * 1024;
+const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 
 /// The size of a compaction read. Larger reads would delay Raft log writes, which clients wait for.
 /// At 5 ms per read, this size allows a compaction 50 MB/s.
@@ -61,9 +60,19 @@ const MEMTABLE_BYTES_MIN: usize = 1024 * 1024;
 const ARENA_BYTES_MIN: usize = 64 * 1024;
 const ARENA_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The default for [`FamilyOptions::level0_files`], which is twice RocksDB's. Level 1 is rewritten
-/// half as often, while Bloom filters and the row cache hide most of the read amplification.
-pub(super) const LEVEL0_FILES: u16 = 8;
+/// The upper bound of the base level's size, relative to a full level 0. RocksDB sizes the levels
+/// from the bottom up, so the base level has between `1 / LEVEL_MULTIPLIER` of its bound and all of
+/// it. A base level that is much smaller than level 0 only adds a rewrite of all data.
+const LEVEL_BASE_FACTOR: u64 = 4;
+/// This limits the duration and the temporary space of a level 0 compaction.
+const LEVEL_BASE_BYTES_MAX: u64 = 8 << 30;
+/// The size ratio of adjacent levels. The upper levels together add a fifth to the bottom one.
+const LEVEL_MULTIPLIER: f64 = 6.0;
+/// The smallest value that goes to a blob file. Smaller ones would slow scans down, because each
+/// blob needs its own disk read.
+const BLOB_BYTES_MIN: u64 = 32 << 10;
+/// Zstandard's fastest regular level, after RocksDB's default window size.
+const ZSTD_WINDOW_AND_LEVEL: (c_int, c_int) = (-14, 1);
 
 /// The compression of level 0, which is compacted soon anyway, and of all deeper levels.
 const BY_LEVEL: [DBCompressionType; 2] = [DBCompressionType::None, DBCompressionType::Lz4];
@@ -78,10 +87,6 @@ pub enum Compression {
     Lz4ThenZstd,
 }
 
-/// A compaction filter, which returns true to drop a pair. It runs at any time on any thread and
-/// ignores snapshots, so it must drop only data that no reader can still request.
-pub type CompactionFilter = Arc<dyn Fn(&[u8], &[u8]) -> bool + Send + Sync>;
-
 /// The options of a column family.
 #[derive(Clone)]
 pub struct FamilyOptions {
@@ -93,23 +98,22 @@ pub struct FamilyOptions {
     /// The Bloom filter size, or 0 for no filter. With 10 bits, about 1% of probes are false
     /// positives.
     pub bloom_bits_per_key: f64,
-    /// The key prefix length for the prefix Bloom filter, or 0 for none.
-    pub prefix_bytes: usize,
-    /// Enables the lazily sorted memtable. It speeds up writes that are not read soon, and costs
-    /// about 60 bytes more per entry.
-    pub lazy_sort: bool,
     pub compression: Compression,
-    /// The number of level 0 files that triggers a compaction, at least 2. Writes are throttled at
-    /// three times this number. A higher value trades read amplification for less write
-    /// amplification, which suits short-lived data that is rarely read.
+    /// The number of level 0 files that triggers a compaction, from 2 to 16. A higher value lowers
+    /// write amplification, but a scan has to read every one of those files.
     pub level0_files: u16,
+    /// This column family typically fills `1 / memtable_divisor` of the memtables.
+    pub memtable_divisor: u64,
     /// The target SST file size below level 0. A compaction rewrites whole files, so large files
     /// suit large values, and small files suit scattered updates of small rows.
     pub table_bytes: u64,
     /// The factor by which the file size grows per level after the first two levels in use. It
     /// limits the number of files in a large database.
     pub table_growth: u8,
-    pub compaction_filter: Option<CompactionFilter>,
+    /// Moves large values to blob files, which compactions do not rewrite.
+    pub blobs: bool,
+    /// Applies the filter from [`super::Rocks::set_compaction_filter`].
+    pub filtered: bool,
 }
 
 impl FamilyOptions {
@@ -119,13 +123,13 @@ impl FamilyOptions {
             name: name.into(),
             block_bytes: 16 * 1024,
             bloom_bits_per_key: 10.0,
-            prefix_bytes: 0,
-            lazy_sort: false,
             compression: Compression::Lz4,
-            level0_files: LEVEL0_FILES,
+            level0_files: 4,
+            memtable_divisor: 1,
             table_bytes: 64 << 20,
             table_growth: 1,
-            compaction_filter: None,
+            blobs: false,
+            filtered: false,
         }
     }
 }
@@ -135,9 +139,9 @@ impl FamilyOptions {
 pub struct BlockCache(Cache);
 
 impl BlockCache {
-    /// Creates a lock-free CLOCK cache with a capacity of `bytes`.
+    /// Creates a lock-free CLOCK cache with a capacity of `bytes`, whose table grows on demand.
     pub fn new(bytes: usize) -> Self {
-        Self(Cache::new_hyper_clock_cache(bytes, ENTRY_BYTES))
+        Self(Cache::new_hyper_clock_cache(bytes, 0))
     }
 
     pub fn usage_bytes(&self) -> usize {
@@ -154,71 +158,51 @@ pub struct Options {
     /// The total memtable budget. A small one causes more flushes and compactions, and a large one
     /// lengthens recovery.
     pub write_buffer_bytes: usize,
-    /// Enables the write-ahead log. Without it, unflushed data is lost when the process exits, and
-    /// a synced write is a flush. All column families are then flushed atomically, so a prefix of
-    /// the batches survives.
-    pub wal: bool,
-    /// The number of flush and compaction threads, at least 2.
-    pub background_jobs: u16,
+    /// The number of compaction threads. All databases of a process share them.
+    pub compaction_threads: usize,
+    pub flush_threads: usize,
     /// The write rate limit for flushes and compactions in bytes per second, or 0 for none. It
     /// keeps their bursts from delaying Raft log fsyncs on the same disk. Too low a limit causes
     /// write stalls.
     pub background_rate: u64,
-    /// The WAL size above which the oldest memtable is flushed, so that its WAL files can be
-    /// deleted.
-    pub wal_bytes_max: u64,
     /// Enables background compactions. They stay disabled while a corrupt file is known.
     pub compactions: bool,
-    /// Verifies every SST block on open, which is practical for small databases.
-    pub verify: bool,
 }
 
 impl Options {
-    /// Returns the defaults: 64 MiB of memtables, 256 MiB of WAL and 2 background jobs.
+    /// Returns the defaults: 64 MiB of memtables and one thread of each kind.
     pub fn new(families: Vec<FamilyOptions>, block_cache: BlockCache) -> Self {
         Self {
             families,
             block_cache,
             write_buffer_bytes: 64 * 1024 * 1024,
-            wal: true,
-            background_jobs: 2,
+            compaction_threads: 1,
+            flush_threads: 1,
             background_rate: 0,
-            wal_bytes_max: 256 * 1024 * 1024,
             compactions: true,
-            verify: false,
         }
-    }
-
-    /// Enables full verification on open.
-    pub fn verified(mut self) -> Self {
-        self.verify = true;
-        self
-    }
-
-    /// Disables the WAL, for a state machine that recovers by replaying the Raft log.
-    pub fn without_wal(mut self) -> Self {
-        self.wal = false;
-        self
     }
 
     /// Builds the database options. `direct` enables direct I/O for flushes and compactions.
     pub(super) fn database(&self, direct: bool) -> rocksdb::Options {
-        let options = rocksdb::Options::default().get_options_from_string(files::option());
+        let text = format!(
+            "{};max_background_compactions={};max_background_flushes={}",
+            files::option(),
+            self.compaction_threads,
+            self.flush_threads
+        );
+        let options = rocksdb::Options::default().get_options_from_string(text);
         let mut options = options.expect("invariant: RocksDB knows this option");
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_paranoid_checks(true);
-        // `verify_log` has already ruled out any corruption other than a torn last record.
-        options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         // Otherwise the applied index could become durable before the data that it covers.
-        options.set_atomic_flush(!self.wal);
-        // Stale bytes in a recycled WAL file would be indistinguishable from corruption.
-        options.set_recycle_log_file_num(0);
-        // Detect WAL files that are missing or shorter than the manifest records.
-        options.set_track_and_verify_wals_in_manifest(true);
-        options.set_max_total_wal_size(self.wal_bytes_max);
-        options.set_db_write_buffer_size(self.write_buffer_bytes);
-        options.set_max_background_jobs(c_int::from(self.background_jobs.max(2)));
+        options.set_atomic_flush(true);
+        options.set_db_write_buffer_size(self.write_buffer_bytes / 2);
+        // Only one compaction at a time can read level 0, so it is divided by key range.
+        options.set_max_subcompactions((self.compaction_threads / 2).max(1) as u32);
+        // A reader that drops the last reference to a file leaves its deletion to the background.
+        options.set_avoid_unnecessary_blocking_io(true);
         if let Ok(rate @ 1..) = i64::try_from(self.background_rate) {
             options.set_ratelimiter(rate, RATE_PERIOD_MICROS, RATE_FAIRNESS);
         }
@@ -234,12 +218,24 @@ impl Options {
         options
     }
 
-    pub(super) fn descriptors(&self) -> Vec<ColumnFamilyDescriptor> {
-        let families = self.families.iter();
-        families
-            .map(|family| ColumnFamilyDescriptor::new(&family.name, self.family(family)))
-            .chain(self.unused_default())
-            .collect()
+    pub(super) fn descriptors(&self, filters: &[Arc<FilterSlot>]) -> Vec<ColumnFamilyDescriptor> {
+        let descriptors = self.families.iter().zip(filters).map(|(family, filter)| {
+            let mut options = self.family(family);
+            if family.filtered {
+                compaction_filter::attach(&mut options, filter.clone());
+            }
+            ColumnFamilyDescriptor::new(&family.name, options)
+        });
+        descriptors.chain(self.unused_default()).collect()
+    }
+
+    fn memtable_bytes(&self) -> usize {
+        (self.write_buffer_bytes / 2).max(MEMTABLE_BYTES_MIN)
+    }
+
+    pub(super) fn level_base_bytes(&self, family: &FamilyOptions) -> u64 {
+        let level0 = self.memtable_bytes() as u64 * u64::from(family.level0_files);
+        (LEVEL_BASE_FACTOR * level0 / family.memtable_divisor).min(LEVEL_BASE_BYTES_MAX)
     }
 
     /// Returns the options for writing each column family's SST files.
@@ -254,7 +250,7 @@ impl Options {
         (!used).then(|| ColumnFamilyDescriptor::new("default", rocksdb::Options::default()))
     }
 
-    fn family(&self, family: &FamilyOptions) -> rocksdb::Options {
+    fn table(&self, family: &FamilyOptions) -> BlockBasedOptions {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(&self.block_cache.0);
         table.set_block_size(family.block_bytes);
@@ -269,24 +265,35 @@ impl Options {
         if family.bloom_bits_per_key > 0.0 {
             table.set_bloom_filter(family.bloom_bits_per_key, false);
         }
-        let mut options = rocksdb::Options::default();
-        if family.lazy_sort {
-            let with = options.get_options_from_string(memtable::option());
-            options = with.expect("invariant: RocksDB knows this option");
-        }
+        table
+    }
+
+    fn family(&self, family: &FamilyOptions) -> rocksdb::Options {
+        let blob_level =
+            rocksdb::Options::default().get_options_from_string("blob_file_starting_level=1");
+        let mut options = blob_level.expect("invariant: RocksDB knows this option");
+        options.set_enable_blob_files(family.blobs);
+        options.set_min_blob_size(BLOB_BYTES_MIN);
+        options.set_blob_compression_type(DBCompressionType::Lz4);
+        options.set_blob_cache(&self.block_cache.0);
         options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
-        options.set_block_based_table_factory(&table);
-        options.set_write_buffer_size((self.write_buffer_bytes / 2).max(MEMTABLE_BYTES_MIN));
-        let arena = (self.write_buffer_bytes / 64).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX);
+        options
+            .set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO / family.memtable_divisor as f64);
+        options.set_block_based_table_factory(&self.table(family));
+        options.set_write_buffer_size(self.memtable_bytes());
+        let arena = (self.write_buffer_bytes / 256).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX);
         options.set_arena_block_size(arena);
         options.set_max_write_buffer_number(MEMTABLES_PER_FAMILY_MAX);
         options.set_level_compaction_dynamic_level_bytes(true);
+        options.set_max_bytes_for_level_base(self.level_base_bytes(family));
+        options.set_max_bytes_for_level_multiplier(LEVEL_MULTIPLIER);
         options.set_disable_auto_compactions(!self.compactions);
         let level0_files = c_int::from(family.level0_files.max(2));
         options.set_level_zero_file_num_compaction_trigger(level0_files);
-        options.set_level_zero_slowdown_writes_trigger(3 * level0_files);
-        options.set_level_zero_stop_writes_trigger(4 * level0_files);
+        options.set_level_zero_slowdown_writes_trigger(LEVEL0_STALL.0);
+        options.set_level_zero_stop_writes_trigger(LEVEL0_STALL.1);
+        options.set_soft_pending_compaction_bytes_limit(PENDING_BYTES_STALL.0);
+        options.set_hard_pending_compaction_bytes_limit(PENDING_BYTES_STALL.1);
         options.set_target_file_size_base(family.table_bytes);
         options.set_target_file_size_multiplier(family.table_growth.into());
         // Scans have to skip tombstones until a compaction removes them.
@@ -295,25 +302,15 @@ impl Options {
             DELETIONS_WINDOW / 2,
             DELETIONS_RATIO,
         );
-        if family.prefix_bytes > 0 {
-            options.set_prefix_extractor(SliceTransform::create_fixed_prefix(family.prefix_bytes));
-        }
         match family.compression {
             Compression::None => options.set_compression_type(DBCompressionType::None),
             Compression::Lz4 => options.set_compression_per_level(&BY_LEVEL),
             Compression::Lz4ThenZstd => {
                 options.set_compression_per_level(&BY_LEVEL);
                 options.set_bottommost_compression_type(DBCompressionType::Zstd);
+                let (window, level) = ZSTD_WINDOW_AND_LEVEL;
+                options.set_bottommost_compression_options(window, level, 0, 0, true);
             }
-        }
-        if let Some(drop) = family.compaction_filter.clone() {
-            options.set_compaction_filter("yadkv.drop", move |_level, key, value| {
-                if drop(key, value) {
-                    Decision::Remove
-                } else {
-                    Decision::Keep
-                }
-            });
         }
         options
     }

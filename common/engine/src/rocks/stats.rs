@@ -6,7 +6,6 @@
 //! `db.h`.
 
 use super::Rocks;
-use super::options::LEVEL0_FILES;
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
 
@@ -69,15 +68,8 @@ impl Rocks {
         }
     }
 
-    /// Returns whether any column family has twice as many level 0 files as trigger a compaction.
-    /// RocksDB throttles writes at three times the trigger.
-    pub(super) fn has_level0_backlog(&self) -> bool {
-        let most = 2 * u64::from(LEVEL0_FILES);
-        self.level0_files().any(|files| files >= most)
-    }
-
     /// Returns the count for each column family. RocksDB exposes this property only as a string.
-    fn level0_files(&self) -> impl Iterator<Item = u64> + '_ {
+    pub(super) fn level0_files(&self) -> impl Iterator<Item = u64> + '_ {
         let name = properties::num_files_at_level(0);
         let families = self.families.iter().map(|family| self.handle(family));
         let texts =

@@ -78,7 +78,7 @@ fn work() -> Vec<Panel> {
     vec![
         Panel::series(
             "Is a thread at its limit?",
-            "Utilization of each Raft worker and of the apply thread. At 100 %, raise store.workers or add a store.",
+            "Utilization of each Raft worker and apply thread. At 100 %, raise store.workers or store.apply_threads, or add a store.",
             Unit::Fraction,
         )
         .query(
@@ -86,8 +86,8 @@ fn work() -> Vec<Panel> {
             rate("yadkv_store_worker_busy_seconds_total", "instance, worker"),
         )
         .query(
-            "{{instance}}: apply",
-            rate("yadkv_store_apply_seconds_sum", "instance"),
+            "{{instance}}: apply {{thread}}",
+            rate("yadkv_store_apply_busy_seconds_total", "instance, thread"),
         ),
         Panel::series(
             "Does apply keep up?",
@@ -115,6 +115,12 @@ fn work() -> Vec<Panel> {
             "{{instance}}: stopped",
             selected("yadkv_store_engine_writes_stopped"),
         ),
+        Panel::series(
+            "Are writes throttled?",
+            "The write rate that flow control allows while compaction is behind. It is 0 without a limit.",
+            Unit::BytesPerSecond,
+        )
+        .query("{{instance}}", selected("yadkv_store_write_limit_bytes")),
         Panel::series(
             "What are the cache hit rates?",
             "Hit rates of the row cache for gets and of the block cache for other reads. It is empty without reads.",

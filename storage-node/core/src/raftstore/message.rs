@@ -49,6 +49,7 @@ pub struct SplitReport {
 #[derive(Debug)]
 pub struct SizeCheckTask {
     pub region: Region,
+    pub clock_ms: u64,
     pub check: SizeCheck,
 }
 
@@ -57,9 +58,20 @@ impl SizeCheckTask {
     pub fn run(&self, engine: &Arc<dyn Engine>) -> yadkv_engine::Result<Input> {
         let region = RegionId(self.region.id);
         let version = self.region.region_epoch.map_or(0, |epoch| epoch.version);
-        let found = self.check.run(engine, &KeyRange::of(&self.region))?;
+        let found = self
+            .check
+            .run(engine, &KeyRange::of(&self.region), self.clock_ms)?;
         Ok(Input::SizeChecked(region, version, found))
     }
+}
+
+/// A request to be notified once an applied index is durable in the data engine.
+#[derive(Clone, Copy, Debug)]
+pub struct FlushRequest {
+    pub region: RegionId,
+    pub index: Index,
+    /// True if the region's log is too long to wait for the next regular memtable flush.
+    pub is_urgent: bool,
 }
 
 /// A membership change from PD.
@@ -165,6 +177,8 @@ pub enum Input {
     Durable(Vec<(RegionId, Index)>),
     /// A size check that started at this epoch version has finished.
     SizeChecked(RegionId, u64, SizeCheckResult),
+    /// Much of a region's data has expired.
+    Expired(RegionId),
     /// Run a consistency check.
     CheckConsistency(CheckTask),
     /// The local digest for a consistency check is ready.
@@ -225,15 +239,6 @@ pub enum Input {
 }
 
 impl Input {
-    /// Returns the region of a write or Raft message, the two common inputs.
-    pub fn hot_path_region(&self) -> Option<RegionId> {
-        match self {
-            Self::Raft(envelope) => Some(RegionId(envelope.region_id)),
-            Self::Write(task) => Some(RegionId(task.context.region_id)),
-            _ => None,
-        }
-    }
-
     /// Rejects a request because the worker's inbox is full.
     pub fn reject_busy(self) {
         self.reject(region_error::busy("the region's inbox is full"));
@@ -271,24 +276,16 @@ pub struct Round {
     pub must_sync: bool,
     /// Messages that may be sent before the write.
     pub send_now: Vec<Envelope>,
-    pub(crate) unsynced: Vec<RegionRound>,
+    /// The Readies whose entries or hard states are in the batch, or that wait behind earlier ones.
+    pub(crate) readies: Vec<(RegionId, yadkv_consensus::Ready)>,
     /// Effects that do not depend on the write.
     pub effects: Effects,
-}
-
-/// One region's share of a round. It names the Raft node, which may be replaced before the sync
-/// completes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RegionRound {
-    pub(crate) region: RegionId,
-    pub(crate) node: u64,
-    pub(crate) number: yadkv_consensus::ReadyNumber,
 }
 
 impl Round {
     /// Returns the number of regions with something to persist.
     pub fn regions(&self) -> usize {
-        self.unsynced.len()
+        self.readies.len()
     }
 }
 
@@ -325,8 +322,8 @@ pub struct Effects {
     pub ids: Vec<SplitIdRequest>,
     /// Splits to report to PD.
     pub split_reports: Vec<SplitReport>,
-    /// Applied indexes to make durable in the data engine. Completes with [`Input::Durable`].
-    pub flush: Vec<(RegionId, Index)>,
+    /// Each completes with [`Input::Durable`]. Must not be dropped.
+    pub flush: Vec<FlushRequest>,
     pub size_checks: Vec<SizeCheckTask>,
     /// Digests to compute for consistency checks. May be dropped.
     pub digests: Vec<DigestTask>,

@@ -8,8 +8,6 @@ use std::time::Duration;
 pub struct RaftStats {
     /// Command entries that a leader appended.
     pub proposals: u64,
-    /// The proposals whose append to one follower was deferred.
-    pub deferred: u64,
     /// Commands in all proposals.
     pub commands: u64,
     /// Entries committed, on leaders and followers.
@@ -27,7 +25,6 @@ pub struct RaftStats {
 impl RaftStats {
     pub fn add(&mut self, other: Self) {
         self.proposals += other.proposals;
-        self.deferred += other.deferred;
         self.commands += other.commands;
         self.committed += other.committed;
         self.elections += other.elections;

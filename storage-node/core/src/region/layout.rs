@@ -41,6 +41,8 @@ pub const FAMILIES: [&str; 6] = ["raw", "raw2", "default", "lock", "write", "met
 /// The column families that hold region data.
 pub const DATA: [Family; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
 
+/// The column families that hold [`RawValue`]s.
+pub const RAW_FAMILIES: [Family; 2] = [RAW, RAW2];
 /// The column families of [`crate::mvcc::format`].
 pub const TRANSACTIONAL: [Family; 3] = [DEFAULT, LOCK, WRITE];
 
@@ -191,6 +193,11 @@ impl RawValue {
         }
     }
 
+    /// Returns the expiry of the stored form. An undecodable value has none.
+    pub fn expiry(stored: &[u8]) -> Option<u64> {
+        Self::parse(stored).ok()?.1
+    }
+
     /// Returns whether the value has not expired at the given region clock.
     pub fn is_live(&self, clock_ms: u64) -> bool {
         is_live(self.expires_ms, clock_ms)
@@ -200,6 +207,11 @@ impl RawValue {
 /// Returns whether an expiry is still ahead of the region clock.
 pub fn is_live(expires_ms: Option<u64>, clock_ms: u64) -> bool {
     expires_ms.is_none_or(|expires| expires > clock_ms)
+}
+
+/// Returns whether a stored value of any column family has expired by the region clock.
+pub fn is_expired(family: Family, stored: &[u8], clock_ms: u64) -> bool {
+    RAW_FAMILIES.contains(&family) && !is_live(RawValue::expiry(stored), clock_ms)
 }
 
 /// A record with a format version.
@@ -221,6 +233,12 @@ pub fn load<T: Record>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, Loa
         .map(|bytes| parse(key, bytes))
         .transpose()
         .map_err(LoadError::from)
+}
+
+/// Reads a record as it would be after a crash now.
+pub fn load_durable<T: Record>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, LoadError> {
+    let found = engine.get_durable(META, key)?;
+    Ok(found.map(|bytes| parse(key, bytes)).transpose()?)
 }
 
 /// Decodes a record. `key` is used only in error messages.

@@ -10,6 +10,7 @@
 pub mod concurrency_manager;
 pub mod contended;
 pub mod delegate;
+pub mod expirations;
 pub mod latch;
 pub mod layout;
 pub mod load;

@@ -19,6 +19,9 @@ pub enum StoreError {
     /// A record is corrupt.
     #[error(transparent)]
     Load(#[from] LoadError),
+    /// The Raft state cannot be read.
+    #[error(transparent)]
+    Log(#[from] yadkv_consensus::OpenError),
     /// A region's Raft log is inconsistent with its data.
     #[error("region {region}: {reason}")]
     Region { region: RegionId, reason: String },
@@ -93,12 +96,8 @@ pub fn load_apply_state(
 
 /// Returns the applied index that would survive a power loss, or `None` if the region would not.
 pub fn durable_index(kv: &dyn Engine, region: RegionId) -> Result<Option<Index>, StoreError> {
-    let key = layout::applied_key(region);
-    let Some(bytes) = kv.get_durable(META, &key)? else {
-        return Ok(None);
-    };
-    let record: AppliedRecord = layout::parse(&key, bytes).map_err(LoadError::from)?;
-    Ok(Some(Index(record.index)))
+    let record: Option<AppliedRecord> = layout::load_durable(kv, &layout::applied_key(region))?;
+    Ok(record.map(|record| Index(record.index)))
 }
 
 /// All regions on disk, in the order of their ids.

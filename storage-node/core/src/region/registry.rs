@@ -30,17 +30,6 @@ impl RegionRegistry {
         self.views.load().contains_key(&region)
     }
 
-    /// Prefetches the views of these regions and their shared state.
-    pub(crate) fn prefetch(&self, regions: impl Iterator<Item = RegionId>) {
-        let views = self.views.load();
-        let found = regions.filter_map(|region| views.get(&region).map(Arc::as_ref));
-        let found: Vec<&RegionView> = found.collect();
-        found.iter().for_each(|view| view.prefetch());
-        for view in found {
-            view.prefetch_shared();
-        }
-    }
-
     pub fn liveness(&self) -> &Arc<StoreLiveness> {
         &self.liveness
     }

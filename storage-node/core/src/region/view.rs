@@ -7,6 +7,7 @@
 use super::concurrency_manager::ConcurrencyManager;
 use super::contended::ContendedRegions;
 use super::delegate::ReadDelegate;
+use super::expirations::Expirations;
 use super::latch::Latches;
 use super::load::ReadLoad;
 use super::resolver_queue::{DeferredLock, ResolverQueue};
@@ -15,9 +16,8 @@ use crate::request::region_error;
 use crate::request::responder::WriteGuard;
 use arc_swap::ArcSwapOption;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use yadkv_engine::prefetch;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
@@ -89,6 +89,7 @@ struct RangeState {
     latches: Arc<Latches>,
     concurrency_manager: Arc<ConcurrencyManager>,
     resolver_queue: ResolverQueue,
+    expirations: Mutex<Expirations>,
     /// The regions that have replaced this range.
     successors: OnceLock<Vec<Region>>,
 }
@@ -322,6 +323,13 @@ impl RegionView {
         &self.range_state.concurrency_manager
     }
 
+    pub(crate) fn expirations(&self) -> MutexGuard<'_, Expirations> {
+        self.range_state
+            .expirations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn read_load(&self) -> &ReadLoad {
         &self.shared.read_load
     }
@@ -368,35 +376,6 @@ impl RegionView {
             _ => self
                 .delegate
                 .store(Some(Arc::new(ReadDelegate::new(term, until)))),
-        }
-    }
-
-    /// Prefetches the fields that raw writes and their Raft messages read.
-    pub(crate) fn prefetch(&self) {
-        prefetch::for_read(&self.region.id);
-        prefetch::for_read(&self.region.region_epoch);
-        prefetch::for_read(&self.region.peers);
-        prefetch::for_read(&self.range);
-        prefetch::for_read(&self.peer);
-        prefetch::for_read(&self.shared);
-        prefetch::for_read(&self.delegate);
-    }
-
-    pub(super) fn prefetch_shared(&self) {
-        prefetch::for_read(&*self.shared);
-    }
-
-    /// Prefetches the start and end keys.
-    pub(crate) fn prefetch_range(&self) {
-        prefetch::for_read(&self.range.start[..]);
-        prefetch::for_read(&self.range.end[..]);
-    }
-
-    /// Prefetches the fields that a leader updates to publish its lease.
-    pub(crate) fn prefetch_lease(&self) {
-        prefetch::for_read(&self.shared.applied_term);
-        if let Some(delegate) = &*self.delegate.load() {
-            prefetch::for_read::<ReadDelegate>(delegate);
         }
     }
 

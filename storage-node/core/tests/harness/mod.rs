@@ -23,16 +23,17 @@ use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::dispatch::{Dispatcher, Next, PdLookup};
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::health::disk_stall::StallDetector;
-use yadkv_storage_core::raftstore::apply::Applier;
 use yadkv_storage_core::raftstore::apply::queue::{self, ApplyQueue, ApplyTask};
-use yadkv_storage_core::raftstore::message::{Effects, Input, RegionLookup};
+use yadkv_storage_core::raftstore::apply::{Applier, replay};
+use yadkv_storage_core::raftstore::message::{Effects, FlushRequest, Input, RegionLookup};
+use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::{self, Engines, LifecycleTask, advance};
 use yadkv_storage_core::raftstore::snapshot::receive::{
     Header, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
 };
 use yadkv_storage_core::raftstore::snapshot::send::{SendTask, SnapshotSender};
 use yadkv_storage_core::raftstore::task::SplitIdRequest;
-use yadkv_storage_core::raftstore::worker::{Shard, Shared, Worker};
+use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::request::responder::Reply;
@@ -59,6 +60,7 @@ pub struct Running {
     engines: Engines,
     lifecycle_tasks: VecDeque<LifecycleTask>,
     forget: Vec<RegionId>,
+    flush_requests: Vec<FlushRequest>,
 }
 
 /// Snapshot results: sender, region, receiver and success.
@@ -80,7 +82,7 @@ pub struct Cluster {
     pub compared: usize,
     /// Splits that stores have counted.
     pub splits: u64,
-    /// If false, flush requests are dropped.
+    /// If false, flush requests wait.
     pub flushes: bool,
     /// If false, PD does not acknowledge split reports.
     pub acks_splits: bool,
@@ -199,9 +201,11 @@ impl Cluster {
             registry: registry.clone(),
         };
         install::discard_orphans(&shared.engines()).unwrap();
+        replay::restore_splits(&kv, &shared.log).unwrap();
         let engines = shared.engines();
-        let worker = Worker::open(shared, Shard { number: 0, of: 1 }, self.now).unwrap();
+        let worker = Worker::open(shared, Shard::ONLY, self.now).unwrap();
         let applier = Applier::new(
+            Shard::ONLY,
             kv,
             engines.log.clone(),
             registry.clone(),
@@ -233,6 +237,7 @@ impl Cluster {
             engines,
             lifecycle_tasks: VecDeque::new(),
             forget: Vec::new(),
+            flush_requests: Vec::new(),
         });
     }
 
@@ -335,6 +340,20 @@ impl Cluster {
         self.network.extend(later);
     }
 
+    fn flush(&mut self, id: u64, requests: Vec<FlushRequest>) {
+        let store = self.stores.get_mut(&id).unwrap();
+        let waiting = &mut store.running.as_mut().unwrap().flush_requests;
+        waiting.extend(requests);
+        if self.flushes && !waiting.is_empty() {
+            store.kv.sync().unwrap();
+            let durable = waiting
+                .drain(..)
+                .map(|request| (request.region, request.index))
+                .collect();
+            self.input(id, Input::Durable(durable));
+        }
+    }
+
     fn execute(&mut self, id: u64, effects: Effects) {
         let Effects {
             send,
@@ -379,10 +398,7 @@ impl Cluster {
                 self.input(id, Input::SplitReported(split.region, split.version));
             }
         }
-        if !flush.is_empty() && self.flushes {
-            self.stores[&id].kv.sync().unwrap();
-            self.input(id, Input::Durable(flush));
-        }
+        self.flush(id, flush);
         for check in size_checks {
             let kv: Arc<dyn Engine> = Arc::new(self.stores[&id].kv.clone());
             self.input(id, check.run(&kv).unwrap());
@@ -458,12 +474,12 @@ impl Cluster {
     fn apply_once(&mut self, id: u64, tasks: Vec<ApplyTask>) {
         let store = self.stores.get_mut(&id).unwrap();
         let running = store.running.as_mut().unwrap();
-        let mut prepared = running.applier.prepare(tasks).unwrap();
+        let mut prepared = running.applier.prepare(tasks, Vec::new()).unwrap();
         let rest = std::mem::take(&mut prepared.remaining);
         self.apply_queues.get_mut(&id).unwrap().requeue(rest);
         store
             .kv
-            .write(std::mem::take(&mut prepared.batch), prepared.durability)
+            .write(std::mem::take(&mut prepared.batch), Durability::Buffered)
             .unwrap();
         let applied = prepared.finish();
         running

@@ -1,6 +1,6 @@
 //! Metrics of apply and its queue.
 
-use yadkv_metrics::{Error, Histogram, IntCounter, IntGauge, Meters, about};
+use yadkv_metrics::{Counter, CounterVec, Error, Histogram, IntCounter, IntGauge, Meters, about};
 
 #[derive(Clone, Debug)]
 pub struct ApplyMetrics {
@@ -12,13 +12,14 @@ pub struct ApplyMetrics {
     /// Regions whose queued entries have been evicted from memory.
     pub queue_evicted: IntGauge,
     pub queue_bytes: IntGauge,
+    busy: CounterVec,
 }
 
 impl ApplyMetrics {
     pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
         let seconds = about(
             "apply_seconds",
-            "Time to apply a batch of entries of many regions. The sum is the apply thread's busy time.",
+            "Time to apply a batch of entries of many regions. The sum is the busy time of all apply threads.",
             "Is apply at its limit?",
         );
         let entries = about(
@@ -51,6 +52,11 @@ impl ApplyMetrics {
             "Bytes of entries that wait in memory to be applied.",
             "How far is apply behind?",
         );
+        let busy = about(
+            "apply_busy_seconds_total",
+            "Busy time of each apply thread.",
+            "Is an apply thread at its limit?",
+        );
         Ok(Self {
             seconds: meters.latency(seconds)?,
             entries: meters.counter(entries)?,
@@ -59,6 +65,12 @@ impl ApplyMetrics {
             queue: meters.gauge(queue)?,
             queue_evicted: meters.gauge(evicted)?,
             queue_bytes: meters.gauge(waiting)?,
+            busy: meters.seconds_by(busy, "thread")?,
         })
+    }
+
+    /// Returns an apply thread's busy time counter.
+    pub fn busy(&self, thread: usize) -> Counter {
+        self.busy.with_label_values(&[thread.to_string()])
     }
 }

@@ -23,7 +23,6 @@ pub struct RaftMetrics {
     pub batch_regions: Histogram,
     pub dropped_messages: IntCounterVec,
     proposals: IntCounter,
-    deferred: IntCounter,
     commands: IntCounter,
     committed: IntCounter,
     commit_seconds: Histogram,
@@ -79,6 +78,7 @@ impl RaftMetrics {
             "Hibernating replicas on this store.",
             "Do idle regions hibernate?",
         );
+        meters.counter(obsolete())?;
         let dropped_messages = meters.counters(dropped, "reason")?;
         // Initialise the series that alerts use. Peers add further reasons.
         for reason in [WORKER_IS_BEHIND, TOO_MANY_BYTES, TOO_MANY_MESSAGES] {
@@ -91,7 +91,6 @@ impl RaftMetrics {
             batch_regions: meters.amounts(batch)?,
             dropped_messages,
             proposals,
-            deferred: meters.counter(deferred())?,
             commands,
             committed,
             commit_seconds,
@@ -106,7 +105,6 @@ impl RaftMetrics {
     /// Adds the counts of a round.
     pub fn record(&self, stats: &RaftStats) {
         self.proposals.inc_by(stats.proposals);
-        self.deferred.inc_by(stats.deferred);
         self.commands.inc_by(stats.commands);
         self.committed.inc_by(stats.committed);
         self.elections.inc_by(stats.elections);
@@ -152,11 +150,11 @@ fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
     Ok((meters.latency(write)?, meters.latency(sync)?))
 }
 
-fn deferred() -> About {
+fn obsolete() -> About {
     about(
         "raft_put_off_proposals_total",
-        "Proposals whose append to the slowest follower was deferred (region.thrifty_from).",
-        "Would writes wait if another follower stalled?",
+        "Always 0, because leaders send appends to all followers at once. It remains for existing queries.",
+        "Are appends deferred?",
     )
 }
 

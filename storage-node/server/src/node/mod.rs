@@ -16,7 +16,6 @@ use crate::online_config::Settings;
 use crate::pd::register::RegisterError;
 use crate::pd::{Pd, register, splits};
 use crate::router::Router;
-use crate::router::inbox::Spawner;
 use crate::service::RequestHandler;
 use crate::service::read_pool;
 use crate::status::resources;
@@ -29,6 +28,7 @@ use std::thread::JoinHandle;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use yadkv_engine::rocks::Rocks;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_metrics::Meters;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
@@ -96,7 +96,7 @@ pub async fn run(
         () = leave.cancelled() => return Ok(()),
         () = stop.cancelled() => return Ok(()),
     };
-    let (kv, raft) = (data.kv.clone(), data.log.engine().clone());
+    let (kv, raft) = (data.rocks.clone(), data.log.engine().clone());
     let node = Node::start(&config, data, record, (pd, tls))?;
     let failure = node.failure.clone();
     tokio::spawn({
@@ -120,9 +120,9 @@ pub async fn run(
     };
     failure.stop.cancel();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;
-    match failure.take() {
+    match failure.reason() {
         Some(reason) if is_full(&reason) => Err(NodeError::DiskFull(reason)),
-        Some(reason) if is_corrupt(&*kv, &*raft) => Err(NodeError::Corrupt(reason)),
+        Some(reason) if is_corrupt(&kv, &*raft) => Err(NodeError::Corrupt(reason)),
         Some(reason) => Err(NodeError::Fatal(reason)),
         None => ended
             .map_err(|error| NodeError::Fatal(error.to_string()))
@@ -131,9 +131,9 @@ pub async fn run(
 }
 
 /// Returns whether corruption in the data engine is the only cause of the write failure.
-fn is_corrupt(kv: &dyn Engine, raft: &dyn LogEngine) -> bool {
+fn is_corrupt(kv: &Rocks, raft: &dyn LogEngine) -> bool {
     let known = kv.corrupt_files().is_ok_and(|files| !files.is_empty());
-    known && kv.sync().is_err() && raft.sync().is_ok()
+    (known || kv.has_unlocated_corruption()) && kv.sync().is_err() && raft.sync().is_ok()
 }
 
 /// The receiving ends of the workers' channels to the PD tasks.
@@ -149,8 +149,6 @@ struct Node {
     stores: Arc<dyn AddressResolver>,
     tls: Tls,
     router: Router,
-    /// The worker's connection spawner, if the store has only one worker.
-    only_worker: Option<Spawner>,
     handler: RequestHandler,
     meters: Meters,
     /// Keeps the sources of the scrape-time gauges alive.
@@ -168,6 +166,7 @@ impl Node {
     /// Waits for the threads; the data directory is released afterwards.
     fn join(self) {
         self.router.wake_all();
+        self.data.rocks.cancel_range_compactions();
         for _ in 0..self.threads.len() {
             // Send at least one per read thread. They are still running, so a full queue drains.
             let _ = self.handler.reads.send(read_pool::ReadJob::Stop);

@@ -43,7 +43,6 @@ impl Node {
         RaftReceiver {
             cluster: ClusterId(self.record.cluster_id),
             router: self.router.clone(),
-            worker: self.only_worker.clone(),
             stop: self.failure.stop.clone(),
         }
     }
@@ -109,16 +108,21 @@ impl Node {
         let (address, status) = (&addresses.clients, &addresses.status);
         tracing::info!(store = self.record.store_id, address, status, "serving");
         let dispatcher = self.handler.dispatcher.clone();
-        let log = self.data.log.clone();
+        let engines = (self.data.log.clone(), self.data.rocks.clone());
         let changed = self.lifecycle.changed();
         let settings = self.settings.watch();
-        let mut disk = DiskWatch::new(dispatcher, self.router.clone(), log, settings, changed);
+        let mut disk = DiskWatch::new(dispatcher, self.router.clone(), engines, settings, changed);
         // Check the disk before serving the first request.
         disk.check();
         let corruption = self.corruption_watch();
         let pd_tasks = self.run_pd_tasks(config, addresses);
+        let flow_control = self
+            .handler
+            .flow_control
+            .run(&self.data.rocks, config.store.background_rate.as_u64());
         tokio::select! {
             () = self.run_lookups() => Ok(()),
+            () = flow_control => Ok(()),
             () = disk.run() => Ok(()),
             () = corruption.run() => Ok(()),
             () = served => Ok(()),

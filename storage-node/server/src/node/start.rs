@@ -6,22 +6,23 @@ use crate::data_dir::DataDir;
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::pd::{Pd, StoreAddresses, lookups, region_heartbeat, splits};
-use crate::router::inbox::{Inbox, Wakeup};
 use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
 use crate::service::admission::Admission;
+use crate::service::flow_control::FlowControl;
 use crate::service::read_pool;
 use crate::service::read_pool::{PoolScheduler, ReadThread};
 use crate::service::response_budget::ResponseBudget;
 use crate::status::resources;
-use crate::threads::apply::{ApplySender, ApplyThread};
+use crate::threads::apply::{ApplyQueues, ApplyThread};
 use crate::threads::digests::DigestThread;
-use crate::threads::flush::FlushThread;
+use crate::threads::flush::{FlushRequests, FlushThread};
 use crate::threads::heartbeat_buffer::HeartbeatBuffer;
 use crate::threads::peer_lifecycle::LifecycleThread;
+use crate::threads::reclaim::ReclaimThread;
 use crate::threads::size_check::SizeCheckThread;
 use crate::threads::worker::WorkerThread;
-use crate::threads::{Failure, digests, flush, peer_lifecycle, size_check};
+use crate::threads::{Failure, digests, peer_lifecycle, size_check};
 use crate::transport::AddressResolver;
 use crate::transport::raft::RaftClient;
 use crate::transport::snapshot::send::{OutgoingSnapshots, SendContext, SnapshotProgress};
@@ -33,50 +34,47 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use yadkv_metrics::Meters;
-use yadkv_proto::id::{ClusterId, Index, RegionId, StoreId};
+use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::disk_stall::StallDetector;
-use yadkv_storage_core::raftstore::apply::Applier;
-use yadkv_storage_core::raftstore::apply::queue::ApplyQueue;
+use yadkv_storage_core::raftstore::apply::{Applier, replay};
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::{self, Engines};
-use yadkv_storage_core::raftstore::worker::{Shard, Shared, Worker};
+use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 use yadkv_tls::Tls;
 
 /// The receiving ends of one worker.
-type Receivers = (Inbox<Message>, Arc<Mailbox>);
+type Receivers = (Receiver<Message>, Arc<Mailbox>);
 
-fn inboxes(config: &Config) -> Result<(Router, Vec<Receivers>), NodeError> {
+fn inboxes(config: &Config) -> (Router, Vec<Receivers>) {
     let (mut senders, mut receivers) = (Vec::new(), Vec::new());
+    let budget = Mailbox::new(config.incoming_bytes());
     for _ in 0..config.store.workers {
-        let (sender, receiver) = channel::bounded(config.store.inbox);
-        let mailbox = Arc::new(Mailbox::new(config.incoming_bytes() / config.store.workers));
-        let wakeup = Wakeup::default();
-        let inbox = Inbox::new(receiver, wakeup.clone());
-        let inbox = inbox.map_err(|error| NodeError::Serve(format!("store worker: {error}")))?;
+        let (sender, inbox) = channel::bounded(config.store.inbox);
+        let mailbox = Arc::new(budget.sibling());
         senders.push(WorkerHandle {
             sender,
             mailbox: mailbox.clone(),
-            wakeup,
         });
         receivers.push((inbox, mailbox));
     }
-    Ok((Router::new(senders), receivers))
+    (Router::new(senders), receivers)
 }
 
 /// The channels from the workers to other threads.
 struct WorkerOutputs {
-    apply: ApplySender,
+    apply: ApplyQueues,
     sizes: Sender<SizeCheckTask>,
     digests: Sender<DigestTask>,
-    flush: Sender<Vec<(RegionId, Index)>>,
+    flush: FlushRequests,
     reports: mpsc::Sender<RegionHeartbeatRequest>,
     splits: mpsc::Sender<splits::Job>,
 }
@@ -91,17 +89,15 @@ impl Node {
         let meters = Meters::new(metrics::PREFIX);
         let metrics = Metrics::new(&meters).map_err(metrics_error)?;
         let failure = Failure::default();
-        let (router, inboxes) = inboxes(config)?;
+        let (router, inboxes) = inboxes(config);
         let (reports, reported) = mpsc::channel(region_heartbeat::QUEUE);
         let (splits, split_jobs) = mpsc::channel(splits::QUEUE);
         let (sizes, size_tasks) = channel::bounded(size_check::QUEUE);
         let (digests, digest_tasks) = channel::bounded(digests::QUEUE);
-        let (flush, flush_requests) = channel::bounded(flush::QUEUE);
+        let flush_requests = FlushRequests::default();
         let (reads, read_jobs) = channel::bounded(read_pool::QUEUE);
         let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
-        let queue = Arc::new(Mutex::new(ApplyQueue::new(config.core().apply_queue_bytes)));
-        let (wake, woken) = std::sync::mpsc::sync_channel(1);
-        let apply = ApplySender::new(queue.clone(), wake);
+        let apply = ApplyQueues::new(config.store.apply_threads, config.core().apply_queue_bytes);
         let dispatcher = Dispatcher {
             cluster: ClusterId(record.cluster_id),
             store: StoreId(record.store_id),
@@ -125,6 +121,7 @@ impl Node {
             lookups,
             metrics,
             admission: Admission::new(config.request_bytes()),
+            flow_control: FlowControl::default(),
             response_budget: ResponseBudget::new(
                 config.response_bytes(),
                 config.large_response_bytes(),
@@ -145,10 +142,6 @@ impl Node {
             stores: Arc::new(stores),
             tls,
             router,
-            only_worker: match &inboxes[..] {
-                [(inbox, _)] => Some(inbox.spawner()),
-                _ => None,
-            },
             handler,
             meters,
             sources: None,
@@ -163,15 +156,15 @@ impl Node {
             threads: Vec::new(),
         };
         let outputs = WorkerOutputs {
-            apply,
+            apply: apply.clone(),
             sizes,
             digests,
-            flush,
+            flush: flush_requests.clone(),
             reports,
             splits,
         };
         node.start_workers(config, inboxes, outputs)?;
-        node.start_apply(config, queue, woken)?;
+        node.start_apply(config, &apply)?;
         node.start_background(size_tasks, flush_requests)?;
         node.start_digests(digest_tasks)?;
         node.start_reads(config, read_jobs)?;
@@ -186,6 +179,7 @@ impl Node {
     ) -> Result<(), NodeError> {
         let shared = self.shared(config);
         install::discard_orphans(&shared.engines())?;
+        replay::restore_splits(&shared.kv, &shared.log)?;
         let router = self.router.clone();
         let snapshots = self.snapshots(self.stores.clone());
         let outgoing = RaftClient::new(
@@ -288,12 +282,7 @@ impl Node {
         OutgoingSnapshots::new(parts, self.settings.watch())
     }
 
-    fn start_apply(
-        &mut self,
-        config: &Config,
-        queue: Arc<Mutex<ApplyQueue>>,
-        woken: std::sync::mpsc::Receiver<()>,
-    ) -> Result<(), NodeError> {
+    fn start_apply(&mut self, config: &Config, queues: &ApplyQueues) -> Result<(), NodeError> {
         let bytes_max = config.core().apply_bytes;
         let (moves, tasks) = channel::bounded(peer_lifecycle::QUEUE);
         let thread = LifecycleThread {
@@ -308,30 +297,43 @@ impl Node {
             failure: self.failure.clone(),
         };
         self.threads.push(spawn("moves", move || thread.run())?);
-        let thread = ApplyThread {
-            lifecycle_tasks: moves,
-            applier: Applier::new(
-                self.data.kv.clone(),
-                self.data.log.clone(),
-                self.handler.dispatcher.registry.clone(),
+        let (of, registry) = (
+            config.store.apply_threads as u64,
+            &self.handler.dispatcher.registry,
+        );
+        let applier = |number| {
+            let (kv, log) = (self.data.kv.clone(), self.data.log.clone());
+            Mutex::new(Applier::new(
+                Shard { number, of },
+                kv,
+                log,
+                registry.clone(),
                 bytes_max,
-            ),
-            queue,
-            woken,
-            bytes_max,
-            kv: self.data.kv.clone(),
-            router: self.router.clone(),
-            metrics: self.handler.metrics.clone(),
-            failure: self.failure.clone(),
+            ))
         };
-        self.threads.push(spawn("apply", move || thread.run())?);
+        let appliers: Arc<[_]> = (0..of).map(applier).collect();
+        for number in 0..appliers.len() {
+            let thread = ApplyThread {
+                number,
+                appliers: appliers.clone(),
+                queues: queues.clone(),
+                lifecycle_tasks: moves.clone(),
+                bytes_max,
+                kv: self.data.kv.clone(),
+                router: self.router.clone(),
+                metrics: self.handler.metrics.clone(),
+                failure: self.failure.clone(),
+            };
+            self.threads
+                .push(spawn(&format!("apply-{number}"), move || thread.run())?);
+        }
         Ok(())
     }
 
     fn start_background(
         &mut self,
         tasks: Receiver<SizeCheckTask>,
-        flush_requests: Receiver<Vec<(RegionId, Index)>>,
+        flush_requests: FlushRequests,
     ) -> Result<(), NodeError> {
         let thread = SizeCheckThread {
             tasks,
@@ -343,11 +345,24 @@ impl Node {
         self.threads.push(spawn("sizes", move || thread.run())?);
         let thread = FlushThread {
             requests: flush_requests,
-            kv: self.data.kv.clone(),
+            rocks: self.data.rocks.clone(),
+            log: self.data.log.engine().clone(),
+            registry: self.handler.dispatcher.registry.clone(),
+            settings: self.settings.watch(),
+            metrics: self.handler.metrics.clone(),
             router: self.router.clone(),
             failure: self.failure.clone(),
         };
         self.threads.push(spawn("flush", move || thread.run())?);
+        let thread = ReclaimThread {
+            rocks: self.data.rocks.clone(),
+            log: self.data.log.engine().clone(),
+            registry: self.handler.dispatcher.registry.clone(),
+            router: self.router.clone(),
+            metrics: self.handler.metrics.clone(),
+            failure: self.failure.clone(),
+        };
+        self.threads.push(spawn("reclaim", move || thread.run())?);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ pub mod admission;
 pub mod batch;
 mod client_go;
 pub mod destroy_range;
+pub mod flow_control;
 pub mod pending_call;
 pub mod read_pool;
 pub mod response_budget;
@@ -24,9 +25,11 @@ use crate::service::read_pool::ReadJob;
 use admission::{Admission, Admitted};
 use bytes::Bytes;
 use crossbeam::channel::{Sender, TrySendError};
+use flow_control::FlowControl;
 use pending_call::{Call, Deliver, PendingCall};
 use response_budget::{Charge, ResponseBudget};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +54,7 @@ pub struct RequestHandler {
     pub lookups: mpsc::Sender<Box<PendingLookup>>,
     pub metrics: Metrics,
     pub admission: Admission,
+    pub flow_control: FlowControl,
     pub response_budget: ResponseBudget,
     /// Ends the streams when the node stops.
     pub stop: CancellationToken,
@@ -114,7 +118,22 @@ impl RequestHandler {
 
     fn submit<D: Deliver>(&self, incoming: IncomingRequest<D>, admitted: Admitted, now: Now) {
         let (request, reply) = self.with_reply(incoming, Some(admitted));
-        self.dispatch(request, reply, now);
+        match self.flow_control.delay(&request, now.moment) {
+            Some(Duration::ZERO) => self.dispatch(request, reply, now),
+            // The admission permit bounds these tasks, and the stream's other requests continue.
+            Some(delay) => {
+                let handler = self.clone();
+                tokio::spawn(async move {
+                    time::sleep(delay).await;
+                    handler.dispatch(request, reply, clock::now());
+                });
+            }
+            None => {
+                let reason = "writes are throttled because compaction is behind";
+                self.dispatcher
+                    .reject(&request, reply, region_error::busy(reason));
+            }
+        }
     }
 
     /// Dispatches an admitted request.

@@ -46,6 +46,7 @@ pub struct Gauges {
     peers: IntGaugeVec,
     queues: IntGaugeVec,
     writes_rejected: IntGauge,
+    write_limit: IntGauge,
     memory: IntGaugeVec,
     memory_max: IntGaugeVec,
     disk: IntGaugeVec,
@@ -91,6 +92,11 @@ impl Gauges {
                 "writes_refused",
                 "1 while writes are rejected because the Raft logs exceed their limit or the disk is full.",
                 "Does the disk have to be cleaned up?",
+            ))?,
+            write_limit: meters.gauge(about(
+                "write_limit_bytes",
+                "Bytes per second to which flow control limits client writes; 0 without a limit.",
+                "Are writes throttled because compaction is behind?",
             ))?,
             memory: gauges(
                 "memory_bytes",
@@ -174,6 +180,8 @@ impl Gauges {
         show("read", sources.handler.reads.len());
         let refuses = sources.handler.dispatcher.log_full.load(Ordering::Relaxed);
         self.writes_rejected.set(refuses.into());
+        self.write_limit
+            .set(gauge_value(sources.handler.flow_control.rate()));
     }
 
     fn update_memory(&self, sources: &Sources, activity: &RocksStats, rows: RowCacheStats) {

@@ -1,63 +1,86 @@
-//! The apply thread, which writes the committed entries of many regions in one batch.
+//! The apply threads, each of which writes the committed entries of its regions in batches.
 //!
-//! A single thread preserves each region's order. Responses follow the write, and an apply error
-//! stops the node.
+//! A thread holds its own [`Applier`] from preparing a batch until the results are delivered.
+//! That lock is uncontended, except when a thread commits a merge and takes all of them in
+//! ascending order. An apply error stops the node.
 
-use super::Failure;
+use super::{Failure, STOP_POLL};
 use crate::metrics::Metrics;
 use crate::router::Router;
 use crossbeam::channel::Sender;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender};
-use yadkv_engine::Engine;
+use yadkv_engine::{Durability, Engine};
+use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::apply::queue::{ApplyQueue, ApplyTask, Barrier, Next};
 use yadkv_storage_core::raftstore::apply::{Applier, ApplyError};
+use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleTask;
 
-/// The workers' non-blocking handle to the apply queue. The thread ends when the last clone is
-/// dropped.
+/// The queues of all apply threads. Adding to them never waits for apply. Cheap to clone.
 #[derive(Clone)]
-pub struct ApplySender {
-    queue: Arc<Mutex<ApplyQueue>>,
-    /// Wakes apply; one token is enough. Crossbeam's receiver would spin before each sleep.
-    wake: SyncSender<()>,
+pub struct ApplyQueues(Arc<[Inbox]>);
+
+struct Inbox {
+    queue: Mutex<ApplyQueue>,
+    has_work: Condvar,
 }
 
-impl ApplySender {
-    /// `wake` must have a capacity of one.
-    pub fn new(queue: Arc<Mutex<ApplyQueue>>, wake: SyncSender<()>) -> Self {
-        Self { queue, wake }
+impl Inbox {
+    fn push(&self, add: impl FnOnce(&mut ApplyQueue)) {
+        add(&mut self.queue.lock());
+        self.has_work.notify_one();
+    }
+}
+
+impl ApplyQueues {
+    /// Creates queues that together keep up to `bytes_max` of entries in memory.
+    pub fn new(threads: usize, bytes_max: usize) -> Self {
+        let budget = ApplyQueue::new(bytes_max);
+        let inbox = |_| Inbox {
+            queue: Mutex::new(budget.sibling()),
+            has_work: Condvar::new(),
+        };
+        Self((0..threads).map(inbox).collect())
     }
 
     /// Queues the tasks and then the barriers.
-    pub fn add(&self, tasks: Vec<ApplyTask>, barriers: impl IntoIterator<Item = Barrier>) {
-        let mut barriers = barriers.into_iter().peekable();
-        if tasks.is_empty() && barriers.peek().is_none() {
-            return;
+    pub fn add(&self, mut tasks: Vec<ApplyTask>, barriers: impl IntoIterator<Item = Barrier>) {
+        while let Some(first) = tasks.first() {
+            let owner = self.owner(first.region);
+            let owned = tasks.extract_if(.., |task| self.owner(task.region) == owner);
+            self.0[owner].push(|queue| queue.add(owned));
         }
-        {
-            let mut queue = self.queue.lock();
-            queue.add(tasks);
-            barriers.for_each(|barrier| queue.push_barrier(barrier));
+        for barrier in barriers {
+            self.0[self.owner(barrier.region())].push(|queue| queue.push_barrier(barrier));
         }
-        // An error means that a wake-up is already pending, or that the node is stopping.
-        let _ = self.wake.try_send(());
     }
 
     /// Returns the number of queued regions, how many have evicted entries, and the bytes in
     /// memory.
     pub fn waiting(&self) -> (usize, usize, usize) {
-        let queue = self.queue.lock();
-        (queue.len(), queue.evicted(), queue.bytes())
+        self.0
+            .iter()
+            .fold((0, 0, 0), |(tasks, evicted, bytes), inbox| {
+                let queue = inbox.queue.lock();
+                (
+                    tasks + queue.len(),
+                    evicted + queue.evicted(),
+                    bytes + queue.bytes(),
+                )
+            })
+    }
+
+    fn owner(&self, region: RegionId) -> usize {
+        Shard::owner(region, self.0.len() as u64) as usize
     }
 }
 
 pub struct ApplyThread {
-    pub applier: Applier,
-    pub queue: Arc<Mutex<ApplyQueue>>,
-    /// Closed when all workers have exited.
-    pub woken: Receiver<()>,
+    /// The index of this thread's applier and queue.
+    pub number: usize,
+    pub appliers: Arc<[Mutex<Applier>]>,
+    pub queues: ApplyQueues,
     /// Approximate entry bytes per batch.
     pub bytes_max: usize,
     pub lifecycle_tasks: Sender<LifecycleTask>,
@@ -68,66 +91,105 @@ pub struct ApplyThread {
 }
 
 impl ApplyThread {
-    /// Runs until all workers are gone.
-    pub fn run(mut self) {
-        if let Err(error) = self.run_until_stopped() {
-            self.failure.report("apply", &error);
+    /// Runs until the node stops and the queue is empty.
+    pub fn run(self) {
+        while let Some(next) = self.next() {
+            let done = match next {
+                Next::Apply(tasks) => self.apply(tasks),
+                Next::Barrier(barrier) => self.run_barrier(barrier),
+            };
+            if done.is_err() {
+                return;
+            }
         }
     }
 
-    fn run_until_stopped(&mut self) -> Result<(), ApplyError> {
+    fn next(&self) -> Option<Next> {
+        let inbox = &self.queues.0[self.number];
+        let mut queue = inbox.queue.lock();
         loop {
-            // Yield the CPU first, unless a client is waiting for apply.
-            if self.queue.lock().can_wait() {
-                std::thread::yield_now();
-            }
-            let next = self.queue.lock().next(self.bytes_max);
-            match next {
-                Some(Next::Apply(tasks)) => self.apply(tasks)?,
-                Some(Next::Barrier(barrier)) => self.run_barrier(barrier)?,
-                None if self.woken.recv().is_ok() => {}
-                None if self.queue.lock().is_empty() => return Ok(()),
-                None => {}
-            }
+            match queue.next(self.bytes_max) {
+                None if !self.failure.stop.is_cancelled() => {
+                    inbox.has_work.wait_for(&mut queue, STOP_POLL)
+                }
+                next => return next,
+            };
         }
     }
 
-    fn run_barrier(&mut self, barrier: Barrier) -> Result<(), ApplyError> {
+    fn run_barrier(&self, barrier: Barrier) -> Result<(), Stopped> {
+        let applier = &self.appliers[self.number];
         match barrier {
             Barrier::Lifecycle(task) => {
-                self.applier.suspend(task.region());
+                applier.lock().suspend(task.region());
                 // An error means that the node is stopping.
                 let _ = self.lifecycle_tasks.send(task);
             }
             Barrier::Resume(region) => {
-                if self.applier.resume(region) {
+                let has_ready_tasks = applier.lock().resume(region);
+                if self.queues.owner(region) == self.number {
+                    for other in (0..self.appliers.len()).filter(|other| *other != self.number) {
+                        self.queues.0[other]
+                            .push(|queue| queue.push_barrier(Barrier::Resume(region)));
+                    }
+                }
+                if has_ready_tasks {
                     self.apply(Vec::new())?;
                 }
             }
-            Barrier::Forget(region) => self.applier.forget(region),
+            Barrier::Forget(region) => applier.lock().forget(region),
         }
         Ok(())
     }
 
     /// Applies the tasks, and then any that were parked behind their batch.
-    fn apply(&mut self, tasks: Vec<ApplyTask>) -> Result<(), ApplyError> {
-        self.apply_once(tasks)?;
-        while self.applier.on_batch_written() {
-            self.apply_once(Vec::new())?;
+    fn apply(&self, mut tasks: Vec<ApplyTask>) -> Result<(), Stopped> {
+        let mut needs_all = false;
+        loop {
+            let shards = if needs_all {
+                0..self.appliers.len()
+            } else {
+                self.number..self.number + 1
+            };
+            let mut held: Vec<_> = self.appliers[shards.clone()]
+                .iter()
+                .map(Mutex::lock)
+                .collect();
+            // A failed batch leaves its appliers ahead of the engine, so they must not be reused.
+            if self.failure.has_failed() {
+                return Err(Stopped);
+            }
+            let mut own = held.remove(self.number - shards.start);
+            let others = held.iter_mut().map(|other| &mut **other).collect();
+            if let Err(error) = self.write_batch(&mut own, others, std::mem::take(&mut tasks)) {
+                self.failure.report("apply", &error);
+                return Err(Stopped);
+            }
+            if !own.on_batch_written() {
+                return Ok(());
+            }
+            needs_all = own.needs_all_shards();
         }
-        Ok(())
     }
 
-    fn apply_once(&mut self, tasks: Vec<ApplyTask>) -> Result<(), ApplyError> {
+    fn write_batch(
+        &self,
+        applier: &mut Applier,
+        others: Vec<&mut Applier>,
+        tasks: Vec<ApplyTask>,
+    ) -> Result<(), ApplyError> {
         let timer = self.metrics.apply.seconds.start_timer();
-        let mut prepared = self.applier.prepare(tasks)?;
+        let mut prepared = applier.prepare(tasks, others)?;
         let remaining = std::mem::take(&mut prepared.remaining);
-        self.queue.lock().requeue(remaining);
+        self.queues.0[self.number].queue.lock().requeue(remaining);
         let entries = prepared.entries;
         self.kv
-            .write(std::mem::take(&mut prepared.batch), prepared.durability)?;
+            .write(std::mem::take(&mut prepared.batch), Durability::Buffered)?;
         let applied = prepared.finish();
-        timer.observe_duration();
+        self.metrics
+            .apply
+            .busy(self.number)
+            .inc_by(timer.stop_and_record());
         self.metrics.apply.entries.inc_by(entries);
         for progress in &applied {
             self.metrics.apply.bytes.inc_by(progress.written.bytes);
@@ -137,3 +199,6 @@ impl ApplyThread {
         Ok(())
     }
 }
+
+/// The node has failed, and the error has been reported.
+struct Stopped;

@@ -1,9 +1,9 @@
 //! The thread that hashes regions for consistency checks. A read error is reported to the comparing
 //! peer.
 
+use super::STOP_POLL;
 use crate::router::Router;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
@@ -12,8 +12,6 @@ use yadkv_storage_core::raftstore::message::Input;
 /// Maximum queued tasks, each of which pins an engine snapshot. Further ones are dropped, and their
 /// checks proceed without this replica.
 pub const QUEUE: usize = 4;
-/// The interval between shutdown checks.
-const STOP_POLL: Duration = Duration::from_millis(200);
 
 pub struct DigestThread {
     pub tasks: Receiver<DigestTask>,

@@ -1,83 +1,105 @@
-//! The thread that makes applied indexes durable, so that Raft logs can be compacted.
+//! The thread that reports durable applied indexes, so that Raft logs can be compacted.
 //!
-//! It polls each region's durable index, because full memtables flush on their own. After
-//! [`FORCE_AFTER`], it flushes all memtables. A failed flush stops the node; a failed poll counts
-//! as not durable.
+//! Full memtables flush on their own, and an earlier flush would create small SST files and more
+//! compaction. The thread therefore forces one only when the Raft logs are too large. A failed
+//! flush stops the node; a failed poll counts as not durable.
 
 use super::Failure;
+use crate::config::Config;
+use crate::metrics::Metrics;
 use crate::router::Router;
-use crossbeam::channel::{Receiver, RecvTimeoutError};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use yadkv_engine::Engine;
-use yadkv_proto::id::{Index, RegionId};
-use yadkv_storage_core::raftstore::message::Input;
+use tokio::sync::watch;
+use yadkv_engine::LogEngine;
+use yadkv_engine::rocks::Rocks;
+use yadkv_proto::id::RegionId;
+use yadkv_storage_core::raftstore::message::{FlushRequest, Input};
 use yadkv_storage_core::region::records::durable_index;
+use yadkv_storage_core::region::registry::RegionRegistry;
 
-/// Maximum queued requests. A worker retries a dropped one.
-pub const QUEUE: usize = 1024;
-/// The wait before a forced flush. A shorter one creates small SST files and more compaction; a
-/// longer one lets logs grow.
-const FORCE_AFTER: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval between shutdown checks.
-const STOP_POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest time between forced flushes. Logs that a lagging store keeps large would otherwise
+/// cause one for every truncation.
+const FORCED_INTERVAL_MIN: Duration = Duration::from_secs(5);
+
+type Requests = BTreeMap<RegionId, FlushRequest>;
+
+/// The latest request of each region that the thread has not seen yet. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct FlushRequests(Arc<Mutex<Requests>>);
+
+impl FlushRequests {
+    pub fn add(&self, requests: Vec<FlushRequest>) {
+        for request in requests {
+            self.0.lock().insert(request.region, request);
+        }
+    }
+}
 
 pub struct FlushThread {
-    /// The applied indexes to make durable.
-    pub requests: Receiver<Vec<(RegionId, Index)>>,
-    pub kv: Arc<dyn Engine>,
+    pub requests: FlushRequests,
+    pub rocks: Arc<Rocks>,
+    pub log: Arc<dyn LogEngine>,
+    pub registry: Arc<RegionRegistry>,
+    pub settings: watch::Receiver<Config>,
+    pub metrics: Metrics,
     pub router: Router,
     pub failure: Failure,
 }
 
-/// The requested index and the request time, by region.
-type Waiting = BTreeMap<RegionId, (Index, Instant)>;
-
 impl FlushThread {
     /// Runs until the node stops.
     pub fn run(self) {
-        let mut next = Instant::now();
-        let mut waiting = Waiting::new();
-        while !self.failure.stop.is_cancelled() {
-            match self.requests.recv_timeout(STOP_POLL) {
-                Ok(indexes) => {
-                    let now = Instant::now();
-                    let indexes = indexes.into_iter();
-                    waiting.extend(indexes.map(|(region, index)| (region, (index, now))));
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
+        let (mut waiting, mut files) = (Requests::new(), 0);
+        let (mut forced, mut logged_at_flush) = (Instant::now(), 0);
+        while self.failure.sleep(POLL_INTERVAL) {
+            let mut unchecked = std::mem::take(&mut *self.requests.0.lock());
+            if std::mem::replace(&mut files, self.rocks.file_set_version()) != files {
+                waiting.append(&mut unchecked);
+                unchecked = std::mem::take(&mut waiting);
             }
-            if waiting.is_empty() || Instant::now() < next {
-                continue;
+            let logged = self.metrics.raft.written_bytes.get();
+            if self.report_durable(&mut unchecked) || waiting.len() + unchecked.len() == 0 {
+                logged_at_flush = logged;
             }
-            self.report_durable(&mut waiting);
-            let late = |(_, since): &(Index, Instant)| since.elapsed() >= FORCE_AFTER;
-            if waiting.values().any(late) {
-                if let Err(error) = self.kv.sync() {
+            waiting.extend(unchecked);
+            if forced.elapsed() >= FORCED_INTERVAL_MIN
+                && self.must_flush(&waiting, logged - logged_at_flush)
+            {
+                if let Err(error) = self.rocks.flush() {
                     return self.failure.report("flush", &error);
                 }
-                self.report_durable(&mut waiting);
-                // Anything still missing belongs to a destroyed replica. A live one asks again.
-                waiting.clear();
+                forced = Instant::now();
             }
-            next = Instant::now() + POLL_INTERVAL;
         }
     }
 
-    /// Removes the durable indexes and reports them to the workers.
-    fn report_durable(&self, waiting: &mut Waiting) {
+    fn must_flush(&self, waiting: &Requests, logged_bytes: u64) -> bool {
+        let log = self.log.recent_statistics();
+        let config = self.settings.borrow();
+        let is_large =
+            config.must_compact_logs(&log) || logged_bytes > config.data_memtable_bytes() as u64;
+        waiting
+            .values()
+            .any(|request| is_large || request.is_urgent)
+    }
+
+    /// Removes the requests that are fulfilled or whose replica is gone. Returns whether it has
+    /// reported any to the workers.
+    fn report_durable(&self, requests: &mut Requests) -> bool {
         let mut durable = Vec::new();
-        waiting.retain(|region, (index, _)| {
-            let found = durable_index(&*self.kv, *region);
-            let found = found.ok().flatten().filter(|found| found >= index);
+        requests.retain(|region, request| {
+            let found = durable_index(&*self.rocks, *region);
+            let found = found.ok().flatten().filter(|found| *found >= request.index);
             durable.extend(found.map(|found| (*region, found)));
-            found.is_none()
+            found.is_none() && self.registry.get(*region).is_some()
         });
         if !durable.is_empty() {
             self.router.broadcast(|| Input::Durable(durable.clone()));
         }
+        !durable.is_empty()
     }
 }

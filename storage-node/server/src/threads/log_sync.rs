@@ -4,7 +4,6 @@
 //! overlap, evenly spaced. A sync error stops the node.
 
 use super::Failure;
-use crate::router::inbox::Wakeup;
 use crossbeam::channel::{Receiver, Select, bounded};
 use std::collections::VecDeque;
 use std::io;
@@ -47,12 +46,10 @@ pub struct LogSync {
 }
 
 impl LogSync {
-    /// Starts the threads, which wake the worker after each sync. Dropping the handle joins them,
-    /// which releases the engine.
+    /// Starts the threads. Dropping the handle joins them, which releases the engine.
     pub fn start(
         engine: &Arc<dyn LogEngine>,
         seconds: &Histogram,
-        wakeup: &Wakeup,
         failure: &Failure,
     ) -> io::Result<Self> {
         let (notify, completions) = bounded(SYNCS_MAX);
@@ -67,7 +64,7 @@ impl LogSync {
         for thread in 0..SYNCS_MAX {
             let (requests, requested) = sync_channel::<()>(1);
             let (engine, seconds) = (engine.clone(), seconds.clone());
-            let (notify, wakeup, failure) = (notify.clone(), wakeup.clone(), failure.clone());
+            let (notify, failure) = (notify.clone(), failure.clone());
             let builder = std::thread::Builder::new().name("log-sync".into());
             sync.threads.push(builder.spawn(move || {
                 for () in requested {
@@ -80,7 +77,6 @@ impl LogSync {
                     if notify.send(SyncDone { thread, took }).is_err() {
                         return;
                     }
-                    wakeup.wake();
                 }
             })?);
             sync.requests.push(requests);
@@ -175,25 +171,16 @@ mod tests {
         (0..100).filter(begins).collect()
     }
 
-    fn started(wakeup: &Wakeup) -> LogSync {
+    fn started() -> LogSync {
         let engine: Arc<dyn LogEngine> = Arc::new(Memory::new(1));
         let metrics = Metrics::new(&Meters::new(PREFIX)).expect("names are fine");
         let seconds = metrics.raft.sync_seconds;
-        LogSync::start(&engine, &seconds, wakeup, &Failure::default()).expect("threads")
-    }
-
-    #[test]
-    fn completion_wakes_the_worker() {
-        let wakeup = Wakeup::default();
-        let (mut sync, woken) = (started(&wakeup), wakeup.listen());
-        assert!(sync.begin(Instant::now()));
-        assert_eq!(woken.recv_timeout(Duration::from_secs(20)), Ok(()));
-        assert_eq!(sync.completions.len(), 1);
+        LogSync::start(&engine, &seconds, &Failure::default()).expect("threads")
     }
 
     #[test]
     fn syncs_overlap_evenly_only_on_a_slow_disk() {
-        let mut sync = started(&Wakeup::default());
+        let mut sync = started();
         for (average, expected) in [(3, &[0][..]), (4, &[0, 2, 4]), (30, &[0, 10, 20])] {
             assert_eq!(start_times(&mut sync, average), expected);
             for _ in expected {

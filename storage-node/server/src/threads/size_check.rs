@@ -1,10 +1,10 @@
 //! The thread that runs region size checks. The worker retries a check that is dropped or fails.
 
+use super::STOP_POLL;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use crossbeam::channel::{Receiver, RecvTimeoutError};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
@@ -13,8 +13,6 @@ use yadkv_storage_core::raftstore::split::size_check::SizeCheckResult;
 
 /// Maximum queued checks.
 pub const QUEUE: usize = 256;
-/// The interval between shutdown checks.
-const STOP_POLL: Duration = Duration::from_millis(200);
 
 pub struct SizeCheckThread {
     pub tasks: Receiver<SizeCheckTask>,

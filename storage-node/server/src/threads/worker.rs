@@ -8,44 +8,44 @@
 //! the node.
 
 use super::Failure;
+use super::flush::FlushRequests;
 use super::heartbeat_buffer::HeartbeatBuffer;
 use crate::clock;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::metrics::raft::WORKER_IS_BEHIND;
 use crate::pd::splits::Job;
-use crate::router::inbox::Inbox;
 use crate::router::{Mailbox, Message, Router};
 use crate::service::read_pool::ReadJob;
-use crate::threads::apply::ApplySender;
+use crate::threads::apply::ApplyQueues;
 use crate::threads::log_sync::{LogSync, SyncDone};
 use crate::transport::raft::RaftClient;
 use crate::transport::snapshot::send::OutgoingSnapshots;
-use crossbeam::channel::{Receiver, Sender, TrySendError};
+use crossbeam::channel::{Receiver, Select, Sender, TrySendError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_metrics::gauge_value;
-use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::time::Now;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::raftstore::apply::queue::Barrier;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::inspect::PendingRequests;
 use yadkv_storage_core::raftstore::message::{Effects, Input, SizeCheckTask};
-use yadkv_storage_core::raftstore::worker::{PREFETCHED, SYNC_STALL_TIMEOUT, Worker};
+use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::request::region_error;
 
 /// Maximum inputs per round.
 const DRAIN_MAX: usize = 4096;
+const INPUTS_PER_CLOCK_READ: usize = 16;
 
 /// A Raft worker with the channels for its effects.
 pub struct WorkerThread {
     pub worker: Worker,
-    pub inbox: Inbox<Message>,
+    pub inbox: Receiver<Message>,
     pub mailbox: Arc<Mailbox>,
     /// The log engine.
     pub raft: Arc<dyn LogEngine>,
@@ -54,15 +54,14 @@ pub struct WorkerThread {
     /// Holds the disk stall detector.
     pub dispatcher: Arc<Dispatcher>,
     pub outgoing: RaftClient,
-    pub apply: ApplySender,
+    pub apply: ApplyQueues,
     pub snapshots: OutgoingSnapshots,
     pub reads: Sender<ReadJob>,
     /// Size checks. The worker retries a dropped one.
     pub sizes: Sender<SizeCheckTask>,
     /// Consistency check tasks. If one is dropped, the check reports this replica as unresponsive.
     pub digests: Sender<DigestTask>,
-    /// Flush requests. The worker retries a dropped one.
-    pub flush: Sender<Vec<(RegionId, Index)>>,
+    pub flush: FlushRequests,
     pub splits: mpsc::Sender<Job>,
     pub router: Router,
     pub heartbeats: HeartbeatBuffer,
@@ -76,7 +75,7 @@ impl WorkerThread {
     /// Runs until the node stops.
     pub fn run(mut self) {
         let seconds = &self.metrics.raft.sync_seconds;
-        let sync = LogSync::start(&self.raft, seconds, self.inbox.wakeup(), &self.failure);
+        let sync = LogSync::start(&self.raft, seconds, &self.failure);
         let ended = match sync {
             Ok(sync) => self.run_until_stopped(sync),
             Err(error) => return self.failure.report("store worker", &error),
@@ -95,8 +94,9 @@ impl WorkerThread {
         while !self.failure.stop.is_cancelled() {
             let began = Instant::now();
             self.pace_rounds(&mut sync, last_round);
-            let waited = began.elapsed() + self.wait(&mut sync, next_tick);
-            self.drain()?;
+            let first = self.wait(&mut sync, next_tick);
+            let waited = began.elapsed();
+            self.drain(first)?;
             self.take_mail()?;
             let now = Instant::now();
             busy.inc_by((now - since).saturating_sub(waited).as_secs_f64());
@@ -121,9 +121,7 @@ impl WorkerThread {
             if self.failure.stop.is_cancelled() {
                 return;
             }
-            let until = Instant::now() + self.tick;
-            self.inbox.wait(until, |_| !sync.completions.is_empty());
-            ended = sync.completions.try_recv().ok();
+            ended = sync.wait_until(Instant::now() + self.tick);
         }
         if let Some(end) = ended {
             self.finish_sync(sync, &end);
@@ -188,29 +186,34 @@ impl WorkerThread {
         Ok(())
     }
 
-    /// Waits for work and returns the idle time.
-    fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> Duration {
+    /// Waits for work, and returns the message that ended the wait, if any.
+    fn wait(&mut self, sync: &mut LogSync, next_tick: Instant) -> Option<Message> {
         let now = Instant::now();
         let next_sync = sync.next_at(now).filter(|_| self.worker.wants_sync());
         let stall = sync.since().map(|since| since + SYNC_STALL_TIMEOUT);
         let round = self.worker.wants_round().then_some(now);
         let times = [next_sync, stall, round].into_iter().flatten();
         let until = times.fold(next_tick, Instant::min);
-        let has_work = |inputs: &Receiver<_>| !inputs.is_empty() || !sync.completions.is_empty();
-        let waited = self.inbox.wait(until, has_work);
-        if let Ok(end) = sync.completions.try_recv() {
-            self.finish_sync(sync, &end);
+        let mut select = Select::new_biased();
+        let completion = select.recv(&sync.completions);
+        select.recv(&self.inbox);
+        let ready = select.select_deadline(until).ok()?;
+        if ready.index() != completion {
+            return ready.recv(&self.inbox).ok();
         }
-        waited
+        let end = ready.recv(&sync.completions).ok()?;
+        self.finish_sync(sync, &end);
+        None
     }
 
-    fn drain(&mut self) -> Result<(), StoreError> {
-        let messages = self.inbox.messages.try_iter().take(DRAIN_MAX);
+    fn drain(&mut self, first: Option<Message>) -> Result<(), StoreError> {
+        let messages = first
+            .into_iter()
+            .chain(self.inbox.try_iter())
+            .take(DRAIN_MAX);
         let mut inputs = messages.filter_map(Message::input);
-        let mut taken = Vec::with_capacity(PREFETCHED);
+        let mut taken = Vec::with_capacity(INPUTS_PER_CLOCK_READ);
         while let Some(now) = take_some(&mut inputs, &mut taken) {
-            let regions = taken.iter().filter_map(|input| input.hot_path_region());
-            self.worker.prefetch(regions);
             for input in taken.drain(..) {
                 self.mailbox.taken(&input);
                 self.worker.handle(*input, now)?;
@@ -329,9 +332,7 @@ impl WorkerThread {
         if !split_peers.is_empty() {
             self.router.start_split_peers(split_peers);
         }
-        if !flush.is_empty() {
-            let _ = self.flush.try_send(flush);
-        }
+        self.flush.add(flush);
         for check in size_checks {
             let _ = self.sizes.try_send(check);
         }
@@ -388,7 +389,7 @@ impl WorkerThread {
 /// from that time. If it were earlier than the leader's send time, the period could end before the
 /// leader's lease.
 fn take_some<T>(inputs: impl Iterator<Item = T>, taken: &mut Vec<T>) -> Option<Now> {
-    taken.extend(inputs.take(PREFETCHED));
+    taken.extend(inputs.take(INPUTS_PER_CLOCK_READ));
     (!taken.is_empty()).then(clock::now)
 }
 
@@ -406,12 +407,13 @@ mod tests {
 
     #[test]
     fn no_input_is_handled_at_a_time_before_it_came() {
-        let mut arrivals = std::iter::repeat_with(clock::moment).take(3 * PREFETCHED + 1);
+        let mut arrivals =
+            std::iter::repeat_with(clock::moment).take(3 * INPUTS_PER_CLOCK_READ + 1);
         let (mut taken, mut handled) = (Vec::new(), 0);
         while let Some(now) = take_some(&mut arrivals, &mut taken) {
             handled += taken.len();
             assert!(taken.drain(..).all(|arrived| arrived <= now.moment));
         }
-        assert_eq!(handled, 3 * PREFETCHED + 1);
+        assert_eq!(handled, 3 * INPUTS_PER_CLOCK_READ + 1);
     }
 }

@@ -11,7 +11,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_storage_core::raftstore::consistency_check::report::Report;
 use yadkv_storage_core::raftstore::peer::Peer;
-use yadkv_storage_core::region::layout::DATA;
+use yadkv_storage_core::region::layout::{DATA, is_expired};
 use yadkv_storage_core::region::records;
 
 /// The tolerated size error in bytes. Each split rounds the sizes of the new regions down.
@@ -51,6 +51,7 @@ pub fn check_reported_size(
     let pairs = content(kv, peer.view().range())?;
     let there: usize = pairs
         .iter()
+        .filter(|(family, _, value)| !is_expired(Family(*family), value, applied.clock_ms))
         .map(|(_, key, value)| key.len() + value.len())
         .sum();
     // The leader may have counted more entries since it built the heartbeat.

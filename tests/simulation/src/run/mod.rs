@@ -66,8 +66,6 @@ pub struct Report {
     pub rolled_back: usize,
     /// Consistency checks that compared at least two replicas.
     pub compared: usize,
-    /// Proposals that thrifty replication deferred for a follower.
-    pub deferred: u64,
     /// Snapshots that placement drivers installed.
     pub pd_snapshots: u64,
     /// Write attempts with an unknown outcome.
@@ -181,7 +179,6 @@ impl FinishedRun {
             merged: scheduler.merged.len(),
             rolled_back: scheduler.rolled_back.len(),
             compared: scheduler.compared,
-            deferred: scheduler.deferred,
             pd_snapshots: scheduler.pd_snapshots,
             copies: history.operations.iter().map(|one| one.copies.len()).sum(),
             transactions: history.bank.committed(),

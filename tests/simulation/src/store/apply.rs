@@ -1,9 +1,9 @@
-//! The simulated apply thread, which applies the committed entries of many regions in one write,
-//! like the real server.
+//! The simulated apply threads, each of which applies the committed entries of its regions in
+//! batches, like the real server.
 //!
-//! Each batch takes three events. `ApplyPrepare` builds it. `ApplyWritten` writes it to the data
-//! engine, synced only if a region changed. `ApplyFinished` publishes the region clocks, sends the
-//! responses and notifies the workers.
+//! Each batch takes three events. `ApplyPrepare` builds it, and `ApplyWritten` writes it to the
+//! engine. `ApplyFinished` publishes the region clocks, sends the responses and notifies the
+//! workers. The events of different threads interleave, except around a merge.
 
 use super::{Running, StoreHost};
 use crate::check::invariants::Invariants;
@@ -12,14 +12,54 @@ use crate::event_log::LoggedEvent;
 use crate::planted::{self, Planted};
 use crate::scheduler::Shared;
 use std::time::Duration;
-use yadkv_engine::LogEngine;
+use yadkv_engine::{Durability, LogEngine};
 use yadkv_proto::id::{Index, RegionId};
-use yadkv_storage_core::raftstore::apply::queue::{ApplyTask, Barrier, Next};
-use yadkv_storage_core::raftstore::apply::{ApplyBatch, Change, Progress};
+use yadkv_storage_core::raftstore::apply::queue::{ApplyQueue, ApplyTask, Barrier, Next};
+use yadkv_storage_core::raftstore::apply::{Applier, ApplyBatch, Change, Progress};
+use yadkv_storage_core::raftstore::shard::Shard;
+use yadkv_storage_core::raftstore::worker;
 
-/// The state of the apply thread.
-pub enum State {
-    /// Nothing to apply.
+/// An apply thread and its queue.
+pub(super) struct ApplyHost {
+    applier: Applier,
+    queue: ApplyQueue,
+    state: State,
+    /// True if the thread has work left without new tasks.
+    continues: bool,
+    /// True if its batch in progress includes the other shards.
+    holds_all: bool,
+}
+
+impl ApplyHost {
+    pub(super) fn pool(parts: &worker::Shared, of: u64) -> Vec<Self> {
+        let budget = ApplyQueue::new(parts.config.apply_queue_bytes);
+        let thread = |number| Self {
+            applier: Applier::new(
+                Shard { number, of },
+                parts.kv.clone(),
+                parts.log.clone(),
+                parts.registry.clone(),
+                parts.config.apply_bytes,
+            ),
+            queue: budget.sibling(),
+            state: State::Idle,
+            continues: false,
+            holds_all: false,
+        };
+        (0..of).map(thread).collect()
+    }
+
+    fn wants_all(&self) -> bool {
+        self.continues && self.applier.needs_all_shards()
+    }
+
+    fn has_batch(&self) -> bool {
+        matches!(self.state, State::Writing(_) | State::Written(_))
+    }
+}
+
+enum State {
+    /// The thread has nothing to apply, or waits for another one's batch.
     Idle,
     /// The thread is about to poll its queue.
     Scheduled,
@@ -39,13 +79,24 @@ impl StoreHost {
         let Some(running) = self.running() else {
             return;
         };
-        running.apply_queue.add(tasks);
-        for order in orders {
-            running.apply_queue.push_barrier(order);
+        for task in tasks {
+            let owner = running.apply_owner(task.region);
+            running.apply[owner].queue.add([task]);
         }
-        if !running.apply_queue.is_empty() && matches!(running.apply, State::Idle) {
-            running.apply = State::Scheduled;
-            self.apply_soon(scheduler, StoreEvent::ApplyPrepare);
+        for order in orders {
+            let owner = running.apply_owner(order.region());
+            running.apply[owner].queue.push_barrier(order);
+        }
+        self.wake_apply(scheduler);
+    }
+
+    /// Schedules the idle threads that can make progress.
+    fn wake_apply(&mut self, scheduler: &Shared) {
+        while let Some(running) = self.running()
+            && let Some(number) = (0..running.apply.len()).find(|number| running.can_wake(*number))
+        {
+            running.apply[number].state = State::Scheduled;
+            self.apply_soon(scheduler, StoreEvent::ApplyPrepare(number));
         }
     }
 
@@ -64,94 +115,135 @@ impl StoreHost {
         self.later(&mut scheduler, delay, event);
     }
 
-    pub(super) fn prepare(&mut self, scheduler: &Shared, invariants: &mut Invariants) {
+    pub(super) fn prepare(
+        &mut self,
+        scheduler: &Shared,
+        number: usize,
+        invariants: &mut Invariants,
+    ) {
+        let tasks = self.next_tasks(scheduler, number);
         let Some(running) = self.running() else {
             return;
         };
-        let bytes_max = running.dispatcher.config.apply_bytes;
-        let mut resumed = std::mem::take(&mut running.continues);
-        let mut tasks = Vec::new();
-        // Work that was waiting for the previous write runs before anything else in the queue.
-        while !resumed {
-            match running.apply_queue.next(bytes_max) {
-                Some(Next::Apply(taken)) => {
-                    tasks = taken;
-                    break;
-                }
-                Some(Next::Barrier(Barrier::Lifecycle(order))) => {
-                    running.applier.suspend(order.region());
-                    running.lifecycle.add(order);
-                    self.step_soon(scheduler);
-                    return self.prepare(scheduler, invariants);
-                }
-                Some(Next::Barrier(Barrier::Forget(region))) => running.applier.forget(region),
-                Some(Next::Barrier(Barrier::Resume(region))) => {
-                    resumed |= running.applier.resume(region);
-                }
-                None => break,
-            }
-        }
-        if tasks.is_empty() && !resumed {
-            running.apply = State::Idle;
-            return;
-        }
+        let Some(tasks) = tasks else {
+            running.apply[number].state = State::Idle;
+            return self.wake_apply(scheduler);
+        };
         running.check_entries(scheduler, invariants, &tasks);
-        match running.applier.prepare(tasks) {
+        let mut threads: Vec<_> = running.apply.iter_mut().collect();
+        let own = threads.remove(number);
+        (own.holds_all, own.continues) = (own.wants_all(), false);
+        threads.retain(|_| own.holds_all);
+        let others = threads
+            .into_iter()
+            .map(|other| &mut other.applier)
+            .collect();
+        match own.applier.prepare(tasks, others) {
             Ok(mut prepared) => {
-                let rest = std::mem::take(&mut prepared.remaining);
-                running.apply_queue.requeue(rest);
+                own.queue.requeue(std::mem::take(&mut prepared.remaining));
                 if let Err(violation) = invariants.atomicity.applying(&prepared.batch) {
                     scheduler.lock().violated(violation);
                 }
-                running.apply = State::Writing(Box::new(prepared));
+                own.state = State::Writing(Box::new(prepared));
             }
             Err(error) => return scheduler.lock().violated(format!("apply fails: {error}")),
         }
-        self.apply_soon(scheduler, StoreEvent::ApplyWritten);
+        self.apply_soon(scheduler, StoreEvent::ApplyWritten(number));
     }
 
-    pub(super) fn write_data(&mut self, scheduler: &Shared) {
+    /// Runs barriers until there is a batch to prepare, and returns its new tasks.
+    fn next_tasks(&mut self, scheduler: &Shared, number: usize) -> Option<Vec<ApplyTask>> {
+        loop {
+            let running = self.running().filter(|running| running.may_apply(number))?;
+            let own = &mut running.apply[number];
+            // Work that was waiting for the previous write runs before anything else in the queue.
+            if own.continues {
+                return Some(Vec::new());
+            }
+            match own.queue.next(running.dispatcher.config.apply_bytes)? {
+                Next::Apply(tasks) => return Some(tasks),
+                Next::Barrier(Barrier::Lifecycle(task)) => {
+                    own.applier.suspend(task.region());
+                    running.lifecycle.add(task);
+                    self.step_soon(scheduler);
+                }
+                Next::Barrier(Barrier::Forget(region)) => own.applier.forget(region),
+                Next::Barrier(Barrier::Resume(region)) => {
+                    own.continues = own.applier.resume(region);
+                    if running.apply_owner(region) == number {
+                        for other in (0..running.apply.len()).filter(|other| *other != number) {
+                            running.apply[other]
+                                .queue
+                                .push_barrier(Barrier::Resume(region));
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn write_data(&mut self, scheduler: &Shared, number: usize) {
         let disk = self.kv.clone();
         let Some(running) = self.running() else {
             return;
         };
-        let State::Writing(mut prepared) = std::mem::replace(&mut running.apply, State::Idle)
+        let State::Writing(mut prepared) =
+            std::mem::replace(&mut running.apply[number].state, State::Idle)
         else {
             return;
         };
         let batch = std::mem::take(&mut prepared.batch);
         let written = if planted::is(Planted::WritePastRows) {
-            disk.write(batch, prepared.durability)
+            disk.write(batch, Durability::Buffered)
         } else {
-            running.rows.write(batch, prepared.durability)
+            running.rows.write(batch, Durability::Buffered)
         };
         written.expect("no engine error is injected");
-        running.apply = State::Written(prepared);
-        self.apply_soon(scheduler, StoreEvent::ApplyFinished);
+        running.apply[number].state = State::Written(prepared);
+        self.apply_soon(scheduler, StoreEvent::ApplyFinished(number));
     }
 
-    pub(super) fn finish(&mut self, scheduler: &Shared) {
+    pub(super) fn finish(&mut self, scheduler: &Shared, number: usize) {
         let Some(running) = self.running() else {
             return;
         };
-        let State::Written(prepared) = std::mem::replace(&mut running.apply, State::Idle) else {
+        let State::Written(prepared) =
+            std::mem::replace(&mut running.apply[number].state, State::Idle)
+        else {
             return;
         };
-        running.continues |= running.applier.on_batch_written();
-        let more = running.continues || !running.apply_queue.is_empty();
-        if more {
-            running.apply = State::Scheduled;
-        }
+        let own = &mut running.apply[number];
+        (own.continues, own.holds_all) = (own.applier.on_batch_written(), false);
         let applied = prepared.finish();
         note_changes(scheduler, &applied);
         self.applied(scheduler, applied);
-        if more {
-            self.apply_soon(scheduler, StoreEvent::ApplyPrepare);
-        }
+        self.wake_apply(scheduler);
     }
 }
 
 impl Running {
+    fn apply_owner(&self, region: RegionId) -> usize {
+        Shard::owner(region, self.apply.len() as u64) as usize
+    }
+
+    /// Returns whether a thread could take the locks for its next step.
+    fn may_apply(&self, number: usize) -> bool {
+        match self.apply[number].wants_all() {
+            true => !self.apply.iter().any(ApplyHost::has_batch),
+            false => !self
+                .apply
+                .iter()
+                .any(|other| other.holds_all || other.wants_all()),
+        }
+    }
+
+    fn can_wake(&self, number: usize) -> bool {
+        let own = &self.apply[number];
+        matches!(own.state, State::Idle)
+            && (own.continues || !own.queue.is_empty())
+            && self.may_apply(number)
+    }
+
     /// Checks the tasks' entries, including those that were left in the log.
     fn check_entries(&self, scheduler: &Shared, invariants: &mut Invariants, tasks: &[ApplyTask]) {
         for task in tasks {

@@ -44,13 +44,13 @@ use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::corruption::Corruption;
 use yadkv_storage_core::health::disk_stall::StallDetector;
-use yadkv_storage_core::raftstore::apply::Applier;
-use yadkv_storage_core::raftstore::apply::queue::ApplyQueue;
+use yadkv_storage_core::raftstore::apply::replay;
 use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, LoadSplitTask, MergeTask};
 use yadkv_storage_core::raftstore::peer::Peer;
+use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::task::SplitTask;
-use yadkv_storage_core::raftstore::worker::{Shard, Shared as Parts, Worker};
+use yadkv_storage_core::raftstore::worker::{Shared as Parts, Worker};
 use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::records::{self, StoreError};
 use yadkv_storage_core::region::registry::RegionRegistry;
@@ -108,17 +108,13 @@ pub struct Running {
     pub workers: Vec<WorkerHost>,
     /// The region state that is shared with readers.
     pub registry: Arc<RegionRegistry>,
-    applier: Applier,
     dispatcher: Dispatcher,
     /// Transaction commands that are waiting for evaluation.
     commands: Arc<CommandQueue>,
     /// The data engine behind the row cache.
     rows: Arc<Rows>,
-    apply: apply::State,
-    apply_queue: ApplyQueue,
+    apply: Vec<apply::ApplyHost>,
     log: LogStore,
-    /// True if apply has work left without new tasks.
-    continues: bool,
     lifecycle: snapshot::PeerLifecycle,
     /// The corruption that was last reported to the workers.
     corruption: Corruption,
@@ -200,9 +196,9 @@ impl StoreHost {
             StoreEvent::LogWritten(number) => self.write_log(scheduler, number),
             StoreEvent::LogSynced(number) => self.log_synced(scheduler, number),
             StoreEvent::SyncEnded(number, written) => self.sync_ended(scheduler, number, written),
-            StoreEvent::ApplyPrepare => self.prepare(scheduler, invariants),
-            StoreEvent::ApplyWritten => self.write_data(scheduler),
-            StoreEvent::ApplyFinished => self.finish(scheduler),
+            StoreEvent::ApplyPrepare(number) => self.prepare(scheduler, number, invariants),
+            StoreEvent::ApplyWritten(number) => self.write_data(scheduler, number),
+            StoreEvent::ApplyFinished(number) => self.finish(scheduler, number),
             StoreEvent::Read(job) => self.step_job(scheduler, job),
             StoreEvent::Bootstrap(regions) => {
                 self.broadcast(scheduler, || Input::Bootstrap(regions.clone()))
@@ -306,12 +302,8 @@ impl StoreHost {
             store,
             boot_id: process.boot_id,
             seed,
-            config: Config {
-                // Every other store always uses thrifty replication.
-                thrifty_from: usize::from(store.0 % 2 == 1),
-                ..config()
-            },
-            kv: kv.clone(),
+            config: config(),
+            kv,
             intake: rows.clone(),
             log,
             registry: directory.clone(),
@@ -350,15 +342,12 @@ impl StoreHost {
         process.running = Some(Running {
             store,
             workers,
-            applier: Applier::new(kv, parts.log.clone(), directory.clone(), config.apply_bytes),
             registry: directory,
             dispatcher: front,
             commands: queue,
             rows,
-            apply: apply::State::Idle,
-            apply_queue: ApplyQueue::new(config.apply_queue_bytes),
+            apply: apply::ApplyHost::pool(&parts, 1 + seed % 3),
             log: parts.log.clone(),
-            continues: false,
             lifecycle: snapshot::PeerLifecycle::new(parts.engines()),
             corruption: Corruption::default(),
             jobs: BTreeMap::new(),
@@ -512,6 +501,7 @@ fn config() -> Config {
 }
 
 fn open_workers(parts: &Parts, of: u64, now: Now) -> Result<Vec<WorkerHost>, StoreError> {
+    replay::restore_splits(&parts.kv, &parts.log)?;
     let open = |number| {
         let worker = Worker::open(parts.clone(), Shard { number, of }, now)?;
         Ok(WorkerHost::new(worker, now.moment))

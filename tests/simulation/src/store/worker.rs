@@ -29,8 +29,9 @@ use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::raftstore::apply::Progress;
 use yadkv_storage_core::raftstore::apply::queue::Barrier;
 use yadkv_storage_core::raftstore::message::{Effects, Input, Round};
+use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
-use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Shard, Worker};
+use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 
 /// The maximum number of inputs per iteration.
 const DRAIN_MAX: usize = 4096;
@@ -358,11 +359,8 @@ impl StoreHost {
             lifecycle_acks: settled,
             lookups,
             heartbeats: reports,
-            stats,
+            stats: _,
         } = effects;
-        if stats.deferred > 0 {
-            scheduler.lock().deferred += stats.deferred;
-        }
         self.send(scheduler, send);
         let settled = settled.into_iter().map(Barrier::Resume);
         let lifecycle_tasks = lifecycle_tasks.into_iter().map(Barrier::Lifecycle);
@@ -392,7 +390,12 @@ impl StoreHost {
         if !flush.is_empty() {
             let mut scheduler = scheduler.lock();
             let delay = scheduler.rngs.machine(self.machine()).millis(1, 400);
-            self.later(&mut scheduler, delay, StoreEvent::Flushed(flush));
+            let durable = flush.iter().map(|request| (request.region, request.index));
+            self.later(
+                &mut scheduler,
+                delay,
+                StoreEvent::Flushed(durable.collect()),
+            );
         }
         for task in size_checks {
             let mut scheduler = scheduler.lock();

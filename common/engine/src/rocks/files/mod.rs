@@ -49,7 +49,7 @@ mod tests {
     fn sst_files_are_written_through_direct_io_buffers() {
         let directory = crate::direct::test_directory();
         let families = vec![FamilyOptions::new("data")];
-        let options = Options::new(families, BlockCache::new(1 << 20)).without_wal();
+        let options = Options::new(families, BlockCache::new(1 << 20));
         let open = || Rocks::open(directory.path(), &options).expect("it opens");
         // Use incompressible data.
         let value = (0..300_000_u32).map(|number| crc32fast::hash(&number.to_be_bytes()));

@@ -14,7 +14,7 @@ use crate::raftstore::split::measure::Amount;
 use crate::region::layout::{self, RawValue};
 use crate::request::responder::Outcome;
 use bytes::Bytes;
-use yadkv_engine::Family;
+use yadkv_engine::{Error, Family};
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::command::Operation;
@@ -59,7 +59,12 @@ pub(super) fn apply(
         }
         Some(Operation::CompareAndSwap(cas)) => {
             let family = layout::family(space(cas.space)?);
-            compare_and_swap(staged, replica, family, cas).map(Ok)
+            match compare_and_swap(staged, replica, family, cas) {
+                Err(error @ ApplyError::Engine(Error::Corrupt { .. })) if staged.is_replay => {
+                    Ok(Err(Rejection::Invalid(error.to_string())))
+                }
+                outcome => outcome.map(Ok),
+            }
         }
         Some(Operation::DeleteRange(delete)) => {
             let family = layout::family(space(delete.space)?);
@@ -165,10 +170,13 @@ fn put(
         (ttl_s != 0).then(|| state.clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
     state.latest_expiry_ms = state.latest_expiry_ms.max(expires_ms.unwrap_or(0));
     let value = RawValue::stored(value, expires_ms);
-    replica.written += Amount {
-        bytes: (key.len() + value.bytes()) as u64,
-        keys: 1,
-    };
+    let bytes = (key.len() + value.bytes()) as u64;
+    replica.written += Amount { bytes, keys: 1 };
+    if let Some(expires_ms) = expires_ms {
+        replica
+            .expirations
+            .record(bytes, expires_ms, state.clock_ms);
+    }
     staged.put(family, key, value);
 }
 

@@ -1,5 +1,5 @@
-//! Applies `PrepareMerge`, `CommitMerge` and `RollbackMerge`. Each batch is synced before its
-//! result is published.
+//! Applies `PrepareMerge`, `CommitMerge` and `RollbackMerge`. They need no sync: a store that
+//! loses them in a crash merely lags in apply, until the source's log is deleted after a flush.
 //!
 //! ```text
 //! source, log     … writes … PrepareMerge (at C)                       nothing after it changes data
@@ -21,7 +21,6 @@
 use super::error::{ApplyError, Rejection};
 use super::replica::{Change, MergeResult, Replica};
 use super::staged::Staged;
-use crate::planted::{self, Planted};
 use crate::region::layout;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::metapb::{PeerRole, Region};
@@ -103,7 +102,6 @@ pub(super) fn rollback(
 fn record_change(staged: &mut Staged, replica: &mut Replica, change: Change) {
     let key = layout::region_key(replica.applied.region);
     staged.put_meta(key, replica.record());
-    staged.must_sync();
     replica.changes.push(change);
 }
 
@@ -138,9 +136,6 @@ pub(super) fn commit(
     let key = layout::applied_key(source.applied.region);
     staged.delete(layout::META, key);
     staged.put_meta(layout::region_key(RegionId(joined.id)), replica.record());
-    if !planted::is(Planted::MergeNotSynced) {
-        staged.must_sync();
-    }
     replica.changes.push(Change::Merged(MergeResult {
         region: joined,
         source: source.applied.region,

@@ -9,17 +9,22 @@
 //! A region's entries are applied exactly once and in order. Their effect depends only on the entry
 //! and the applied state: time comes from the entry's `now_ms`, never from a local clock.
 //!
+//! Each apply thread has an [`Applier`] for its [`Shard`] of the regions. Shards are independent
+//! except while one commits a merge ([`catch_up`]). No batch is synced, because the Raft log can
+//! replay it, even if it contains a split ([`replay`]).
+//!
 //! An undecodable entry is corrupt or comes from a later release, and stops the node. An entry that
 //! needs corrupt data or a missing merge source halts only its replica, which is then replaced
 //! ([`crate::health::corruption`]).
 
+mod catch_up;
 mod command;
 mod conf_change;
 mod error;
 pub(crate) mod merge;
 mod parked;
-mod prefetch;
 pub mod queue;
+pub mod replay;
 mod replica;
 mod split;
 mod staged;
@@ -28,6 +33,7 @@ pub use error::ApplyError;
 pub use replica::{Change, ConfChangeResult, MergeResult, Progress, SplitPeer, SplitResult};
 
 use super::consistency_check::CheckSnapshot;
+use super::shard::Shard;
 use crate::planted::{self, Planted};
 use crate::region::layout::{self, FORMAT};
 use crate::region::registry::RegionRegistry;
@@ -45,14 +51,15 @@ use staged::Staged;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_consensus::{CONF_CHANGE_ENTRY, LogStore};
-use yadkv_engine::{Durability, Engine, WriteBatch};
+use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
-use yadkv_proto::metapb::{Region, RegionEpoch};
+use yadkv_proto::metapb::Region;
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Command, CommitMerge, LogEntry, RegionEntry};
+use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
-/// The state machine of all regions on a store.
+/// The state machine of one shard of a store's regions.
 pub struct Applier {
+    shard: Shard,
     engine: Arc<dyn Engine>,
     log: LogStore,
     registry: Arc<RegionRegistry>,
@@ -64,6 +71,7 @@ pub struct Applier {
     /// own tasks.
     caught_up: BTreeMap<RegionId, Index>,
     parked: Parked,
+    needs_all_shards: bool,
     /// Approximate entry bytes per batch.
     bytes_max: usize,
 }
@@ -72,8 +80,6 @@ pub struct Applier {
 pub struct ApplyBatch {
     /// The batch for the data engine.
     pub batch: WriteBatch,
-    /// Synced after a split or merge step. Otherwise buffered, because the log can replay it.
-    pub durability: Durability,
     /// Tasks that did not fit. Requeue them before taking more from the queue.
     pub remaining: Vec<ApplyTask>,
     /// Number of entries in it.
@@ -89,7 +95,9 @@ pub struct ApplyBatch {
 type Responses = Vec<(Responder, Result<Outcome, Rejection>)>;
 
 /// The batch under construction.
-struct Work {
+struct Work<'a> {
+    /// The other shards, if the driver holds them.
+    others: Vec<&'a mut Applier>,
     staged: Staged,
     /// May contain duplicates.
     touched: Vec<RegionId>,
@@ -103,6 +111,21 @@ struct Work {
     partial: Option<ApplyTask>,
 }
 
+impl<'a> Work<'a> {
+    fn new(staged: Staged, others: Vec<&'a mut Applier>) -> Self {
+        Self {
+            others,
+            staged,
+            touched: Vec::new(),
+            responses: Vec::new(),
+            entries: 0,
+            bytes: 0,
+            remaining: Vec::new(),
+            partial: None,
+        }
+    }
+}
+
 /// The result of trying to apply one entry.
 enum Step {
     Done,
@@ -110,8 +133,8 @@ enum Step {
     Pause,
     /// Not applied: this merge source has a lifecycle task in progress.
     WaitsFor(RegionId),
-    /// Not applied: the merge source's remaining entries do not fit into this batch.
-    BatchFull,
+    /// Not applied: the merge needs the other shards, or its source's entries do not fit.
+    NextBatch,
     /// The replica has halted, because the entry needs corrupt or missing data.
     Halted,
 }
@@ -119,12 +142,14 @@ enum Step {
 impl Applier {
     /// Creates an applier. A batch holds about `bytes_max` of entries, and at least one.
     pub fn new(
+        shard: Shard,
         engine: Arc<dyn Engine>,
         log: LogStore,
         registry: Arc<RegionRegistry>,
         bytes_max: usize,
     ) -> Self {
         Self {
+            shard,
             engine,
             log,
             registry,
@@ -132,6 +157,7 @@ impl Applier {
             suspended: BTreeSet::new(),
             caught_up: BTreeMap::new(),
             parked: Parked::default(),
+            needs_all_shards: false,
             bytes_max,
         }
     }
@@ -152,6 +178,8 @@ impl Applier {
     }
 
     /// Ends a region's suspension. Returns whether parked tasks are ready for [`Applier::prepare`].
+    ///
+    /// Call this on the region's own shard and afterwards on the others, which may have its target.
     pub fn resume(&mut self, region: RegionId) -> bool {
         self.suspended.remove(&region);
         self.parked.on_resumed(region)
@@ -162,33 +190,54 @@ impl Applier {
         self.parked.on_written()
     }
 
+    /// Returns whether the next [`Applier::prepare`] needs the other shards to make progress.
+    pub fn needs_all_shards(&self) -> bool {
+        self.needs_all_shards
+    }
+
     /// Stages the tasks in a batch.
-    pub fn prepare(&mut self, tasks: Vec<ApplyTask>) -> Result<ApplyBatch, ApplyError> {
+    ///
+    /// `others` is either empty or has all other shards. They must have no batch in progress, from
+    /// now until this batch's results are delivered.
+    pub fn prepare(
+        &mut self,
+        tasks: Vec<ApplyTask>,
+        others: Vec<&mut Self>,
+    ) -> Result<ApplyBatch, ApplyError> {
+        self.needs_all_shards = false;
         // Expect one write per entry, plus each region's apply state.
         let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
         let callers = tasks.iter().flat_map(|task| &task.responders);
-        let mut work = Work {
-            staged: Staged::new(self.engine.clone(), changes),
-            touched: Vec::with_capacity(tasks.len()),
-            responses: Vec::with_capacity(callers.map(|(_, callers)| callers.len()).sum()),
-            entries: 0,
-            bytes: 0,
-            remaining: Vec::new(),
-            partial: None,
-        };
-        self.prefetch(&tasks);
+        let mut work = Work::new(Staged::new(self.engine.clone(), changes), others);
+        work.responses
+            .reserve(callers.map(|(_, callers)| callers.len()).sum());
         for task in self.parked.take_ready().into_iter().chain(tasks) {
             if let Some(task) = self.parked.join(task) {
                 self.apply_task(task, &mut work)?;
             }
         }
+        Ok(self.seal(work))
+    }
+
+    /// Returns the shard that owns a region, among those that the driver holds.
+    fn owner<'a>(&'a mut self, region: RegionId, work: &'a mut Work) -> &'a mut Self {
+        let other = work
+            .others
+            .iter_mut()
+            .find(|other| other.shard.owns(region));
+        other.map_or(self, |other| other)
+    }
+
+    /// Completes a batch with the apply state of each region that it has changed.
+    fn seal(&mut self, mut work: Work) -> ApplyBatch {
         work.remaining.extend(work.partial.take());
         work.touched.sort_unstable();
         work.touched.dedup();
         let mut progress = Vec::with_capacity(work.touched.len());
         let mut checks = Vec::new();
-        for region in work.touched {
-            let Some(Some(replica)) = self.replicas.get_mut(&region) else {
+        for region in std::mem::take(&mut work.touched) {
+            let slot = self.owner(region, &mut work).replicas.get_mut(&region);
+            let Some(mut replica) = slot.and_then(Option::take) else {
                 continue;
             };
             let is_removed = replica.is_removed();
@@ -198,7 +247,7 @@ impl Applier {
             }
             let Some(view) = self.registry.get(region) else {
                 // The replica has been unregistered and will not return.
-                self.replicas.swap_remove(&region);
+                self.owner(region, &mut work).replicas.swap_remove(&region);
                 continue;
             };
             if is_removed {
@@ -211,18 +260,19 @@ impl Applier {
                 checks.push((progress.len(), replica.region.clone(), check));
             }
             progress.push((view, replica.take_progress()));
+            self.owner(region, &mut work)
+                .replicas
+                .insert(region, Some(replica));
         }
-        let (batch, durability) = work.staged.into_batch();
-        Ok(ApplyBatch {
-            batch,
-            durability,
+        ApplyBatch {
+            batch: work.staged.into_batch(),
             remaining: work.remaining,
             entries: work.entries,
             progress,
             checks,
             engine: self.engine.clone(),
             responses: work.responses,
-        })
+        }
     }
 
     fn apply_task(&mut self, task: ApplyTask, work: &mut Work) -> Result<(), ApplyError> {
@@ -290,7 +340,7 @@ impl Applier {
                     task.entries.push(entry);
                     break Until::Resumed(source);
                 }
-                Step::BatchFull => {
+                Step::NextBatch => {
                     task.entries.push(entry);
                     break Until::Written;
                 }
@@ -419,92 +469,6 @@ impl Applier {
             _ => Ok(Step::Done),
         }
     }
-
-    /// Applies `CommitMerge` if the target's epoch is unchanged.
-    fn commit_merge(
-        &mut self,
-        replica: &mut Replica,
-        version: u64,
-        merge: &CommitMerge,
-        work: &mut Work,
-    ) -> Result<Step, ApplyError> {
-        let epoch = RegionEpoch {
-            version,
-            conf_ver: merge.conf_ver,
-        };
-        if replica.region.region_epoch != Some(epoch) || replica.merging.is_some() {
-            return Ok(Step::Done);
-        }
-        let source = RegionId(merge.source.as_ref().map_or(0, |source| source.id));
-        let step = self.catch_up_source(source, merge.prepared.as_ref(), work)?;
-        if let Step::Done = step {
-            let mut caught_up = self.take(source)?;
-            if merge::commit(&mut work.staged, replica, &mut caught_up).is_ok() {
-                // The source's own tasks are now obsolete.
-                self.parked.forget(source);
-            }
-            self.replicas.insert(source, Some(caught_up));
-        }
-        Ok(step)
-    }
-
-    /// Applies a merge source's log up to its `PrepareMerge`. This may take several batches.
-    fn catch_up_source(
-        &mut self,
-        source: RegionId,
-        prepared: Option<&LogEntry>,
-        work: &mut Work,
-    ) -> Result<Step, ApplyError> {
-        if self.suspended.contains(&source) {
-            return Ok(Step::WaitsFor(source));
-        }
-        let missing = ApplyError::SourceMissing { region: source };
-        let Some(prepared) = prepared else {
-            return Err(missing);
-        };
-        let mut replica = match self.take(source) {
-            Err(ApplyError::Unknown(_)) => return Err(missing),
-            taken => taken?,
-        };
-        work.touched.push(source);
-        let before = replica.clone();
-        // A region that is being merged away needs no consistency check.
-        replica.check = None;
-        let mut stops = Step::Done;
-        'caught_up: while replica.applied.index.0 < prepared.index {
-            let next = replica.applied.index.next();
-            let entries = match next.0 == prepared.index {
-                true => vec![prepared.clone()],
-                false => self
-                    .log
-                    .entries(source, next, Index(prepared.index - 1))
-                    .map_err(|error| ApplyError::Log(error.to_string()))?,
-            };
-            for entry in entries {
-                if work.bytes >= self.bytes_max {
-                    stops = Step::BatchFull;
-                    break 'caught_up;
-                }
-                let step = self.step(&mut replica, &entry, Vec::new(), work);
-                replica.check = None;
-                match step {
-                    Ok(step @ (Step::WaitsFor(_) | Step::BatchFull)) => {
-                        stops = step;
-                        break 'caught_up;
-                    }
-                    Ok(_) => {}
-                    Err(error) => {
-                        self.replicas.insert(source, Some(before));
-                        return Err(error);
-                    }
-                }
-            }
-        }
-        // The source's worker submits these entries too; they must be skipped then.
-        self.caught_up.insert(source, replica.applied.index);
-        self.replicas.insert(source, Some(replica));
-        Ok(stops)
-    }
 }
 
 /// Decodes an entry, and returns whether it is a membership change.
@@ -525,7 +489,6 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
     if packed.is_empty() {
         return Ok((RegionEntry::default(), changes_members));
     }
-    prefetch::entry(packed);
     let packed = RegionEntry::decode(packed.clone()).map_err(|error| invalid(error.to_string()))?;
     if packed.format != FORMAT {
         return Err(invalid(format!(

@@ -2,7 +2,7 @@
 //!
 //! A merge target waits while its source is installing a snapshot or being destroyed, because the
 //! source's data is then inconsistent. The entries after a consistency check wait for the current
-//! batch, so that the check sees exactly its own index.
+//! batch, so that the check sees exactly its own index. So does a merge that needs all shards.
 //!
 //! Parked tasks keep their order and run first in the next batch. If their replica is removed,
 //! their clients get an unknown outcome.

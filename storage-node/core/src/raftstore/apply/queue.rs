@@ -1,4 +1,4 @@
-//! The queue from the Raft workers to apply.
+//! The queue from the Raft workers to one apply thread.
 //!
 //! Workers never block on it, so slow apply cannot delay their heartbeats. The entries of a region
 //! are coalesced into one task. Beyond a byte budget, a task keeps only its last index, and apply
@@ -22,6 +22,8 @@ use crate::request::responder::Responder;
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::yadkvpb::LogEntry;
 
@@ -58,6 +60,16 @@ pub enum Barrier {
     Forget(RegionId),
 }
 
+impl Barrier {
+    /// Returns the region whose shard runs the barrier.
+    pub fn region(&self) -> RegionId {
+        match self {
+            Self::Lifecycle(task) => task.region(),
+            Self::Resume(region) | Self::Forget(region) => *region,
+        }
+    }
+}
+
 /// The next unit of work for apply.
 #[derive(Debug)]
 pub enum Next {
@@ -69,10 +81,33 @@ pub enum Next {
 #[derive(Debug)]
 pub struct ApplyQueue {
     segments: VecDeque<Segment>,
-    bytes: usize,
-    bytes_max: usize,
+    memory: Memory,
     /// True if the last batch came from the lane with clients.
     served_clients: bool,
+}
+
+/// One queue's use of the byte budget that all queues of a store share.
+#[derive(Debug)]
+struct Memory {
+    own: usize,
+    total: Arc<AtomicUsize>,
+    total_max: usize,
+}
+
+impl Memory {
+    fn fits(&self, bytes: usize) -> bool {
+        self.total.load(Ordering::Relaxed) + bytes <= self.total_max
+    }
+
+    fn charge(&mut self, bytes: usize) {
+        self.own += bytes;
+        self.total.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.own -= bytes;
+        self.total.fetch_sub(bytes, Ordering::Relaxed);
+    }
 }
 
 /// The tasks before one barrier.
@@ -169,15 +204,25 @@ impl ApplyQueue {
     pub fn new(bytes_max: usize) -> Self {
         Self {
             segments: VecDeque::new(),
-            bytes: 0,
-            bytes_max,
+            memory: Memory {
+                own: 0,
+                total: Arc::default(),
+                total_max: bytes_max,
+            },
             served_clients: false,
         }
     }
 
+    /// Creates an empty queue that shares this one's budget.
+    pub fn sibling(&self) -> Self {
+        let mut sibling = Self::new(self.memory.total_max);
+        sibling.memory.total = self.memory.total.clone();
+        sibling
+    }
+
     /// Bytes of entries in memory.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.memory.own
     }
 
     /// Returns the number of tasks.
@@ -195,17 +240,11 @@ impl ApplyQueue {
         self.segments.is_empty()
     }
 
-    /// Returns whether the tasks before the next barrier are all in the lane without clients.
-    pub fn can_wait(&self) -> bool {
-        let first = self.segments.front();
-        first.is_some_and(|first| first.awaited.is_empty() && !first.unawaited.is_empty())
-    }
-
     /// Adds committed entries.
     pub fn add(&mut self, tasks: impl IntoIterator<Item = ApplyTask>) {
         for mut task in tasks {
             let mut bytes = task.bytes();
-            let full = self.bytes + bytes > self.bytes_max;
+            let full = !self.memory.fits(bytes);
             let segment = self.open();
             let waiting = segment.tasks.get_mut(&task.region);
             if full
@@ -223,7 +262,7 @@ impl ApplyQueue {
                     segment.tasks.insert(task.region, task);
                 }
             }
-            self.bytes += bytes;
+            self.memory.charge(bytes);
         }
     }
 
@@ -233,7 +272,7 @@ impl ApplyQueue {
             self.segments.push_front(Segment::default());
         }
         for mut task in tasks {
-            if self.bytes + task.bytes() > self.bytes_max {
+            if !self.memory.fits(task.bytes()) {
                 task.evict_entries();
             }
             let segment = self
@@ -242,12 +281,12 @@ impl ApplyQueue {
                 .expect("invariant: one was pushed if there was none");
             match segment.tasks.swap_remove(&task.region) {
                 Some(later) => {
-                    self.bytes -= later.bytes();
+                    self.memory.release(later.bytes());
                     task.join(later);
                 }
                 None => segment.enqueue(&task),
             }
-            self.bytes += task.bytes();
+            self.memory.charge(task.bytes());
             segment.tasks.insert(task.region, task);
         }
     }
@@ -277,7 +316,7 @@ impl ApplyQueue {
         let segment = self.segments.front_mut()?;
         self.served_clients =
             !segment.awaited.is_empty() && (!self.served_clients || segment.unawaited.is_empty());
-        let slice = UNAWAITED_BYTES.max(self.bytes / UNAWAITED_DIVISOR);
+        let slice = UNAWAITED_BYTES.max(self.memory.own / UNAWAITED_DIVISOR);
         let (lane, bytes_max) = match self.served_clients {
             true => (&mut segment.awaited, bytes_max),
             false => (&mut segment.unawaited, bytes_max.min(slice)),
@@ -297,7 +336,7 @@ impl ApplyQueue {
             bytes += task.bytes();
             taken.push(task);
         }
-        self.bytes -= bytes;
+        self.memory.release(bytes);
         if !taken.is_empty() {
             if segment.tasks.is_empty() && segment.barrier.is_none() {
                 self.segments.pop_front();
@@ -359,6 +398,18 @@ mod tests {
     }
 
     #[test]
+    fn siblings_share_one_budget() {
+        let mut one = ApplyQueue::new(300);
+        let mut other = one.sibling();
+        one.add([task(1, 6..9)]);
+        other.add([task(2, 6..7)]);
+        assert_eq!((one.evicted(), other.evicted()), (0, 1));
+        one.next(1000);
+        other.add([task(3, 6..9)]);
+        assert_eq!(other.bytes(), 300);
+    }
+
+    #[test]
     fn regions_take_turns() {
         let mut queue = ApplyQueue::new(1000);
         queue.add([task(2, 6..7), task(1, 6..7)]);
@@ -394,15 +445,12 @@ mod tests {
         };
         let mut queue = ApplyQueue::new(usize::MAX);
         queue.add((1..=4).map(|region| task(region, 6..406)));
-        assert!(queue.can_wait());
         queue.add([awaited(6..7)]);
         assert_eq!(regions(&mut queue), [9]);
         queue.add([awaited(7..8)]);
-        assert!(!queue.can_wait(), "a caller waits behind the batch");
         assert_eq!(regions(&mut queue), [1, 2]);
         assert_eq!(regions(&mut queue), [9]);
         assert_eq!(regions(&mut queue), [3, 4]);
-        assert!(!queue.can_wait(), "there is nothing");
         queue.add((1..=80).map(|region| task(region, 406..806)));
         assert_eq!(
             regions(&mut queue).len(),

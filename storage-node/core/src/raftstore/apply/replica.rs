@@ -7,12 +7,13 @@ use super::error::ApplyError;
 use crate::raftstore::consistency_check::CheckSnapshot;
 use crate::raftstore::split::measure::Amount;
 use crate::raftstore::split::size_tracker::{Deleted, SizeTracker};
+use crate::region::expirations::Expirations;
 use crate::region::layout::{self, FORMAT};
 use crate::region::records;
 use crate::region::records::ApplyState;
 use bytes::Bytes;
 use prost::Message;
-use yadkv_consensus::ConfChange;
+use yadkv_consensus::{ConfChange, Origin};
 use yadkv_engine::Engine;
 use yadkv_proto::id::{Index, PeerId, RegionId};
 use yadkv_proto::key::KeyRange;
@@ -23,6 +24,7 @@ use yadkv_proto::storagepb::{Merging, PeerState, RegionRecord};
 #[derive(Debug)]
 pub struct SplitPeer {
     pub region: Region,
+    pub origin: Origin,
     /// True if the parent peer is the leader, so that the new peer campaigns immediately.
     pub campaign: bool,
     pub size: SizeTracker,
@@ -33,6 +35,7 @@ pub struct SplitPeer {
 pub struct Progress {
     pub applied: ApplyState,
     pub written: Amount,
+    pub expirations: Expirations,
     pub deleted: Deleted,
     /// The total size of the applied entries.
     pub consumed: u64,
@@ -97,6 +100,7 @@ impl Progress {
     pub fn absorb(&mut self, later: Self) {
         self.applied = later.applied;
         self.written += later.written;
+        self.expirations.absorb(later.expirations);
         self.deleted += later.deleted;
         self.consumed += later.consumed;
         self.changes.extend(later.changes);
@@ -122,11 +126,16 @@ impl Change {
 impl SplitResult {
     /// Returns the peers to start on this store, each with the size estimate `size`.
     pub fn created(self, campaign: bool, size: SizeTracker) -> impl Iterator<Item = SplitPeer> {
+        let origin = Origin {
+            parent: RegionId(self.region.id),
+            index: self.index,
+        };
         let created = self.created;
         let parts = self.children.into_iter();
         let here = parts.filter(move |part| created.contains(&RegionId(part.id)));
         here.map(move |region| SplitPeer {
             region,
+            origin,
             campaign,
             size: size.clone(),
         })
@@ -155,6 +164,7 @@ pub(super) struct Replica {
     /// Set once the region has been merged into another one.
     pub(super) absorbed: bool,
     pub(super) written: Amount,
+    pub(super) expirations: Expirations,
     pub(super) deleted: Deleted,
     pub(super) consumed: u64,
     pub(super) changes: Vec<Change>,
@@ -181,6 +191,7 @@ impl Replica {
             halted: record.halted,
             absorbed: false,
             written: Amount::default(),
+            expirations: Expirations::default(),
             deleted: Deleted::default(),
             consumed: 0,
             changes: Vec::new(),
@@ -229,6 +240,7 @@ impl Replica {
         Progress {
             applied: self.applied,
             written: std::mem::take(&mut self.written),
+            expirations: std::mem::take(&mut self.expirations),
             deleted: std::mem::take(&mut self.deleted),
             consumed: std::mem::take(&mut self.consumed),
             changes: std::mem::take(&mut self.changes),

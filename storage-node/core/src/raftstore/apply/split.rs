@@ -1,4 +1,4 @@
-//! Applies a split. The batch is synced before the result is published.
+//! Applies a split. If a crash loses the batch, [`super::replay`] restores it.
 //!
 //! This writes the descriptor and initial apply state of each new region. The worker then writes
 //! its Raft state and starts its peer.
@@ -17,7 +17,6 @@
 use super::error::{ApplyError, Rejection};
 use super::replica::{Change, Replica, SplitResult};
 use super::staged::Staged;
-use crate::planted::{self, Planted};
 use crate::region::layout::{self, FORMAT, META};
 use crate::region::records::ApplyState;
 use bytes::Bytes;
@@ -75,9 +74,6 @@ pub(super) fn apply(
     }
     replica.region = region.clone();
     staged.put_meta(layout::region_key(RegionId(region.id)), replica.record());
-    if !planted::is(Planted::SplitNotSynced) {
-        staged.must_sync();
-    }
     let done = SplitResult {
         index: replica.applied.index.next(),
         region,

@@ -6,14 +6,15 @@ use crate::region::layout::META;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use yadkv_engine::{Durability, Engine, Family, Operation, Value, WriteBatch};
+use yadkv_engine::{Engine, Family, Operation, Value, WriteBatch};
 use yadkv_proto::key::KeyRange;
 
 pub(super) struct Staged {
     engine: Arc<dyn Engine>,
     batch: WriteBatch,
     index: Option<Index>,
-    durability: Durability,
+    /// True if startup is replaying the entries before a split.
+    pub(super) is_replay: bool,
 }
 
 /// The newest staged change of each key.
@@ -34,7 +35,7 @@ impl Staged {
             engine,
             batch: WriteBatch::with_capacity(changes),
             index: None,
-            durability: Durability::Buffered,
+            is_replay: false,
         }
     }
 
@@ -54,13 +55,8 @@ impl Staged {
         self.batch.put(META, key, record);
     }
 
-    /// Requires the batch to be synced before its results are published.
-    pub(super) fn must_sync(&mut self) {
-        self.durability = Durability::Synced;
-    }
-
-    pub(super) fn into_batch(self) -> (WriteBatch, Durability) {
-        (self.batch, self.durability)
+    pub(super) fn into_batch(self) -> WriteBatch {
+        self.batch
     }
 
     /// Returns the current position, for [`Self::rollback_to`].

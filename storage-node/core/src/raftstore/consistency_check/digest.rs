@@ -6,7 +6,7 @@
 //!
 //! See Muthitacharoen et al., "A low-bandwidth network file system", 2001, section 3.1.
 
-use crate::region::layout::{DATA, RAW, RAW2, RawValue};
+use crate::region::layout::{DATA, is_expired};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -23,8 +23,6 @@ const PAIRS_MAX: u64 = 8 * PAIRS_MEAN;
 const BYTES_MAX: u64 = 16 << 20;
 /// Maximum ranges per list, about 16 million pairs. The last range takes the remainder.
 const RANGES_MAX: usize = 16 << 10;
-/// The length of a raw value's flag and expiry.
-const RAW_HEAD_BYTES: usize = 9;
 /// Bytes of keys after which a list of pairs ends.
 const KEY_BYTES_MAX: usize = 4 << 20;
 
@@ -95,7 +93,7 @@ pub fn range_digests(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Re
     for family in DATA {
         let mut open: Option<DigestBuilder> = None;
         let mut visit = |key: &[u8], value: &[u8]| {
-            if !is_visible(family, value, clock_ms) {
+            if is_expired(family, value, clock_ms) {
                 return ControlFlow::Continue(());
             }
             let digest = open.get_or_insert_with(|| DigestBuilder::new(family, key));
@@ -123,7 +121,7 @@ pub fn pair_digests(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result
     let family = *family;
     let (mut digests, mut key_bytes) = (Vec::new(), 0);
     let mut visit = |key: &[u8], value: &[u8]| {
-        if !is_visible(family, value, clock_ms) {
+        if is_expired(family, value, clock_ms) {
             return ControlFlow::Continue(());
         }
         let mut digest = DigestBuilder::new(family, key);
@@ -181,15 +179,6 @@ fn data_family(number: u32) -> Option<Family> {
         .find(|family| u32::from(family.0) == number)
 }
 
-/// Returns false for an expired raw value. An undecodable value counts as present.
-fn is_visible(family: Family, value: &[u8], clock_ms: u64) -> bool {
-    if family != RAW && family != RAW2 {
-        return true;
-    }
-    let head = Bytes::copy_from_slice(&value[..value.len().min(RAW_HEAD_BYTES)]);
-    RawValue::decode(head).map_or(true, |value| value.is_live(clock_ms))
-}
-
 struct DigestBuilder {
     digest: Digest,
     bytes: u64,
@@ -233,6 +222,7 @@ impl DigestBuilder {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use crate::region::layout::{RAW, RawValue};
     use proptest::prelude::*;
     use std::collections::BTreeMap;
     use yadkv_engine::memory::Memory;

@@ -29,8 +29,6 @@ use yadkv_proto::yadkvpb::{Envelope, Rest};
 
 /// Minimum time awake, so that a region woken for its lease can use it.
 const AWAKE_MIN: Duration = Duration::from_secs(2);
-/// A log with this many applied entries must be compacted before hibernation.
-const ENTRIES_MAX: u64 = 64;
 /// The time that a follower gets to become idle before it wakes the leader. It is below the
 /// election timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(400);
@@ -141,8 +139,6 @@ impl Peer {
 
     /// Returns whether nothing pending needs ticks.
     fn is_idle(&self) -> bool {
-        let entries =
-            self.applied.index.0 - self.node.truncated_index().0.min(self.applied.index.0);
         let expires = self.applied.latest_expiry_ms > self.applied.clock_ms;
         self.node.is_idle()
             && self.applied.index == self.node.last_index()
@@ -151,9 +147,8 @@ impl Peer {
             && self.snapshots_in_flight.is_empty()
             && self.gone_since().is_none()
             && !self.reads.has_held_requests()
-            && entries < ENTRIES_MAX
+            && self.is_log_idle()
             && (!expires || planted::is(Planted::RestsWhileValuesExpire))
-            && !self.has_pending_truncation()
             && !self.size.is_checking()
             && !self.is_comparing()
             && !self.is_splitting()

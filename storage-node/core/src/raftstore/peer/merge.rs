@@ -168,7 +168,7 @@ impl Peer {
             }
         };
         // Queued writes were validated under this epoch, so they go first.
-        self.propose_queued(now, config, None);
+        self.propose_queued(now, config);
         let operation = Operation::CommitMerge(Box::new(CommitMerge {
             conf_ver: request.expected.conf_ver,
             source: Some(request.source),

@@ -17,7 +17,6 @@ mod load;
 mod merge;
 mod park;
 mod pd_heartbeat;
-mod prefetch;
 mod propose;
 mod read_index;
 mod ready;
@@ -47,8 +46,7 @@ use yadkv_proto::storagepb::Merging;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
-/// One replica of a region. Large, rarely used state is boxed, because the whole struct is
-/// prefetched for each message.
+/// One replica of a region. Large, rarely used state is boxed.
 pub struct Peer {
     view: Arc<RegionView>,
     node: Node,
@@ -163,7 +161,7 @@ impl Peer {
         self.check_size_if_due(now.moment, config, effects);
         self.finish_load_split(now.moment, effects);
         self.propose_truncation(now, config);
-        self.request_flush(now.moment, effects);
+        self.request_flush(now.moment, config, effects);
         self.propose_clock(now);
         self.expire_snapshots(now.moment);
         self.leave_joint(now);
@@ -174,12 +172,6 @@ impl Peer {
         self.heartbeat_pd_if_due(now, config, effects);
         self.hibernate_if_idle(now.moment, config, effects);
         self.hibernate_if_announced(now.moment, effects);
-    }
-
-    /// Only counts a tick if this is a follower that hears its leader, deferring its periodic work.
-    /// Returns false if a full tick is needed.
-    pub fn count_tick(&mut self) -> bool {
-        self.node.count_tick()
     }
 
     /// Starts an election immediately, after bootstrap or a split.

@@ -27,8 +27,7 @@ use prost::Message;
 use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_consensus::{Proposal, ProposeError};
-use yadkv_engine::prefetch;
-use yadkv_proto::id::{Index, PeerId, StoreId, Term};
+use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
@@ -243,8 +242,8 @@ impl Peer {
         });
     }
 
-    /// Proposes queued commands until Raft pushes back. Appends to `slowest` may be deferred.
-    pub(super) fn propose_queued(&mut self, now: Now, config: &Config, slowest: Option<PeerId>) {
+    /// Proposes queued commands until Raft pushes back.
+    pub(super) fn propose_queued(&mut self, now: Now, config: &Config) {
         if !self.is_leader() {
             return self.reject_queued();
         }
@@ -259,10 +258,9 @@ impl Peer {
                 commands: std::mem::take(&mut packed.commands),
             };
             let data = entry.encode_to_vec().into();
-            match self.node.propose_deferring(slowest, data, now.moment) {
+            match self.node.propose(data, now.moment) {
                 Ok(proposal) => {
                     self.stats.proposals += 1;
-                    self.stats.deferred += u64::from(self.node.has_deferred_appends());
                     self.stats.commands += packed.responders.len() as u64;
                     self.proposals.push(proposal, now.moment, packed.responders);
                 }
@@ -291,11 +289,6 @@ impl Peer {
                 }
             }
         }
-    }
-
-    pub(super) fn prefetch_writes(&self) {
-        prefetch::queue_ends(&self.queue.commands);
-        prefetch::queue_ends(&self.proposals.entries);
     }
 
     /// Returns false while apply is far behind, or during a split or merge.

@@ -11,12 +11,11 @@ use super::Peer;
 use crate::config::Config;
 use crate::raftstore::apply::queue::ApplyTask;
 use crate::raftstore::apply::{Change, Progress};
-use crate::raftstore::message::{Effects, RegionRound, Round};
-use crate::raftstore::thrifty_replication::ThriftyReplication;
+use crate::raftstore::message::{Effects, Round};
 use crate::region::view::RegionView;
 use crate::request::region_error;
 use std::sync::Arc;
-use yadkv_consensus::{ReadyNumber, Role, RoleChange};
+use yadkv_consensus::{Ready, ReadyNumber, Role, RoleChange};
 use yadkv_proto::id::{Index, StoreId, Term};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry};
@@ -24,22 +23,18 @@ use yadkv_proto::yadkvpb::{Envelope, LogEntry};
 impl Peer {
     /// Adds this peer's work to a round, and returns whether it needs another one. The peer must
     /// get no input until the batch is written.
-    pub fn round(
-        &mut self,
-        now: Now,
-        store: StoreId,
-        config: &Config,
-        thrifty: &ThriftyReplication,
-        round: &mut Round,
-    ) -> bool {
+    pub fn round(&mut self, now: Now, store: StoreId, config: &Config, round: &mut Round) -> bool {
         self.prepare_merge(now);
         if !self.queue.is_empty() {
-            let slowest = thrifty.slowest(self.view.region(), self.node.config().peer);
-            self.propose_queued(now, config, slowest);
+            self.propose_queued(now, config);
         }
         self.register_reads(now.moment);
         self.release_read_index(now.moment);
-        self.truncate_log(&mut round.batch);
+        if self.may_truncate() {
+            self.truncate_log(&mut round.batch);
+            // A hibernating peer gets no tick in which to request the rest.
+            self.request_flush(now.moment, config, &mut round.effects);
+        }
         let Some(mut ready) = self.node.ready(&mut round.batch, now.moment) else {
             round.effects.stats.add(std::mem::take(&mut self.stats));
             self.publish_lease();
@@ -59,11 +54,7 @@ impl Peer {
         self.send_snapshots(snapshots, now.moment, &mut round.effects);
         if self.node.waits_for_disk(&ready) {
             round.must_sync |= ready.must_sync;
-            round.unsynced.push(RegionRound {
-                region: self.id(),
-                node: self.node.instance(),
-                number: self.node.written(ready),
-            });
+            round.readies.push((self.id(), ready));
         } else {
             let messages = self.node.persisted(ready, now.moment);
             self.publish_lease();
@@ -71,6 +62,11 @@ impl Peer {
         }
         round.effects.stats.add(std::mem::take(&mut self.stats));
         self.wants_round(config)
+    }
+
+    /// Records that the batch of a round is written, though not yet durable.
+    pub fn written(&mut self, ready: Ready) -> ReadyNumber {
+        self.node.written(ready)
     }
 
     /// Records that all rounds up to `number` are durable. Entries that this commits appear in the
@@ -89,6 +85,9 @@ impl Peer {
         self.applied = applied;
         self.size
             .record_writes(progress.written, progress.deleted, now);
+        if !progress.expirations.is_empty() {
+            self.view.expirations().absorb(progress.expirations);
+        }
         self.unapplied_bytes = self.unapplied_bytes.saturating_sub(progress.consumed);
         self.truncation_applied(progress.truncate, progress.consumed);
         let is_absorbed = |change: &Change| matches!(change, Change::Absorbed(_));

@@ -28,6 +28,7 @@ impl Peer {
             self.size.begin(&check, self.view.version(), now);
             effects.size_checks.push(SizeCheckTask {
                 region: self.view.region().clone(),
+                clock_ms: self.applied.clock_ms,
                 check,
             });
         }
@@ -51,6 +52,11 @@ impl Peer {
 
     pub(crate) fn size(&self) -> &SizeTracker {
         &self.size
+    }
+
+    /// Records that much of the region has expired, which a leader answers with a size check.
+    pub fn values_expired(&mut self) {
+        self.size.on_values_expired();
     }
 
     pub fn limits_changed(&mut self) {

@@ -173,7 +173,7 @@ impl Peer {
             return Err(region_error::busy("another split or merge is in progress"));
         }
         // Queued writes were validated under this epoch, so they go first.
-        self.propose_queued(now, config, None);
+        self.propose_queued(now, config);
         let command = Command {
             version: epoch.version,
             operation: Some(Operation::Split(Split {

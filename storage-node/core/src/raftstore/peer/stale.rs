@@ -9,7 +9,6 @@ use super::Peer;
 use crate::raftstore::message::{Effects, RegionLookup};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use yadkv_engine::prefetch;
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{self, Region};
 use yadkv_proto::time::Moment;
@@ -50,10 +49,6 @@ impl Contacts {
     fn last_message(&self, member: PeerId) -> Option<&Moment> {
         let found = self.members.iter().find(|one| one.0 == member);
         found.map(|(_, since)| since)
-    }
-
-    pub(super) fn prefetch(&self) {
-        prefetch::for_write(&self.members[..]);
     }
 }
 

@@ -44,16 +44,20 @@ pub struct SplitParent {
 }
 
 impl SizeCheck {
-    /// Runs the check on `range`.
+    /// Runs the check on `range`, at the given region clock.
     pub fn run(
         &self,
         engine: &Arc<dyn Engine>,
         range: &KeyRange,
+        clock_ms: u64,
     ) -> yadkv_engine::Result<SizeCheckResult> {
         Ok(match self {
-            Self::Exact(limits) => {
-                SizeCheckResult::Exact(measure(&*engine.clone().owned_snapshot(), range, limits)?)
-            }
+            Self::Exact(limits) => SizeCheckResult::Exact(measure(
+                &*engine.clone().owned_snapshot(),
+                range,
+                limits,
+                clock_ms,
+            )?),
             Self::Approximate(None) => SizeCheckResult::Approximate(approximate(engine, range)?),
             Self::Approximate(Some(parent)) => {
                 let (part, all) = (extent(&**engine, range)?, extent(&**engine, &parent.range)?);
@@ -177,7 +181,7 @@ mod tests {
             .expect("no failure is injected");
         let engine: Arc<dyn Engine> = Arc::new(engine);
         let check = |check: SizeCheck, range: KeyRange| {
-            let found = check.run(&engine, &range);
+            let found = check.run(&engine, &range, 0);
             found.expect("no failure is injected")
         };
         let range = KeyRange::new("b", "c");

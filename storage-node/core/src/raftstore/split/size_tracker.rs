@@ -11,8 +11,8 @@
 //! | apply | puts are added; deletions are counted separately |
 //!
 //! A leader runs an exact check when enough has been written and the region may be over its limit,
-//! or when much has been deleted. It reports the result to PD, and splits the region if it is too
-//! large. One check runs at a time.
+//! or when much has been deleted or has expired. It reports the result to PD, and splits the region
+//! if it is too large. One check runs at a time.
 //!
 //! An unmeasured size is never reported as known. After an exact check, the estimate is never more
 //! than an eighth of the limit too low. Overwritten, deleted and expired values count until the
@@ -137,6 +137,11 @@ impl SizeTracker {
 
     pub(crate) fn on_limits_changed(&mut self) {
         self.limits_changed = true;
+    }
+
+    /// Expiry frees an unknown amount, as a range deletion does.
+    pub(crate) fn on_values_expired(&mut self) {
+        self.deleted.ranges += 1;
     }
 
     pub(crate) fn record_writes(&mut self, written: Amount, deleted: Deleted, now: Moment) {

@@ -5,7 +5,7 @@
 //! short network outage can affect 100,000 regions at once. Most need no wake-up once it ends, and
 //! simultaneous elections could cause the next outage. A region with a request wakes immediately.
 
-use super::{PREFETCHED, Worker};
+use super::Worker;
 use crate::health::disk_space::DiskSpace;
 use crate::planted::{self, Planted};
 use crate::raftstore::peer::Peer;
@@ -21,9 +21,6 @@ use yadkv_proto::yadkvpb::{self, Envelope};
 const WAKE_MIN: usize = 100;
 /// The budget is large enough to wake all peers within this many ticks.
 const WAKE_TICKS: usize = 50;
-/// A saturated worker fully ticks followers that hear their leader only this often. That delays
-/// their periodic work, but not elections.
-const SATURATED_TICKS: u64 = 4;
 /// Ticks between refreshes of the stores that share a region with this one.
 const NEIGHBOUR_TICKS: u64 = 50;
 
@@ -48,11 +45,6 @@ pub(super) struct HibernationTracker {
 impl HibernationTracker {
     pub(super) fn wake(&mut self, region: RegionId) {
         self.awake.insert(region);
-    }
-
-    /// Returns the number of awake peers. A removed one counts until the next tick.
-    pub(super) fn count_awake(&self) -> usize {
-        self.awake.len()
     }
 }
 
@@ -95,7 +87,6 @@ impl Worker {
     /// One tick of Raft time.
     pub(super) fn tick(&mut self, now: Now) -> Result<(), StoreError> {
         self.hibernation.ticks += 1;
-        self.thrifty.tick();
         self.send_liveness(now.moment);
         let disk_unhealthy = self.disk_stalled || self.disk_space != DiskSpace::Normal;
         if disk_unhealthy || self.shutting_down {
@@ -103,17 +94,8 @@ impl Worker {
         }
         self.watch_stores(now);
         self.look_up_released(now.moment);
-        let mut awake: Vec<RegionId> = self.hibernation.awake.iter().copied().collect();
-        if self.thrifty.is_saturated() && !self.hibernation.ticks.is_multiple_of(SATURATED_TICKS) {
-            awake.retain(|region| {
-                let peer = self.peers.get_mut(region);
-                !peer.is_some_and(|peer| peer.count_tick())
-            });
-        }
-        for (at, &region) in awake.iter().enumerate() {
-            if at.is_multiple_of(PREFETCHED) {
-                self.prefetch(awake[at..].iter().copied());
-            }
+        let awake: Vec<RegionId> = self.hibernation.awake.iter().copied().collect();
+        for region in awake {
             let Some(peer) = self.peers.get_mut(&region) else {
                 self.hibernation.awake.remove(&region);
                 continue;

@@ -17,14 +17,12 @@ mod hibernate;
 mod inspect;
 mod merge;
 mod peer_lifecycle;
-mod prefetch;
 mod receive;
 mod recover;
 mod split;
 mod uninitialized;
 mod unsynced;
 
-pub use prefetch::PREFETCHED;
 pub use unsynced::SYNC_STALL_TIMEOUT;
 
 use super::apply::Progress;
@@ -32,10 +30,10 @@ use super::apply::SplitPeer;
 use super::inspect::PendingRequests;
 use super::message::{Effects, Input, Round};
 use super::peer::Peer;
+use super::shard::Shard;
 use super::snapshot::install::Engines;
 use super::split::size_check::SizeCheckResult;
 use super::task::AllocatedSplit;
-use super::thrifty_replication::ThriftyReplication;
 use crate::config::Config;
 use crate::health::disk_space::DiskSpace;
 use crate::region::records::StoreError;
@@ -91,7 +89,6 @@ pub struct Worker {
     effects: Effects,
     pending_votes: split::PendingVotes,
     hibernation: hibernate::HibernationTracker,
-    thrifty: ThriftyReplication,
     /// The time of the last PD lookup for released merge sources.
     released_lookup_at: Moment,
     /// Regions with a lifecycle task in progress. They have no peer.
@@ -100,27 +97,6 @@ pub struct Worker {
     disk_stalled: bool,
     shutting_down: bool,
     dropped: BTreeMap<&'static str, u64>,
-}
-
-/// The subset of regions that one worker owns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shard {
-    /// This worker, from 0.
-    pub number: u64,
-    /// Workers of the store, at least 1.
-    pub of: u64,
-}
-
-impl Shard {
-    /// The number of the worker that owns a region.
-    pub fn owner(region: RegionId, of: u64) -> u64 {
-        // Fibonacci hashing: neighbouring ids spread over the workers.
-        (region.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % of
-    }
-
-    fn owns(self, region: RegionId) -> bool {
-        Self::owner(region, self.of) == self.number
-    }
 }
 
 impl Worker {
@@ -135,7 +111,6 @@ impl Worker {
             effects: Effects::default(),
             pending_votes: split::PendingVotes::default(),
             hibernation: hibernate::HibernationTracker::default(),
-            thrifty: ThriftyReplication::default(),
             released_lookup_at: now.moment,
             in_transition: BTreeSet::new(),
             disk_space: DiskSpace::default(),
@@ -207,6 +182,7 @@ impl Worker {
             | Input::LoadSplit(..)
             | Input::Merge(..)
             | Input::CommitMerge(_)
+            | Input::Expired(_)
             | Input::SnapshotSent { .. }
             | Input::TransferLeader { .. } => {
                 self.on_admin(input, now);
@@ -261,10 +237,7 @@ impl Worker {
         }
         self.touched.push(peer.id());
         match input {
-            Input::Write(task) => {
-                self.thrifty.record_write();
-                peer.write(task, self.shared.store, &self.shared.config);
-            }
+            Input::Write(task) => peer.write(task, self.shared.store, &self.shared.config),
             Input::Read(task) => peer.read(task, self.shared.store, &self.shared.config),
             Input::Split(task) => peer.request_split(task, self.shared.store, &mut self.effects),
             Input::CheckConsistency(task) => peer.check_replicas(task, self.shared.store, now),
@@ -307,6 +280,7 @@ impl Worker {
             Input::ChangePeers(region, _)
             | Input::LoadSplit(region, _)
             | Input::Merge(region, _)
+            | Input::Expired(region)
             | Input::SnapshotSent { region, .. }
             | Input::TransferLeader { region, .. } => *region,
             _ => return,
@@ -319,6 +293,7 @@ impl Worker {
         match input {
             Input::ChangePeers(_, task) => peer.change_peers(&task, now),
             Input::LoadSplit(_, task) => peer.start_load_split(task, now.moment),
+            Input::Expired(_) => peer.values_expired(),
             Input::Merge(_, task) => peer.merge(task, now),
             Input::CommitMerge(request) => {
                 peer.commit_merge(*request, &self.shared.log, now, &self.shared.config);
@@ -383,14 +358,12 @@ impl Worker {
             batch: WriteBatch::with_capacity(self.touched.len()),
             effects: std::mem::take(&mut self.effects),
             send_now: Vec::with_capacity(self.touched.len()),
-            unsynced: Vec::with_capacity(self.touched.len()),
             ..Default::default()
         };
         let Shared { store, config, .. } = &self.shared;
-        self.thrifty.record_round(self.touched.len(), config);
         self.touched.retain(|region| {
             let peer = self.peers.get_mut(region);
-            peer.is_some_and(|peer| peer.round(now, *store, config, &self.thrifty, &mut round))
+            peer.is_some_and(|peer| peer.round(now, *store, config, &mut round))
         });
         round
     }

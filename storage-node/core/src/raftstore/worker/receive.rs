@@ -16,7 +16,7 @@
 use super::Worker;
 use crate::health::disk_space::DiskSpace;
 use crate::region::records::StoreError;
-use yadkv_consensus::{is_append_ack, is_from_leader, is_heartbeat, is_vote_request};
+use yadkv_consensus::{is_from_leader, is_heartbeat, is_vote_request};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, RegionEpoch};
 use yadkv_proto::time::Now;
@@ -119,14 +119,13 @@ impl Worker {
             }
             peer.remember_newer_peer(from);
         }
-        self.step(region, from, (message, envelope.reads_at), now)
+        self.step(region, (message, envelope.reads_at), now)
     }
 
     /// Steps a validated Raft message, with the sender's replica read timestamp.
     fn step(
         &mut self,
         region: RegionId,
-        from: Peer,
         (message, reads_at): (RaftMessage, u64),
         now: Now,
     ) -> Result<(), DropReason> {
@@ -139,16 +138,10 @@ impl Worker {
             self.hibernation.wake(region);
         }
         self.touched.push(region);
-        let counts = self.thrifty.counts_acks() && is_append_ack(&message);
         peer.step(message, reads_at, now.moment).map_err(|error| {
             tracing::debug!(region = region.0, %error, "message dropped");
             error.reason()
-        })?;
-        if counts {
-            let is_ahead = peer.node().is_ahead(PeerId(from.id));
-            self.thrifty.record_ack(StoreId(from.store_id), is_ahead);
-        }
-        Ok(())
+        })
     }
 }
 

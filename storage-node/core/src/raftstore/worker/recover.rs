@@ -135,7 +135,7 @@ impl Worker {
         if created.is_empty() {
             return Ok(());
         }
-        self.shared.kv.write(batch, Durability::Synced)?;
+        self.shared.kv.write(batch, Durability::Buffered)?;
         let first: Vec<_> = created
             .iter()
             .map(|(_, own, applied)| (applied.region, PeerId(own.id)))
@@ -159,6 +159,8 @@ impl Worker {
     }
 
     fn write_first_log(&self, groups: &[(RegionId, PeerId)]) -> Result<(), StoreError> {
+        // Raft state without an origin must not outlive its region in a crash.
+        self.shared.kv.sync()?;
         let mut batch = WriteBatch::new();
         for (region, peer) in groups {
             self.shared

@@ -1,8 +1,8 @@
 //! Starts the peers that a split created.
 //!
-//! Apply has already synced their descriptors and apply states. The worker syncs an initial Raft
-//! state, opens the peer and delivers any vote requests that arrived early. A peer that already has
-//! Raft state existed before a crash; it restarts normally and keeps its vote.
+//! Apply has already written their descriptors and apply states. The worker syncs an initial Raft
+//! state with its origin, opens the peer and delivers any vote requests that arrived early. A peer
+//! that already has Raft state restarts normally and keeps its vote.
 
 use super::Worker;
 use crate::raftstore::apply::SplitPeer;
@@ -62,6 +62,7 @@ impl Worker {
         let mut starting = Vec::new();
         for SplitPeer {
             region,
+            origin,
             campaign,
             size,
         } in peers
@@ -77,6 +78,7 @@ impl Worker {
             let first = log
                 .bootstrap(id, PeerId(own.id), &mut batch)
                 .map_err(|error| inconsistent(id, error))?;
+            log.set_origin(id, origin, &mut batch);
             starting.push((id, record, (campaign, size), first));
         }
         if starting.is_empty() {

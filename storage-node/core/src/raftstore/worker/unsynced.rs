@@ -6,17 +6,27 @@
 //!
 //! No input may come between a round and its write. A region's rounds become durable in order.
 
-use super::{PREFETCHED, Worker};
+use super::Worker;
 use crate::planted::{self, Planted};
-use crate::raftstore::message::{RegionRound, Round};
+use crate::raftstore::message::Round;
 use std::collections::VecDeque;
 use std::time::Duration;
+use yadkv_consensus::ReadyNumber;
+use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Now;
 use yadkv_proto::yadkvpb::Envelope;
 
 /// The sync duration after which the driver stops running rounds. A store with a stalled disk must
 /// stop sending heartbeats, so that others take over.
 pub const SYNC_STALL_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// One region's share of a round. It names the Raft node, which may be replaced before the sync
+/// completes.
+struct RegionRound {
+    region: RegionId,
+    node: u64,
+    number: ReadyNumber,
+}
 
 /// The unsynced rounds of all regions, oldest first.
 #[derive(Default)]
@@ -51,9 +61,23 @@ impl Worker {
     }
 
     /// Records that the round's batch is written. Any later sync covers it.
-    pub fn written(&mut self, mut round: Round) {
+    pub fn written(&mut self, round: Round) {
         self.unsynced.writing = false;
-        self.unsynced.rounds.append(&mut round.unsynced);
+        for (region, ready) in round.readies {
+            let peer = self
+                .peers
+                .get_mut(&region)
+                .expect("invariant: no input since the round");
+            let (node, number) = (peer.node().instance(), peer.written(ready));
+            self.unsynced.rounds.push(RegionRound {
+                region,
+                node,
+                number,
+            });
+            if peer.wants_round(&self.shared.config) {
+                self.touched.push(region);
+            }
+        }
     }
 
     /// Replaces [`Self::written`] if the batch and all earlier ones are already durable. Returns
@@ -90,16 +114,12 @@ impl Worker {
     /// Completes the oldest `durable` rounds.
     fn release(&mut self, durable: usize, now: Now) -> Vec<Envelope> {
         let mut send = Vec::with_capacity(durable);
-        for at in 0..durable {
-            let next = &self.unsynced.rounds[at..durable];
-            if at.is_multiple_of(PREFETCHED) {
-                self.prefetch_synced(next.iter().map(|round| round.region));
-            }
-            let RegionRound {
-                region,
-                node,
-                number,
-            } = next[0];
+        for RegionRound {
+            region,
+            node,
+            number,
+        } in self.unsynced.rounds.drain(..durable)
+        {
             let peer = self.peers.get_mut(&region);
             let Some(peer) = peer.filter(|peer| peer.node().instance() == node) else {
                 continue;
@@ -109,7 +129,6 @@ impl Worker {
                 self.touched.push(region);
             }
         }
-        self.unsynced.rounds.drain(..durable);
         send
     }
 }

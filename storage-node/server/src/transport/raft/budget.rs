@@ -49,7 +49,7 @@ impl Share {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// Reserves bytes if the threshold allows it. Calls must not run concurrently.
+    /// Reserves bytes if the threshold allows it. Concurrent callers may each exceed it once.
     pub(super) fn reserve(&self, bytes: usize) -> bool {
         let used = self.used.load(Ordering::Relaxed);
         let all = self.budget.used.load(Ordering::Relaxed);

@@ -19,7 +19,7 @@ use crate::metrics::raft::{TOO_MANY_BYTES, TOO_MANY_MESSAGES};
 use crate::router::entry_bytes;
 use budget::{Budget, Share};
 use inline_task::InlineTask;
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -52,7 +52,7 @@ struct Shared {
     stop: CancellationToken,
     budget: Budget,
     metrics: Metrics,
-    queues: Mutex<BTreeMap<StoreId, Queue>>,
+    queues: RwLock<BTreeMap<StoreId, Queue>>,
 }
 
 /// The send queue of one destination.
@@ -74,7 +74,7 @@ impl RaftClient {
         (bytes_max, metrics): (usize, Metrics),
         stop: CancellationToken,
     ) -> Self {
-        let queues = Mutex::default();
+        let queues = RwLock::default();
         let budget = Budget::new(bytes_max);
         Self {
             shared: Arc::new(Shared {
@@ -120,9 +120,12 @@ impl RaftClient {
         }
     }
 
-    /// Returns a store's queue, and whether `bytes` could be reserved.
-    fn queue(&self, store: StoreId, bytes: usize) -> (Queue, bool) {
-        let mut queues = self.shared.queues.lock();
+    /// Returns a store's queue, creating it on first use.
+    fn queue(&self, store: StoreId) -> Queue {
+        if let Some(queue) = self.shared.queues.read().get(&store) {
+            return queue.clone();
+        }
+        let mut queues = self.shared.queues.write();
         let begin = || {
             let (bundles, receiver) = mpsc::channel(QUEUE);
             let share = self.shared.budget.share();
@@ -133,15 +136,13 @@ impl RaftClient {
                 sending: InlineTask::spawn(self.shared.runtime.clone(), sending),
             }
         };
-        let queue = queues.entry(store).or_insert_with(begin);
-        let fits = queue.share.reserve(bytes);
-        (queue.clone(), fits)
+        queues.entry(store).or_insert_with(begin).clone()
     }
 
     fn send_to(&self, store: StoreId, mut bundle: Vec<Envelope>) {
         let mut bytes = bundle.iter().map(entry_bytes).sum();
-        let (queue, fits) = self.queue(store, bytes);
-        if !fits {
+        let queue = self.queue(store);
+        if !queue.share.reserve(bytes) {
             // Heartbeats, votes and responses are still sent.
             let before = bundle.len();
             bundle.retain(|envelope| entry_bytes(envelope) == 0);

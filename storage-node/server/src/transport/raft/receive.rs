@@ -1,15 +1,11 @@
 //! The receiving end of a Raft connection, which routes each message to its worker.
 //!
-//! A store's only worker reads its connections itself. With several workers a frame spans them, and
-//! there are spare cores, so the runtime reads.
-//!
 //! A frame of another cluster or a newer format closes the connection with an error message. The
 //! worker checks region membership.
 
 use super::FORMAT;
 use super::wire::{FRAME_BYTES_MAX, PREFACE, codec};
 use crate::router::Router;
-use crate::router::inbox::Spawner;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use prost::Message;
@@ -30,7 +26,7 @@ const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The read buffer size. A smaller one needs several system calls per frame; a larger one stays
 /// pinned by its longest-lived entry.
 const READ_BYTES: usize = 64 << 10;
-/// Bytes after which the reader yields. A worker that kept reading would overflow its own inbox.
+/// Bytes after which the reader yields. The runtime's other tasks would starve otherwise.
 const YIELD_BYTES: usize = 1 << 20;
 /// The envelope capacity retained between frames.
 const RETAINED_ENVELOPES: usize = 256;
@@ -40,8 +36,6 @@ const RETAINED_ENVELOPES: usize = 256;
 pub struct RaftReceiver {
     pub cluster: ClusterId,
     pub router: Router,
-    /// The store's worker, if it has only one.
-    pub worker: Option<Spawner>,
     /// Ends the connections when the node stops.
     pub stop: CancellationToken,
 }
@@ -55,12 +49,7 @@ impl RaftReceiver {
         connections.filter_map(move |connection| {
             let left = match connection {
                 Ok(connection) if connection.is_of_peer() => {
-                    let receiver = self.clone();
-                    let serve = |connection| receiver.serve(connection);
-                    match &self.worker {
-                        Some(worker) => worker.serve(connection, serve),
-                        None => drop(tokio::spawn(serve(connection))),
-                    }
+                    tokio::spawn(self.clone().serve(connection));
                     None
                 }
                 other => Some(other),
@@ -188,12 +177,10 @@ mod tests {
         let handle = WorkerHandle {
             sender,
             mailbox: Mailbox::new(usize::MAX).into(),
-            wakeup: Default::default(),
         };
         let receiver = RaftReceiver {
             cluster: ClusterId(7),
             router: Router::new(vec![handle]),
-            worker: None,
             stop: CancellationToken::new(),
         };
         let (mut reader, mut writer) = (&sent[..], Vec::new());

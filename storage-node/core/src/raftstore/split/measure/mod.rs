@@ -34,14 +34,12 @@
 
 use super::split_key::{self, CUTS_MAX};
 use crate::config::Config;
-use crate::region::layout::{DEFAULT, LOCK, RAW, RAW2, WRITE};
+use crate::region::layout::{DATA, is_expired};
 use bytes::Bytes;
 use std::ops::{AddAssign, ControlFlow, Sub};
 use yadkv_engine::{Direction, Family, Snapshot};
 use yadkv_proto::key::KeyRange;
 
-/// The families that a region's data lies in.
-const DATA: [Family; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
 /// Samples per limit.
 const STEPS: u64 = 64;
 /// Maximum samples across all column families.
@@ -113,16 +111,19 @@ pub struct Measurement {
     pub unsplittable: bool,
 }
 
-/// Scans every pair in `range` and chooses split keys.
+/// Scans the unexpired pairs in `range` and chooses split keys.
 pub fn measure(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
     limits: &Limits,
+    clock_ms: u64,
 ) -> yadkv_engine::Result<Measurement> {
     let mut sampler = Sampler::new(limits);
     for family in DATA {
         let mut visit = |key: &[u8], value: &[u8]| {
-            sampler.visit(family, key, value);
+            if !is_expired(family, value, clock_ms) {
+                sampler.visit(family, key, value);
+            }
             ControlFlow::Continue(())
         };
         let (start, end) = (&range.start, &range.end);

@@ -1,6 +1,7 @@
 //! Tests of exact size checks on the in-memory engine.
 
 use super::*;
+use crate::region::layout::{DEFAULT, LOCK, RAW, RAW2, WRITE};
 use proptest::prelude::*;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, Engine, LogEngine, WriteBatch};
@@ -23,7 +24,7 @@ fn engine(pairs: impl IntoIterator<Item = (Family, Bytes, usize)>) -> Memory {
 
 fn checked(engine: &Memory, range: &KeyRange, bytes: u64, keys: u64) -> Measurement {
     let limits = Limits { bytes, keys };
-    measure(&*engine.snapshot(), range, &limits).expect("no failure is injected")
+    measure(&*engine.snapshot(), range, &limits, 0).expect("no failure is injected")
 }
 
 fn amount(bytes: u64, keys: u64) -> Amount {

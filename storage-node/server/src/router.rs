@@ -2,14 +2,10 @@
 //!
 //! Each worker's inbox holds `store.inbox` inputs. When it is full, requests get `ServerIsBusy` and
 //! Raft messages are dropped. Messages with entries also have a byte budget, so that a worker with
-//! a stalled disk does not accumulate them.
+//! a stalled disk does not accumulate them. All workers share it, so a busy one can use all of it.
 //!
 //! Results that must neither be lost nor block use the [`Mailbox`], whose size is bounded by the
 //! number of regions.
-
-pub mod inbox;
-
-use crate::router::inbox::Wakeup;
 
 use crossbeam::channel::{Sender, TrySendError};
 use indexmap::IndexMap;
@@ -22,8 +18,8 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::raftstore::apply::{Progress, SplitPeer};
 use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
-use yadkv_storage_core::raftstore::worker::Shard;
 
 /// An item in a worker's inbox.
 #[derive(Debug)]
@@ -57,12 +53,12 @@ pub struct Mail {
     pub lifecycle_done: Vec<LifecycleDone>,
 }
 
-/// A worker's reliable results, and the byte budget of its inbox.
+/// A worker's reliable results, and its handle to the byte budget of the inboxes.
 #[derive(Debug, Default)]
 pub struct Mailbox {
     content: Mutex<Mail>,
-    /// Bytes of the entries in the Raft messages that wait in its inbox.
-    entry_bytes: AtomicUsize,
+    /// Bytes of the entries in the Raft messages that wait in any inbox.
+    entry_bytes: Arc<AtomicUsize>,
     entry_bytes_max: usize,
     /// Raft messages dropped because the inbox was full.
     dropped: AtomicU64,
@@ -74,6 +70,14 @@ impl Mailbox {
         Self {
             entry_bytes_max,
             ..Self::default()
+        }
+    }
+
+    /// Creates an empty mailbox that shares this one's budget.
+    pub fn sibling(&self) -> Self {
+        Self {
+            entry_bytes: self.entry_bytes.clone(),
+            ..Self::new(self.entry_bytes_max)
         }
     }
 
@@ -118,20 +122,12 @@ impl Mailbox {
 pub struct WorkerHandle {
     pub sender: Sender<Message>,
     pub mailbox: Arc<Mailbox>,
-    /// Must be triggered after each message.
-    pub wakeup: Wakeup,
 }
 
 impl WorkerHandle {
-    fn try_send(&self, message: Message) -> Result<(), TrySendError<Message>> {
-        self.sender.try_send(message)?;
-        self.wakeup.wake();
-        Ok(())
-    }
-
     fn wake(&self) {
         // A full inbox wakes the worker as well.
-        let _ = self.try_send(Message::Wake);
+        let _ = self.sender.try_send(Message::Wake);
     }
 }
 
@@ -156,10 +152,7 @@ impl Router {
 
     /// Bytes of entries in Raft messages that wait for workers.
     pub fn incoming_bytes(&self) -> usize {
-        let mailboxes = self.workers.iter().map(|handle| &handle.mailbox);
-        mailboxes
-            .map(|mailbox| mailbox.entry_bytes.load(Ordering::Relaxed))
-            .sum()
+        self.workers[0].mailbox.entry_bytes.load(Ordering::Relaxed)
     }
 
     fn owner(&self, region: RegionId) -> usize {
@@ -174,7 +167,7 @@ impl Router {
     /// Sends an input to the owner of a region; a request that finds the inbox full is answered
     /// with ServerIsBusy. Returns whether it was taken.
     pub fn send(&self, region: RegionId, input: Input) -> bool {
-        match self.worker(region).try_send(Message::of(input)) {
+        match self.worker(region).sender.try_send(Message::of(input)) {
             Ok(()) => true,
             Err(TrySendError::Full(Message::Input(input))) => {
                 input.reject_busy();
@@ -196,7 +189,7 @@ impl Router {
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        let sent = handle.try_send(Message::of(Input::Raft(envelope)));
+        let sent = handle.sender.try_send(Message::of(Input::Raft(envelope)));
         if sent.is_err() {
             mailbox.release(bytes);
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
@@ -208,20 +201,19 @@ impl Router {
         for handle in self.workers.iter() {
             // An error means that the node is stopping.
             let _ = handle.sender.send(Message::of(input()));
-            handle.wakeup.wake();
         }
     }
 
     /// Sends an input to every worker whose inbox is not full.
     pub fn offer(&self, mut input: impl FnMut() -> Input) {
         for handle in self.workers.iter() {
-            let _ = handle.try_send(Message::of(input()));
+            let _ = handle.sender.try_send(Message::of(input()));
         }
     }
 
     /// Sends an input to a region's worker unless its inbox is full.
     pub fn offer_to(&self, region: RegionId, input: Input) {
-        let _ = self.worker(region).try_send(Message::of(input));
+        let _ = self.worker(region).sender.try_send(Message::of(input));
     }
 
     /// Delivers apply results.
@@ -322,20 +314,18 @@ mod tests {
     /// Otherwise the worker would notice only on its next tick.
     #[test]
     fn every_delivery_wakes_the_worker() {
-        let (sender, _inbox) = channel::bounded(100);
-        let wakeup = Wakeup::default();
+        let (sender, inbox) = channel::bounded(100);
         let router = Router::new(vec![WorkerHandle {
             sender,
             mailbox: Mailbox::new(1000).into(),
-            wakeup: wakeup.clone(),
         }]);
         let wakes = |way: &dyn Fn()| {
-            let woken = wakeup.listen();
             way();
-            woken.try_recv().is_ok()
+            inbox.try_recv().is_ok()
         };
         let new = || SplitPeer {
             region: Default::default(),
+            origin: Default::default(),
             campaign: false,
             size: Default::default(),
         };
@@ -365,6 +355,7 @@ mod tests {
                 garbage: 0,
             },
             written: Default::default(),
+            expirations: Default::default(),
             deleted: Default::default(),
             consumed: 0,
             changes: Vec::new(),
@@ -374,13 +365,22 @@ mod tests {
     }
 
     #[test]
+    fn any_worker_can_use_the_whole_budget() {
+        let one = Mailbox::new(1000);
+        let other = one.sibling();
+        assert!(one.admit(500) && one.admit(500));
+        assert!(!other.admit(1));
+        one.release(1000);
+        assert!(other.admit(500) && other.admit(500));
+    }
+
+    #[test]
     fn entry_bytes_of_a_stalled_worker_are_bounded() {
         let (sender, inbox) = channel::bounded(100);
         let mailbox = Arc::new(Mailbox::new(1000));
         let router = Router::new(vec![WorkerHandle {
             sender,
             mailbox: mailbox.clone(),
-            wakeup: Wakeup::default(),
         }]);
         for bytes in [800, 300, 200, 0, 1] {
             router.receive(message(bytes));

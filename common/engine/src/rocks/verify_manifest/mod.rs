@@ -1,17 +1,8 @@
-//! Detects corruption in RocksDB's WAL and manifest that RocksDB would mistake for the end of the
-//! file.
+//! Detects corruption in RocksDB's manifest that RocksDB would mistake for the end of the file.
 //!
-//! [`verify`] runs before RocksDB opens a database, and ensures that recovery drops at most a torn
-//! tail. With `TolerateCorruptedTailRecords`, RocksDB rejects most corruption but silently loses
-//! acknowledged writes in three cases:
-//!
-//! - A corrupt length in the last block looks like a torn record.
-//! - A zeroed sector looks like preallocated space.
-//! - A WAL file other than the last one is truncated.
-//!
-//! A corrupt length also ends the manifest early. The SST files that it lists later would be lost,
-//! and their WAL files may already be deleted. A database without a WAL has only a manifest to
-//! check, unless an earlier release left WAL files.
+//! A corrupt length in the last block looks like a torn record, and a zeroed sector looks like
+//! preallocated space. The SST files that later records list would silently be lost. [`verify`]
+//! runs before RocksDB opens a database, and ensures that recovery drops at most a torn tail.
 //!
 //! # Format
 //!
@@ -20,14 +11,10 @@
 //!
 //! ```text
 //!   record  = masked crc32c of type and payload (4) | length (2) | type (1) | payload
-//!   type    = 1 full batch, 2 first fragment, 3 middle fragment, 4 last fragment
-//!   batch   = sequence number of its first change (8) | number of changes (4) | changes
+//!   type    = 1 full edit, 2 first fragment, 3 middle fragment, 4 last fragment
 //! ```
 //!
-//! Sequence numbers must be contiguous within a WAL file, and from a truncated file to the next
-//! one. The manifest uses the same records, but its payloads are not inspected.
-//!
-//! The check is one read-only pass over at most `wal_bytes_max`, with one block in memory.
+//! The check is one read-only pass with one block in memory. It does not inspect payloads.
 
 use crate::{Error, Result};
 use crc::{CRC_32_ISCSI, Crc, Table};
@@ -39,7 +26,6 @@ const BLOCK: usize = 32 * 1024;
 const HEADER: usize = 7;
 /// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
-const BATCH_HEADER: usize = 12;
 const CRC: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_ISCSI);
 
 const FULL: u8 = 1;
@@ -47,31 +33,10 @@ const FIRST: u8 = 2;
 const MIDDLE: u8 = 3;
 const LAST: u8 = 4;
 
-/// Checks a database's manifest and WAL files, oldest first.
-///
-/// Returns [`Error::Corrupt`] with the file and offset of the first corruption, or [`Error::Read`]
-/// if a file is unreadable.
-pub(crate) fn verify(directory: &Path) -> Result<()> {
-    if let Some(path) = manifest(directory)? {
-        Scan::of(&path, Kind::Manifest)?;
-    }
-    let mut cut: Option<(PathBuf, Truncation)> = None;
-    for path in log_files(directory)? {
-        let scan = Scan::of(&path, Kind::Log)?;
-        if let (Some((path, cut)), Some(first)) = (&cut, scan.first)
-            && cut.next.is_some_and(|next| next != first)
-        {
-            return Err(corruption(
-                path,
-                cut.offset,
-                "the log is truncated here, and a later log file continues after the gap",
-            ));
-        }
-        if scan.first.is_some() || scan.cut.is_some() {
-            cut = scan.cut.map(|cut| (path, cut));
-        }
-    }
-    Ok(())
+/// Returns [`Error::Corrupt`] with the file and offset of the manifest's first corruption, or
+/// [`Error::Read`] if it is unreadable.
+pub(super) fn verify(directory: &Path) -> Result<()> {
+    manifest(directory)?.map_or(Ok(()), |path| Scan::default().file(&path))
 }
 
 /// Returns the current manifest, or `None` for a new database. An invalid `CURRENT` file is left
@@ -88,21 +53,6 @@ fn manifest(directory: &Path) -> Result<Option<PathBuf>> {
     Ok(path.is_file().then_some(path))
 }
 
-/// Returns the `NUMBER.log` files in ascending order.
-pub(crate) fn log_files(directory: &Path) -> Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(directory).map_err(|error| read_error(directory, &error))?;
-    let mut files: Vec<(u64, PathBuf)> = entries
-        .flatten()
-        .filter_map(|entry| {
-            let path = entry.path();
-            let number = path.file_name()?.to_str()?.strip_suffix(".log")?;
-            Some((number.parse().ok()?, path))
-        })
-        .collect();
-    files.sort();
-    Ok(files.into_iter().map(|(_, path)| path).collect())
-}
-
 fn read_error(path: &Path, error: &std::io::Error) -> Error {
     Error::Read(format!("{}: {error}", path.display()))
 }
@@ -114,39 +64,11 @@ fn corruption(path: &Path, offset: u64, reason: &str) -> Error {
     }
 }
 
-/// The point where a file ends in the middle of a batch.
-#[derive(Debug)]
-struct Truncation {
-    offset: u64,
-    /// The sequence number of the lost batch, which is unknown if the file has no complete batch.
-    next: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Kind {
-    #[default]
-    Log,
-    Manifest,
-}
-
-/// The state of a scan through one file.
-#[derive(Debug, Default)]
+/// The state of a scan through the manifest.
+#[derive(Default)]
 struct Scan {
-    kind: Kind,
-    /// The sequence number of the first batch.
-    first: Option<u64>,
-    /// The sequence number after the last complete batch.
-    next: Option<u64>,
-    /// The batch that is being assembled from fragments.
-    open: Option<PartialBatch>,
-    /// Set if the file ends in the middle of a batch.
-    cut: Option<Truncation>,
-}
-
-#[derive(Debug)]
-struct PartialBatch {
-    offset: u64,
-    head: Vec<u8>,
+    /// True between the first and the last fragment of an edit.
+    in_edit: bool,
 }
 
 /// The result of parsing a record at one position in a block.
@@ -163,12 +85,8 @@ enum Parsed<'a> {
 }
 
 impl Scan {
-    fn of(path: &Path, kind: Kind) -> Result<Self> {
+    fn file(mut self, path: &Path) -> Result<()> {
         let mut file = File::open(path).map_err(|error| read_error(path, &error))?;
-        let mut scan = Self {
-            kind,
-            ..Self::default()
-        };
         let mut block = Vec::with_capacity(BLOCK);
         let mut base = 0;
         // The start of a run of zeros, which must extend to the end of the file.
@@ -184,26 +102,19 @@ impl Scan {
                     return Err(corruption(
                         path,
                         offset,
-                        "the log has zeros here, followed by more data",
+                        "the file has zeros here, followed by more data",
                     ));
                 }
             } else {
-                zeros = scan
+                zeros = self
                     .block(&block, base)
                     .map_err(|(offset, reason)| corruption(path, offset, reason))?;
             }
             if block.len() < BLOCK {
-                break;
+                return Ok(());
             }
             base += BLOCK as u64;
         }
-        let end = zeros.or(scan.cut.as_ref().map(|cut| cut.offset));
-        let open = scan.open.take().map(|open| open.offset);
-        scan.cut = open.or(end).map(|offset| Truncation {
-            offset,
-            next: scan.next,
-        });
-        Ok(scan)
     }
 
     /// Scans one block. Returns the offset of its trailing zeros, if any, or the offset and cause
@@ -218,72 +129,29 @@ impl Scan {
             let offset = base + position as u64;
             match parse_record(block, position) {
                 Parsed::Fragment { kind, payload } => {
-                    self.fragment(kind, payload, offset)
-                        .map_err(|reason| (offset, reason))?;
+                    self.fragment(kind).map_err(|reason| (offset, reason))?;
                     position += HEADER + payload.len();
                     if BLOCK - position < HEADER {
                         return Ok(None);
                     }
                 }
                 Parsed::Zeros => return Ok(Some(offset)),
-                Parsed::Short => {
-                    self.cut = Some(Truncation { offset, next: None });
-                    return Ok(None);
-                }
+                Parsed::Short => return Ok(None),
                 Parsed::Bad(reason) => return Err((offset, reason)),
             }
         }
         Ok(None)
     }
 
-    fn fragment(
-        &mut self,
-        kind: u8,
-        payload: &[u8],
-        offset: u64,
-    ) -> std::result::Result<(), &'static str> {
-        match (kind, self.open.take()) {
-            (FULL | FIRST, Some(_)) => return Err("the previous batch has no last fragment"),
-            (MIDDLE | LAST, None) => return Err("the batch has no first fragment"),
-            (_, open) => {
-                let mut open = open.unwrap_or(PartialBatch {
-                    offset,
-                    head: Vec::with_capacity(BATCH_HEADER),
-                });
-                let missing = BATCH_HEADER - open.head.len();
-                open.head
-                    .extend_from_slice(&payload[..missing.min(payload.len())]);
-                self.open = Some(open);
-            }
+    fn fragment(&mut self, kind: u8) -> std::result::Result<(), &'static str> {
+        match (
+            kind,
+            std::mem::replace(&mut self.in_edit, matches!(kind, FIRST | MIDDLE)),
+        ) {
+            (FULL | FIRST, true) => Err("the previous edit has no last fragment"),
+            (MIDDLE | LAST, false) => Err("the edit has no first fragment"),
+            _ => Ok(()),
         }
-        if kind == FULL || kind == LAST {
-            let open = self.open.take().expect("it was set above");
-            self.batch(&open.head)?;
-        }
-        Ok(())
-    }
-
-    fn batch(&mut self, head: &[u8]) -> std::result::Result<(), &'static str> {
-        if self.kind == Kind::Manifest {
-            return Ok(());
-        }
-        let (Some(sequence), Some(count)) = (
-            head.first_chunk::<8>()
-                .map(|bytes| u64::from_le_bytes(*bytes)),
-            head.last_chunk::<4>()
-                .map(|bytes| u32::from_le_bytes(*bytes)),
-        ) else {
-            return Err("the batch has no header");
-        };
-        if head.len() < BATCH_HEADER {
-            return Err("the batch has no header");
-        }
-        if self.next.is_some_and(|next| next != sequence) {
-            return Err("batches before this one are missing");
-        }
-        self.first.get_or_insert(sequence);
-        self.next = Some(sequence.saturating_add(u64::from(count)));
-        Ok(())
     }
 }
 
@@ -299,7 +167,7 @@ fn parse_record(block: &[u8], position: usize) -> Parsed<'_> {
         return if rest.iter().all(|byte| *byte == 0) {
             Parsed::Zeros
         } else {
-            Parsed::Bad("the log has zeros here, followed by more data")
+            Parsed::Bad("the file has zeros here, followed by more data")
         };
     }
     let Some(payload) = rest.get(HEADER..HEADER + length) else {

@@ -1,0 +1,189 @@
+//! Frees disk space that automatic compaction would keep, because only new writes trigger it.
+//!
+//! The caller decides when these operations run. None of them starts a compaction while a corrupt
+//! file is known.
+
+use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Options, Rocks};
+use crate::{Error, Family, Operation, Result, WriteBatch};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rocksdb::{AsRawPtr, properties};
+
+/// Further deleted ranges are not recorded, and wait for automatic compaction.
+const DELETED_RANGES_MAX: usize = 4096;
+/// Blob GC runs while at least `1 / BLOB_GARBAGE_DIVISOR` of the blob bytes are garbage.
+const BLOB_GARBAGE_DIVISOR: u64 = 4;
+/// The approximate size of the oldest blob files that one GC pass rewrites.
+const BLOB_GC_BYTES: u64 = 4 << 30;
+/// An idle database compacts level 0 if that rewrites at most this many times its size.
+const IDLE_AMPLIFICATION_MAX: u64 = 8;
+/// A smaller level 0 is not worth compacting.
+const IDLE_BYTES_MIN: u64 = 4 << 20;
+
+/// The keys `[start, end)` of a column family. An empty end is unbounded.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FamilyRange {
+    pub family: Family,
+    pub start: Bytes,
+    pub end: Bytes,
+}
+
+impl FamilyRange {
+    /// Sorts ranges, and joins those that touch.
+    pub fn coalesce(ranges: &mut Vec<Self>) {
+        ranges.sort();
+        ranges.dedup_by(|next, kept| {
+            let touches =
+                next.family == kept.family && (kept.end.is_empty() || next.start <= kept.end);
+            if touches && !kept.end.is_empty() && (next.end.is_empty() || next.end > kept.end) {
+                kept.end = next.end.clone();
+            }
+            touches
+        });
+    }
+}
+
+pub(super) struct ReclaimState {
+    options: Options,
+    deleted: Mutex<Vec<FamilyRange>>,
+    /// The current tuning of each column family. Changing it rewrites RocksDB's options file.
+    tuning: Mutex<Vec<Tuning>>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Tuning {
+    drains_level0: bool,
+    collects_blobs: bool,
+}
+
+impl ReclaimState {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            options: options.clone(),
+            deleted: Mutex::default(),
+            tuning: Mutex::new(vec![Tuning::default(); options.families.len()]),
+        }
+    }
+
+    pub(super) fn record_write(&self, batch: &WriteBatch) {
+        for operation in batch.operations() {
+            if let Operation::DeleteRange(family, start, end) = operation
+                && let mut deleted = self.deleted.lock()
+                && deleted.len() < DELETED_RANGES_MAX
+            {
+                // Copy the keys, which may be slices of a large network buffer.
+                let [start, end] = [start, end].map(|key| Bytes::copy_from_slice(key));
+                deleted.push(FamilyRange {
+                    family: *family,
+                    start,
+                    end,
+                });
+            }
+        }
+    }
+}
+
+impl Rocks {
+    /// Returns the ranges that have been deleted since the last call.
+    pub fn take_deleted_ranges(&self) -> Vec<FamilyRange> {
+        std::mem::take(&mut self.reclaim.deleted.lock())
+    }
+
+    /// Rewrites the files that overlap a range without their deleted and filtered pairs. A failure
+    /// is reported by the next write.
+    pub fn compact_range(&self, FamilyRange { family, start, end }: &FamilyRange) {
+        let end = if end.is_empty() {
+            &AFTER_EVERY_KEY[..]
+        } else {
+            end
+        };
+        if self.corrupt_list.is_empty() {
+            self.db
+                .compact_range_cf(self.family(*family), Some(start), Some(end));
+        }
+    }
+
+    /// Aborts all current and future calls of [`Self::compact_range`], before a shutdown.
+    #[allow(unsafe_code)]
+    pub fn cancel_range_compactions(&self) {
+        // SAFETY: The database is open, and the function is thread-safe.
+        unsafe { librocksdb_sys::rocksdb_disable_manual_compaction(self.db.as_raw_ptr()) };
+    }
+
+    /// Returns the number of point deletions in the active memtables.
+    pub fn unflushed_deletions(&self) -> u64 {
+        self.property(properties::NUM_DELETES_ACTIVE_MEM_TABLE)
+    }
+
+    /// Returns a number that changes whenever a flush or compaction ends.
+    pub fn file_set_version(&self) -> u64 {
+        self.property(properties::CURRENT_SUPER_VERSION_NUMBER)
+    }
+
+    /// Adapts automatic compaction to the garbage on disk. Call this every few seconds.
+    ///
+    /// RocksDB's blob GC rewrites the oldest files in every compaction, even if all their values
+    /// are live, so it is enabled only while there is enough garbage. An idle database also
+    /// compacts level 0, which drops the values that it has overwritten.
+    pub fn adapt_compaction(&self, is_idle: bool) -> Result<()> {
+        let ReclaimState {
+            options, tuning, ..
+        } = &self.reclaim;
+        for (family, current) in options.families.iter().zip(tuning.lock().iter_mut()) {
+            let name = &family.name;
+            let blobs = self.property_of(name, BLOB_BYTES);
+            let garbage = self.property_of(name, BLOB_GARBAGE_BYTES);
+            let rewritten = self
+                .property_of(name, properties::LIVE_SST_FILES_SIZE)
+                .min(options.level_base_bytes(family));
+            let worthwhile = IDLE_BYTES_MIN.max(rewritten / IDLE_AMPLIFICATION_MAX);
+            let wanted = Tuning {
+                drains_level0: is_idle && self.level0_bytes(name) >= worthwhile,
+                collects_blobs: garbage > blobs / BLOB_GARBAGE_DIVISOR
+                    && !self.has_unlocated_corruption(),
+            };
+            if wanted == *current {
+                continue;
+            }
+            let trigger = if wanted.drains_level0 {
+                1
+            } else {
+                family.level0_files
+            };
+            let oldest = BLOB_GC_BYTES as f64 / blobs.max(BLOB_GC_BYTES) as f64;
+            // Only a pass that covers every file can tell by itself when the garbage is gone.
+            let threshold = if oldest < 1.0 {
+                0.0
+            } else {
+                1.0 / BLOB_GARBAGE_DIVISOR as f64
+            };
+            let changes = [
+                ("level0_file_num_compaction_trigger", &*trigger.to_string()),
+                (
+                    "enable_blob_garbage_collection",
+                    &wanted.collects_blobs.to_string(),
+                ),
+                ("blob_garbage_collection_age_cutoff", &oldest.to_string()),
+                (
+                    "blob_garbage_collection_force_threshold",
+                    &threshold.to_string(),
+                ),
+            ];
+            let changed = self.db.set_options_cf(self.handle(name), &changes);
+            changed.map_err(|error| Error::Read(error.to_string()))?;
+            *current = wanted;
+        }
+        Ok(())
+    }
+
+    /// Reads the size of level 0 from a table with the columns level, files and MiB.
+    fn level0_bytes(&self, family: &str) -> u64 {
+        let table = self
+            .db
+            .property_value_cf(self.handle(family), properties::LEVELSTATS);
+        let table = table.ok().flatten().unwrap_or_default();
+        let row = table.lines().find(|row| row.trim_start().starts_with("0 "));
+        let mib = row.and_then(|row| row.split_whitespace().nth(2)?.parse::<u64>().ok());
+        mib.unwrap_or(0) << 20
+    }
+}
