@@ -12,6 +12,20 @@ pub(crate) fn seconds(processes: &[u32]) -> f64 {
     used.sum::<f64>() / TICKS_PER_SECOND
 }
 
+/// Returns the name and CPU seconds of each thread of a process.
+pub(crate) fn by_thread(process: u32) -> impl Iterator<Item = (String, f64)> {
+    let threads = std::fs::read_dir(format!("/proc/{process}/task"));
+    threads
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|thread| {
+            let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+            let (name, _) = stat.split_once('(')?.1.rsplit_once(')')?;
+            Some((name.to_owned(), ticks(&stat) / TICKS_PER_SECOND))
+        })
+}
+
 /// Sums fields 14 and 15. The process name before them is in parentheses and may contain spaces.
 fn ticks(stat: &str) -> f64 {
     let fields = stat.rsplit(')').next().unwrap_or_default();

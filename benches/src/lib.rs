@@ -11,6 +11,7 @@
 //! 1 µs to 60 s.
 
 mod cpu_time;
+pub mod data_set;
 mod keys;
 pub mod load;
 pub mod machine;

@@ -121,13 +121,13 @@ impl Pacer {
 
 /// Client statistics with one shard per core. A histogram per client would take megabytes in total,
 /// and its cache misses would slow the servers down.
-struct ShardedStats {
+pub(crate) struct ShardedStats {
     time: Duration,
     shards: Vec<Mutex<Stats>>,
 }
 
 impl ShardedStats {
-    fn new(time: Duration) -> Self {
+    pub(crate) fn new(time: Duration) -> Self {
         let shards = std::thread::available_parallelism().map_or(1, NonZero::get);
         Self {
             time,
@@ -135,11 +135,11 @@ impl ShardedStats {
         }
     }
 
-    fn of(&self, client: usize) -> MutexGuard<'_, Stats> {
+    pub(crate) fn of(&self, client: usize) -> MutexGuard<'_, Stats> {
         self.shards[client % self.shards.len()].lock()
     }
 
-    fn sum(&self) -> Stats {
+    pub(crate) fn sum(&self) -> Stats {
         let mut sum = Stats::new(self.time);
         for shard in &self.shards {
             sum.merge(&shard.lock());

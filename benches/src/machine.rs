@@ -30,7 +30,7 @@ impl Machine {
 }
 
 /// Returns the value of the first `name : value` line.
-fn field(text: &str, name: &str) -> String {
+pub(crate) fn field(text: &str, name: &str) -> String {
     let lines = text.lines().filter_map(|line| line.split_once(':'));
     let mut values = lines.filter(|(key, _)| key.trim() == name);
     values

@@ -13,6 +13,7 @@ mod bench;
 mod clients;
 mod console;
 mod disks;
+mod expiry;
 mod fleet;
 mod foreground;
 mod fsync_latency;
@@ -35,9 +36,9 @@ mod scrape;
 mod simulation;
 mod slow_store;
 mod speed;
+mod split_stall;
 mod startup;
 mod store_kill;
-mod sustained;
 mod tls;
 mod transactions;
 mod writers;
@@ -80,7 +81,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 32] = [
+const BENCHMARKS: [(&str, Measure); 33] = [
     ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -96,6 +97,8 @@ const BENCHMARKS: [(&str, Measure); 32] = [
     ("clients", clients::measure),
     ("slow", slow_store::measure),
     ("disks", disks::measure),
+    ("split-stall", split_stall::measure),
+    ("expiry", expiry::measure),
     ("store-kill", store_kill::measure),
     ("pd-kill", pd_kill::measure),
     ("rolling-restart", rolling::measure),
@@ -111,7 +114,6 @@ const BENCHMARKS: [(&str, Measure); 32] = [
     ("locks", locks::measure),
     ("garbage", gc::measure),
     ("sweep", gc_impact::measure),
-    ("sustained", sustained::measure),
     ("simulation", simulation::measure),
 ];
 

@@ -54,6 +54,9 @@ pub(crate) struct PlaygroundArgs {
     /// PD, `region.*` and `store.*` to the stores, and `tls.*` to both.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
+    /// The servers' binary, if it is not the running one.
+    #[arg(skip)]
+    pub(crate) binary: Option<PathBuf>,
 }
 
 pub(crate) struct Playground {
@@ -61,6 +64,7 @@ pub(crate) struct Playground {
     pub(crate) pd: Endpoints,
     certificates: Option<Certificates>,
     stores: u16,
+    binary: PathBuf,
     root: PathBuf,
     temporary: Option<TempDir>,
 }
@@ -118,6 +122,10 @@ impl Playground {
             pd: Endpoints::new(&ports.pds.join(","), client)?,
             certificates,
             stores: args.stores,
+            binary: match &args.binary {
+                Some(binary) => binary.clone(),
+                None => std::env::current_exe().context("path of the yadkv binary")?,
+            },
             root: root.clone(),
             temporary,
         };
@@ -154,8 +162,7 @@ impl Playground {
             .append(true)
             .open(&log_path)
             .context(log_path.display())?;
-        let program = std::env::current_exe().context("path of the yadkv binary")?;
-        let mut command = Command::new(program);
+        let mut command = Command::new(&self.binary);
         command
             .arg(kind)
             .arg("--addr")
@@ -180,7 +187,7 @@ impl Playground {
             .stdout(log.try_clone().context(log_path.display())?)
             .stderr(log)
             .kill_on_drop(true);
-        let child = command.spawn().context(name)?;
+        let child = command.spawn().context(self.binary.display())?;
         self.children.push((name.into(), child));
         Ok(())
     }
@@ -237,6 +244,15 @@ impl Playground {
     pub(crate) fn processes(&self) -> Vec<u32> {
         let children = self.children.iter();
         children.filter_map(|(_, child)| child.id()).collect()
+    }
+
+    /// Returns the process id and data directory of each running store.
+    pub(crate) fn stores(&self) -> impl Iterator<Item = (u32, PathBuf)> {
+        let stores = self
+            .children
+            .iter()
+            .filter(|(name, _)| name.starts_with("store-"));
+        stores.filter_map(|(name, child)| Some((child.id()?, self.root.join(name))))
     }
 
     fn first_exited(&mut self) -> Option<(String, std::process::ExitStatus)> {

@@ -9,6 +9,7 @@
 
 mod cases;
 mod compare;
+mod data_set;
 mod plots;
 mod suite;
 mod target;
@@ -18,6 +19,7 @@ use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::server::shutdown;
 use crate::tls::TlsArgs;
+use bytesize::ByteSize;
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use std::path::PathBuf;
@@ -34,6 +36,11 @@ const SUITE_CONFLICTS: [&str; 15] = [
     "target", "workload", "keys", "batch", "clients", "rate", "warm_up", "pd", "tls_ca",
     "tls_cert", "tls_key", "tls", "regions", "compare", "json",
 ];
+/// Flags that conflict with `--data-set`, which defines its own records and workloads.
+const DATA_SET_CONFLICTS: [&str; 9] = [
+    "workload", "keys", "records", "batch", "rate", "warm_up", "regions", "compare", "suite",
+];
+
 /// A value size that every target accepts.
 const VALUE_BYTES_MAX: i64 = 1 << 20;
 
@@ -94,6 +101,16 @@ pub(crate) struct BenchArgs {
     /// results and plots to this directory.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = SUITE_CONFLICTS)]
     suite: Option<PathBuf>,
+    /// Load this much data, such as 8GiB, and then run YCSB A, B, C and E for --seconds each. A
+    /// playground needs five times the size in TMPDIR, and its stores get 512 MiB of memory.
+    #[arg(long, value_name = "SIZE", value_parser = data_set::size, conflicts_with_all = DATA_SET_CONFLICTS)]
+    data_set: Option<ByteSize>,
+    /// Finally overwrite the whole data set, and measure its disk space this many seconds later.
+    #[arg(long, value_name = "SECONDS", requires = "data_set", value_parser = clap::value_parser!(u64).range(..=86_400))]
+    overwrite: Option<u64>,
+    /// Start the playground's servers from this yadkv binary, to compare builds.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["pd", "suite"])]
+    server_binary: Option<PathBuf>,
     /// Print one JSON object per line.
     #[arg(long)]
     json: bool,
@@ -169,20 +186,22 @@ async fn bench(args: BenchArgs) -> CliResult {
     }
     let options = args.options();
     let keys = options.workload.keys(&options.shape);
-    // The pre-split setting comes first, so that the user's settings override it.
     let mode = match args.target {
         TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
         _ => b'r',
     };
-    let presplit_setting = target::presplit_setting(mode, args.regions, keys, args.records);
-    let set: Vec<_> = std::iter::once(presplit_setting)
-        .chain(args.set.clone())
-        .collect();
+    let default = match args.data_set {
+        Some(_) => data_set::STORE_MEMORY.to_owned(),
+        None => target::presplit_setting(mode, args.regions, keys, args.records),
+    };
+    // The user's settings come last, so that they override the default.
+    let set = [vec![default], args.set.clone()].concat();
     let cluster = match &args.pd {
         Some(pd) => Cluster::Running(Endpoints::new(pd, args.files.files()?)?),
         None => Cluster::Playground {
             set: &set,
             tls: args.tls,
+            binary: args.server_binary.as_deref(),
         },
     };
     if args.compare {
@@ -190,9 +209,15 @@ async fn bench(args: BenchArgs) -> CliResult {
     }
     let value_bytes = options.shape.value_bytes;
     let running = Running::start(args.target, &cluster, value_bytes).await?;
-    let report = measure(&running, options).await;
+    let overwrite = args.overwrite.map(Duration::from_secs);
+    let ended = match args.data_set {
+        Some(size) => data_set::run(&running, options, size, overwrite, args.json).await,
+        None => measure(&running, options)
+            .await
+            .and_then(|report| print(&report, args.json)),
+    };
     running.stop().await;
-    print(&report?, args.json)
+    ended
 }
 
 /// Runs one workload against a target.
@@ -287,6 +312,9 @@ mod tests {
             "--pd a --set b=1",
             "--pd a --regions 1",
             "--pd a --tls",
+            "--pd a --server-binary b",
+            "--data-set 1GiB --records 1",
+            "--data-set 1GiB --regions 1",
         ];
         for flags in conflicts {
             assert_eq!(refused(flags), Some(ErrorKind::ArgumentConflict), "{flags}");
@@ -302,7 +330,12 @@ mod tests {
 
     #[test]
     fn numbers_have_limits() {
-        for flags in ["--value-size 0", "--value-size 1048577", "--warm-up 86401"] {
+        for flags in [
+            "--value-size 0",
+            "--value-size 1048577",
+            "--warm-up 86401",
+            "--data-set 8",
+        ] {
             assert_eq!(refused(flags), Some(ErrorKind::ValueValidation), "{flags}");
         }
         assert_eq!(refused("--value-size 1048576 --warm-up 86400"), None);

@@ -98,6 +98,7 @@ impl Suite<'_> {
         let cluster = Cluster::Playground {
             set: &set,
             tls: false,
+            binary: None,
         };
         let running = Running::start(target, &cluster, shape.value_bytes).await?;
         let mut preload = true;

@@ -7,9 +7,11 @@ use crate::error::{CliResult, Context};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
 use hyper::Method;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_benches::Keys;
+use yadkv_benches::data_set::LocalStore;
 use yadkv_benches::targets::Target;
 use yadkv_benches::targets::echo::{Streamed, Unary};
 use yadkv_benches::targets::etcd::Etcd;
@@ -58,7 +60,11 @@ pub(super) enum Cluster<'a> {
     /// An existing cluster.
     Running(Endpoints),
     /// A new playground.
-    Playground { set: &'a [String], tls: bool },
+    Playground {
+        set: &'a [String],
+        tls: bool,
+        binary: Option<&'a Path>,
+    },
 }
 
 /// A started target and the processes behind it.
@@ -84,7 +90,9 @@ impl Running {
                 | TargetName::TikvClient
         );
         let playground = match cluster {
-            Cluster::Playground { set, tls } if wanted => Some(start_playground(set, *tls).await?),
+            Cluster::Playground { set, tls, binary } if wanted => {
+                Some(start_playground(set, *tls, *binary).await?)
+            }
             _ => None,
         };
         let servers = playground.as_ref().map(Playground::processes);
@@ -154,6 +162,14 @@ impl Running {
         Some(pages)
     }
 
+    /// Returns the stores of the playground, if there is one.
+    pub(super) fn local_stores(&self) -> Vec<LocalStore> {
+        let stores = self.playground.iter().flat_map(Playground::stores);
+        stores
+            .map(|(process, data_dir)| LocalStore { process, data_dir })
+            .collect()
+    }
+
     pub(super) async fn stop(mut self) {
         if let Some(playground) = &mut self.playground {
             playground.stop(STOP_TIMEOUT).await;
@@ -216,7 +232,11 @@ fn digits(number: u32, regions: u32, keys: Keys, records: u64) -> String {
     }
 }
 
-async fn start_playground(set: &[String], tls: bool) -> CliResult<Playground> {
+async fn start_playground(
+    set: &[String],
+    tls: bool,
+    binary: Option<&Path>,
+) -> CliResult<Playground> {
     let args = PlaygroundArgs {
         pd: 3,
         stores: 3,
@@ -224,6 +244,7 @@ async fn start_playground(set: &[String], tls: bool) -> CliResult<Playground> {
         port_base: Some(0),
         tls,
         set: set.to_vec(),
+        binary: binary.map(Path::to_path_buf),
     };
     let mut playground = Playground::start(&args)?;
     playground.wait_until_ready().await?;
@@ -241,6 +262,7 @@ mod tests {
             let cluster = Cluster::Playground {
                 set: &set,
                 tls: false,
+                binary: None,
             };
             engine_sizes(&cluster).map_err(|failure| failure.to_string())
         };

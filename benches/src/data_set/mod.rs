@@ -1,0 +1,111 @@
+//! The data set benchmark: loads more data than the stores have memory, and runs YCSB on it.
+//!
+//! The cluster starts with one region, so it splits, flushes and compacts as it would in use. The
+//! benchmark sends only reads and writes. It measures disk and memory from outside, through
+//! proc(5), and only for stores on this machine.
+
+mod fill;
+mod stores;
+
+pub use stores::LocalStore;
+
+use crate::report::Report;
+use crate::targets::Target;
+use crate::workload::Workload;
+use crate::{Error, Options, load};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use stores::{Counters, Stores};
+use tokio::task::JoinSet;
+
+/// The workloads that follow the load.
+pub const WORKLOADS: [Workload; 4] = [Workload::A, Workload::B, Workload::C, Workload::E];
+/// The length of a record's key.
+pub const KEY_BYTES: u64 = 20;
+
+/// The results of one phase. The field names are those of the `--json` output.
+#[derive(Clone, Debug, Serialize)]
+pub struct Phase {
+    #[serde(flatten)]
+    pub report: Report,
+    #[serde(flatten)]
+    pub usage: Option<Usage>,
+}
+
+/// The resources that an average store has used.
+#[derive(Clone, Debug, Serialize)]
+pub struct Usage {
+    /// Write amplification including the Raft log, in the phases that write every record.
+    pub written_per_byte: Option<f64>,
+    /// Space amplification including the Raft log, at the end of the phase.
+    pub disk_per_live_byte: f64,
+    /// The highest resident set size of any store since its start.
+    pub peak_memory_bytes: u64,
+    /// CPU time per operation, by thread name.
+    pub thread_us_per_op: BTreeMap<String, f64>,
+}
+
+/// A cluster that holds the data set.
+pub struct DataSet {
+    target: Arc<dyn Target>,
+    options: Options,
+    stores: Stores,
+    /// Stops evicting the page cache on drop.
+    _eviction: JoinSet<()>,
+}
+
+impl DataSet {
+    /// Prepares a run. Each of `stores` must get a replica of all data.
+    pub fn new(target: Arc<dyn Target>, options: Options, stores: Vec<LocalStore>) -> Self {
+        let stores = Stores::new(stores);
+        let mut eviction = JoinSet::new();
+        eviction.spawn(stores.clone().keep_out_of_page_cache());
+        Self {
+            target,
+            options,
+            stores,
+            _eviction: eviction,
+        }
+    }
+
+    /// Writes every record once, in scattered key order. Resources are measured after the cluster
+    /// has been `idle` for a while.
+    pub async fn fill(&self, name: &'static str, idle: Duration) -> Result<Phase, Error> {
+        let before = self.stores.counters();
+        let mut report = fill::run(&self.target, self.options).await?;
+        report.workload = name;
+        tokio::time::sleep(idle).await;
+        Ok(self.phase(report, &before, true))
+    }
+
+    /// Runs a workload on the loaded records.
+    pub async fn run(&self, workload: Workload) -> Result<Phase, Error> {
+        let options = Options {
+            workload,
+            preload: false,
+            ..self.options
+        };
+        let before = self.stores.counters();
+        let report = load::run(self.target.clone(), options).await?;
+        Ok(self.phase(report, &before, false))
+    }
+
+    fn phase(&self, report: Report, before: &Counters, wrote_all: bool) -> Phase {
+        let (shape, stores) = (self.options.shape, self.stores.count() as f64);
+        let live_bytes = stores * (shape.records * (KEY_BYTES + shape.value_bytes as u64)) as f64;
+        let operations = stores * report.per_second.iter().sum::<u64>().max(1) as f64;
+        let used = self.stores.counters().since(before);
+        let threads = used.thread_seconds.into_iter();
+        let usage = (stores > 0.0).then(|| Usage {
+            written_per_byte: wrote_all.then(|| used.written_bytes as f64 / live_bytes),
+            disk_per_live_byte: self.stores.disk_bytes() as f64 / live_bytes,
+            peak_memory_bytes: self.stores.peak_memory_bytes(),
+            thread_us_per_op: threads
+                .map(|(name, seconds)| (name, seconds * 1e6 / operations))
+                .collect(),
+        });
+        Phase { report, usage }
+    }
+}

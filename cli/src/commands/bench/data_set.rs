@@ -1,0 +1,70 @@
+//! `yadkv bench --data-set`: runs the phases of [`yadkv_benches::data_set`] and prints them.
+
+use super::target::Running;
+use crate::error::{CliResult, Context};
+use crate::output::print_line;
+use bytesize::ByteSize;
+use std::time::Duration;
+use yadkv_benches::Options;
+use yadkv_benches::data_set::{DataSet, KEY_BYTES, Phase, WORKLOADS};
+
+/// The default memory of the playground's stores.
+pub(super) const STORE_MEMORY: &str = "store.memory=512MiB";
+const HEADER: &str = "| phase | ops/s | p99 | longest stall | errors | bytes written per byte | disk per live byte | peak memory |\n\
+    |---|---:|---:|---:|---:|---:|---:|---:|";
+
+/// Parses the value of `--data-set`.
+pub(super) fn size(given: &str) -> Result<ByteSize, String> {
+    let allowed = ByteSize::mib(2)..=ByteSize::tib(64);
+    let size = given.parse().ok().filter(|size| allowed.contains(size));
+    size.ok_or_else(|| "use a size from 2MiB to 64TiB, such as 8GiB".into())
+}
+
+/// Runs all phases. `overwrite` is the idle time of the optional last phase.
+pub(super) async fn run(
+    running: &Running,
+    mut options: Options,
+    size: ByteSize,
+    overwrite: Option<Duration>,
+    json: bool,
+) -> CliResult {
+    options.shape.records = size.as_u64() / (KEY_BYTES + options.shape.value_bytes as u64);
+    let data_set = DataSet::new(running.target.clone(), options, running.local_stores());
+    let print = |phase: Result<Phase, yadkv_benches::Error>| {
+        let phase = phase.context("benchmark")?;
+        match json {
+            true => print_line(serde_json::to_string(&phase).context("report")?),
+            false => print_line(row(&phase)),
+        }
+    };
+    if !json {
+        print_line(HEADER)?;
+    }
+    print(data_set.fill("load", Duration::ZERO).await)?;
+    for workload in WORKLOADS {
+        print(data_set.run(workload).await)?;
+    }
+    match overwrite {
+        Some(idle) => print(data_set.fill("overwrite", idle).await),
+        None => Ok(()),
+    }
+}
+
+fn row(Phase { report, usage }: &Phase) -> String {
+    let usage = usage.as_ref();
+    let ratio = |ratio: Option<f64>| ratio.map_or("–".into(), |ratio| format!("{ratio:.2}"));
+    format!(
+        "| {} | {:.0} | {:.1} ms | {} ms | {} | {} | {} | {} |",
+        report.workload,
+        report.ops_per_s,
+        report.p99_us as f64 / 1000.0,
+        report.max_us / 1000,
+        report.errors,
+        ratio(usage.and_then(|usage| usage.written_per_byte)),
+        ratio(usage.map(|usage| usage.disk_per_live_byte)),
+        usage.map_or("–".into(), |usage| format!(
+            "{} MiB",
+            usage.peak_memory_bytes >> 20
+        )),
+    )
+}
