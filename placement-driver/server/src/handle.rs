@@ -245,3 +245,20 @@ pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
         state,
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use yadkv_metrics::Meters;
+
+    #[test]
+    fn a_full_inbox_drops_and_counts_raft_messages() {
+        let metrics = Metrics::new(&Meters::new("yadkv_test")).expect("new names");
+        let (handle, queues, _) = inbox(&metrics);
+        for _ in 0..INBOX + 2 {
+            handle.raft(Envelope::default());
+        }
+        let dropped = metrics.dropped_messages.with_label_values(&[INBOX_FULL]);
+        assert_eq!((queues.inputs.len(), dropped.get()), (INBOX, 2));
+    }
+}
