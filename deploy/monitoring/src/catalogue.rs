@@ -38,7 +38,7 @@ const STORE: &[TopicPrefixes] = &[
         ],
     ),
     ("Memory and disk", &["memory_", "disk_", "writes_refused"]),
-    ("RocksDB", &["engine_"]),
+    ("RocksDB", &["engine_", "write_limit"]),
     ("Connections", &["runtime_"]),
 ];
 const PD: &[TopicPrefixes] = &[

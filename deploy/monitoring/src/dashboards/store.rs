@@ -104,7 +104,7 @@ fn work() -> Vec<Panel> {
         ),
         Panel::series(
             "Does RocksDB stall writes?",
-            "Fraction of time in write stalls. A growing number of level-0 files is an early warning.",
+            "Fraction of time in write stalls. Throttled means that flow control limits clients to prevent one.",
             Unit::Fraction,
         )
         .query(
@@ -114,13 +114,11 @@ fn work() -> Vec<Panel> {
         .query(
             "{{instance}}: stopped",
             selected("yadkv_store_engine_writes_stopped"),
-        ),
-        Panel::series(
-            "Are writes throttled?",
-            "The write rate that flow control allows while compaction is behind. It is 0 without a limit.",
-            Unit::BytesPerSecond,
         )
-        .query("{{instance}}", selected("yadkv_store_write_limit_bytes")),
+        .query(
+            "{{instance}}: throttled",
+            format!("sgn({})", selected("yadkv_store_write_limit_bytes")),
+        ),
         Panel::series(
             "What are the cache hit rates?",
             "Hit rates of the row cache for gets and of the block cache for other reads. It is empty without reads.",
