@@ -102,7 +102,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "FOLDER", conflicts_with_all = SUITE_CONFLICTS)]
     suite: Option<PathBuf>,
     /// Load this much data, such as 8GiB, and then run YCSB A, B, C and E for --seconds each. A
-    /// playground needs five times the size in TMPDIR, and its stores get 512 MiB of memory.
+    /// playground needs up to ten times the size in TMPDIR, and its stores get 512 MiB of memory.
     #[arg(long, value_name = "SIZE", value_parser = data_set::size, conflicts_with_all = DATA_SET_CONFLICTS)]
     data_set: Option<ByteSize>,
     /// Finally overwrite the whole data set, and measure its disk space this many seconds later.
