@@ -14,7 +14,7 @@ use tempfile::{TempDir, tempdir};
 use yadkv_engine::rocks::{
     BlockCache, CompactionFilter, FamilyOptions, FamilyRange, Options, Rocks,
 };
-use yadkv_engine::{Direction, Durability, Engine, Error, Family, LogEngine, WriteBatch};
+use yadkv_engine::{Direction, Durability, Engine, Error, Family, Ingest, LogEngine, WriteBatch};
 
 const DATA: Family = Family(0);
 const BLOB: usize = 64 << 10;
@@ -37,19 +37,31 @@ fn open(directory: &TempDir) -> Rocks {
     Rocks::open(directory.path().join("kv"), &options()).unwrap()
 }
 
+fn incompressible(key: u16, bytes: usize) -> Vec<u8> {
+    let words =
+        (0..bytes as u32 / 4).map(|at| crc32fast::hash(&(u32::from(key) << 16 | at).to_be_bytes()));
+    words.flat_map(u32::to_be_bytes).collect()
+}
+
 /// Writes incompressible values to one level 0 file.
 fn flush(engine: &Rocks, keys: Range<u16>, bytes: usize) {
     let mut batch = WriteBatch::new();
     for key in keys {
-        let words = (0..bytes as u32 / 4)
-            .map(|at| crc32fast::hash(&(u32::from(key) << 16 | at).to_be_bytes()));
-        batch.put(
-            DATA,
-            key.to_be_bytes().to_vec(),
-            words.flat_map(u32::to_be_bytes).collect::<Vec<_>>(),
-        );
+        batch.put(DATA, key.to_be_bytes().to_vec(), incompressible(key, bytes));
     }
     engine.write(batch, Durability::Synced).unwrap();
+}
+
+/// Ingests a file that overlaps all others, so that RocksDB puts it above them.
+fn ingest(engine: &Rocks, mib: usize) {
+    let mut writer = engine.stage("file").unwrap();
+    for key in 0..((mib << 20) / INLINE) as u16 {
+        let value = incompressible(key, INLINE);
+        writer.put(DATA, &key.to_be_bytes(), &value).unwrap();
+    }
+    writer.finish().unwrap();
+    engine.ingest("file").unwrap();
+    engine.discard("file").unwrap();
 }
 
 fn files(directory: &TempDir, extension: &str) -> Vec<PathBuf> {
@@ -220,6 +232,30 @@ fn level0_reaches_a_limit_while_corruption_pauses_compaction() {
             .unwrap()
     );
     assert!(!engine.is_level0_stuck());
+}
+
+#[test]
+fn the_pressure_counts_the_bytes_that_wait_for_a_compaction() {
+    // A flush is 7/8 MiB, and the base level's target is 2 MiB per level 0 file.
+    for (level0_files, files_mib, expected) in [
+        // One file in level 0 is worth 40 flushes.
+        (16, &[1, 35][..], (true, 0.5)),
+        // RocksDB would not compact this level 0, so slowing clients down would not help.
+        (16, &[1, 30], (false, 0.0)),
+        // The base level is 14 MiB above its target.
+        (2, &[20, 18], (false, 0.0)),
+        (2, &[20, 18, 21], (true, 0.5)),
+    ] {
+        let mut options = options();
+        options.write_buffer_bytes = 2 << 20;
+        options.compactions = false;
+        options.families[0].level0_files = level0_files;
+        let directory = tempdir().unwrap();
+        let engine = Rocks::open(directory.path().join("kv"), &options).unwrap();
+        files_mib.iter().for_each(|&mib| ingest(&engine, mib));
+        let found = (engine.has_compaction_backlog(), engine.write_pressure());
+        assert_eq!(found, expected, "{files_mib:?}");
+    }
 }
 
 #[test]

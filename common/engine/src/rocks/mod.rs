@@ -65,6 +65,7 @@ pub struct Rocks {
     directory: PathBuf,
     /// The column family names, indexed by [`Family`].
     families: Vec<String>,
+    options: Options,
     /// The options that the database was opened with, which own its statistics.
     database_options: rocksdb::Options,
     /// The options for writing each column family's SST files.
@@ -118,6 +119,7 @@ impl Rocks {
                 .iter()
                 .map(|family| family.name.clone())
                 .collect(),
+            options: options.clone(),
             table_options: options.tables(),
             corrupt_list: damage,
             sst_totals_cache: SstTotalsCache::new(options.families.len()),

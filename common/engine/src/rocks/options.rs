@@ -60,13 +60,14 @@ const MEMTABLE_BYTES_MIN: usize = 1024 * 1024;
 const ARENA_BYTES_MIN: usize = 64 * 1024;
 const ARENA_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The upper bound of the base level's size, relative to a full level 0. RocksDB sizes the levels
-/// from the bottom up, so the base level has between `1 / LEVEL_MULTIPLIER` of its bound and all of
-/// it. A base level that is much smaller than level 0 only adds a rewrite of all data.
-const LEVEL_BASE_FACTOR: u64 = 4;
+/// The target size of the base level, relative to a full level 0. A base level that is smaller than
+/// level 0 only adds a rewrite of all data. A large one keeps overwritten values on disk, and every
+/// level 0 compaction copies all of it.
+const LEVEL_BASE_FACTOR: u64 = 2;
 /// This limits the duration and the temporary space of a level 0 compaction.
 const LEVEL_BASE_BYTES_MAX: u64 = 8 << 30;
-/// The size ratio of adjacent levels. The upper levels together add a fifth to the bottom one.
+/// The size ratio of adjacent levels. In a large database, the upper levels add a fifth to the
+/// bottom one.
 const LEVEL_MULTIPLIER: f64 = 6.0;
 /// The smallest value that goes to a blob file. Smaller ones would slow scans down, because each
 /// blob needs its own disk read.
@@ -231,6 +232,11 @@ impl Options {
 
     fn memtable_bytes(&self) -> usize {
         (self.write_buffer_bytes / 2).max(MEMTABLE_BYTES_MIN)
+    }
+
+    /// Returns the size at which RocksDB flushes the memtables.
+    pub(super) fn flush_bytes(&self) -> u64 {
+        self.memtable_bytes() as u64 / 8 * 7
     }
 
     pub(super) fn level_base_bytes(&self, family: &FamilyOptions) -> u64 {

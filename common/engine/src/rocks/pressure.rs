@@ -2,13 +2,13 @@
 //!
 //! An atomic flush adds a level 0 file to every column family in use, so all have the same limits.
 
-use super::Rocks;
+use super::{FamilyOptions, Rocks};
 use rocksdb::properties;
 use std::ops::Range;
 
-/// The number of level 0 files from which background writers wait.
-const LEVEL0_BACKLOG: u64 = 24;
-/// The numbers of level 0 files over which the pressure rises from 0 to 1.
+/// The backlog, in level 0 files, from which background writers wait.
+const BACKLOG_HIGH: u64 = 24;
+/// The backlog over which the pressure rises from 0 to 1.
 const LEVEL0_FILES: Range<u64> = 32..48;
 /// The numbers of level 0 files at which RocksDB delays and stops writes.
 pub(super) const LEVEL0_STALL: (i32, i32) = (56, 64);
@@ -28,7 +28,7 @@ impl Rocks {
                 .max()
                 .unwrap_or(0)
         };
-        let level0 = position(self.level0_files_max(), LEVEL0_FILES);
+        let level0 = position(self.backlog(), LEVEL0_FILES);
         let pending = position(
             most(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             PENDING_BYTES,
@@ -48,7 +48,36 @@ impl Rocks {
     }
 
     pub(super) fn has_level0_backlog(&self) -> bool {
-        self.level0_files_max() >= LEVEL0_BACKLOG
+        self.backlog() >= BACKLOG_HIGH
+    }
+
+    /// Returns the number of level 0 files, or the number of flushes that the waiting data
+    /// corresponds to if that is higher.
+    fn backlog(&self) -> u64 {
+        let families = self.options.families.iter();
+        let flushes =
+            families.map(|family| self.waiting_bytes(family) / self.options.flush_bytes());
+        flushes.fold(self.level0_files_max(), u64::max)
+    }
+
+    /// Returns the size of level 0 plus the excess of the base level, as far as a compaction is due.
+    ///
+    /// The file count alone does not bound disk usage. Under sustained writes, RocksDB merges level
+    /// 0 files with each other, and postpones draining the base level. Each level 0 compaction then
+    /// needs space for a copy of both levels.
+    fn waiting_bytes(&self, family: &FamilyOptions) -> u64 {
+        let name = &family.name;
+        let pending = self.property_of(name, properties::ESTIMATE_PENDING_COMPACTION_BYTES);
+        if pending == 0 {
+            return 0;
+        }
+        let levels = self.level_bytes(name);
+        // The bottom level has no target size.
+        let upper = &levels[..levels.len().saturating_sub(1)];
+        let bytes = |level| upper.get(level).copied().unwrap_or(0);
+        let base = bytes(self.property_of(name, properties::BASE_LEVEL) as usize);
+        let excess = base.saturating_sub(self.options.level_base_bytes(family));
+        pending.min(bytes(0) + excess)
     }
 
     fn level0_files_max(&self) -> u64 {

@@ -44,7 +44,6 @@ impl FamilyRange {
 }
 
 pub(super) struct ReclaimState {
-    options: Options,
     deleted: Mutex<Vec<FamilyRange>>,
     /// The current tuning of each column family. Changing it rewrites RocksDB's options file.
     tuning: Mutex<Vec<Tuning>>,
@@ -59,7 +58,6 @@ struct Tuning {
 impl ReclaimState {
     pub(super) fn new(options: &Options) -> Self {
         Self {
-            options: options.clone(),
             deleted: Mutex::default(),
             tuning: Mutex::new(vec![Tuning::default(); options.families.len()]),
         }
@@ -126,9 +124,7 @@ impl Rocks {
     /// are live, so it is enabled only while there is enough garbage. An idle database also
     /// compacts level 0, which drops the values that it has overwritten.
     pub fn adapt_compaction(&self, is_idle: bool) -> Result<()> {
-        let ReclaimState {
-            options, tuning, ..
-        } = &self.reclaim;
+        let (options, tuning) = (&self.options, &self.reclaim.tuning);
         for (family, current) in options.families.iter().zip(tuning.lock().iter_mut()) {
             let name = &family.name;
             let blobs = self.property_of(name, BLOB_BYTES);
@@ -137,8 +133,9 @@ impl Rocks {
                 .property_of(name, properties::LIVE_SST_FILES_SIZE)
                 .min(options.level_base_bytes(family));
             let worthwhile = IDLE_BYTES_MIN.max(rewritten / IDLE_AMPLIFICATION_MAX);
+            let level0 = self.level_bytes(name).first().copied().unwrap_or(0);
             let wanted = Tuning {
-                drains_level0: is_idle && self.level0_bytes(name) >= worthwhile,
+                drains_level0: is_idle && level0 >= worthwhile,
                 collects_blobs: garbage > blobs / BLOB_GARBAGE_DIVISOR
                     && !self.has_unlocated_corruption(),
             };
@@ -174,16 +171,5 @@ impl Rocks {
             *current = wanted;
         }
         Ok(())
-    }
-
-    /// Reads the size of level 0 from a table with the columns level, files and MiB.
-    fn level0_bytes(&self, family: &str) -> u64 {
-        let table = self
-            .db
-            .property_value_cf(self.handle(family), properties::LEVELSTATS);
-        let table = table.ok().flatten().unwrap_or_default();
-        let row = table.lines().find(|row| row.trim_start().starts_with("0 "));
-        let mib = row.and_then(|row| row.split_whitespace().nth(2)?.parse::<u64>().ok());
-        mib.unwrap_or(0) << 20
     }
 }

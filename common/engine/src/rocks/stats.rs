@@ -76,4 +76,15 @@ impl Rocks {
             families.filter_map(move |family| self.db.property_value_cf(family, &name).ok()?);
         texts.filter_map(|text| text.parse::<u64>().ok())
     }
+
+    /// Returns the size of each level, rounded to MiB. RocksDB prints a table with the columns
+    /// level, files and MiB, which is much cheaper than listing the files.
+    pub(super) fn level_bytes(&self, family: &str) -> Vec<u64> {
+        let table = self
+            .db
+            .property_value_cf(self.handle(family), properties::LEVELSTATS);
+        let table = table.ok().flatten().unwrap_or_default();
+        let mib = |row: &str| row.split_whitespace().nth(2)?.parse::<u64>().ok();
+        table.lines().filter_map(mib).map(|mib| mib << 20).collect()
+    }
 }
