@@ -20,6 +20,9 @@ use yadkv_proto::time::Moment;
 const DELAY_MAX: Duration = Duration::from_millis(500);
 /// The allowed bytes per second at full pressure.
 const RATE_MIN: f64 = (256 << 10) as f64;
+/// Writes are released together at the start of each window. Evenly paced, each would get its own
+/// Raft round and fsync, which would use the CPU time that compaction needs.
+const WINDOW_NANOS: u64 = 100_000_000;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A rate limiter for the writes of one store. Cheap to clone.
@@ -30,7 +33,7 @@ pub struct FlowControl(Arc<State>);
 struct State {
     /// The allowed bytes per second, or 0 without a limit.
     rate: AtomicU64,
-    /// The time at which the next write may start.
+    /// The time up to which earlier writes have used the allowed rate.
     next: AtomicU64,
 }
 
@@ -66,16 +69,17 @@ impl FlowControl {
             return Some(Duration::ZERO);
         }
         let cost = Duration::from_secs_f64(request.encoded_len() as f64 / rate as f64);
+        let window = |time: u64| Moment(time - time % WINDOW_NANOS);
         let reserve = |next: u64| {
-            let start = Moment(next).max(now);
-            (start.since(now) <= DELAY_MAX).then(|| start.after(cost).0)
+            let start = Moment(next).max(window(now.0));
+            (window(next).since(now) <= DELAY_MAX).then(|| start.after(cost).0)
         };
         let next = self
             .0
             .next
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve)
             .ok()?;
-        Some(Moment(next).max(now).since(now))
+        Some(window(next).since(now))
     }
 
     fn adjust(&self, pressure: f64, rate_max: f64) {
@@ -105,6 +109,20 @@ mod tests {
     }
 
     #[test]
+    fn writes_are_released_in_batches() {
+        let control = FlowControl::default();
+        control.adjust(1.0, RATE_MAX);
+        let put = RawPutRequest {
+            value: vec![0; 9 << 10].into(),
+            ..Default::default()
+        }
+        .into();
+        let now = Moment(0).after(Duration::from_millis(1040));
+        let delays = [(); 7].map(|()| control.delay(&put, now).map(|delay| delay.as_millis()));
+        assert_eq!(delays, [0, 0, 0, 60, 60, 60, 160].map(Some));
+    }
+
+    #[test]
     fn only_new_data_is_delayed_and_then_rejected() {
         let control = FlowControl::default();
         let put = RawPutRequest {
@@ -120,7 +138,7 @@ mod tests {
         control.adjust(1.0, RATE_MAX);
         assert_eq!(
             [0, 0, 0, 700].map(|at| delay_ms(&put, at)),
-            [Some(0), Some(375), None, Some(50)]
+            [Some(0), Some(300), None, Some(0)]
         );
         for other in [
             RawGetRequest::default().into(),
