@@ -69,6 +69,29 @@ fn inboxes(config: &Config) -> (Router, Vec<Receivers>) {
     (Router::new(senders), receivers)
 }
 
+fn dispatcher(
+    config: &Config,
+    data: &DataDir,
+    record: &StoreRecord,
+    reads: Sender<read_pool::ReadJob>,
+) -> Result<Dispatcher, StoreError> {
+    Ok(Dispatcher {
+        cluster: ClusterId(record.cluster_id),
+        store: StoreId(record.store_id),
+        registry: Arc::new(RegionRegistry::default()),
+        config: config.core(),
+        log_full: AtomicBool::new(false),
+        disk_stalls: StallDetector::new(config.store.workers),
+        scheduler: Arc::new(PoolScheduler {
+            reads,
+            kv: data.kv.clone(),
+        }),
+        entry_level: AtomicU32::new(0),
+        v1_owner: V1Ownership::load(&*data.kv)?,
+        tso: TsoEstimate::default(),
+    })
+}
+
 /// The channels from the workers to other threads.
 struct WorkerOutputs {
     apply: ApplyQueues,
@@ -98,23 +121,8 @@ impl Node {
         let (reads, read_jobs) = channel::bounded(read_pool::QUEUE);
         let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
         let apply = ApplyQueues::new(config.store.apply_threads, config.core().apply_queue_bytes);
-        let dispatcher = Dispatcher {
-            cluster: ClusterId(record.cluster_id),
-            store: StoreId(record.store_id),
-            registry: Arc::new(RegionRegistry::default()),
-            config: config.core(),
-            log_full: AtomicBool::new(false),
-            disk_stalls: StallDetector::new(config.store.workers),
-            scheduler: Arc::new(PoolScheduler {
-                reads: reads.clone(),
-                kv: data.kv.clone(),
-            }),
-            entry_level: AtomicU32::new(0),
-            v1_owner: V1Ownership::load(&*data.kv).map_err(StoreError::from)?,
-            tso: TsoEstimate::default(),
-        };
         let handler = RequestHandler {
-            dispatcher: Arc::new(dispatcher),
+            dispatcher: Arc::new(dispatcher(config, &data, &record, reads.clone())?),
             kv: data.kv.clone(),
             router: router.clone(),
             reads,
@@ -128,18 +136,12 @@ impl Node {
             ),
             stop: failure.stop.clone(),
         };
-        let stores = StoreAddresses {
-            pd: pd.clone(),
-            cluster: ClusterId(record.cluster_id),
-            store: StoreId(record.store_id),
-            known: Default::default(),
-        };
         let mut node = Self {
             lifecycle: Lifecycle::new(handler.dispatcher.clone(), router.clone()),
+            stores: Arc::new(StoreAddresses::new(pd.clone(), &record)),
             record,
             data,
             pd,
-            stores: Arc::new(stores),
             tls,
             router,
             handler,

@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tonic::transport::Channel;
@@ -25,6 +26,7 @@ use tonic::{Code, Response, Status};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{self, GetMembersResponse, GetStoreRequest, RequestHeader};
+use yadkv_proto::storagepb::StoreRecord;
 use yadkv_tls::{Tls, host_and_port};
 
 /// Longest wait for one member.
@@ -180,11 +182,22 @@ impl Pd {
 
 /// Resolves store addresses through PD.
 pub struct StoreAddresses {
-    pub pd: std::sync::Arc<Pd>,
-    pub cluster: ClusterId,
-    pub store: StoreId,
+    pd: Arc<Pd>,
+    cluster: ClusterId,
+    store: StoreId,
     /// The last known addresses, used while PD is unavailable.
-    pub known: Mutex<BTreeMap<StoreId, String>>,
+    known: Mutex<BTreeMap<StoreId, String>>,
+}
+
+impl StoreAddresses {
+    pub fn new(pd: Arc<Pd>, record: &StoreRecord) -> Self {
+        Self {
+            pd,
+            cluster: ClusterId(record.cluster_id),
+            store: StoreId(record.store_id),
+            known: Mutex::default(),
+        }
+    }
 }
 
 impl AddressResolver for StoreAddresses {

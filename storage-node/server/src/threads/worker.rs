@@ -34,6 +34,7 @@ use yadkv_storage_core::raftstore::apply::queue::Barrier;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::inspect::PendingRequests;
 use yadkv_storage_core::raftstore::message::{Effects, Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::read::ConfirmedRead;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::request::region_error;
@@ -321,13 +322,7 @@ impl WorkerThread {
             self.snapshots.send(task);
         }
         for read in reads {
-            self.metrics.requests.index_reads.inc();
-            if let Err(TrySendError::Full(ReadJob::Confirmed(read))) =
-                self.reads.try_send(ReadJob::Confirmed(read))
-            {
-                read.responder
-                    .reject(region_error::busy("the read queue is full"));
-            }
+            self.queue_read(read);
         }
         if !split_peers.is_empty() {
             self.router.start_split_peers(split_peers);
@@ -353,6 +348,16 @@ impl WorkerThread {
             }
         }
         self.heartbeats.send(reports);
+    }
+
+    fn queue_read(&self, read: ConfirmedRead) {
+        self.metrics.requests.index_reads.inc();
+        if let Err(TrySendError::Full(ReadJob::Confirmed(read))) =
+            self.reads.try_send(ReadJob::Confirmed(read))
+        {
+            read.responder
+                .reject(region_error::busy("the read queue is full"));
+        }
     }
 
     fn update_metrics(&self, reported: &mut Reported) {
