@@ -41,6 +41,8 @@ pub struct Usage {
     pub written_per_byte: Option<f64>,
     /// Space amplification including the Raft log, at the end of the phase.
     pub disk_per_live_byte: f64,
+    /// Its highest value during the phase, which includes the output of running compactions.
+    pub peak_disk_per_live_byte: f64,
     /// The highest resident set size of any store since its start.
     pub peak_memory_bytes: u64,
     /// CPU time per operation, by thread name.
@@ -52,21 +54,21 @@ pub struct DataSet {
     target: Arc<dyn Target>,
     options: Options,
     stores: Stores,
-    /// Stops evicting the page cache on drop.
-    _eviction: JoinSet<()>,
+    /// Stops watching the stores on drop.
+    _watch: JoinSet<()>,
 }
 
 impl DataSet {
     /// Prepares a run. Each of `stores` must get a replica of all data.
     pub fn new(target: Arc<dyn Target>, options: Options, stores: Vec<LocalStore>) -> Self {
         let stores = Stores::new(stores);
-        let mut eviction = JoinSet::new();
-        eviction.spawn(stores.clone().keep_out_of_page_cache());
+        let mut watch = JoinSet::new();
+        watch.spawn(stores.clone().watch());
         Self {
             target,
             options,
             stores,
-            _eviction: eviction,
+            _watch: watch,
         }
     }
 
@@ -101,6 +103,7 @@ impl DataSet {
         let usage = (stores > 0.0).then(|| Usage {
             written_per_byte: wrote_all.then(|| used.written_bytes as f64 / live_bytes),
             disk_per_live_byte: self.stores.disk_bytes() as f64 / live_bytes,
+            peak_disk_per_live_byte: self.stores.take_peak_disk_bytes() as f64 / live_bytes,
             peak_memory_bytes: self.stores.peak_memory_bytes(),
             thread_us_per_op: threads
                 .map(|(name, seconds)| (name, seconds * 1e6 / operations))

@@ -9,6 +9,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The page cache holds only what the stores have read within this time.
@@ -22,7 +23,10 @@ pub struct LocalStore {
 }
 
 #[derive(Clone)]
-pub(super) struct Stores(Arc<[LocalStore]>);
+pub(super) struct Stores {
+    stores: Arc<[LocalStore]>,
+    peak_disk_bytes: Arc<AtomicU64>,
+}
 
 /// Totals over all stores since their start.
 pub(super) struct Counters {
@@ -43,17 +47,20 @@ impl Counters {
 
 impl Stores {
     pub(super) fn new(stores: Vec<LocalStore>) -> Self {
-        Self(stores.into())
+        Self {
+            stores: stores.into(),
+            peak_disk_bytes: Arc::default(),
+        }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.0.len()
+        self.stores.len()
     }
 
     pub(super) fn counters(&self) -> Counters {
         let mut thread_seconds = BTreeMap::new();
         for (name, seconds) in self
-            .0
+            .stores
             .iter()
             .flat_map(|store| cpu_time::by_thread(store.process))
         {
@@ -72,16 +79,25 @@ impl Stores {
     /// Returns the allocated size of all files, which includes preallocated space.
     pub(super) fn disk_bytes(&self) -> u64 {
         let files = self.files().into_iter().flat_map(fs::metadata);
-        files.map(|file| file.blocks() * 512).sum()
+        let bytes = files.map(|file| file.blocks() * 512).sum();
+        self.peak_disk_bytes.fetch_max(bytes, Ordering::Relaxed);
+        bytes
     }
 
-    /// Evicts the stores' files periodically, so that a machine with much memory does not serve
-    /// the whole data set from it. This needs no privileges and affects no other program.
-    pub(super) async fn keep_out_of_page_cache(self) {
+    /// Returns the highest result of [`Self::disk_bytes`] since the last call.
+    pub(super) fn take_peak_disk_bytes(&self) -> u64 {
+        self.peak_disk_bytes.swap(0, Ordering::Relaxed)
+    }
+
+    /// Periodically samples the size of the stores' files and evicts them from the page cache, so
+    /// that a machine with much memory does not serve the whole data set from it. This needs no
+    /// privileges and affects no other program.
+    pub(super) async fn watch(self) {
         loop {
             tokio::time::sleep(EVICTION_INTERVAL).await;
             let stores = self.clone();
             let evict = move || {
+                stores.disk_bytes();
                 for file in stores.files().into_iter().flat_map(File::open) {
                     // A file system that rejects the advice has no page cache to evict.
                     let _ = fadvise(&file, 0, None, Advice::DontNeed);
@@ -94,7 +110,7 @@ impl Stores {
     }
 
     fn proc_values(&self, file: &str, name: &str) -> impl Iterator<Item = u64> {
-        self.0.iter().filter_map(move |store| {
+        self.stores.iter().filter_map(move |store| {
             let text = fs::read_to_string(format!("/proc/{}/{file}", store.process)).ok()?;
             field(&text, name).split(' ').next()?.parse().ok()
         })
@@ -102,7 +118,7 @@ impl Stores {
 
     fn files(&self) -> Vec<PathBuf> {
         let mut files = Vec::new();
-        for store in self.0.iter() {
+        for store in self.stores.iter() {
             list_files(&store.data_dir, &mut files);
         }
         files

@@ -38,7 +38,11 @@ fn a_playground_is_measured_from_outside() {
         .iter()
         .map(Value::as_u64);
     assert_eq!(puts.sum::<Option<u64>>(), Some((2 << 20) / (20 + 1024)));
-    for ratio in ["written_per_byte", "disk_per_live_byte"] {
+    for ratio in [
+        "written_per_byte",
+        "disk_per_live_byte",
+        "peak_disk_per_live_byte",
+    ] {
         assert!(
             load[ratio].as_f64() > Some(0.66),
             "a quorum has logged every byte: {load}"

@@ -10,8 +10,8 @@ use yadkv_benches::data_set::{DataSet, KEY_BYTES, Phase, WORKLOADS};
 
 /// The default memory of the playground's stores.
 pub(super) const STORE_MEMORY: &str = "store.memory=512MiB";
-const HEADER: &str = "| phase | ops/s | p99 | longest stall | errors | bytes written per byte | disk per live byte | peak memory |\n\
-    |---|---:|---:|---:|---:|---:|---:|---:|";
+const HEADER: &str = "| phase | ops/s | p99 | longest stall | errors | bytes written per byte | disk per live byte | its peak | peak memory |\n\
+    |---|---:|---:|---:|---:|---:|---:|---:|---:|";
 
 /// Parses the value of `--data-set`.
 pub(super) fn size(given: &str) -> Result<ByteSize, String> {
@@ -54,7 +54,7 @@ fn row(Phase { report, usage }: &Phase) -> String {
     let usage = usage.as_ref();
     let ratio = |ratio: Option<f64>| ratio.map_or("–".into(), |ratio| format!("{ratio:.2}"));
     format!(
-        "| {} | {:.0} | {:.1} ms | {} ms | {} | {} | {} | {} |",
+        "| {} | {:.0} | {:.1} ms | {} ms | {} | {} | {} | {} | {} |",
         report.workload,
         report.ops_per_s,
         report.p99_us as f64 / 1000.0,
@@ -62,6 +62,7 @@ fn row(Phase { report, usage }: &Phase) -> String {
         report.errors,
         ratio(usage.and_then(|usage| usage.written_per_byte)),
         ratio(usage.map(|usage| usage.disk_per_live_byte)),
+        ratio(usage.map(|usage| usage.peak_disk_per_live_byte)),
         usage.map_or("–".into(), |usage| format!(
             "{} MiB",
             usage.peak_memory_bytes >> 20
