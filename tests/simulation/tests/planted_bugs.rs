@@ -81,8 +81,9 @@ fn finds_round_overtakes() {
     found_by_durability_check(Planted::RoundOvertakes);
 }
 
-/// The symptoms of a stale raw or transactional read.
-const STALE_READ: [&str; 2] = ["not linearizable", "wrote it at"];
+/// The symptoms of a stale raw or transactional read. If a transfer writes back what it has read,
+/// the lost update is reported first.
+const STALE_READ: [&str; 3] = ["not linearizable", "wrote it at", "was written"];
 
 #[test]
 fn finds_clock_before_engine() {
