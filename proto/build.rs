@@ -17,10 +17,13 @@ const BOXED: [&str; 8] = [
     ".yadkvpb.CheckMessage",
 ];
 /// Large, rarely set fields that are boxed for the same reason.
-const BOXED_FIELDS: [&str; 3] = [
+const BOXED_FIELDS: [&str; 6] = [
     ".yadkvpb.Envelope.region",
     ".yadkvpb.Command.operation.prepare_merge",
     ".yadkvpb.Command.operation.commit_merge",
+    ".yadkvpb.Command.operation.fence",
+    ".yadkvpb.SaveJobResponse.job",
+    ".placementpb.SaveJob.job",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

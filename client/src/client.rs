@@ -29,9 +29,11 @@ use yadkv_proto::{keyspacepb, pdpb};
 #[derive(Clone)]
 pub struct Client {
     raw: RawClient,
-    admin: AdminClient,
+    pub(crate) admin: AdminClient,
     transactions: TransactionClient,
-    tso: Arc<Tso>,
+    /// The raw keys of [`Options::api`].
+    pub(crate) keyspace: Keyspace,
+    pub(crate) tso: Arc<Tso>,
     cluster_id: u64,
 }
 
@@ -102,8 +104,14 @@ impl Client {
             options.clone(),
         );
         let transactions = TransactionClient::new(router, tso.clone());
-        let router = Router::new(runtime.clone(), pd.clone(), keyspace, options.clone());
+        let router = Router::new(
+            runtime.clone(),
+            pd.clone(),
+            keyspace.clone(),
+            options.clone(),
+        );
         Ok(Self {
+            keyspace,
             transactions,
             raw: RawClient::new(Arc::new(router)),
             admin: AdminClient::new(runtime, pd.clone(), options),

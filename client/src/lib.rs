@@ -4,7 +4,7 @@
 //!
 //! - [`RawClient`] for linearizable single-key operations, batches, scans and TTLs.
 //! - [`TransactionClient`] for multi-key transactions with snapshot isolation.
-//! - [`AdminClient`] for inspecting stores, regions and locks.
+//! - [`AdminClient`] for inspecting stores, regions and locks, and for backups.
 //!
 //! The client caches the location of regions, sends each request to its region's leader, and
 //! retries until [`Options::timeout`]. As long as every region and the placement driver (PD) have a
@@ -16,6 +16,8 @@
 #![warn(missing_docs)]
 
 mod admin;
+#[doc(hidden)]
+pub mod bulk;
 mod client;
 mod cursor;
 mod error;

@@ -103,6 +103,29 @@ groups:
         a leaderless region blocks it. Old MVCC versions fill the disks and slow down
         scans.
       runbook_url: operate/runbooks/old-states-kept.html
+  - alert: YadkvBackupOverdue
+    expr: max by (job) (yadkv_pd_backup_overdue) > 0
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: The newest backup is too old
+      description: >-
+        A schedule has produced no backup for two intervals or, without schedules, the
+        newest backup is more than two days old. A restore would lose everything that was
+        written since.
+      runbook_url: operate/runbooks/backup-overdue.html
+  - alert: YadkvRangeFenced
+    expr: max by (job) (yadkv_pd_stalled_fences) > 0
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: "{{ $value }} stopped jobs still fence a key range"
+      description: >-
+        A restore, bulk import or migration has failed or was interrupted. Clients
+        cannot use its key range until the job is resumed or cancelled.
+      runbook_url: operate/runbooks/range-fenced.html
   - alert: YadkvPdClock
     expr: >-
       abs(yadkv_pd_clock_offset_seconds) > 5 or

@@ -210,6 +210,38 @@ tests:
         exp_samples:
           - labels: '{job="broken"}'
             value: 1
+  - name: an overdue backup, and one that is briefly late
+    interval: 1m
+    input_series:
+      - series: 'yadkv_pd_backup_overdue{job="broken", instance="0"}'
+        values: "0x9 1x50"
+      - series: 'yadkv_pd_backup_overdue{job="fine", instance="0"}'
+        values: "0x17 1x3 0x40"
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="YadkvBackupOverdue", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: count by (job) (ALERTS{alertname="YadkvBackupOverdue", alertstate="firing"})
+        eval_time: 21m
+        exp_samples:
+          - labels: '{job="broken"}'
+            value: 1
+  - name: a fence of a stopped job, and of one that is resumed
+    interval: 1m
+    input_series:
+      - series: 'yadkv_pd_stalled_fences{job="broken", instance="0"}'
+        values: "0x9 1x50"
+      - series: 'yadkv_pd_stalled_fences{job="fine", instance="0"}'
+        values: "0x17 1x3 0x40"
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="YadkvRangeFenced", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: count by (job) (ALERTS{alertname="YadkvRangeFenced", alertstate="firing"})
+        eval_time: 21m
+        exp_samples:
+          - labels: '{job="broken"}'
+            value: 1
   - name: repeated elections, and a restart of all stores
     interval: 1m
     input_series:

@@ -3,7 +3,7 @@
 //!
 //! A request's response is the variant with the same name.
 
-use crate::{keyspacepb, kvrpcpb, pdpb, yadkvpb};
+use crate::{backuppb, keyspacepb, kvrpcpb, pdpb, yadkvpb};
 use prost::Message;
 
 /// The key in `StoreStats::op_latencies` for the latency of Raft log syncs, in microseconds.
@@ -105,6 +105,10 @@ calls! {
         SplitRegion(kvrpcpb::SplitRegionRequest) -> kvrpcpb::SplitRegionResponse,
         CheckRegion(yadkvpb::CheckRegionRequest) -> yadkvpb::CheckRegionResponse,
         Sweep(yadkvpb::SweepRequest) -> yadkvpb::SweepResponse,
+        Export(yadkvpb::ExportRequest) -> yadkvpb::ExportResponse,
+        Fence(yadkvpb::FenceRequest) -> yadkvpb::FenceResponse,
+        Ingest(yadkvpb::IngestRequest) -> yadkvpb::IngestResponse,
+        RunTask(Box<backuppb::TaskRequest>) -> backuppb::TaskResponse,
         UnsafeDestroyRange(kvrpcpb::UnsafeDestroyRangeRequest) -> kvrpcpb::UnsafeDestroyRangeResponse,
         GetStoreSafeTs(kvrpcpb::StoreSafeTsRequest) -> kvrpcpb::StoreSafeTsResponse,
         GetHealthFeedback(kvrpcpb::GetHealthFeedbackRequest) -> kvrpcpb::GetHealthFeedbackResponse,
@@ -161,6 +165,10 @@ calls! {
         AdvanceGcSafePoint(pdpb::AdvanceGcSafePointRequest) -> pdpb::AdvanceGcSafePointResponse,
         SetGcBarrier(pdpb::SetGcBarrierRequest) -> pdpb::SetGcBarrierResponse,
         DeleteGcBarrier(pdpb::DeleteGcBarrierRequest) -> pdpb::DeleteGcBarrierResponse,
+        GetMetadata(yadkvpb::GetMetadataRequest) -> yadkvpb::GetMetadataResponse,
+        GetJobs(yadkvpb::GetJobsRequest) -> yadkvpb::GetJobsResponse,
+        SaveJob(Box<yadkvpb::SaveJobRequest>) -> yadkvpb::SaveJobResponse,
+        SetSchedule(yadkvpb::SetScheduleRequest) -> yadkvpb::SetScheduleResponse,
     }
 }
 
@@ -191,12 +199,25 @@ sizes! {
     RawGet, RawBatchGet, RawPut, RawBatchPut, RawDelete, RawBatchDelete, RawDeleteRange, RawScan, RawBatchScan,
     RawGetKeyTtl, RawCompareAndSwap, RawChecksum, KvGet, KvBatchGet, KvScan, KvScanLock, MvccGetByKey, MvccGetByStartTs, KvPrewrite, KvCommit,
     KvBatchRollback, KvCleanup, KvCheckTxnStatus, KvCheckSecondaryLocks, KvResolveLock, KvTxnHeartBeat, KvDeleteRange, KvPessimisticLock,
-    KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, UnsafeDestroyRange, GetStoreSafeTs, GetHealthFeedback,
+    KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, Export, Fence, Ingest, RunTask, UnsafeDestroyRange, GetStoreSafeTs,
+    GetHealthFeedback,
 }
 
 /// Prewrite is boxed because it is by far the largest request.
 impl From<kvrpcpb::PrewriteRequest> for StoreRequest {
     fn from(request: kvrpcpb::PrewriteRequest) -> Self {
+        Box::new(request).into()
+    }
+}
+
+impl From<backuppb::TaskRequest> for StoreRequest {
+    fn from(request: backuppb::TaskRequest) -> Self {
+        Box::new(request).into()
+    }
+}
+
+impl From<yadkvpb::SaveJobRequest> for PdRequest {
+    fn from(request: yadkvpb::SaveJobRequest) -> Self {
         Box::new(request).into()
     }
 }

@@ -7,11 +7,13 @@
 //! The SDK re-exports this crate, so its public names must stay stable.
 
 pub mod api;
+pub mod checksum;
 pub mod codec;
 pub mod epoch;
 #[cfg(feature = "grpc")]
 pub mod grpc;
 pub mod id;
+pub mod job;
 pub mod key;
 pub mod key_error;
 pub mod region_error;
@@ -32,6 +34,7 @@ macro_rules! package {
 
 package!(
     apipb,
+    backuppb,
     deadlock,
     eraftpb,
     errorpb,

@@ -45,7 +45,7 @@ macro_rules! region_errors {
             pub fn region_error(&self) -> Option<&Error> {
                 match self {
                     $(Self::$name(response) => response.region_error.as_deref(),)*
-                    Self::GetStoreSafeTs(_) => None,
+                    Self::GetStoreSafeTs(_) | Self::RunTask(_) => None,
                 }
             }
 
@@ -53,7 +53,7 @@ macro_rules! region_errors {
             pub fn take_region_error(&mut self) -> Option<Box<Error>> {
                 match self {
                     $(Self::$name(response) => response.region_error.take(),)*
-                    Self::GetStoreSafeTs(_) => None,
+                    Self::GetStoreSafeTs(_) | Self::RunTask(_) => None,
                 }
             }
         }
@@ -65,5 +65,5 @@ region_errors! {
     RawGetKeyTtl, RawCompareAndSwap, RawChecksum, KvGet, KvBatchGet, KvScan, KvScanLock, MvccGetByKey, MvccGetByStartTs, KvPrewrite,
     KvCommit, KvBatchRollback, KvCleanup, KvCheckTxnStatus, KvCheckSecondaryLocks, KvResolveLock, KvTxnHeartBeat,
     KvDeleteRange, KvPessimisticLock, KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, UnsafeDestroyRange,
-    GetHealthFeedback,
+    Export, Fence, Ingest, GetHealthFeedback,
 }

@@ -16,7 +16,8 @@ pub const TIKV: &str = "6.1.0";
 /// |---|---|
 /// | 1 | the entries of the first release |
 /// | 2 | transactions |
-pub const ENTRIES: u32 = 2;
+/// | 3 | fences and ingestion |
+pub const ENTRIES: u32 = 3;
 
 /// The feature level of the commands that this release's PD can apply, which members exchange.
 ///
@@ -29,7 +30,8 @@ pub const ENTRIES: u32 = 2;
 /// | 4 | protection of manual splits from merging |
 /// | 5 | shared settings and placement rules |
 /// | 6 | PD membership changes |
-pub const COMMANDS: u32 = 6;
+/// | 7 | jobs and backup schedules |
+pub const COMMANDS: u32 = 7;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry
 /// level, which is 0 while any server's level is unknown.

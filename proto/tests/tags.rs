@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The packages that are not part of TiKV's protocol.
-const OURS: [&str; 3] = ["yadkvpb", "storagepb", "placementpb"];
+const OURS: [&str; 4] = ["yadkvpb", "storagepb", "placementpb", "backuppb"];
 
 /// One line for each message, field, enum, value, service and method.
 type Facts = BTreeSet<String>;

@@ -1,7 +1,9 @@
-//! Cluster administration: PD members, stores, regions, locks and the GC safe point.
+//! Cluster administration: PD members, stores, regions, locks, the GC safe point and backups.
 //!
 //! Results are the protocol's own messages. Region boundaries are returned as stored, undecoded.
 
+mod backup;
+mod jobs;
 mod split;
 
 use crate::error::Result;
@@ -41,7 +43,7 @@ pub struct AdminClient {
     pd: Arc<PdClient>,
     options: Options,
     /// Uses raw API V1, so that routing keys pass through unchanged.
-    router: Arc<Router>,
+    pub(crate) router: Arc<Router>,
 }
 
 /// The members of the placement driver (PD).
@@ -380,7 +382,9 @@ impl AdminClient {
         Ok(response.new_safe_point)
     }
 
-    async fn ask<T: WithHeader>(
+    /// Calls PD with retries. This serves yadkv's own tools, and may change in any release.
+    #[doc(hidden)]
+    pub async fn ask<T: WithHeader>(
         &self,
         call: &'static str,
         make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,

@@ -64,33 +64,38 @@ pub(super) async fn unary(
     request: StoreRequest,
 ) -> Result<StoreResponse, CallError> {
     let (channel, generation) = connection.channel().await?;
-    let mut operations = OperationsClient::new(channel.clone());
+    let mut operations =
+        OperationsClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let mut client = TikvClient::new(channel)
         .max_decoding_message_size(usize::MAX)
         .max_encoding_message_size(usize::MAX);
     macro_rules! send {
-        ($($name:ident by $method:ident),* $(,)?) => {
+        ($($name:ident by $client:ident.$method:ident),* $(,)?) => {
             match request {
                 $(StoreRequest::$name(request) => {
-                    client.$method(request).await.map(|response| StoreResponse::$name(response.into_inner()))
+                    $client.$method(request).await.map(|response| StoreResponse::$name(response.into_inner()))
                 })*
-                StoreRequest::CheckRegion(request) => {
-                    let answer = operations.check_region(request).await;
-                    answer.map(|response| StoreResponse::CheckRegion(response.into_inner()))
+                StoreRequest::RunTask(request) => {
+                    let answer = operations.run_task(*request).await;
+                    answer.map(|response| StoreResponse::RunTask(response.into_inner()))
                 }
                 other => return Err(CallError::NotServed(other.name().to_owned())),
             }
         };
     }
     let result = send!(
-        RawGetKeyTtl by raw_get_key_ttl,
-        RawCompareAndSwap by raw_compare_and_swap,
-        RawChecksum by raw_checksum,
-        MvccGetByKey by mvcc_get_by_key,
-        MvccGetByStartTs by mvcc_get_by_start_ts,
-        SplitRegion by split_region,
-        UnsafeDestroyRange by unsafe_destroy_range,
-        GetStoreSafeTs by get_store_safe_ts,
+        RawGetKeyTtl by client.raw_get_key_ttl,
+        RawCompareAndSwap by client.raw_compare_and_swap,
+        RawChecksum by client.raw_checksum,
+        MvccGetByKey by client.mvcc_get_by_key,
+        MvccGetByStartTs by client.mvcc_get_by_start_ts,
+        SplitRegion by client.split_region,
+        UnsafeDestroyRange by client.unsafe_destroy_range,
+        GetStoreSafeTs by client.get_store_safe_ts,
+        CheckRegion by operations.check_region,
+        Export by operations.export,
+        Fence by operations.fence,
+        Ingest by operations.ingest,
     );
     result.map_err(|status| {
         if status.code() == Code::Unavailable {

@@ -1,10 +1,11 @@
 //! Raw batch operations, which are atomic per request but not across regions.
 
-use super::{RawClient, no_error, no_pair_error};
+use super::{RawClient, no_error, no_pair_error, seconds};
 use crate::error::{Error, Result};
 use crate::routing::retry::Effect;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb;
 
@@ -67,15 +68,39 @@ impl RawClient {
         &self,
         pairs: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
     ) -> Result<()> {
+        let forever = |(key, value)| (key, value, Duration::ZERO);
+        self.batch_put_with_ttl(pairs.into_iter().map(forever))
+            .await
+    }
+
+    /// Sets several keys like [`Self::batch_put`], each with its own TTL. A TTL is rounded up to whole
+    /// seconds, and zero means that the key never expires.
+    ///
+    /// ```no_run
+    /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
+    /// use std::time::Duration;
+    ///
+    /// raw.batch_put_with_ttl([("session", "ada", Duration::from_secs(60)), ("user", "ada", Duration::ZERO)]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn batch_put_with_ttl(
+        &self,
+        pairs: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>, Duration)>,
+    ) -> Result<()> {
         let call = "raw batch put";
         let keyspace = &self.router.keyspace;
-        let pairs: BTreeMap<Bytes, Bytes> = pairs
+        let pairs: BTreeMap<Bytes, (Bytes, u64)> = pairs
             .into_iter()
-            .map(|(key, value)| (keyspace.wire_key(&key.into()), value.into()))
+            .map(|(key, value, ttl)| (keyspace.wire_key(&key.into()), (value.into(), seconds(ttl))))
+            .collect();
+        let expiring = pairs.iter().filter(|(_, (_, ttl))| *ttl != 0);
+        let ttls: BTreeMap<Bytes, u64> = expiring
+            .map(|(key, (_, ttl))| (key.clone(), *ttl))
             .collect();
         let pairs = pairs
             .into_iter()
-            .map(|(key, value)| kvrpcpb::KvPair {
+            .map(|(key, (value, _))| kvrpcpb::KvPair {
                 key,
                 value,
                 ..Default::default()
@@ -83,14 +108,25 @@ impl RawClient {
             .collect();
         let responses = self
             .router
-            .send_sharded(call, Effect::Idempotent, pairs, |context, pairs| {
-                kvrpcpb::RawBatchPutRequest {
-                    context: Some(context),
-                    pairs,
-                    ..Default::default()
-                }
-                .into()
-            })
+            .send_sharded(
+                call,
+                Effect::Idempotent,
+                pairs,
+                |context, pairs: Vec<kvrpcpb::KvPair>| {
+                    let ttl = |pair: &kvrpcpb::KvPair| ttls.get(&pair.key).copied().unwrap_or(0);
+                    kvrpcpb::RawBatchPutRequest {
+                        context: Some(context),
+                        ttls: if ttls.is_empty() {
+                            Vec::new()
+                        } else {
+                            pairs.iter().map(ttl).collect()
+                        },
+                        pairs,
+                        ..Default::default()
+                    }
+                    .into()
+                },
+            )
             .await?;
         for (_, answer) in responses {
             match answer {

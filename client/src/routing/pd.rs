@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::{GetPrevRegionResponse, GetRegionById, PdRequest, PdResponse};
 use yadkv_proto::time::Moment;
-use yadkv_proto::{keyspacepb, pdpb};
+use yadkv_proto::{keyspacepb, pdpb, yadkvpb};
 
 /// The timeout of `GetMembers`, which members serve from memory.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,10 +45,17 @@ struct State {
 /// A PD response, or the error in its header.
 pub(crate) type PdResult<T> = Result<T, pdpb::Error>;
 
-/// A PD response with a header.
-pub(crate) trait WithHeader: TryFrom<PdResponse> {
-    fn header(&self) -> Option<&pdpb::ResponseHeader>;
+/// A PD response, which usually has a header.
+pub trait WithHeader: TryFrom<PdResponse> {
+    /// Returns the header, if the message has one.
+    fn header(&self) -> Option<&pdpb::ResponseHeader> {
+        None
+    }
 }
+
+impl WithHeader for yadkvpb::ClaimV1Response {}
+impl WithHeader for yadkvpb::SetRuleResponse {}
+impl WithHeader for yadkvpb::ShareSettingsResponse {}
 
 macro_rules! with_header {
     ($($name:ty $(, $inner:tt)?);* $(;)?) => {$(
@@ -72,6 +79,16 @@ with_header!(
     pdpb::GetGcSafePointResponse;
     pdpb::UpdateGcSafePointResponse;
     keyspacepb::LoadKeyspaceResponse;
+    keyspacepb::UpdateKeyspaceStateResponse;
+    pdpb::AllocIdResponse;
+    pdpb::SplitRegionsResponse;
+    pdpb::SplitAndScatterRegionsResponse;
+    pdpb::UpdateServiceGcSafePointResponse;
+    yadkvpb::MakeKeyspaceResponse;
+    yadkvpb::GetMetadataResponse;
+    yadkvpb::GetJobsResponse;
+    yadkvpb::SaveJobResponse;
+    yadkvpb::SetScheduleResponse;
 );
 
 impl PdClient {

@@ -67,6 +67,7 @@ pub(crate) fn handle(
         || error.proposal_in_merging_mode.is_some()
         || error.data_is_not_ready.is_some()
         || error.region_not_initialized.is_some()
+        || error.recovery_in_progress.is_some()
         || error.disk_full.is_some();
     if not_yet {
         return Retry::not_executed(Backoff::Exponential, text).into();

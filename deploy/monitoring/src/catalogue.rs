@@ -54,6 +54,7 @@ const PD: &[TopicPrefixes] = &[
         ],
     ),
     ("MVCC garbage collection", &["safe_point_", "garbage_"]),
+    ("Backups", &["backup_", "stalled_fences"]),
     (
         "Calls",
         &["request_", "refused", "forwarded", "waiting_", "tso_"],

@@ -96,8 +96,10 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
     let mut pd = PdClient::new(channel.clone())
         .max_decoding_message_size(RESPONSE_BYTES_MAX)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
+    let mut placement =
+        PlacementClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
     macro_rules! calls {
-        ($request:ident { $($name:ident => $method:ident),* $(,)? }) => {
+        ($request:ident { $($name:ident => $method:ident,)* } { $($own:ident => $own_method:ident,)* }) => {
             match $request {
                 $(PdRequest::$name(message) => {
                     pd.$method(marked(message)).await.map(Response::into_inner).map(PdResponse::$name)
@@ -130,37 +132,12 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
                     let response = KeyspaceClient::new(channel).update_keyspace_state(marked(message)).await?;
                     Ok(PdResponse::UpdateKeyspaceState(response.into_inner()))
                 }
-                PdRequest::MakeKeyspace(message) => {
-                    let response = PlacementClient::new(channel).make_keyspace(marked(message)).await?;
-                    Ok(PdResponse::MakeKeyspace(response.into_inner()))
-                }
-                PdRequest::ShareSettings(message) => {
-                    let response = PlacementClient::new(channel).share_settings(marked(message)).await?;
-                    Ok(PdResponse::ShareSettings(response.into_inner()))
-                }
-                PdRequest::SetRule(message) => {
-                    let response = PlacementClient::new(channel).set_rule(marked(message)).await?;
-                    Ok(PdResponse::SetRule(response.into_inner()))
-                }
-                PdRequest::RemoveRule(message) => {
-                    let response = PlacementClient::new(channel).remove_rule(marked(message)).await?;
-                    Ok(PdResponse::RemoveRule(response.into_inner()))
-                }
-                PdRequest::JoinMember(message) => {
-                    let response = PlacementClient::new(channel).join_member(marked(message)).await?;
-                    Ok(PdResponse::JoinMember(response.into_inner()))
-                }
-                PdRequest::ClaimV1(message) => {
-                    let response = PlacementClient::new(channel).claim_v1(marked(message)).await?;
-                    Ok(PdResponse::ClaimV1(response.into_inner()))
-                }
-                PdRequest::ReportWaits(message) => {
-                    let response = PlacementClient::new(channel).report_waits(marked(message)).await?;
-                    Ok(PdResponse::ReportWaits(response.into_inner()))
-                }
-                PdRequest::ReportResolved(message) => {
-                    let response = PlacementClient::new(channel).report_resolved(marked(message)).await?;
-                    Ok(PdResponse::ReportResolved(response.into_inner()))
+                $(PdRequest::$own(message) => {
+                    let response = placement.$own_method(marked(message)).await?;
+                    Ok(PdResponse::$own(response.into_inner()))
+                })*
+                PdRequest::SaveJob(message) => {
+                    Ok(PdResponse::SaveJob(placement.save_job(marked(*message)).await?.into_inner()))
                 }
                 PdRequest::Tso(_) | PdRequest::RegionHeartbeat(_) | PdRequest::QueryRegion(_) => {
                     Err(Status::unavailable("not leader: streams are not forwarded"))
@@ -197,5 +174,17 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
         AdvanceGcSafePoint => advance_gc_safe_point,
         SetGcBarrier => set_gc_barrier,
         DeleteGcBarrier => delete_gc_barrier,
+    } {
+        MakeKeyspace => make_keyspace,
+        ShareSettings => share_settings,
+        SetRule => set_rule,
+        RemoveRule => remove_rule,
+        JoinMember => join_member,
+        ClaimV1 => claim_v1,
+        ReportWaits => report_waits,
+        ReportResolved => report_resolved,
+        GetMetadata => get_metadata,
+        GetJobs => get_jobs,
+        SetSchedule => set_schedule,
     })
 }

@@ -13,6 +13,7 @@
 //! | [`dispatch`] | validates and routes requests; start reading here |
 //! | [`txn`] | Percolator commands, their scheduler, deadlock reports and GC |
 //! | [`raftstore`] | Raft workers, peers, apply, lease reads, snapshots, split and merge |
+//! | [`bulk`] | the reads of backups and the writes of restores |
 //! | [`raw`], [`mvcc`] | the two data models, evaluated on engine snapshots |
 //! | [`health`] | corruption, disk space and disk stalls |
 //! | [`region`] | region state that threads share, and the key layout |
@@ -38,6 +39,7 @@
 // seldom moved.
 #![allow(clippy::result_large_err, clippy::large_enum_variant)]
 
+pub mod bulk;
 pub mod config;
 pub mod dispatch;
 pub mod health;

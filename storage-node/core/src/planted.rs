@@ -98,6 +98,14 @@ pub enum Planted {
     ReadBelowSafePoint,
     /// GC takes no latches.
     SweepWithoutLatch,
+    /// Apply accepts an ingest whose token is not that of the current fence.
+    IngestIgnoresFence,
+    /// Ingested expiry times do not keep the region clock running.
+    IngestStopsClock,
+    /// Clients can read a fenced region.
+    ReadsIgnoreFence,
+    /// Each page of an export reads a new engine snapshot.
+    ExportRereadsEngine,
     /// A sync is assumed to cover writes made while it was running.
     SyncCountsForLater,
     /// The completion of one sync is counted for all syncs in flight.

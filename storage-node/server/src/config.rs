@@ -6,8 +6,11 @@ use crate::labels;
 use crate::machine::Machine;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use yadkv_backup_storage::Destination;
+use yadkv_client::TlsFiles;
 use yadkv_engine::Statistics;
 use yadkv_settings::address;
 use yadkv_settings::cross_site::Guard;
@@ -22,6 +25,8 @@ pub struct Config {
     pub store: StoreSection,
     /// Raft and region settings.
     pub region: RegionSection,
+    /// The destinations and limits of backups and restores.
+    pub backup: BackupSection,
     /// TLS certificates. Without them, all traffic is plaintext.
     pub tls: TlsSection,
 }
@@ -167,6 +172,65 @@ pub struct RegionSection {
     pub tick: Duration,
 }
 
+/// The `backup.*` settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupSection {
+    /// The destinations that jobs may use, by name; default none. Give every store the same ones. Each
+    /// has a `url`, and optionally `endpoint`, `region`, `credentials_file`, `instance_credentials`,
+    /// `recipients` and `identity_file`.
+    pub destinations: BTreeMap<String, Destination>,
+    /// The bytes of keys and values per second that this store backs up, verifies or restores. Default
+    /// 100 MiB; at least 64 KiB. A large value takes CPU time and disk bandwidth from requests.
+    #[serde(with = "yadkv_settings::size")]
+    pub rate: ByteSize,
+    /// Key ranges that this store works on at once, each with a thread and about 48 MiB in addition to
+    /// `store.memory`. Defaults to a quarter of the CPU cores, at least 2 and at most 8; 1 to 64.
+    pub tasks: usize,
+}
+
+impl Default for BackupSection {
+    fn default() -> Self {
+        Self {
+            destinations: BTreeMap::new(),
+            rate: ByteSize::mib(100),
+            tasks: (Machine::detect().cores / 4).clamp(2, 8),
+        }
+    }
+}
+
+impl BackupSection {
+    fn validate(&self) -> Result<(), ConfigError> {
+        for (name, destination) in &self.destinations {
+            let is_absolute = destination
+                .directory()
+                .is_none_or(|path| path.is_absolute());
+            let problem = destination.validate().err().map(|error| error.to_string());
+            check(
+                problem.is_none() && is_absolute,
+                "backup.destinations",
+                format!(
+                    "{name} ({})",
+                    problem.as_deref().unwrap_or("its path is relative")
+                ),
+                "an absolute path or an S3 URL, with valid options",
+            )?;
+        }
+        check(
+            self.rate >= ByteSize::kib(64),
+            "backup.rate",
+            self.rate.to_string(),
+            "64KiB or more",
+        )?;
+        check(
+            (1..=64).contains(&self.tasks),
+            "backup.tasks",
+            self.tasks.to_string(),
+            "1 to 64",
+        )
+    }
+}
+
 impl Default for StoreSection {
     fn default() -> Self {
         Self::for_machine(Machine::detect())
@@ -239,6 +303,16 @@ impl Config {
         let hosts = [&store.addr, &store.advertise_addr, &store.status_addr];
         let hosts = hosts.into_iter().chain(&store.allowed_hosts);
         Guard::new(self.tls.is_on(), hosts, "store.allowed_hosts")
+    }
+
+    /// Returns the store's certificate for use as a client certificate.
+    pub fn client_tls(&self) -> Option<TlsFiles> {
+        let tls = &self.tls;
+        let given = !tls.ca.as_os_str().is_empty();
+        given.then(|| TlsFiles {
+            ca: tls.ca.clone(),
+            identity: Some((tls.cert.clone(), tls.key.clone())),
+        })
     }
 
     /// Returns `parts / 32` of `store.memory`.
@@ -342,6 +416,7 @@ impl Config {
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.core().validate()?;
         self.store.validate()?;
+        self.backup.validate()?;
         let missing = self.tls.missing();
         check(
             missing.is_none(),

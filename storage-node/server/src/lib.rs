@@ -10,6 +10,7 @@
 //! | [`transport`] | Raft messages and snapshots between stores |
 //! | [`pd`] | registration, heartbeats, operators, deadlock reports and GC |
 //! | [`lock_resolver`] | recovery of abandoned transactions |
+//! | [`backup`] | the tasks and coordinators of backups and restores |
 //! | [`status`], [`metrics`] | HTTP endpoints and Prometheus metrics |
 //!
 //! Every channel is bounded. A full one rejects requests with `ServerIsBusy` and drops Raft
@@ -17,6 +18,7 @@
 //! shutdown.
 
 pub mod addresses;
+pub mod backup;
 pub mod clock;
 pub mod config;
 pub mod corruption;

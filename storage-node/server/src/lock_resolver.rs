@@ -58,7 +58,7 @@ struct Clients {
 /// Spawns the resolver, which runs until all senders are dropped.
 pub(crate) fn start(config: &Config) -> Sender<UnresolvedLock> {
     let (sender, mut receiver) = mpsc::channel(QUEUE);
-    let (pd, tls) = (config.store.pd.clone(), tls_files(config));
+    let (pd, tls) = (config.store.pd.clone(), config.client_tls());
     let clients = Arc::new(Clients::default());
     let locks = stream::poll_fn(move |context| receiver.poll_recv(context));
     let resolving = locks.for_each_concurrent(CONCURRENCY, move |queued: UnresolvedLock| {
@@ -93,14 +93,4 @@ async fn resolve(
         .get_or_try_init(|| Client::connect(pd, options))
         .await?;
     client.transactions().settle(lock).await
-}
-
-/// Returns the store's certificate for use as a client certificate.
-fn tls_files(config: &Config) -> Option<TlsFiles> {
-    let tls = &config.tls;
-    let given = !tls.ca.as_os_str().is_empty();
-    given.then(|| TlsFiles {
-        ca: tls.ca.clone(),
-        identity: Some((tls.cert.clone(), tls.key.clone())),
-    })
 }

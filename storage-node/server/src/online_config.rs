@@ -20,6 +20,8 @@ pub type Settings = Arc<Live<Config>>;
 /// - `store.memory`: it is divided at startup, and not every cache and queue can be resized.
 /// - `store.workers`, `store.*_threads`, `store.inbox`: regions are sharded by worker count, and
 ///   threads and inboxes are created once.
+/// - `backup.destinations`: a request must not direct the store to another path or host.
+/// - `backup.tasks`: its threads are created once.
 /// - `store.batch_threads`: the scheduling policy is set once.
 /// - `region.entry_size`: followers drop larger entries, so all stores must raise it before any
 ///   leader uses it.
@@ -27,6 +29,7 @@ pub type Settings = Arc<Live<Config>>;
 /// - `store.allowed_hosts`, `store.open_pages`: a request must not widen the checks that admitted
 ///   it.
 pub static CHANGEABLE: &[Changeable<Config>] = changeable![
+    backup.rate,
     region.check_interval,
     region.heartbeat_interval,
     region.lag_entries,
@@ -127,6 +130,7 @@ mod tests {
         // These are read outside the core, except for the first, which is documented as obsolete.
         let watched = [
             "region.thrifty_from",
+            "backup.rate",
             "store.heartbeat_interval",
             "store.snapshot_rate",
             "store.snapshots",

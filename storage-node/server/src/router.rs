@@ -353,6 +353,7 @@ mod tests {
                 latest_expiry_ms: 0,
                 safe_point: 0,
                 garbage: 0,
+                fence: Default::default(),
             },
             written: Default::default(),
             expirations: Default::default(),

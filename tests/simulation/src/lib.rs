@@ -10,7 +10,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | Running seeds | [`run`], [`parallel`], [`shrink`], [`failure_report`] |
+//! | Running seeds | [`run`], [`backup`], [`parallel`], [`shrink`], [`failure_report`] |
 //! | The cluster and its faults | [`world`], [`nemesis`] |
 //! | Simulated processes | [`pd`], [`store`], [`workload`] |
 //! | Checkers | [`check`] |
@@ -23,6 +23,7 @@
 //! The model never duplicates RPCs, because they travel on connections. Monotonic clocks drift by
 //! at most 0.2 %. Wall clocks are off by at most 2.5 s on stores and 25 s on PD members.
 
+pub mod backup;
 pub mod calls;
 pub mod check;
 pub mod event;

@@ -61,6 +61,17 @@
 //! | `async-commit-decided-early` | The SDK decides by the secondaries before the primary's TTL expires. | a failed commit is visible |
 //! | `status-keeps-max-ts` | `CheckTxnStatus` does not raise `max_ts`. | a read misses a commit |
 //! | `wait-outlives-hibernation` | Lock waits expire only while their region is awake. | unanswered request |
+//! | `upload-unconfirmed` | A backup names a data file whose upload has failed. | a backup is not intact |
+//! | `manifest-overwritten` | A manifest is written without create-if-absent. | a backup is lost |
+//! | `pins-ignored` | Pruning deletes a backup that is being restored. | the restore fails |
+//! | `ingest-ignores-fence` | Apply accepts an ingest without the current token. | a later write is overwritten |
+//! | `ttl-extended` | A restore restarts the TTLs. | an expiry changes |
+//! | `ingest-stops-clock` | Ingested TTLs do not keep the region clock running. | a key never expires |
+//! | `timestamp-before-fence` | A restore takes its timestamp before it fences. | a snapshot changes |
+//! | `cluster-unchecked` | A backup writes to another cluster's repository. | two clusters share a repository |
+//! | `barrier-omitted` | A backup sets no GC barrier. | GC removes its snapshot |
+//! | `reads-ignore-fence` | Clients can read a fenced region. | a read sees a partial restore |
+//! | `export-rereads-engine` | Each page of a raw backup reads a new snapshot. | a region is inconsistent |
 //!
 //! The remaining transaction bugs are documented in the storage core's `planted` module.
 
@@ -155,10 +166,21 @@ pub enum Planted {
     RestsWithAllOnly,
     RestsCutOff,
     RestartUnnoticed,
+    UploadUnconfirmed,
+    ManifestOverwritten,
+    PinsIgnored,
+    IngestIgnoresFence,
+    TtlExtended,
+    IngestStopsClock,
+    TimestampBeforeFence,
+    ClusterUnchecked,
+    BarrierOmitted,
+    ReadsIgnoreFence,
+    ExportRereadsEngine,
 }
 
 impl Planted {
-    pub const ALL: [Self; 66] = [
+    pub const ALL: [Self; 77] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -225,6 +247,17 @@ impl Planted {
         Self::RestsWithAllOnly,
         Self::RestsCutOff,
         Self::RestartUnnoticed,
+        Self::UploadUnconfirmed,
+        Self::ManifestOverwritten,
+        Self::PinsIgnored,
+        Self::IngestIgnoresFence,
+        Self::TtlExtended,
+        Self::IngestStopsClock,
+        Self::TimestampBeforeFence,
+        Self::ClusterUnchecked,
+        Self::BarrierOmitted,
+        Self::ReadsIgnoreFence,
+        Self::ExportRereadsEngine,
     ];
 
     /// Returns the value for `--planted`.
@@ -296,6 +329,17 @@ impl Planted {
             Self::RestsWithAllOnly => "rests-with-all-only",
             Self::RestsCutOff => "rests-cut-off",
             Self::RestartUnnoticed => "restart-unnoticed",
+            Self::UploadUnconfirmed => "upload-unconfirmed",
+            Self::ManifestOverwritten => "manifest-overwritten",
+            Self::PinsIgnored => "pins-ignored",
+            Self::IngestIgnoresFence => "ingest-ignores-fence",
+            Self::TtlExtended => "ttl-extended",
+            Self::IngestStopsClock => "ingest-stops-clock",
+            Self::TimestampBeforeFence => "timestamp-before-fence",
+            Self::ClusterUnchecked => "cluster-unchecked",
+            Self::BarrierOmitted => "barrier-omitted",
+            Self::ReadsIgnoreFence => "reads-ignore-fence",
+            Self::ExportRereadsEngine => "export-rereads-engine",
         }
     }
 
@@ -308,6 +352,7 @@ impl Planted {
 mod switch {
     use super::Planted;
     use std::cell::Cell;
+    use yadkv_backup::planted::{self as backup, Planted as Backup};
     use yadkv_client::planted::{self as client, Planted as Client};
     use yadkv_consensus::planted::{self as consensus, Planted as Consensus};
     use yadkv_placement_core::planted::{self as placement, Planted as Placement};
@@ -328,7 +373,21 @@ mod switch {
             Some(Planted::RoundOvertakes) => Some(Consensus::RoundOvertakes),
             _ => None,
         });
+        backup::set(match bug {
+            Some(Planted::UploadUnconfirmed) => Some(Backup::UploadUnconfirmed),
+            Some(Planted::ManifestOverwritten) => Some(Backup::ManifestOverwritten),
+            Some(Planted::PinsIgnored) => Some(Backup::PinsIgnored),
+            Some(Planted::TtlExtended) => Some(Backup::TtlExtended),
+            Some(Planted::TimestampBeforeFence) => Some(Backup::TimestampBeforeFence),
+            Some(Planted::ClusterUnchecked) => Some(Backup::ClusterUnchecked),
+            Some(Planted::BarrierOmitted) => Some(Backup::BarrierOmitted),
+            _ => None,
+        });
         storage::set(match bug {
+            Some(Planted::IngestIgnoresFence) => Some(Storage::IngestIgnoresFence),
+            Some(Planted::IngestStopsClock) => Some(Storage::IngestStopsClock),
+            Some(Planted::ReadsIgnoreFence) => Some(Storage::ReadsIgnoreFence),
+            Some(Planted::ExportRereadsEngine) => Some(Storage::ExportRereadsEngine),
             Some(Planted::LeaseRenewedDuringSplit) => Some(Storage::LeaseRenewedDuringSplit),
             Some(Planted::EpochUncheckedAtApply) => Some(Storage::EpochUncheckedAtApply),
             Some(Planted::SplitNotSynced) => Some(Storage::SplitNotSynced),

@@ -5,13 +5,13 @@
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
-use yadkv_simulation::failure_report;
 use yadkv_simulation::fault::plan::Plan;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::{run, run_plan};
 use yadkv_simulation::seed::has_rules;
 use yadkv_simulation::seed::{PERIOD, REPLICA_READS, has_client_go, is_idle};
 use yadkv_simulation::shrink::{shrink, signature};
+use yadkv_simulation::{backup, failure_report};
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
@@ -556,4 +556,80 @@ fn finds_status_keeps_max_ts() {
 fn finds_wait_outlives_hibernation() {
     let seeds = (0..SEEDS_MAX).filter(|seed| is_idle(*seed));
     found_by(seeds, Planted::WaitOutlivesHibernation, &["unanswered"]);
+}
+
+/// As [`found`], but with the seeds of the backup simulation.
+fn found_by_backups(bug: Planted, symptom: &str) {
+    set(Some(bug));
+    let failed = (0..SEEDS_MAX).find_map(|seed| Some((seed, backup::run(seed).err()?)));
+    set(None);
+    let (seed, failure) = failed.unwrap_or_else(|| panic!("no seed finds {}", bug.name()));
+    println!("{} found by seed {seed}: {failure}", bug.name());
+    assert!(
+        failure.contains(symptom),
+        "found in an unexpected way: {failure}"
+    );
+    assert_eq!(
+        backup::run(seed).err(),
+        None,
+        "the seed fails without the bug as well"
+    );
+}
+
+#[test]
+fn backups_find_upload_unconfirmed() {
+    found_by_backups(Planted::UploadUnconfirmed, "is missing");
+}
+
+#[test]
+fn backups_find_manifest_overwritten() {
+    found_by_backups(Planted::ManifestOverwritten, "is not in the catalog");
+}
+
+#[test]
+fn backups_find_pins_ignored() {
+    found_by_backups(Planted::PinsIgnored, "the restore fails");
+}
+
+#[test]
+fn backups_find_ingest_ignores_fence() {
+    found_by_backups(Planted::IngestIgnoresFence, "overwrites a later write");
+}
+
+#[test]
+fn backups_find_ttl_extended() {
+    found_by_backups(Planted::TtlExtended, "expiry");
+}
+
+#[test]
+fn backups_find_ingest_stops_clock() {
+    found_by_backups(Planted::IngestStopsClock, "has not expired");
+}
+
+#[test]
+fn backups_find_timestamp_before_fence() {
+    found_by_backups(Planted::TimestampBeforeFence, "snapshot has changed");
+}
+
+#[test]
+fn backups_find_cluster_unchecked() {
+    found_by_backups(Planted::ClusterUnchecked, "another cluster");
+}
+
+#[test]
+fn backups_find_barrier_omitted() {
+    found_by_backups(Planted::BarrierOmitted, "too old");
+}
+
+#[test]
+fn backups_find_reads_ignore_fence() {
+    found_by_backups(Planted::ReadsIgnoreFence, "during the restore");
+}
+
+#[test]
+fn backups_find_export_rereads_engine() {
+    found_by_backups(
+        Planted::ExportRereadsEngine,
+        "never had these values together",
+    );
 }

@@ -16,6 +16,12 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         &["yadkv-engine", "yadkv-proto"],
     ),
     (
+        "backup/core",
+        "yadkv-backup",
+        &["yadkv-client", "yadkv-proto"],
+    ),
+    ("backup/storage", "yadkv-backup-storage", &["yadkv-backup"]),
+    (
         "storage-node/core",
         "yadkv-storage-core",
         &["yadkv-consensus", "yadkv-engine", "yadkv-proto"],
@@ -24,6 +30,8 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "storage-node/server",
         "yadkv-storage-node",
         &[
+            "yadkv-backup",
+            "yadkv-backup-storage",
             "yadkv-client",
             "yadkv-consensus",
             "yadkv-engine",
@@ -71,6 +79,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "tests/simulation",
         "yadkv-simulation",
         &[
+            "yadkv-backup",
             "yadkv-client",
             "yadkv-consensus",
             "yadkv-engine",
@@ -93,6 +102,8 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "cli",
         "yadkv",
         &[
+            "yadkv-backup",
+            "yadkv-backup-storage",
             "yadkv-benches",
             "yadkv-client",
             "yadkv-placement-driver",
@@ -108,6 +119,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "yadkv-tests",
         &[
             "yadkv",
+            "yadkv-backup",
             "yadkv-client",
             "yadkv-engine",
             "yadkv-metrics",

@@ -8,7 +8,7 @@
 //!
 //! The primary is resolved first and the other keys in the background, so that the next resolver finds the status at once.
 
-use super::{Caller, resolve_request};
+use super::{Caller, Resolution, resolve_request};
 use crate::error::Result;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::txn::{Shared, TransactionClient, without_effect};
@@ -183,5 +183,12 @@ impl TransactionClient {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
         let attempt = self.shared.try_resolve(&mut budget, &lock, Caller::Store);
         attempt.await.map(drop)
+    }
+
+    /// Waits until a lock's transaction has ended, and removes the lock.
+    pub(crate) async fn wait_for_lock(&self, lock: &LockInfo) -> Result<()> {
+        let mut budget = self.shared.router.budget(CALL, Effect::Read);
+        while self.shared.resolve_or_wait(&mut budget, lock, 0).await? != Resolution::Resolved {}
+        Ok(())
     }
 }

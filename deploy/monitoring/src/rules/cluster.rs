@@ -3,7 +3,7 @@
 
 use super::{Alert, Severity};
 
-pub const ALERTS: [Alert; 9] = [
+pub const ALERTS: [Alert; 11] = [
     Alert {
         name: "PdLeader",
         expr: "sum by (job) (yadkv_pd_leads) != 1",
@@ -51,6 +51,22 @@ pub const ALERTS: [Alert; 9] = [
         severity: Severity::Warning,
         summary: "The GC safe point is {{ $value | humanizeDuration }} old",
         description: "It should trail the present by gc.life, 10 minutes by default. A GC barrier or a leaderless region blocks it. Old MVCC versions fill the disks and slow down scans.",
+    },
+    Alert {
+        name: "BackupOverdue",
+        expr: "max by (job) (yadkv_pd_backup_overdue) > 0",
+        hold: "5m",
+        severity: Severity::Warning,
+        summary: "The newest backup is too old",
+        description: "A schedule has produced no backup for two intervals or, without schedules, the newest backup is more than two days old. A restore would lose everything that was written since.",
+    },
+    Alert {
+        name: "RangeFenced",
+        expr: "max by (job) (yadkv_pd_stalled_fences) > 0",
+        hold: "5m",
+        severity: Severity::Warning,
+        summary: "{{ $value }} stopped jobs still fence a key range",
+        description: "A restore, bulk import or migration has failed or was interrupted. Clients cannot use its key range until the job is resumed or cancelled.",
     },
     Alert {
         name: "PdClock",

@@ -17,6 +17,8 @@
 
 pub mod bootstrap;
 pub mod id_allocator;
+pub mod jobs;
+mod keyspaces;
 pub mod pending_regions;
 pub mod record;
 pub mod region_load;
@@ -24,6 +26,7 @@ pub mod region_map;
 pub mod reports;
 pub mod slow_store;
 
+use crate::cluster::jobs::{JobError, Jobs};
 use crate::cluster::record::{FORMAT, LoadError, Records};
 use crate::cluster::region_map::{RegionMap, RegionMapError};
 use crate::key_text;
@@ -31,10 +34,10 @@ use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeMap;
 use yadkv_engine::{Engine, WriteBatch};
+use yadkv_proto::backuppb::Job;
 use yadkv_proto::codec;
 use yadkv_proto::id::{ClusterId, Index, PeerId, RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::metapb::{NodeState, Region, Store, StoreState};
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{
@@ -72,6 +75,8 @@ pub enum CommandError {
     UnknownId(StoreId),
     #[error(transparent)]
     RegionMap(#[from] RegionMapError),
+    #[error(transparent)]
+    Job(#[from] JobError),
     /// Transactional clients decode every boundary and would fail on this one.
     #[error(
         "transactions cannot use the V1 key space: a region starts at the raw key {0}. Use API \
@@ -127,6 +132,7 @@ pub struct Cluster {
     leaders: BTreeMap<RegionId, LeaderHint>,
     keyspaces: BTreeMap<String, KeyspaceRecord>,
     rules: BTreeMap<String, Rule>,
+    jobs: Jobs,
 }
 
 fn min_entry_version(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
@@ -160,6 +166,8 @@ impl Cluster {
             leaders,
             keyspaces,
             rules,
+            jobs,
+            schedules,
         } = records;
         let missing = || LoadError::corrupt(record::META, record::CLUSTER_KEY, "no such record");
         let kept = regions.iter().filter(|record| record.kept_until_ms > 0);
@@ -191,6 +199,7 @@ impl Cluster {
                 .filter_map(|record| record.rule)
                 .map(|rule| (rule.name.clone(), rule))
                 .collect(),
+            jobs: Jobs::new(jobs, schedules),
         })
     }
 
@@ -335,6 +344,15 @@ impl Cluster {
         &self.rules
     }
 
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    /// Returns the time of the newest backup, in milliseconds since the Unix epoch, or 0.
+    pub fn last_backup_ms(&self) -> u64 {
+        self.meta.last_backup_ms
+    }
+
     /// Returns whether regions are split at all boundaries of a keyspace. Clients continue scans in
     /// the next region and must not see another keyspace's keys.
     pub fn has_own_regions(&self, keyspace: &KeyspaceRecord) -> bool {
@@ -418,6 +436,13 @@ impl Cluster {
                 let removed = self.rules.remove(&remove.name);
                 removed.map(drop).ok_or(CommandError::NoRule(remove.name))
             }
+            Operation::SaveJob(save) => self.save_job(*save.job.unwrap_or_default(), batch),
+            Operation::SetSchedule(set) => Ok(self
+                .jobs
+                .set_schedule(set.schedule.unwrap_or_default(), batch)?),
+            Operation::RemoveSchedule(remove) => {
+                Ok(self.jobs.remove_schedule(remove.name, batch)?)
+            }
             Operation::SetSettings(set) => self.set_settings(set.settings),
             Operation::MakeKeyspace(make) => self.make_keyspace(make, batch),
             Operation::SetKeyspaceState(set) => self.set_keyspace_state(&set, batch),
@@ -473,6 +498,13 @@ impl Cluster {
             record::encode(&record),
         );
         self.rules.insert(rule.name.clone(), rule);
+        Ok(())
+    }
+
+    fn save_job(&mut self, job: Job, batch: &mut WriteBatch) -> ApplyResult {
+        let taken_ms = job.backup_ms().unwrap_or(0);
+        self.jobs.save(job, batch)?;
+        self.meta.last_backup_ms = self.meta.last_backup_ms.max(taken_ms);
         Ok(())
     }
 
@@ -628,72 +660,6 @@ impl Cluster {
         };
         self.save_keyspace(keyspace, batch);
         Ok(())
-    }
-
-    fn save_keyspace(&mut self, keyspace: KeyspaceRecord, batch: &mut WriteBatch) {
-        let key = Bytes::copy_from_slice(&keyspace.id.to_be_bytes());
-        batch.put(record::KEYSPACE, key, record::encode(&keyspace));
-        self.keyspaces.insert(keyspace.name.clone(), keyspace);
-    }
-
-    fn make_keyspace(
-        &mut self,
-        make: placementpb::MakeKeyspace,
-        batch: &mut WriteBatch,
-    ) -> ApplyResult {
-        if self.keyspaces.contains_key(&make.name) {
-            return Err(CommandError::KeyspaceExists(make.name));
-        }
-        let last = self.keyspaces.values().map(|keyspace| keyspace.id).max();
-        let next = last.map_or(0, |last| last + 1);
-        // Clients decode all boundaries in their keyspace, so skip ids whose range is split at a
-        // raw V1 key.
-        let is_free = |id: &u16| {
-            let parts = [b'r', b'x'].map(|mode| codec::keyspace(mode, *id));
-            let starts = self.regions.iter().map(|region| &region.start_key);
-            let mut inside = starts.filter(|key| parts.iter().any(|part| part.contains(key)));
-            inside.all(|key| codec::is_encoded(key))
-        };
-        let mut free = (next..=u32::from(u16::MAX)).filter_map(|id| u16::try_from(id).ok());
-        let id = free.find(is_free).ok_or(CommandError::TooManyKeyspaces)?;
-        let keyspace = KeyspaceRecord {
-            format: FORMAT,
-            id: id.into(),
-            name: make.name,
-            created_ms: make.now_ms,
-            ..KeyspaceRecord::default()
-        };
-        self.save_keyspace(keyspace, batch);
-        Ok(())
-    }
-
-    fn set_keyspace_state(
-        &mut self,
-        set: &placementpb::SetKeyspaceState,
-        batch: &mut WriteBatch,
-    ) -> ApplyResult {
-        let mut all = self.keyspaces.values();
-        let known = all.find(|keyspace| keyspace.id == set.id);
-        let mut keyspace = known.cloned().ok_or(CommandError::NoKeyspace(set.id))?;
-        use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
-        let (from, to) = (keyspace.state(), set.state());
-        match (from, to) {
-            (from, to) if from == to => return Ok(()),
-            // Clients that name no keyspace use this one, so it stays enabled.
-            _ if keyspace.id == 0 => {}
-            (Enabled, Disabled) | (Disabled, Enabled | Archived) | (Archived, Tombstone) => {
-                keyspace.set_state(to);
-                keyspace.changed_ms = set.now_ms;
-                self.save_keyspace(keyspace, batch);
-                return Ok(());
-            }
-            _ => {}
-        }
-        Err(CommandError::KeyspaceState {
-            name: keyspace.name,
-            from: from.as_str_name(),
-            to: to.as_str_name(),
-        })
     }
 
     fn replace(

@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | `meta` | `cluster` | `placementpb.ClusterRecord`: id, bounds, safe point, applied index |
 //! | `meta` | `rule/` and the rule's name | `placementpb.RuleRecord` |
+//! | `meta` | `job/` and the job's id, 8 bytes big-endian | `placementpb.JobRecord` |
+//! | `meta` | `schedule/` and the schedule's name | `placementpb.ScheduleRecord` |
 //! | `meta` | `arrived` | `placementpb.ArrivedRecord`: marks a snapshot whose log reset may be pending |
 //! | `store` | store id, 8 bytes big-endian | `placementpb.StoreRecord` |
 //! | `region` | region id, 8 bytes big-endian | `placementpb.RegionRecord` |
@@ -19,8 +21,8 @@ use prost::Message;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Engine, Family};
 use yadkv_proto::placementpb::{
-    ArrivedRecord, ClusterRecord, Entry, KeyspaceRecord, LeaderRecord, RegionRecord, RuleRecord,
-    StoreRecord,
+    ArrivedRecord, ClusterRecord, Entry, JobRecord, KeyspaceRecord, LeaderRecord, RegionRecord,
+    RuleRecord, ScheduleRecord, StoreRecord,
 };
 
 /// The column families of the state engine, in order.
@@ -40,6 +42,8 @@ pub(crate) const ALL: [Family; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
 
 pub(crate) const CLUSTER_KEY: &[u8] = b"cluster";
 const RULE_PREFIX: &str = "rule/";
+const JOB_PREFIX: &[u8] = b"job/";
+const SCHEDULE_PREFIX: &str = "schedule/";
 /// The key of the marker that exists while a snapshot is being installed.
 pub(crate) const SNAPSHOT_MARKER_KEY: &[u8] = b"arrived";
 /// The format version of all records and log entries.
@@ -97,6 +101,8 @@ versioned!(
     LeaderRecord,
     KeyspaceRecord,
     RuleRecord,
+    JobRecord,
+    ScheduleRecord,
     Entry
 );
 
@@ -130,6 +136,14 @@ pub(crate) fn rule_key(name: &str) -> Bytes {
     format!("{RULE_PREFIX}{name}").into()
 }
 
+pub(crate) fn job_key(id: u64) -> Bytes {
+    [JOB_PREFIX, &id.to_be_bytes()].concat().into()
+}
+
+pub(crate) fn schedule_key(name: &str) -> Bytes {
+    format!("{SCHEDULE_PREFIX}{name}").into()
+}
+
 /// The replicated state as decoded records.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
@@ -139,6 +153,8 @@ pub(crate) struct Records {
     pub(crate) leaders: Vec<LeaderRecord>,
     pub(crate) keyspaces: Vec<KeyspaceRecord>,
     pub(crate) rules: Vec<RuleRecord>,
+    pub(crate) jobs: Vec<JobRecord>,
+    pub(crate) schedules: Vec<ScheduleRecord>,
 }
 
 impl Records {
@@ -171,6 +187,10 @@ impl Records {
             META if key == CLUSTER_KEY => self.cluster = Some(decode(family, key, value)?),
             META if key.starts_with(RULE_PREFIX.as_bytes()) => {
                 self.rules.push(decode(family, key, value)?);
+            }
+            META if key.starts_with(JOB_PREFIX) => self.jobs.push(decode(family, key, value)?),
+            META if key.starts_with(SCHEDULE_PREFIX.as_bytes()) => {
+                self.schedules.push(decode(family, key, value)?);
             }
             STORE => self.stores.push(decode(family, key, value)?),
             REGION => self.regions.push(decode(family, key, value)?),

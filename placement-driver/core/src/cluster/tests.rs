@@ -6,6 +6,7 @@ use super::*;
 use yadkv_engine::Durability;
 use yadkv_engine::LogEngine;
 use yadkv_engine::memory::Memory;
+use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::placementpb::{
     Bootstrap, FormCluster, MakeKeyspace, NoteLeaders, PutStore, RaiseGcSafePoint, RaiseIdBound,

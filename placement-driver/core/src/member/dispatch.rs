@@ -12,7 +12,7 @@ use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
 use crate::service::gc::barriers;
 use crate::service::query::{members, request_cluster_id, unsupported};
 use crate::service::split::{report, scatter};
-use crate::service::{gc, ids, keyspaces, rules, settings, stores, v1_owner};
+use crate::service::{gc, ids, jobs, keyspaces, rules, settings, stores, v1_owner};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::time::Moment;
@@ -94,6 +94,8 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         Pd::ShareSettings(request) => settings::share(ctx, request.settings, reply),
         Pd::SetRule(request) => rules::set(ctx, request, reply),
         Pd::RemoveRule(request) => rules::remove(ctx, request.name, reply),
+        Pd::SaveJob(request) => jobs::save(ctx, request.job.unwrap_or_default().into(), reply),
+        Pd::SetSchedule(request) => jobs::set_schedule(ctx, request, reply),
         Pd::JoinMember(request) => {
             let (members, ctx) = &mut leader.members();
             members.join(ctx, request, reply);

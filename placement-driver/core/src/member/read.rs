@@ -8,8 +8,9 @@ use crate::schedule::View;
 use crate::service::call::{Call, ReadResponse};
 use crate::service::context::Context;
 use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
-use crate::service::query::{self};
+use crate::service::query::{self, backups};
 use yadkv_consensus::{ReadReady, ReadToken};
+use yadkv_proto::api::{PdRequest, PdResponse};
 
 const NOT_A_READ: RequestError =
     RequestError::Unavailable("the leader cannot serve this request as a read");
@@ -37,6 +38,13 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
     let (services, ctx) = &leader.services();
     let scheduler = &services.scheduler;
     Some(match call {
+        Call::Pd(PdRequest::GetMetadata(_), _) => {
+            let mut response = backups::metadata(&ctx.query());
+            if let Some(size) = scheduler.smallest_split_size() {
+                (response.split_bytes, response.split_keys) = (size.bytes, size.keys);
+            }
+            ReadResponse::Pd(Box::new(PdResponse::GetMetadata(response)))
+        }
         Call::Pd(request, _) => ReadResponse::Pd(Box::new(query::read(&ctx.query(), request)?)),
         Call::Admin(..) => return None,
         Call::Explain(id, _) => ReadResponse::Explanation(Box::new(scheduler.explain(ctx, *id))),
@@ -62,6 +70,7 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
     let (rules, operators) = (ctx.cluster.rules().values(), scheduler.operators());
     Overview {
         gc: services.gc.overview(ctx),
+        backup: backups::overview(&ctx.query()),
         cluster_id: ctx.cluster.id().unwrap_or_default(),
         leader: ctx.config.member,
         members: ctx.config.members.clone(),

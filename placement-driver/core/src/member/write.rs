@@ -7,7 +7,7 @@ use crate::replica::group::AppliedEntry;
 use crate::service::admin::membership;
 use crate::service::completion::Completion;
 use crate::service::gc::barriers;
-use crate::service::{gc, keyspaces, settings, stores, v1_owner};
+use crate::service::{gc, jobs, keyspaces, settings, stores, v1_owner};
 
 /// Proposes everything queued. If Raft drops a command, its service reverts its in-flight state.
 pub(super) fn propose(leader: &mut Leader<'_>) {
@@ -75,6 +75,8 @@ fn complete(leader: &mut Leader<'_>, completion: Completion, result: ApplyResult
             let (_, ctx) = &leader.members();
             membership::respond_to_join(ctx, id, reply);
         }
+        Completion::Job(id, reply) => jobs::on_saved(ctx, id, reply, result),
+        Completion::Schedule(reply) => jobs::on_schedule_set(ctx, reply, result),
         Completion::ClaimV1(reply) => v1_owner::respond(ctx, reply, result),
         Completion::Barrier(reply) => barriers::respond(ctx, reply, result),
         Completion::Keyspace(reply) => keyspaces::on_applied(ctx, splits, scheduler, reply, result),

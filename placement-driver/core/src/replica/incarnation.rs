@@ -249,10 +249,9 @@ impl Incarnations {
         contact.map_or(Duration::MAX, |peer| now.moment.since(peer.at))
     }
 
-    /// Returns whether no member is known to lack support for this release's commands.
-    pub(super) fn no_member_outdated(&self) -> bool {
-        let mut contact = self.contacts.values();
-        contact.all(|peer| peer.commands >= release::COMMANDS)
+    /// Returns whether no member is known to lack support for this command level.
+    pub(super) fn no_member_below(&self, level: u32) -> bool {
+        self.contacts.values().all(|peer| peer.commands >= level)
     }
 
     /// Returns whether a member is caught up and responsive. Both matter, because a dead member

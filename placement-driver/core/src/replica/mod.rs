@@ -40,6 +40,10 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{Envelope, Greeting, StateMessage};
 
+/// The command level of all features before jobs (`release::COMMANDS` in `proto`). They must stay
+/// available during a rolling upgrade from a release that has them.
+const BASE_LEVEL: u32 = 6;
+
 pub(crate) struct Replica {
     group: Group,
     clock: ClusterClock,
@@ -358,14 +362,19 @@ impl Replica {
         self.incarnations.all_contacted(&self.group)
     }
 
-    /// Returns whether no member is known to run a release without this release's commands.
+    /// Returns whether no member is known to lack the commands of [`BASE_LEVEL`].
     pub(crate) fn no_member_outdated(&self) -> bool {
-        self.incarnations.no_member_outdated()
+        self.incarnations.no_member_below(BASE_LEVEL)
     }
 
-    /// Returns whether every member has announced support for this release's commands.
+    /// Returns whether every member has announced support for the commands of [`BASE_LEVEL`].
     pub(crate) fn all_members_upgraded(&self) -> bool {
-        self.all_contacted() && self.no_member_outdated()
+        self.all_members_support(BASE_LEVEL)
+    }
+
+    /// Returns whether every member has announced support for a command level.
+    pub(crate) fn all_members_support(&self, level: u32) -> bool {
+        self.all_contacted() && self.incarnations.no_member_below(level)
     }
 
     /// Returns whether every member has an admitted incarnation, and thus a release that supports

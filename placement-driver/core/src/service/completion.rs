@@ -21,6 +21,9 @@ pub(crate) enum Completion {
     Settings(Reply),
     /// A placement rule change, with the response to send on success.
     Rule(Reply, Box<PdResponse>),
+    /// A save of the job with this id.
+    Job(u64, Reply),
+    Schedule(Reply),
     /// An empty decommissioned store becomes a tombstone.
     Tombstone,
     /// The admission of an incarnation, either automatic or by an admin command.
@@ -43,6 +46,8 @@ impl Callback for Completion {
             | Self::GcSafePoint(_, reply)
             | Self::Settings(reply)
             | Self::Rule(reply, _)
+            | Self::Job(_, reply)
+            | Self::Schedule(reply)
             | Self::Join(reply, _)
             | Self::ClaimV1(reply) => {
                 reply(Err(error));

@@ -17,6 +17,7 @@ pub(crate) mod context;
 pub mod deadlock;
 pub(crate) mod gc;
 pub(crate) mod ids;
+pub(crate) mod jobs;
 pub(crate) mod keyspaces;
 pub(crate) mod parked;
 pub mod query;

@@ -67,12 +67,14 @@ macro_rules! handbook {
 }
 
 /// The runbooks by name.
-const RUNBOOKS: [(&str, &str); 10] = handbook![
+const RUNBOOKS: [(&str, &str); 12] = handbook![
+    "backup-overdue",
     "damage",
     "disk-fills-up",
     "disk-hangs",
     "old-states-kept",
     "pd-leader",
+    "range-fenced",
     "regions-stuck",
     "regions-without-leader",
     "slow-disk",

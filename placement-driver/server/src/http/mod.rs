@@ -29,6 +29,7 @@
 //! | `/metrics` | Prometheus metrics |
 
 mod admin;
+mod backup;
 mod balance;
 mod cells;
 mod compat;
@@ -140,6 +141,7 @@ pub fn routes(http: Http) -> Router {
         .route("/pd/api/v1/version", get(compat::version))
         .route("/pd/api/v1/v1-owner", get(compat::v1_owner))
         .route("/pd/api/v1/gc", get(gc::show))
+        .route("/pd/api/v1/backup", get(backup::show))
         .route("/pd/api/v1/cluster", get(compat::cluster))
         .route("/pd/api/v1/leader", get(compat::leader))
         .route(

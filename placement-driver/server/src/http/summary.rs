@@ -8,12 +8,13 @@
 //!  even: {leaders, data, load},                    0.04: stores are 4 % from their shares
 //!  operators, operator_count,                      running; at most OPERATORS_MAX are listed
 //!  gc,                                             as in /pd/api/v1/gc
+//!  backup,                                         as in /pd/api/v1/backup
 //!  waits: [{transaction, waits_for, key, milliseconds}],
 //!  deadlocks: [{seconds_ago, transactions, keys}]}
 //! ```
 
 use super::stores::show_store;
-use super::{Http, KeyFormat, admin, gc, show_member};
+use super::{Http, KeyFormat, admin, backup, gc, show_member};
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
@@ -78,6 +79,7 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
         "operator_count": running.clone().count(),
         "operators": running.take(OPERATORS_MAX).map(admin::show).collect::<Vec<_>>(),
         "gc": gc::to_json(overview, keys),
+        "backup": backup::to_json(overview),
         "waits": waits.collect::<Vec<_>>(),
         "deadlocks": deadlocks.collect::<Vec<_>>(),
     })
@@ -141,6 +143,15 @@ fn problems(overview: &Overview) -> Vec<Value> {
             format!("the GC safe point is {age} minutes old"),
             "old-states-kept",
         );
+    }
+    for id in &overview.backup.stalled {
+        report(
+            format!("job {id} has left a key range fenced"),
+            "range-fenced",
+        );
+    }
+    if overview.backup.is_overdue {
+        report("a backup is overdue".into(), "backup-overdue");
     }
     problems
 }

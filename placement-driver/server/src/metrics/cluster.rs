@@ -1,6 +1,7 @@
 //! Metrics of stores, regions and operators, which only the leader exports. Each scrape visits all
 //! regions.
 
+use super::backup::Backup;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ pub struct Cluster {
     stuck: IntGauge,
     safe_point_age: IntGauge,
     garbage: IntGauge,
+    backup: Backup,
     running: IntGaugeVec,
     ended: IntCounterVec,
     /// The operator counts that have already been exported.
@@ -101,12 +103,14 @@ impl Cluster {
                 ),
                 "status",
             )?,
+            backup: Backup::new(meters)?,
             counted: Arc::default(),
         })
     }
 
     /// Updates the metrics, or clears them if this member is not the leader.
     pub fn update(&self, overview: Option<&Overview>) {
+        self.backup.update(overview);
         let Some(overview) = overview else {
             for gauges in [
                 &self.stores,

@@ -3,6 +3,7 @@
 //! Names start with `yadkv_pd_` and end in their unit, and times are in seconds. Label values here
 //! come from closed sets.
 
+mod backup;
 mod clock;
 pub mod cluster;
 

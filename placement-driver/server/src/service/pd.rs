@@ -16,10 +16,12 @@ use yadkv_proto::pdpb::pd_server::Pd;
 use yadkv_proto::pdpb::*;
 use yadkv_proto::yadkvpb::placement_server::Placement;
 use yadkv_proto::yadkvpb::{
-    ClaimV1Request, ClaimV1Response, JoinMemberRequest, JoinMemberResponse, MakeKeyspaceRequest,
+    ClaimV1Request, ClaimV1Response, GetJobsRequest, GetJobsResponse, GetMetadataRequest,
+    GetMetadataResponse, JoinMemberRequest, JoinMemberResponse, MakeKeyspaceRequest,
     MakeKeyspaceResponse, RemoveRuleRequest, RemoveRuleResponse, ReportResolvedRequest,
-    ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse, SetRuleRequest,
-    SetRuleResponse, ShareSettingsRequest, ShareSettingsResponse,
+    ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse, SaveJobRequest,
+    SaveJobResponse, SetRuleRequest, SetRuleResponse, SetScheduleRequest, SetScheduleResponse,
+    ShareSettingsRequest, ShareSettingsResponse,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -331,6 +333,28 @@ impl Placement for Service {
         &self,
         request: Request<MakeKeyspaceRequest>,
     ) -> RpcResult<MakeKeyspaceResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn get_metadata(
+        &self,
+        request: Request<GetMetadataRequest>,
+    ) -> RpcResult<GetMetadataResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn get_jobs(&self, request: Request<GetJobsRequest>) -> RpcResult<GetJobsResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn save_job(&self, request: Request<SaveJobRequest>) -> RpcResult<SaveJobResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn set_schedule(
+        &self,
+        request: Request<SetScheduleRequest>,
+    ) -> RpcResult<SetScheduleResponse> {
         self.dispatcher.unary(request).await
     }
 

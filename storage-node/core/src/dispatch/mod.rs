@@ -10,6 +10,7 @@
 mod options;
 pub mod v1_owner;
 
+use crate::bulk::ingest;
 use crate::config::Config;
 use crate::raftstore::message::Input;
 
@@ -31,6 +32,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::backuppb::{TaskFailure, TaskResponse};
 use yadkv_proto::codec;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId, Term};
@@ -41,8 +43,8 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
-use yadkv_proto::yadkvpb::DestroyRange;
 use yadkv_proto::yadkvpb::command::Operation;
+use yadkv_proto::yadkvpb::{DestroyRange, FenceRequest, FenceResponse};
 
 /// Lowest slow score: healthy.
 const SLOW_SCORE_HEALTHY: i32 = 1;
@@ -70,6 +72,8 @@ pub struct Dispatcher {
 
 /// The log entry level that introduced transactions.
 const TXN_ENTRY_LEVEL: u32 = 2;
+/// The log entry level that introduced fences and ingestion.
+const FENCE_ENTRY_LEVEL: u32 = 3;
 
 // ANCHOR: next
 /// The next step for the caller of [`Dispatcher::submit`].
@@ -163,6 +167,14 @@ impl Dispatcher {
                 let task = CheckTask { context, responder };
                 return Next::Send(region, Input::CheckConsistency(task));
             }
+            StoreRequest::Fence(_) | StoreRequest::Ingest(_)
+                if self.entry_level.load(Ordering::Relaxed) < FENCE_ENTRY_LEVEL =>
+            {
+                let reason = "restores are unavailable until every store runs this release";
+                responder.reject(region_error::busy(reason));
+                return Next::Done;
+            }
+            StoreRequest::Fence(fence) => return self.submit_fence(fence, responder, now.moment),
             request if kind.is_txn_command() => {
                 return self.submit_txn_command(request, responder, now);
             }
@@ -231,7 +243,11 @@ impl Dispatcher {
     fn submit_read(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
         let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
-        let decided = policy(self.registry.get(region), self.store, context);
+        let decided = policy(
+            self.registry.get(region),
+            self.store,
+            (responder.kind(), context),
+        );
         let task = ReadTask {
             request,
             responder,
@@ -268,7 +284,11 @@ impl Dispatcher {
         now: Now,
     ) -> Next {
         let kind = responder.kind();
-        let operation = match write::operation(request, &context) {
+        let operation = match request {
+            StoreRequest::Ingest(rows) => ingest::ingest(rows, &context).map(Some),
+            request => write::operation(request, &context),
+        };
+        let operation = match operation {
             Ok(Some(operation)) => operation,
             Ok(None) => {
                 responder.done(Outcome::Done);
@@ -310,6 +330,41 @@ impl Dispatcher {
                 token: None,
             }),
         )
+    }
+
+    /// Routes a change of the fence. A full disk does not prevent it, so that a failed restore can be
+    /// cancelled.
+    fn submit_fence(
+        &self,
+        mut request: FenceRequest,
+        responder: Responder,
+        arrived: Moment,
+    ) -> Next {
+        let context = request.context.take().unwrap_or_default();
+        let Some(view) = self.registry.get(RegionId(context.region_id)) else {
+            responder.reject(region_error::region_not_found(context.region_id));
+            return Next::Done;
+        };
+        let operation = match ingest::fence(request) {
+            Ok(operation) => operation,
+            Err(invalid) => {
+                responder.invalid(invalid.to_string());
+                return Next::Done;
+            }
+        };
+        // As with a range deletion, no transactional command that was evaluated before this entry
+        // may follow it in the log.
+        let response = StoreResponse::Fence(FenceResponse::default());
+        let prepared = PreparedResponse::new(response, view.clone().begin_range_deletion());
+        let task = WriteTask {
+            context,
+            bytes: write::bytes(&operation),
+            operation,
+            responder: responder.prepare(prepared),
+            arrived,
+            token: None,
+        };
+        Next::Send(view.id(), Input::Write(task))
     }
 
     fn submit_txn_command(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
@@ -396,6 +451,12 @@ impl Dispatcher {
                     ..Default::default()
                 })
             }
+            // The server runs these tasks itself.
+            StoreRequest::RunTask(_) => StoreResponse::RunTask(TaskResponse {
+                failure: TaskFailure::Refused.into(),
+                error: "this store has no backup destinations".into(),
+                ..Default::default()
+            }),
             StoreRequest::GetHealthFeedback(_) => {
                 StoreResponse::GetHealthFeedback(GetHealthFeedbackResponse {
                     region_error: None,

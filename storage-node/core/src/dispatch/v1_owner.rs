@@ -106,7 +106,9 @@ fn claim(kind: Kind, request: &StoreRequest, context: &Context) -> Option<(V1Own
             let has_raw_key = split.is_raw_kv && split.split_keys.iter().any(is_raw);
             has_raw_key.then_some((V1Owner::Raw, true))
         }
-        (Kind::CheckRegion | Kind::Sweep, _) => None,
+        (_, StoreRequest::Ingest(ingest)) if ingest.txn => Some((V1Owner::Transactions, true)),
+        (_, StoreRequest::Export(export)) if export.txn => Some((V1Owner::Transactions, false)),
+        (Kind::CheckRegion | Kind::Sweep | Kind::Fence, _) => None,
         // Lock cleanup and debug reads cover all key spaces.
         (
             Kind::KvScanLock | Kind::KvResolveLock | Kind::MvccGetByKey | Kind::MvccGetByStartTs,

@@ -36,7 +36,7 @@ pub(crate) fn corrupt(key: &[u8], error: &RecordError) -> Error {
 }
 
 /// Decodes a stored key into the form in which clients send it.
-pub(super) fn client_key(key: &[u8]) -> Result<Bytes, Error> {
+pub(crate) fn client_key(key: &[u8]) -> Result<Bytes, Error> {
     codec::decode(key).map_err(|_| corrupt(key, &format::malformed("key", "not memcomparable")))
 }
 

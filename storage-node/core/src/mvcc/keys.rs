@@ -52,6 +52,17 @@ pub fn stored(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> 
     }
 }
 
+/// The stored form of a key that is written. Rejects a V1 key inside an API V2 keyspace.
+pub fn writable(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> {
+    let stored = stored(context, key)?;
+    match is_v1(context) && is_in_keyspace(&stored) {
+        true => Err(Invalid(
+            "the key has the prefix of an API V2 keyspace; use API V2".into(),
+        )),
+        false => Ok(stored),
+    }
+}
+
 /// The stored form of a range `[start, end)`; empty bounds are open.
 pub fn stored_range(start: &Bytes, end: &Bytes) -> KeyRange {
     let bound = |bound: &Bytes| match bound.is_empty() {

@@ -10,13 +10,18 @@
 //! If the time were read before the engine, the leader could be deposed in between and return stale
 //! data. If step 3 fails, the result is discarded and the read goes to the worker, which emits a
 //! [`ConfirmedRead`] once the read index is applied.
+//!
+//! A fenced region serves only confirmed reads, so that a lagging replica never reports a fence that
+//! has been lifted. Exports always use ReadIndex.
 
 use super::read_load;
+use crate::bulk::export;
 use crate::mvcc::{reader, unresolved};
 use crate::planted::{self, Planted};
 use crate::raw::read;
 use crate::region::concurrency_manager::MemoryLocks;
 use crate::region::delegate::ReadDelegate;
+use crate::region::fence::{self, Fence, data_kind};
 use crate::region::view::{RegionView, check_store};
 use crate::request::describe;
 use crate::request::read_result::ReadError;
@@ -35,6 +40,7 @@ pub struct LeaseRead {
     view: Arc<RegionView>,
     delegate: Arc<ReadDelegate>,
     clock_ms: u64,
+    fence: Fence,
 }
 
 impl LeaseRead {
@@ -44,6 +50,7 @@ impl LeaseRead {
         let delegate = view.delegate()?;
         let clock_ms = view.clock_ms();
         Some(Self {
+            fence: view.fence(),
             view,
             delegate,
             clock_ms,
@@ -106,7 +113,8 @@ impl LeaseRead {
             .view
             .delegate()
             .is_some_and(|delegate| Arc::ptr_eq(&delegate, &self.delegate));
-        same && self.delegate.covers(now) && !self.view.is_closed()
+        let is_open = !self.view.is_closed() && self.view.fence() == self.fence;
+        same && self.delegate.covers(now) && is_open
     }
     // ANCHOR_END: confirm
 }
@@ -133,9 +141,22 @@ impl ConfirmedRead {
     /// A deposed leader may apply an entry that its successor has committed but not yet applied. A
     /// later lease read on the successor would then miss a write that this read returned. The same
     /// holds for a range that has been split off.
-    pub fn serve(self, engine: &dyn Engine) {
-        let clock_ms = self.view.clock_ms();
-        let response = evaluate(engine, &self.view, clock_ms, &self.responder, &self.request);
+    pub fn serve(self, engine: &Arc<dyn Engine>) {
+        let (clock_ms, fence) = (self.view.clock_ms(), self.view.fence());
+        if !self.passes(fence) {
+            return self.responder.reject(region_error::fenced(self.view.id()));
+        }
+        let response = match &self.request {
+            StoreRequest::Export(export) => export::page(engine, &self.view, clock_ms, export)
+                .map_or_else(
+                    |error| error_response(Kind::Export, error),
+                    StoreResponse::Export,
+                ),
+            request => evaluate(&**engine, &self.view, clock_ms, &self.responder, request),
+        };
+        if self.view.fence() != fence {
+            return self.responder.reject(region_error::fenced(self.view.id()));
+        }
         if self.view.is_closed() {
             let rejected = region_error::region_not_found(self.view.id().0);
             return self.responder.reject(rejected);
@@ -149,6 +170,20 @@ impl ConfirmedRead {
             return self.responder.reject(rejected);
         }
         self.responder.respond(response);
+    }
+
+    /// Returns whether the fence lets this read through.
+    fn passes(&self, fence: Fence) -> bool {
+        let Some((kind, context)) = describe(&self.request) else {
+            return true;
+        };
+        match &self.request {
+            StoreRequest::Export(export) if export.token != 0 => {
+                fence.admits(export.token, data_kind(export.txn, context))
+            }
+            _ if planted::is(Planted::ReadsIgnoreFence) => true,
+            _ => !fence::needed_by(kind, context).is_some_and(|data| fence.covers(data)),
+        }
     }
 }
 
@@ -246,7 +281,7 @@ pub enum ReadPolicy {
 pub fn policy(
     view: Option<Arc<RegionView>>,
     store: StoreId,
-    context: &Context,
+    (kind, context): (Kind, &Context),
 ) -> Result<ReadPolicy, yadkv_proto::errorpb::Error> {
     check_store(store, context)?;
     let view = view.ok_or_else(|| region_error::region_not_found(context.region_id))?;
@@ -256,11 +291,12 @@ pub fn policy(
             view.peer().id,
         ));
     }
-    if context.replica_read || view.check(store, context).is_err() {
+    if context.replica_read || kind == Kind::Export || view.check(store, context).is_err() {
         // The worker checks leadership before the epoch, as clients expect.
         return Ok(ReadPolicy::ReadIndex);
     }
-    Ok(LeaseRead::begin(view).map_or(ReadPolicy::ReadIndex, ReadPolicy::Lease))
+    let lease = LeaseRead::begin(view).filter(|lease| !lease.fence.is_raised());
+    Ok(lease.map_or(ReadPolicy::ReadIndex, ReadPolicy::Lease))
 }
 
 #[cfg(test)]
@@ -285,7 +321,8 @@ mod tests {
                 Box::new(move |response| *fill.lock().unwrap() = Some(response)),
             ),
         };
-        read.serve(&Memory::new(crate::region::layout::FAMILIES.len()));
+        let engine: Arc<dyn Engine> = Arc::new(Memory::new(crate::region::layout::FAMILIES.len()));
+        read.serve(&engine);
         slot.lock().unwrap().take().unwrap()
     }
 

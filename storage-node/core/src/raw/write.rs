@@ -130,10 +130,12 @@ fn checked_ttl(ttl_s: u64) -> Result<u64, Invalid> {
 
 /// The point keys of an operation, in stored form: each must lie inside the region.
 pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
-    let (mutations, rows, key): (&[Mutation], &[TransactRow], Option<&Bytes>) = match operation {
-        Operation::Write(write) => (&write.mutations, &[], None),
-        Operation::CompareAndSwap(cas) => (&[], &[], Some(&cas.key)),
-        Operation::Transact(transact) => (&[], &transact.rows, None),
+    let (mut mutations, mut rows, mut ingested, mut key) = (&[][..], &[][..], &[][..], None);
+    match operation {
+        Operation::Write(write) => mutations = &write.mutations,
+        Operation::CompareAndSwap(cas) => key = Some(&cas.key),
+        Operation::Transact(transact) => rows = &transact.rows,
+        Operation::Ingest(ingest) => ingested = &ingest.rows,
         Operation::DeleteRange(_)
         | Operation::Split(_)
         | Operation::ChangePeers(_)
@@ -142,10 +144,12 @@ pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
         | Operation::RollbackMerge(_)
         | Operation::TruncateLog(_)
         | Operation::DestroyRange(_)
-        | Operation::Check(_) => (&[], &[], None),
-    };
+        | Operation::Fence(_)
+        | Operation::Check(_) => {}
+    }
     let keys = mutations.iter().map(|mutation| &mutation.key);
-    keys.chain(rows.iter().map(|row| &row.key)).chain(key)
+    let keys = keys.chain(rows.iter().map(|row| &row.key));
+    keys.chain(ingested.iter().map(|row| &row.key)).chain(key)
 }
 
 /// Returns the approximate encoded size of an operation.
@@ -171,6 +175,8 @@ pub fn bytes(operation: &Operation) -> usize {
         }
         Operation::DeleteRange(delete) => delete.start.len() + delete.end.len() + OVERHEAD,
         Operation::DestroyRange(destroy) => destroy.start.len() + destroy.end.len() + OVERHEAD,
+        Operation::Ingest(ingest) => ingest.rows.iter().map(|row| row.bytes() + OVERHEAD).sum(),
+        Operation::Fence(fence) => fence.encoded_len(),
         // An admin command has an entry of its own.
         Operation::Split(split) => split.encoded_len(),
         Operation::TruncateLog(truncate) => truncate.encoded_len(),

@@ -3,7 +3,8 @@
 //! A region is a key range that one Raft group replicates. [`layout`] and [`records`] define its
 //! form on disk. In memory, the [`registry`] holds a [`view`] of each local replica, which carries:
 //!
-//! - the descriptor, the read [`delegate`] and the [`load`] counters;
+//! - the descriptor, the read [`delegate`], the [`fence`] and the [`load`] counters;
+//! - the [`export_snapshots`] of running backups;
 //! - the transaction state of its key range: the [`latch`] table, the [`lock_wait`] queue, the
 //!   [`concurrency_manager`] and the [`resolver_queue`].
 
@@ -11,6 +12,8 @@ pub mod concurrency_manager;
 pub mod contended;
 pub mod delegate;
 pub mod expirations;
+pub mod export_snapshots;
+pub mod fence;
 pub mod latch;
 pub mod layout;
 pub mod load;

@@ -3,6 +3,7 @@
 //! A record that is corrupt or newer than this release stops the node with an error that names its
 //! location.
 
+use super::fence::Fence;
 use super::layout::{self, FORMAT, LoadError, META, REGION_KEYS};
 use bytes::Bytes;
 use prost::Message;
@@ -43,6 +44,7 @@ pub struct ApplyState {
     pub safe_point: u64,
     /// The number of rows that GC will delete, now or at a later safe point.
     pub garbage: u64,
+    pub fence: Fence,
 }
 
 impl ApplyState {
@@ -56,6 +58,8 @@ impl ApplyState {
             latest_expiry_ms: self.latest_expiry_ms,
             safe_point: self.safe_point,
             garbage: self.garbage,
+            fence_token: self.fence.token,
+            fenced_kinds: self.fence.kinds,
         }
         .encode_to_vec()
         .into()
@@ -91,6 +95,10 @@ pub fn load_apply_state(
         latest_expiry_ms: record.latest_expiry_ms,
         safe_point: record.safe_point,
         garbage: record.garbage,
+        fence: Fence {
+            token: record.fence_token,
+            kinds: record.fenced_kinds,
+        },
     }))
 }
 

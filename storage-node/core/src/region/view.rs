@@ -8,6 +8,8 @@ use super::concurrency_manager::ConcurrencyManager;
 use super::contended::ContendedRegions;
 use super::delegate::ReadDelegate;
 use super::expirations::Expirations;
+use super::export_snapshots::ExportSnapshots;
+use super::fence::Fence;
 use super::latch::Latches;
 use super::load::ReadLoad;
 use super::resolver_queue::{DeferredLock, ResolverQueue};
@@ -64,6 +66,8 @@ struct SharedState {
     clock_ms: AtomicU64,
     safe_point: AtomicU64,
     garbage: AtomicU64,
+    /// A packed [`Fence`].
+    fence: AtomicU64,
     /// Set before the replica's data is deleted or replaced.
     closed: AtomicBool,
     /// Set once the replica has stopped applying entries.
@@ -90,6 +94,7 @@ struct RangeState {
     concurrency_manager: Arc<ConcurrencyManager>,
     resolver_queue: ResolverQueue,
     expirations: Mutex<Expirations>,
+    export_snapshots: ExportSnapshots,
     /// The regions that have replaced this range.
     successors: OnceLock<Vec<Region>>,
 }
@@ -257,6 +262,23 @@ impl RegionView {
         if self.garbage() != garbage {
             self.shared.garbage.store(garbage, Ordering::Relaxed);
         }
+    }
+
+    /// Returns the fence. A read must find the same one before and after it reads the engine.
+    pub fn fence(&self) -> Fence {
+        Fence::unpack(self.shared.fence.load(Ordering::SeqCst))
+    }
+
+    /// Publishes the fence. Call this before writing the batch that has changed it.
+    pub fn set_fence(&self, fence: Fence) {
+        // As in `set_gc_state`, skipping the write keeps the cache line shared.
+        if self.shared.fence.load(Ordering::Relaxed) != fence.pack() {
+            self.shared.fence.store(fence.pack(), Ordering::SeqCst);
+        }
+    }
+
+    pub fn export_snapshots(&self) -> &ExportSnapshots {
+        &self.range_state.export_snapshots
     }
 
     /// Returns the last known leader.

@@ -23,6 +23,7 @@ pub fn describe(request: &StoreRequest) -> Option<(Kind, &Context)> {
             match request {
                 $(StoreRequest::$name(request) => (Kind::$name, request.context.as_deref()),)*
                 StoreRequest::UnsafeDestroyRange(_)
+                | StoreRequest::RunTask(_)
                 | StoreRequest::GetStoreSafeTs(_)
                 | StoreRequest::GetHealthFeedback(_) => return None,
             }
@@ -60,7 +61,10 @@ pub fn describe(request: &StoreRequest) -> Option<(Kind, &Context)> {
         KvPessimisticRollback,
         SplitRegion,
         CheckRegion,
-        Sweep
+        Sweep,
+        Export,
+        Fence,
+        Ingest
     );
     Some((kind, context.unwrap_or(&NO_CONTEXT)))
 }
@@ -93,7 +97,9 @@ pub(crate) fn take_context(request: &mut StoreRequest) -> Option<Box<Context>> {
         KvDeleteRange,
         KvPessimisticLock,
         KvPessimisticRollback,
-        Sweep
+        Sweep,
+        Fence,
+        Ingest
     );
     Some(context.unwrap_or_default())
 }

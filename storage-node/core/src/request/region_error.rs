@@ -7,7 +7,8 @@ use yadkv_proto::codec;
 use yadkv_proto::errorpb::{
     DataIsNotReady, DiskFull, EpochNotMatch, Error, KeyNotInRegion, MaxTimestampNotSynced,
     MismatchPeerId, NotLeader, ProposalInMergingMode, RaftEntryTooLarge, ReadIndexNotReady,
-    RegionNotFound, ServerIsBusy, StaleCommand, StoreNotMatch, UndeterminedResult,
+    RecoveryInProgress, RegionNotFound, ServerIsBusy, StaleCommand, StoreNotMatch,
+    UndeterminedResult,
 };
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
@@ -44,6 +45,20 @@ pub fn merging(region: RegionId) -> Error {
             region.0
         ),
         proposal_in_merging_mode: Some(ProposalInMergingMode {
+            region_id: region.0,
+        }),
+        ..Default::default()
+    }
+}
+
+/// The region's fence does not admit the request.
+pub fn fenced(region: RegionId) -> Error {
+    Error {
+        message: format!(
+            "region {} is fenced for a restore, import or migration: see `yadkv backup status`",
+            region.0
+        ),
+        recovery_in_progress: Some(RecoveryInProgress {
             region_id: region.0,
         }),
         ..Default::default()

@@ -20,7 +20,9 @@ use yadkv_proto::kvrpcpb::{
     SplitRegionResponse, TxnHeartBeatResponse,
 };
 use yadkv_proto::metapb::Region;
-use yadkv_proto::yadkvpb::{CheckRegionResponse, SweepResponse};
+use yadkv_proto::yadkvpb::{
+    CheckRegionResponse, ExportResponse, FenceResponse, IngestResponse, SweepResponse,
+};
 
 /// The sender of a request. A plain closure is a caller that never cancels.
 pub trait Caller: Send {
@@ -93,6 +95,9 @@ pub enum Kind {
     SplitRegion,
     CheckRegion,
     Sweep,
+    Export,
+    Fence,
+    Ingest,
 }
 
 /// The result of an applied command.
@@ -120,7 +125,9 @@ impl Kind {
             | Self::RawDelete
             | Self::RawBatchDelete
             | Self::RawDeleteRange
-            | Self::RawCompareAndSwap => true,
+            | Self::RawCompareAndSwap
+            | Self::Fence
+            | Self::Ingest => true,
             kind if kind.is_txn_command() => true,
             _ => false,
         }
@@ -193,6 +200,9 @@ impl Kind {
             Self::SplitRegion => with!(SplitRegion, SplitRegionResponse),
             Self::CheckRegion => with!(CheckRegion, CheckRegionResponse),
             Self::Sweep => with!(Sweep, SweepResponse),
+            Self::Export => with!(Export, ExportResponse),
+            Self::Fence => with!(Fence, FenceResponse),
+            Self::Ingest => with!(Ingest, IngestResponse),
         }
     }
 
@@ -246,6 +256,9 @@ impl Kind {
             Self::RawChecksum => with!(RawChecksum, RawChecksumResponse),
             Self::CheckRegion => with!(CheckRegion, CheckRegionResponse),
             Self::Sweep => with!(Sweep, SweepResponse),
+            Self::Export => with!(Export, ExportResponse),
+            Self::Fence => with!(Fence, FenceResponse),
+            Self::Ingest => with!(Ingest, IngestResponse),
             Self::MvccGetByKey => with!(MvccGetByKey, MvccGetByKeyResponse),
             Self::MvccGetByStartTs => with!(MvccGetByStartTs, MvccGetByStartTsResponse),
             Self::RawBatchGet => StoreResponse::RawBatchGet(RawBatchGetResponse {
@@ -319,6 +332,7 @@ impl Kind {
             (Self::RawDeleteRange, _) => {
                 StoreResponse::RawDeleteRange(RawDeleteRangeResponse::default())
             }
+            (Self::Ingest, _) => StoreResponse::Ingest(IngestResponse::default()),
             (Self::SplitRegion, Outcome::Split(regions)) => {
                 StoreResponse::SplitRegion(SplitRegionResponse {
                     regions: regions.into_iter().map(codec::shown).collect(),

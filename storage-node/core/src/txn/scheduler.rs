@@ -24,6 +24,7 @@ use crate::raftstore::read::{LeaseRead, error_response};
 use crate::raftstore::task::{ReadTask, WriteTask};
 use crate::raw::write;
 use crate::region::concurrency_manager::MemoryLockGuard;
+use crate::region::fence;
 use crate::region::latch::{Acquisition, LatchGuard, LatchWaiter};
 use crate::region::lock_wait::{self, LockWaitEntry};
 use crate::region::view::{EvalToken, RegionView};
@@ -284,6 +285,13 @@ impl TxnCommand {
         engine: &dyn Engine,
         cache: Option<CacheReader<'_>>,
     ) -> Result<Evaluated, Box<Self>> {
+        // A fence that is raised after this check invalidates the token.
+        let data =
+            describe(&self.request).and_then(|(kind, context)| fence::needed_by(kind, context));
+        if data.is_some_and(|data| self.view.fence().covers(data)) {
+            self.responder.reject(region_error::fenced(self.view.id()));
+            return Ok(Evaluated::Done);
+        }
         let lease = LeaseRead::begin(self.view.clone());
         let memory_guard = match self.lock_in_memory(token) {
             Ok(memory_guard) => memory_guard,

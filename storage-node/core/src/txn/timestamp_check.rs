@@ -53,6 +53,8 @@ pub fn highest_ts(request: &StoreRequest) -> u64 {
             let least = lock.min_commit_ts.max(lock.for_update_ts);
             lock.start_version.max(least)
         }
+        StoreRequest::Fence(request) => request.fence.as_ref().map_or(0, |fence| fence.token),
+        StoreRequest::Ingest(ingest) => ingest.start_ts,
         StoreRequest::KvCommit(commit) => commit.start_version.max(commit.commit_version),
         StoreRequest::KvBatchRollback(rollback) => rollback.start_version,
         StoreRequest::KvCleanup(cleanup) => cleanup.start_version,

@@ -444,7 +444,7 @@ impl Cluster {
                     let command = running.dispatcher.confirmed_command(read, self.now.moment);
                     running.commands.schedule(command);
                 }
-                _ => read.serve(&store.kv),
+                _ => read.serve(&(Arc::new(store.kv.clone()) as Arc<dyn Engine>)),
             }
         }
     }

@@ -85,7 +85,8 @@ fn a_delayed_read_is_not_served_for_the_old_range() {
     };
     add_learner(&mut cluster);
     split(&mut cluster);
-    delayed.serve(&cluster.stores[&cluster.leader(1).unwrap()].kv);
+    let engine = cluster.stores[&cluster.leader(1).unwrap()].kv.clone();
+    delayed.serve(&(std::sync::Arc::new(engine) as _));
     let error = response::<GetResponse>(&pending).region_error;
     assert!(error.unwrap().epoch_not_match.is_some());
 }

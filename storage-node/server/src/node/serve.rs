@@ -2,6 +2,7 @@
 
 use super::{Node, NodeError, PdChannels};
 use crate::addresses::Addresses;
+use crate::backup::{self, Backups};
 use crate::config::Config;
 use crate::corruption::CorruptionWatch;
 use crate::disk::DiskWatch;
@@ -63,7 +64,7 @@ impl Node {
         }
     }
 
-    async fn service(&self) -> Service {
+    async fn service(&self, backups: Backups) -> Service {
         let (health, health_service) = tonic_health::server::health_reporter();
         let serving = ServingStatus::Serving;
         health.set_service_status(SERVICE_NAME, serving).await;
@@ -72,6 +73,7 @@ impl Node {
         Service {
             handler: self.handler.clone(),
             destroyer: Destroyer::new(self.handler.clone(), self.stores.clone(), self.tls.clone()),
+            backups,
             gate: LargeMessageGate::default(),
             others: Routes::new(health_service).add_service(snapshots).prepare(),
         }
@@ -92,7 +94,14 @@ impl Node {
             .transpose();
         let status = status.map_err(|error| NodeError::Serve(error.to_string()))?;
         let addresses = Addresses::of(config, bound, status).map_err(NodeError::Address)?;
-        let service = self.service().await;
+        let (registry, store_id) = (
+            self.handler.dispatcher.registry.clone(),
+            self.record.store_id,
+        );
+        let started = backup::start(config, self.settings.clone(), store_id, registry);
+        let (_backup_threads, backups) =
+            started.map_err(|error| NodeError::Serve(error.to_string()))?;
+        let service = self.service(backups).await;
         let stop = self.failure.stop.clone();
         let connections = self.tls.incoming(listener, Protocol::Grpc).into_stream();
         let clients = self.raft_receiver().intercept(connections);

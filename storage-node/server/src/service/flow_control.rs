@@ -58,12 +58,12 @@ impl FlowControl {
 
     /// Returns the time for which a request must wait, or `None` if it must be rejected.
     pub fn delay(&self, request: &StoreRequest, now: Moment) -> Option<Duration> {
-        use StoreRequest::{KvPrewrite, RawBatchPut, RawCompareAndSwap, RawPut};
+        use StoreRequest::{Ingest, KvPrewrite, RawBatchPut, RawCompareAndSwap, RawPut};
         let rate = self.rate();
         if rate == 0
             || !matches!(
                 request,
-                RawPut(_) | RawBatchPut(_) | RawCompareAndSwap(_) | KvPrewrite(_)
+                RawPut(_) | RawBatchPut(_) | RawCompareAndSwap(_) | KvPrewrite(_) | Ingest(_)
             )
         {
             return Some(Duration::ZERO);

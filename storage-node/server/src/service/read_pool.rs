@@ -75,7 +75,7 @@ impl ReadThread {
                 ReadJob::Confirmed(read) if read.is_txn_command() => {
                     self.run_command(self.dispatcher.confirmed_command(read, clock::moment()));
                 }
-                ReadJob::Confirmed(read) => read.serve(&*self.kv),
+                ReadJob::Confirmed(read) => read.serve(&self.kv),
                 ReadJob::Command(command) => self.run_command(command),
                 ReadJob::Lease(read, task) => self.lease(read, task),
                 ReadJob::Stop => return,

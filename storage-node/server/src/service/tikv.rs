@@ -4,6 +4,7 @@ use super::client_go::FromClientGo;
 use super::destroy_range::Destroyer;
 use super::response_budget::tie;
 use super::{RequestHandler, batch, unsupported};
+use crate::backup::Backups;
 use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};
 use bytes::Bytes;
@@ -11,8 +12,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::service::Routes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
-use yadkv_proto::kvrpcpb as kv;
-use yadkv_proto::yadkvpb::CheckRegionRequest;
+use yadkv_proto::{backuppb, kvrpcpb as kv, yadkvpb};
 
 const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
 
@@ -21,6 +21,7 @@ const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
 pub struct Service {
     pub handler: RequestHandler,
     pub destroyer: Destroyer,
+    pub backups: Backups,
     pub gate: LargeMessageGate,
     /// The health and snapshot services.
     pub others: Routes,
@@ -58,6 +59,10 @@ impl Service {
                 let done = Box::pin(self.destroyer.destroy(request)).await;
                 return Ok(encoded(StoreResponse::UnsafeDestroyRange(done)).into());
             }
+            StoreRequest::RunTask(request) => {
+                let done = self.backups.run_task(*request).await;
+                return Ok(encoded(StoreResponse::RunTask(done)).into());
+            }
             request => (FromClientGo::of(&request), self.handler.execute(request)),
         };
         let (response, held) = pending.await?;
@@ -91,8 +96,14 @@ fn decode<T: Message + Default + Into<StoreRequest>>(
 /// Returns the request decoder of a supported unary call.
 fn decoder(path: &str) -> Option<Decode> {
     let Some(method) = path.strip_prefix("/tikvpb.Tikv/") else {
-        let checks = path == "/yadkvpb.Operations/CheckRegion";
-        return checks.then_some(decode::<CheckRegionRequest>);
+        return Some(match path.strip_prefix("/yadkvpb.Operations/")? {
+            "CheckRegion" => decode::<yadkvpb::CheckRegionRequest>,
+            "Export" => decode::<yadkvpb::ExportRequest>,
+            "Fence" => decode::<yadkvpb::FenceRequest>,
+            "Ingest" => decode::<yadkvpb::IngestRequest>,
+            "RunTask" => decode::<backuppb::TaskRequest>,
+            _ => return None,
+        });
     };
     Some(match method {
         "RawGet" => decode::<kv::RawGetRequest>,

@@ -191,7 +191,7 @@ impl FinishedRun {
     }
 }
 
-fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref::<&str>().copied())
         .unwrap_or("no message")
@@ -247,15 +247,7 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
         .lock()
         .log_event(LoggedEvent::Ready(regions));
     let safety = world.plan.safety;
-    world.faults_from = world.now();
-    world.faults_until = world.now() + safety.as_nanos() as u64;
-    {
-        let mut scheduler = world.scheduler.lock();
-        if world.plan.noise != 0 {
-            scheduler.rngs = Generators::new(world.plan.seed, world.plan.noise);
-        }
-        scheduler.after(Duration::from_secs(1), Event::Nemesis(Step::Fault(0)));
-    }
+    start_faults(world, safety);
     // ANCHOR: phases
     unless_violated(world, |world| world.run_for(safety))?;
     world.heal();
@@ -268,6 +260,17 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
     *undecided = check_history(world)?;
     // ANCHOR_END: phases
     Ok(())
+}
+
+/// Schedules the plan's random faults for the given time.
+pub(crate) fn start_faults(world: &mut World, time: Duration) {
+    world.faults_from = world.now();
+    world.faults_until = world.now() + time.as_nanos() as u64;
+    let mut scheduler = world.scheduler.lock();
+    if world.plan.noise != 0 {
+        scheduler.rngs = Generators::new(world.plan.seed, world.plan.noise);
+    }
+    scheduler.after(Duration::from_secs(1), Event::Nemesis(Step::Fault(0)));
 }
 
 /// Returns how far timestamps are, or may get, ahead of the true time because of clock jumps.
@@ -294,7 +297,10 @@ pub fn start(world: &mut World) -> Result<(), String> {
     }
 }
 
-fn unless_violated(world: &mut World, go: impl FnOnce(&mut World) -> bool) -> Result<bool, String> {
+pub(crate) fn unless_violated(
+    world: &mut World,
+    go: impl FnOnce(&mut World) -> bool,
+) -> Result<bool, String> {
     let went = go(world);
     match world.scheduler.lock().violation.clone() {
         Some(violation) => Err(violation),

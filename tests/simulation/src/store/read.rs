@@ -186,7 +186,7 @@ impl StoreHost {
                     running.commands.schedule(command);
                 }
             }
-            Some(Job::Confirmed(read)) => read.serve(&*rows),
+            Some(Job::Confirmed(read)) => read.serve(&(rows as Arc<dyn Engine>)),
             Some(Job::Evaluate(command)) => {
                 // The server tries the cached path first. That would always succeed here, so
                 // alternate to cover both paths.
@@ -205,7 +205,8 @@ impl StoreHost {
             }
             Some(Job::Early(request, reply)) => {
                 let view = running.registry.get(region_of(&request));
-                let response = view.and_then(|view| read_unchecked(view, &*rows, &request));
+                let response = view
+                    .and_then(|view| read_unchecked(view, &(rows as Arc<dyn Engine>), &request));
                 self.schedule_job(scheduler, Job::Decide(request, reply, response));
             }
             Some(Job::Decide(request, reply, response)) => {
@@ -286,7 +287,7 @@ fn next_lookup(
 /// Evaluates a read against the engine without any leadership check.
 fn read_unchecked(
     view: Arc<RegionView>,
-    engine: &dyn Engine,
+    engine: &Arc<dyn Engine>,
     request: &StoreRequest,
 ) -> Option<StoreResponse> {
     let (kind, _) = request::describe(request)?;

@@ -7,6 +7,7 @@
 //! leader is omitted rather than sent as an empty peer, except in the parallel lists of
 //! `ScanRegions`. See the headers and start-up probes in `proto/README.md`.
 
+pub mod backups;
 pub(crate) mod gc;
 pub(crate) mod keyspaces;
 pub mod members;
@@ -165,7 +166,11 @@ pub fn request_cluster_id(request: &PdRequest) -> Option<u64> {
         AdvanceTxnSafePoint,
         AdvanceGcSafePoint,
         SetGcBarrier,
-        DeleteGcBarrier
+        DeleteGcBarrier,
+        GetMetadata,
+        GetJobs,
+        SaveJob,
+        SetSchedule
     );
     Some(header.as_ref().map_or(0, |header| header.cluster_id))
 }
@@ -207,6 +212,7 @@ pub fn read(ctx: &QueryContext<'_>, request: &PdRequest) -> Option<PdResponse> {
             header: ctx.header(),
             safe_point: ctx.cluster.safe_point(),
         }),
+        PdRequest::GetJobs(request) => PdResponse::GetJobs(backups::jobs(ctx, request)),
         PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(ctx, request)),
         PdRequest::GetAllKeyspacesGcStates(request) => {
             PdResponse::GetAllKeyspacesGcStates(gc::all_states(ctx, request))

@@ -8,6 +8,7 @@
 //! atomic: a region that changes during the scan appears in its old or its new state.
 
 use super::QueryContext;
+use super::backups::BackupOverview;
 use crate::cluster::reports::StoreStatus;
 use crate::config::MemberAddress;
 use crate::schedule::View;
@@ -157,6 +158,7 @@ pub struct GcOverview {
 #[derive(Clone, Debug)]
 pub struct Overview {
     pub gc: GcOverview,
+    pub backup: BackupOverview,
     pub cluster_id: ClusterId,
     /// The PD leader, which produced this overview.
     pub leader: PeerId,

@@ -39,6 +39,10 @@ impl MergeQueue {
         self.split_sizes.insert(store, size);
     }
 
+    pub(super) fn smallest_split_size(&self) -> Option<RegionSize> {
+        self.split_sizes.values().copied().reduce(RegionSize::min)
+    }
+
     /// Records the time of a map change that is a split.
     pub(super) fn on_map_changed(&mut self, ctx: &Context<'_>, regions: &[RegionId]) {
         let all_exist = regions
@@ -94,7 +98,11 @@ impl MergeQueue {
                 let at = self.recent_splits.get(&id);
                 at.is_some_and(|at| ctx.now.moment.since(*at) < ctx.config.schedule.merge_pause)
             },
-            is_start_protected: &|id| ctx.cluster.protected_until_ms(id) > ctx.now.wall_ms,
+            is_start_protected: &|id| {
+                let (region, jobs) = (ctx.cluster.regions().by_id(id), ctx.cluster.jobs());
+                ctx.cluster.protected_until_ms(id) > ctx.now.wall_ms
+                    || region.is_some_and(|region| jobs.is_fenced_boundary(&region.start_key))
+            },
         };
         regions.find_map(|id| merge::propose(view, id, constraints))
     }

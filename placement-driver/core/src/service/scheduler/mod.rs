@@ -118,6 +118,11 @@ impl Scheduler {
         }
     }
 
+    /// Returns the smallest split size that a store has reported.
+    pub(crate) fn smallest_split_size(&self) -> Option<RegionSize> {
+        self.merges.smallest_split_size()
+    }
+
     /// Brings the projection up to date, and queues the changed regions for checking.
     pub(crate) fn refresh(&mut self, ctx: &Context<'_>) {
         self.refresh_some(ctx, usize::MAX);

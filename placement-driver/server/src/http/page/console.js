@@ -27,10 +27,11 @@ function showState(cluster) {
   patchChildren(at("troubles").querySelector("ul"), ...lines);
 }
 
-function showTotal({ regions, bytes, keys, reads, writes }) {
+function showTotal({ regions, bytes, keys, reads, writes }, backup) {
   const facts = [
     ["regions", count(regions)], ["data", size(bytes)], ["keys", count(keys)],
     ["reads per second", count(reads)], ["writes per second", count(writes)],
+    ["newest backup", backup?.age_s == null ? "none" : `${duration(backup.age_s)} ago`],
   ];
   patchChildren(at("total"), ...facts.map(([name, value]) =>
     element("div", {}, element("dt", {}, name), element("dd", {}, value))));
@@ -136,7 +137,7 @@ async function poll(number) {
     const withHistory = number % HISTORY_EVERY === 0 || keySpace.history === null;
     const [cluster, picture] = await Promise.all([fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory)]);
     showState(cluster);
-    showTotal(cluster.total);
+    showTotal(cluster.total, cluster.backup);
     showStores(cluster);
     showOperators(cluster);
     showTransactions(cluster);

@@ -25,6 +25,10 @@ impl Applier {
         if replica.region.region_epoch != Some(epoch) || replica.merging.is_some() {
             return Ok(Step::Done);
         }
+        if replica.applied.fence.is_raised() {
+            merge::abandon(&mut work.staged, replica);
+            return Ok(Step::Done);
+        }
         if work.others.len() as u64 + 1 < self.shard.of {
             self.needs_all_shards = true;
             return Ok(Step::NextBatch);

@@ -5,12 +5,11 @@
 
 use super::error::{ApplyError, Rejection};
 use super::replica::Replica;
+use super::rows::{self, delete};
 use super::staged::Staged;
-use super::{conf_change, merge, split};
+use super::{conf_change, fence, merge, split};
 use crate::mvcc::format::is_garbage;
-use crate::mvcc::keys;
 use crate::planted::{self, Planted};
-use crate::raftstore::split::measure::Amount;
 use crate::region::layout::{self, RawValue};
 use crate::request::responder::Outcome;
 use bytes::Bytes;
@@ -18,7 +17,7 @@ use yadkv_engine::{Error, Family};
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Command, CompareAndSwap, Space, SweepEnd};
+use yadkv_proto::yadkvpb::{Command, CompareAndSwap, Space, SweepEnd, Transact};
 
 /// Applies a command. The outer error stops apply; the inner one rejects only this command.
 pub(super) fn apply(
@@ -37,6 +36,10 @@ pub(super) fn apply(
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
     let (region, index) = (replica.applied.region, replica.applied.index.next());
+    let is_fenced = |operation| fence::blocks(replica.applied.fence, operation);
+    if command.operation.as_ref().is_some_and(is_fenced) {
+        return Ok(Err(Rejection::Fenced(region)));
+    }
     let unknown = |what: &str| ApplyError::Entry {
         region,
         index,
@@ -76,40 +79,20 @@ pub(super) fn apply(
             }
             Ok(Ok(Outcome::Done))
         }
-        Some(Operation::Transact(transact)) => {
-            let state = &mut replica.applied;
-            state.safe_point = state.safe_point.max(transact.safe_point);
-            state.garbage = state.garbage.saturating_sub(transact.swept);
-            if let Some(SweepEnd { before, kept }) = transact.end {
-                state.garbage = state.garbage.saturating_sub(before).saturating_add(kept);
-            }
-            let garbage = transact.rows.iter().filter(|row| is_garbage(row));
-            state.garbage += garbage.count() as u64;
-            for row in transact.rows {
-                let family = layout::transact_family(row.family);
-                let family = family.ok_or_else(|| unknown("the family"))?;
-                match row.value {
-                    Some(value) => {
-                        replica.written += Amount {
-                            bytes: (row.key.len() + value.len()) as u64,
-                            keys: 1,
-                        };
-                        staged.put(family, row.key, value.into());
-                    }
-                    None => delete(staged, replica, family, row.key),
-                }
-            }
+        Some(Operation::Transact(rows)) => {
+            transact(staged, replica, rows).ok_or_else(|| unknown("the family"))?;
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::DestroyRange(destroy)) => {
             let range = KeyRange::new(destroy.start, destroy.end).intersect(&replica.range());
-            for KeyRange { start, end } in keys::accessible_ranges(destroy.v2, &range) {
-                for family in layout::TRANSACTIONAL {
-                    staged.delete_range(family, start.clone(), end.clone());
-                }
-                replica.deleted.ranges += 1;
-            }
+            rows::destroy_txn_range(staged, replica, destroy.v2, &range);
             Ok(Ok(Outcome::Done))
+        }
+        Some(Operation::Fence(change)) => {
+            Ok(fence::change(staged, replica, &change).map(|()| Outcome::Done))
+        }
+        Some(Operation::Ingest(ingest)) => {
+            Ok(fence::ingest(staged, replica, ingest).map(|()| Outcome::Done))
         }
         Some(Operation::TruncateLog(truncate)) => {
             let index = Index(truncate.index).min(replica.applied.index);
@@ -165,24 +148,29 @@ fn put(
     value: Bytes,
     ttl_s: u64,
 ) {
-    let state = &mut replica.applied;
-    let expires_ms =
-        (ttl_s != 0).then(|| state.clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
-    state.latest_expiry_ms = state.latest_expiry_ms.max(expires_ms.unwrap_or(0));
-    let value = RawValue::stored(value, expires_ms);
-    let bytes = (key.len() + value.bytes()) as u64;
-    replica.written += Amount { bytes, keys: 1 };
-    if let Some(expires_ms) = expires_ms {
-        replica
-            .expirations
-            .record(bytes, expires_ms, state.clock_ms);
-    }
-    staged.put(family, key, value);
+    let clock_ms = replica.applied.clock_ms;
+    let expires_ms = (ttl_s != 0).then(|| clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
+    rows::put_raw(staged, replica, family, key, value, expires_ms);
 }
 
-fn delete(staged: &mut Staged, replica: &mut Replica, family: Family, key: Bytes) {
-    replica.deleted.keys += 1;
-    staged.delete(family, key);
+/// Writes the rows that the leader has evaluated. Returns `None` for an unknown column family.
+fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> Option<()> {
+    let state = &mut replica.applied;
+    state.safe_point = state.safe_point.max(transact.safe_point);
+    state.garbage = state.garbage.saturating_sub(transact.swept);
+    if let Some(SweepEnd { before, kept }) = transact.end {
+        state.garbage = state.garbage.saturating_sub(before).saturating_add(kept);
+    }
+    let garbage = transact.rows.iter().filter(|row| is_garbage(row));
+    state.garbage += garbage.count() as u64;
+    for row in transact.rows {
+        let family = layout::transact_family(row.family)?;
+        match row.value {
+            Some(value) => rows::put(staged, replica, family, row.key, value.into()),
+            None => delete(staged, replica, family, row.key),
+        }
+    }
+    Some(())
 }
 
 // ANCHOR: compare-and-swap

@@ -39,5 +39,7 @@ pub enum ApplyError {
 pub(super) enum Rejection {
     /// The epoch has changed since the command was proposed.
     EpochChanged(Region),
+    /// The region's fence does not admit the command.
+    Fenced(RegionId),
     Invalid(String),
 }

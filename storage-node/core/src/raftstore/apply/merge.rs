@@ -14,7 +14,8 @@
 //! A `CommitMerge` takes effect only if the target has the epoch that `PrepareMerge` named. Once
 //! the target has another epoch and does not list the source in [`Replica::merged`], it can never
 //! absorb the source, so a rollback is safe. The merged region takes the later of the two region
-//! clocks, so that no expired value reappears.
+//! clocks, so that no expired value reappears. A fenced source does not prepare a merge, and a fenced
+//! target [abandons](abandon) it.
 //!
 //! See "Epochs" in `proto/README.md`.
 
@@ -64,6 +65,9 @@ pub(super) fn prepare(
     if epoch.conf_ver != merge.conf_ver {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
+    if replica.applied.fence.is_raised() {
+        return Ok(Err(Rejection::Fenced(replica.applied.region)));
+    }
     let target = merge.target.unwrap_or_default();
     if let Some(reason) = merge_obstacle(&replica.region, &target) {
         return Ok(Err(Rejection::Invalid(reason.into())));
@@ -92,11 +96,16 @@ pub(super) fn rollback(
         return Ok(Err(Rejection::Invalid("no such merge is prepared".into())));
     }
     replica.merging = None;
+    abandon(staged, replica);
+    Ok(Ok(()))
+}
+
+/// Raises the version without changing the range. When a target does this, its source rolls back.
+pub(super) fn abandon(staged: &mut Staged, replica: &mut Replica) {
     let epoch = replica.region.region_epoch.get_or_insert_default();
     epoch.version += 1;
     let change = Change::MergeRolledBack(replica.region.clone());
     record_change(staged, replica, change);
-    Ok(Ok(()))
 }
 
 fn record_change(staged: &mut Staged, replica: &mut Replica, change: Change) {
@@ -129,6 +138,8 @@ pub(super) fn commit(
     let safe_point = &mut replica.applied.safe_point;
     *safe_point = source.applied.safe_point.max(*safe_point);
     replica.applied.garbage += source.applied.garbage;
+    let token = &mut replica.applied.fence.token;
+    *token = source.applied.fence.token.max(*token);
     source.absorbed = true;
     source.changes.push(Change::Absorbed(source.region.clone()));
     let record = layout::region_record(&source.region, source.peer, PeerState::Tombstone);

@@ -21,11 +21,13 @@ mod catch_up;
 mod command;
 mod conf_change;
 mod error;
+mod fence;
 pub(crate) mod merge;
 mod parked;
 pub mod queue;
 pub mod replay;
 mod replica;
+mod rows;
 mod split;
 mod staged;
 
@@ -256,6 +258,7 @@ impl Applier {
             // Publish the safe point before the deletions are written. Readers check it after
             // reading.
             view.set_gc_state(replica.applied.safe_point, replica.applied.garbage);
+            view.set_fence(replica.applied.fence);
             if let Some(check) = replica.check.take() {
                 checks.push((progress.len(), replica.region.clone(), check));
             }
@@ -522,6 +525,7 @@ impl ApplyBatch {
                 Err(Rejection::EpochChanged(region)) => {
                     responder.reject(region_error::epoch_not_match(vec![region]))
                 }
+                Err(Rejection::Fenced(region)) => responder.reject(region_error::fenced(region)),
                 Err(Rejection::Invalid(reason)) => responder.invalid(reason),
             }
         }

@@ -83,6 +83,9 @@ impl Peer {
         if self.merge.holds_writes() || self.holds_writes() {
             return reject("another split or merge is in progress");
         }
+        if self.applied.fence.is_raised() {
+            return reject("the source is fenced");
+        }
         if let Some(reason) = merge_obstacle(self.view.region(), &task.target) {
             return reject(reason);
         }

@@ -11,6 +11,7 @@ use super::{Shared, Worker};
 use crate::raftstore::conf_change;
 use crate::raftstore::peer;
 use crate::raftstore::snapshot::install::{self, LifecycleJob, advance};
+use crate::region::fence::Fence;
 use crate::region::layout::{self, FORMAT, META};
 use crate::region::records::{
     ApplyState, StoreError, inconsistent, load_apply_state, load_regions,
@@ -121,6 +122,7 @@ impl Worker {
                 latest_expiry_ms: 0,
                 safe_point: 0,
                 garbage: 0,
+                fence: Fence::default(),
             };
             let record = RegionRecord {
                 format: FORMAT,
@@ -187,6 +189,7 @@ impl Worker {
         let view =
             RegionView::new(region, own, applied.clock_ms, contended).with_merged(&record.merged);
         view.set_gc_state(applied.safe_point, applied.garbage);
+        view.set_fence(applied.fence);
         if record.halted {
             view.halt();
         }

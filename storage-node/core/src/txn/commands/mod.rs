@@ -116,15 +116,9 @@ pub fn latch_keys(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
 /// Returns the stored keys of the mutations. Rejects duplicates, and V1 keys inside an API V2
 /// keyspace.
 fn unique_keys(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<Bytes>, Invalid> {
-    let stored = mutations.iter().map(|mutation| {
-        let stored = keys::stored(context, &mutation.key)?;
-        match keys::is_v1(context) && keys::is_in_keyspace(&stored) {
-            true => Err(Invalid(
-                "the key has the prefix of an API V2 keyspace; use API V2".into(),
-            )),
-            false => Ok(stored),
-        }
-    });
+    let stored = mutations
+        .iter()
+        .map(|mutation| keys::writable(context, &mutation.key));
     let stored = stored.collect::<Result<Vec<_>, _>>()?;
     let mut sorted: Vec<_> = stored.iter().collect();
     sorted.sort_unstable();

@@ -7,8 +7,8 @@
 //! split.
 //!
 //! Merges never cross keyspace boundaries, which clients rely on, or placement rule boundaries.
-//! Manual split keys are protected for `schedule.keep_borders`. Manual merges use the same
-//! [`steps`].
+//! Manual split keys are protected for `schedule.keep_borders`, and fenced regions while their job
+//! lasts. Manual merges use the same [`steps`].
 
 use super::replica::{CheckResult, check};
 use crate::schedule::operator::Operator;

@@ -1,0 +1,55 @@
+//! The errors of jobs and tasks, divided by what the coordinator does next.
+
+use yadkv_client::TransactionError;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The cluster did not respond in time, or another writer came first. The work is retried.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The destination has failed. A task is retried a few times, and then the job fails.
+    #[error("{0}")]
+    Storage(String),
+    /// An object is corrupt or missing. The message names it, and the job fails.
+    #[error("{0}")]
+    Corrupt(String),
+    /// The job cannot be done as it is defined, and fails.
+    #[error("{0}")]
+    Refused(String),
+    #[error("the job was cancelled")]
+    Cancelled,
+    /// The coordinator must stop without changing anything.
+    #[error("another coordinator has taken over the job")]
+    Superseded,
+}
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    pub(crate) fn corrupt(object: &str, reason: impl std::fmt::Display) -> Self {
+        Self::Corrupt(format!("{object} is corrupt: {reason}"))
+    }
+
+    pub(crate) fn missing(object: &str) -> Self {
+        Self::Corrupt(format!("{object} is missing"))
+    }
+}
+
+impl From<yadkv_client::Error> for Error {
+    fn from(error: yadkv_client::Error) -> Self {
+        use yadkv_client::Error::{OutcomeUnknown, Unavailable};
+        match error {
+            Unavailable { .. } | OutcomeUnknown { .. } => Self::Unavailable(error.to_string()),
+            error => Self::Refused(error.to_string()),
+        }
+    }
+}
+
+impl From<TransactionError> for Error {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Client(error) => error.into(),
+            error => Self::Refused(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! A GC barrier, which keeps a snapshot readable for as long as a job renews it.
+//!
+//! It uses the service safe point call, which TiKV's PD serves too.
+
+use super::until;
+use crate::error::{Error, Result};
+use std::time::Duration;
+use yadkv_client::Client;
+use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
+
+/// The number of renewals within one TTL.
+const RENEWALS: u32 = 10;
+
+pub struct Barrier<'a> {
+    pub client: &'a Client,
+    /// The name under which `yadkv ctl gc` shows the barrier.
+    pub name: String,
+}
+
+impl Barrier<'_> {
+    /// Sets or renews the barrier. Returns false if GC has already passed `ts`.
+    pub async fn set(&self, ts: u64, ttl: Duration) -> Result<bool> {
+        let request = |header| {
+            UpdateServiceGcSafePointRequest {
+                header,
+                service_id: self.name.clone().into(),
+                ttl: ttl.as_secs() as i64,
+                safe_point: ts,
+            }
+            .into()
+        };
+        let admin = self.client.admin();
+        let response: UpdateServiceGcSafePointResponse = admin.ask("GC barrier", request).await?;
+        Ok(response.min_safe_point <= ts)
+    }
+
+    /// Runs `work` while renewing the barrier.
+    pub async fn hold<T>(
+        &self,
+        ts: u64,
+        ttl: Duration,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let too_old = || {
+            Error::Refused(
+                "GC has passed the job's timestamp while the job was stopped: start a new one"
+                    .into(),
+            )
+        };
+        if !self.set(ts, ttl).await? {
+            return Err(too_old());
+        }
+        let renew = async {
+            loop {
+                self.client.runtime().sleep(ttl / RENEWALS).await;
+                if self.set(ts, ttl).await == Ok(false) {
+                    return too_old();
+                }
+            }
+        };
+        until(work, renew).await
+    }
+
+    /// Removes the barrier. If that fails, it expires.
+    pub async fn release(&self) {
+        let _ = self.set(0, Duration::ZERO).await;
+    }
+}

@@ -1,0 +1,279 @@
+//! The steps that restores, bulk imports and migrations share.
+//!
+//! | phase | step | on failure | on cancellation |
+//! |---|---|---|---|
+//! | starting | fence the ranges, and check that they are empty | lift | lift |
+//! | clearing | delete their data and MVCC history | stay fenced | clear and lift |
+//! | ingesting | write the rows and read them back | stay fenced | clear and lift |
+//! | finishing | lift the fences | lift | lift |
+//!
+//! Each step has its own fencing token, so a delayed request of one step cannot disturb the next. A
+//! failed job stays fenced, because an application would take an empty range for a new installation.
+
+mod pieces;
+mod presplit;
+mod target;
+
+pub(super) use pieces::ingest;
+pub use target::check_key;
+pub(super) use target::{Part, Target};
+
+use super::claim::Claim;
+use crate::error::{Error, Result};
+use crate::planted::{self, Planted};
+use futures::TryStreamExt;
+use yadkv_client::bulk::ExportOptions;
+use yadkv_client::{Client, ScanOptions};
+use yadkv_proto::backuppb::{JobState, Phase, Range};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response, DataKind, Fence, FenceAction};
+
+/// PD's limit on the ranges in a job's record. More are replaced by one range around all of them.
+const RANGES_MAX: usize = 64;
+
+/// Refuses a job that is bound to fail, before any fence disturbs the clients.
+pub(super) async fn precheck(claim: &Claim, targets: &[Target], replace: bool) -> Result<()> {
+    let client = &claim.client;
+    if !claim.job().fenced.is_empty() {
+        return Ok(());
+    }
+    let others = client.admin().job_table(true).await?.jobs;
+    for target in targets {
+        let range = target.routing_range(client);
+        let overlaps = |other: &Range| range.overlaps(&other.clone().into());
+        if let Some(other) = others.iter().find(|job| job.fenced.iter().any(overlaps)) {
+            let (id, kind) = (other.id, other.kind_name());
+            return Err(Error::Refused(format!(
+                "{kind} job {id} has fenced {}: wait for it, repeat its exact command to resume it, \
+                 or run `yadkv backup cancel {id}`",
+                target.name
+            )));
+        }
+        if !replace {
+            check_empty(client, target, 0).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Takes the job to the ingesting phase, and returns the token for it.
+pub(super) async fn begin(claim: &Claim, targets: &[Target], replace: bool) -> Result<u64> {
+    let client = &claim.client;
+    if let Some(target) = targets
+        .iter()
+        .find(|target| target.space.keyspace.is_none())
+    {
+        claim_v1(client, target.space.txn).await?;
+    }
+    register(claim, targets).await?;
+    if claim.job().phase() != Phase::Ingesting {
+        let fence_token = raise(claim, targets).await?;
+        for target in targets.iter().filter(|target| target.space.txn) {
+            client
+                .space(target.space)
+                .resolve_locks(&target.range)
+                .await?;
+        }
+        if claim.job().phase() == Phase::Starting && !replace {
+            for target in targets {
+                check_empty(client, target, fence_token).await?;
+            }
+        }
+        claim.update(|job| job.set_phase(Phase::Clearing));
+        // Every read that the ranges have served is below this timestamp, so the new versions above it
+        // change no snapshot.
+        let mut ts = claim.new_token().await?;
+        if planted::is(Planted::TimestampBeforeFence) {
+            ts = fence_token;
+        }
+        change_all(claim, ts, FenceAction::Clear).await?;
+        claim.update(|job| {
+            job.ts = ts;
+            job.set_phase(Phase::Ingesting);
+        });
+    }
+    raise(claim, targets).await
+}
+
+/// Opens the ranges to clients. All their data must be verified.
+pub(super) async fn finish(claim: &Claim) -> Result<()> {
+    claim.update(|job| job.set_phase(Phase::Finishing));
+    lift(claim).await
+}
+
+pub(super) async fn lift(claim: &Claim) -> Result<()> {
+    change_all(claim, claim.new_token().await?, FenceAction::Lift).await?;
+    // A successor must never find this phase without the fences, or it would start again.
+    claim.update(|job| {
+        job.fenced.clear();
+        if job.phase() == Phase::Finishing {
+            job.set_state(JobState::Succeeded);
+        }
+    });
+    Ok(())
+}
+
+/// Cleans up as in the module's table. Returns true if the job has finished after all.
+pub(super) async fn abandon(claim: &Claim, is_cancelled: bool) -> Result<bool> {
+    let job = claim.job();
+    match job.phase() {
+        _ if job.fenced.is_empty() => return Ok(job.phase() == Phase::Finishing),
+        Phase::Clearing | Phase::Ingesting if !is_cancelled => return Ok(false),
+        Phase::Clearing | Phase::Ingesting => {
+            change_all(claim, claim.new_token().await?, FenceAction::Clear).await?;
+        }
+        Phase::Starting | Phase::Finishing => {}
+    }
+    lift(claim).await?;
+    Ok(job.phase() == Phase::Finishing)
+}
+
+/// Records the ranges in PD, which refuses those of another job.
+async fn register(claim: &Claim, targets: &[Target]) -> Result<()> {
+    let mut ranges: Vec<_> = targets
+        .iter()
+        .map(|target| target.routing_range(&claim.client))
+        .collect();
+    ranges.sort_by(|left, right| left.start.cmp(&right.start));
+    let join = |next: &mut KeyRange, last: &mut KeyRange, gaps_allowed: bool| {
+        let joins = gaps_allowed || last.end.is_empty() || next.start <= last.end;
+        if joins && !last.covers(next) {
+            last.end = next.end.clone();
+        }
+        joins
+    };
+    ranges.dedup_by(|next, last| join(next, last, false));
+    if ranges.len() > RANGES_MAX {
+        ranges.dedup_by(|next, last| join(next, last, true));
+    }
+    let ranges: Vec<Range> = ranges.into_iter().map(Range::from).collect();
+    let known = claim.job().fenced;
+    if !known.is_empty() && known != ranges {
+        return Err(Error::Refused(
+            "the job's key ranges have changed: cancel it".into(),
+        ));
+    }
+    claim.update(|job| job.fenced = ranges);
+    let saved = claim.save().await;
+    if matches!(saved, Err(Error::Refused(_))) {
+        claim.update(|job| job.fenced = known);
+    }
+    saved
+}
+
+async fn raise(claim: &Claim, targets: &[Target]) -> Result<u64> {
+    let token = claim.new_token().await?;
+    for target in targets {
+        let kind = match (target.space.txn, target.space.keyspace) {
+            (false, None) => DataKind::RawV1Data,
+            (false, Some(_)) => DataKind::RawV2Data,
+            (true, None) => DataKind::TxnV1Data,
+            (true, Some(_)) => DataKind::TxnV2Data,
+        };
+        let KeyRange { start, end } = target.routing_range(&claim.client);
+        let (action, kind) = (FenceAction::Raise.into(), kind.into());
+        claim
+            .client
+            .admin()
+            .fence(Fence {
+                token,
+                action,
+                kind,
+                start,
+                end,
+            })
+            .await?;
+    }
+    Ok(token)
+}
+
+/// Clears or lifts whatever is fenced in the job's ranges. This needs no targets, so any store can
+/// cancel a job.
+async fn change_all(claim: &Claim, token: u64, action: FenceAction) -> Result<()> {
+    for Range { start, end } in claim.job().fenced {
+        let change = Fence {
+            token,
+            action: action.into(),
+            start,
+            end,
+            ..Fence::default()
+        };
+        claim.client.admin().fence(change).await?;
+    }
+    Ok(())
+}
+
+/// Fails if a target has a key. `token` is that of its fence, or 0 if it has none.
+async fn check_empty(client: &Client, target: &Target, token: u64) -> Result<()> {
+    let (space, range) = (client.space(target.space), target.range.clone());
+    let mut found = None;
+    if target.space.txn && token == 0 {
+        let snapshot = space.transactions().snapshot(client.timestamp().await?);
+        let options = ScanOptions {
+            limit: Some(1),
+            keys_only: true,
+            ..ScanOptions::default()
+        };
+        found = snapshot
+            .scan(range.start, range.end, options)
+            .try_next()
+            .await?
+            .map(|pair| pair.key);
+    } else {
+        let options = ExportOptions {
+            page_bytes: 64 << 10,
+            token,
+            ..ExportOptions::default()
+        };
+        let mut export = space.export(range, options);
+        while found.is_none()
+            && let Some(page) = export.next().await?
+        {
+            found = page.rows.into_iter().next().map(|row| row.key);
+        }
+    }
+    found.map_or(Ok(()), |key| {
+        Err(Error::Refused(format!(
+            "the range is not empty: {} include \"{}\". Pass --replace to delete them, or choose \
+             another keyspace",
+            target.name,
+            key.escape_ascii()
+        )))
+    })
+}
+
+async fn claim_v1(client: &Client, txn: bool) -> Result<()> {
+    let wanted = if txn {
+        V1Owner::Transactions
+    } else {
+        V1Owner::Raw
+    };
+    let request = |header| {
+        ClaimV1Request {
+            header,
+            owner: wanted.into(),
+        }
+        .into()
+    };
+    let response: ClaimV1Response = client
+        .admin()
+        .ask("claim the V1 key space", request)
+        .await?;
+    match response.owner() {
+        owner if owner == wanted => Ok(()),
+        V1Owner::Nobody => Err(Error::Refused(response.refused)),
+        owner => Err(v1_conflict(owner)),
+    }
+}
+
+pub(super) fn v1_conflict(owner: V1Owner) -> Error {
+    let name = if owner == V1Owner::Raw {
+        "raw"
+    } else {
+        "transactional"
+    };
+    Error::Refused(format!(
+        "this cluster's API V1 key space belongs permanently to {name} clients: use a keyspace or a new cluster"
+    ))
+}

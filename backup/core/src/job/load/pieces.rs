@@ -1,0 +1,96 @@
+//! Dispatches the pieces of a restore or bulk import, in an order that a successor can continue.
+
+use super::presplit;
+use super::target::Part;
+use crate::error::Result;
+use crate::job::claim::Claim;
+use crate::task::Dispatcher;
+use futures::{StreamExt, TryStreamExt, stream};
+use yadkv_proto::backuppb::task_request::Task;
+use yadkv_proto::backuppb::{RestoreTask, Space};
+use yadkv_proto::key::KeyRange;
+
+/// The number of places in the key space that are written at once. Neighbouring pieces share a region,
+/// so taking them in key order would keep only one Raft group busy.
+const LANES: usize = 16;
+
+/// Writes and verifies the parts, which are in key order within each space. `extend_ms` is added to
+/// every expiry.
+pub(in crate::job) async fn ingest(
+    claim: &Claim,
+    tasks: &Dispatcher,
+    parts: &[Part],
+    (token, extend_ms): (u64, u64),
+) -> Result<()> {
+    let job = claim.job();
+    if job.pieces_done == 0 {
+        presplit::run(&claim.client, parts, tasks.worker.limits.balance_wait).await?;
+    }
+    let total_bytes = parts
+        .iter()
+        .fold(0, |sum, part| part.piece.bytes.saturating_add(sum));
+    claim.update(|job| job.total_bytes = total_bytes);
+    let remaining = interleaved(parts.len()).skip(job.pieces_done as usize);
+    let results = stream::iter(remaining).map(|position| async move {
+        let Part {
+            piece,
+            space,
+            range,
+        } = parts[position].clone();
+        let store = match tasks.is_local() {
+            true => 0,
+            false => leader_store(claim, space, &range).await?,
+        };
+        let task = RestoreTask {
+            piece: Some(piece),
+            space: Some(space),
+            range: Some(range.into()),
+            token,
+            ts: job.ts,
+            extend_ms,
+        };
+        tasks.run(store, Task::Restore(task)).await
+    });
+    let mut results = results.buffered(tasks.prepare().await?);
+    while let Some(response) = results.try_next().await? {
+        claim.update(|job| {
+            job.pieces_done += 1;
+            job.rows += response.rows;
+            job.bytes += response.bytes;
+        });
+    }
+    Ok(())
+}
+
+async fn leader_store(claim: &Claim, space: Space, range: &KeyRange) -> Result<u64> {
+    let start = claim.client.space(space).routing_range(range).start;
+    let region = claim.client.admin().region_by_key(start).await?;
+    Ok(region
+        .and_then(|region| region.leader)
+        .map_or(0, |leader| leader.store_id))
+}
+
+/// Returns the positions `0..count`, taking one from each lane in turn. Saved jobs count along this
+/// order, so it must never change.
+fn interleaved(count: usize) -> impl Iterator<Item = usize> + Send {
+    let length = count.div_ceil(LANES);
+    (0..length).flat_map(move |step| (step..count).step_by(length))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_position_comes_once_in_a_fixed_order() {
+        for count in 0..100 {
+            let mut positions: Vec<_> = interleaved(count).collect();
+            positions.sort_unstable();
+            assert_eq!(positions, Vec::from_iter(0..count));
+        }
+        assert_eq!(
+            Vec::from_iter(interleaved(40).skip(12).take(4)),
+            [36, 39, 1, 4]
+        );
+    }
+}

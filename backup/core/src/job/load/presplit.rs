@@ -1,0 +1,96 @@
+//! Splits the empty ranges of a load into regions of the cluster's size, and lets PD spread them.
+//! Moving a region costs little while it is empty.
+
+use super::target::Part;
+use crate::error::Result;
+use crate::job::backup::cluster_metadata;
+use bytes::Bytes;
+use std::time::Duration;
+use yadkv_client::Client;
+use yadkv_proto::codec;
+use yadkv_proto::metapb::{Region, StoreState};
+use yadkv_proto::pdpb::{SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse};
+
+/// The stores' default region size, for a cluster whose stores have not reported theirs yet.
+const DEFAULT_SIZE: (u64, u64) = (256 << 20, 2_500_000);
+const KEYS_PER_REQUEST: usize = 256;
+/// The number of requests for one set of keys. The stores split what is left once it has filled.
+const REQUESTS_MAX: u32 = 10;
+/// Balancing counts as finished once no replica has moved for this long.
+const QUIET: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(client: &Client, parts: &[Part], balance_wait: Duration) -> Result<()> {
+    let size = match cluster_metadata(client).await? {
+        reported if reported.split_bytes == 0 => DEFAULT_SIZE,
+        reported => (reported.split_bytes, reported.split_keys),
+    };
+    let keys = split_keys(client, parts, size);
+    for keys in keys.chunks(KEYS_PER_REQUEST) {
+        let request = |header| {
+            SplitAndScatterRegionsRequest {
+                header,
+                split_keys: keys.to_vec(),
+                ..Default::default()
+            }
+            .into()
+        };
+        for _ in 0..REQUESTS_MAX {
+            let response: SplitAndScatterRegionsResponse =
+                client.admin().ask("pre-split", request).await?;
+            if response.split_finished_percentage == 100 {
+                break;
+            }
+        }
+    }
+    match keys.iter().min() {
+        Some(first) => wait_for_balance(client, first, keys.len() as u32, balance_wait).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns routing keys at the starts of pieces, about one region apart.
+fn split_keys(client: &Client, parts: &[Part], (bytes_max, rows_max): (u64, u64)) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    for parts in parts.chunk_by(|left, right| left.space == right.space) {
+        let space = client.space(parts[0].space);
+        let (mut bytes, mut rows) = (0_u64, 0_u64);
+        for part in parts {
+            if bytes >= bytes_max || rows >= rows_max {
+                keys.push(space.routing_range(&part.range).start);
+                (bytes, rows) = (0, 0);
+            }
+            bytes = bytes.saturating_add(part.piece.bytes);
+            rows = rows.saturating_add(part.piece.rows);
+        }
+    }
+    keys.retain(|key| !key.is_empty() && codec::is_legal_border(key));
+    keys
+}
+
+async fn wait_for_balance(
+    client: &Client,
+    first: &Bytes,
+    count: u32,
+    limit: Duration,
+) -> Result<()> {
+    let (admin, runtime) = (client.admin(), client.runtime());
+    let stores = admin.stores(false).await?;
+    let stores = stores
+        .iter()
+        .filter(|store| store.state() == StoreState::Up)
+        .count();
+    let (started, mut before) = (runtime.now(), Vec::new());
+    while runtime.now().since(started) < limit {
+        let regions = admin.regions(first.clone(), count).await?;
+        let regions: Vec<Region> = regions
+            .into_iter()
+            .filter_map(|found| found.region)
+            .collect();
+        if regions == before || regions.iter().all(|region| region.peers.len() >= stores) {
+            break;
+        }
+        before = regions;
+        runtime.sleep(QUIET).await;
+    }
+    Ok(())
+}

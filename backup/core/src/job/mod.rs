@@ -1,0 +1,178 @@
+//! Coordinators, which run the jobs that PD stores.
+//!
+//! A coordinator is a store or a `--local` command. It [claims](Claim) a job, and renews the claim with
+//! each save of its progress. If it dies, a successor continues from the job's record and the
+//! repository. A deposed coordinator may keep running for a while, so nothing relies on there being only
+//! one: manifests are created conditionally, and regions check fencing tokens.
+
+mod backup;
+mod barrier;
+mod claim;
+mod import;
+mod load;
+mod migrate;
+mod restore;
+
+pub use barrier::Barrier;
+pub use claim::Claim;
+pub use load::check_key;
+pub use migrate::Source;
+
+use crate::error::{Error, Result};
+use crate::limits::Limits;
+use crate::repository::Repository;
+use crate::task::Dispatcher;
+use crate::{prune, verify};
+use futures::future::{Either, select};
+use futures::{FutureExt, TryFutureExt};
+use std::pin::pin;
+use std::time::Duration;
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::backuppb::task_request::Task;
+use yadkv_proto::backuppb::{Job, JobState, Phase, Piece, VerifySpec};
+
+/// The number of consecutive attempts without progress after which a job fails.
+const ATTEMPTS_MAX: u32 = 8;
+const ATTEMPT_BACKOFF: Duration = Duration::from_secs(1);
+
+/// The data that a job works on.
+pub enum Input {
+    /// The repository of a backup, restore, verification or pruning.
+    Repository(Dispatcher),
+    /// The sorted rows of a bulk import.
+    Sorted(Dispatcher, Vec<Piece>),
+    /// The cluster that a migration copies.
+    Cluster(Source, Limits),
+    /// The reason why there is no input. Such a job can still be cancelled, and fails otherwise.
+    Missing(Error),
+}
+
+impl Input {
+    fn repository(&self) -> Option<&Repository> {
+        match self {
+            Self::Repository(tasks) => Some(&tasks.worker.repository),
+            _ => None,
+        }
+    }
+}
+
+/// Runs a job until it ends or pauses, and returns its final record. An error means that the record
+/// could not be saved, because PD is unavailable or the job has another coordinator.
+pub async fn run(claim: &Claim, input: &Input) -> Result<Job> {
+    let outcome = match claim.job().cancel {
+        true => Err(Error::Cancelled),
+        false => until(attempts(claim, input), claim.renew(true)).await,
+    };
+    let outcome = match outcome {
+        Err(Error::Superseded) => return Err(Error::Superseded),
+        Err(error) => until(clean_up(claim, input, error), claim.renew(false)).await,
+        done => done,
+    };
+    match outcome {
+        Ok(state) => claim.update(|job| job.set_state(state)),
+        Err(Error::Superseded) => return Err(Error::Superseded),
+        Err(Error::Cancelled) => claim.update(|job| job.set_state(JobState::Cancelled)),
+        Err(error) => claim.fail(&error),
+    }
+    claim.save().await?;
+    if let Some(Kind::Backup(_)) = claim.job().kind() {
+        backup::release(claim, input.repository()).await;
+    }
+    Ok(claim.job())
+}
+
+/// Runs `work` unless `guard` ends first.
+async fn until<T>(
+    work: impl Future<Output = Result<T>>,
+    guard: impl Future<Output = Error>,
+) -> Result<T> {
+    match select(pin!(work), pin!(guard)).await {
+        Either::Left((result, _)) => result,
+        Either::Right((error, _)) => Err(error),
+    }
+}
+
+/// Repeats the job for as long as it gets further each time.
+async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
+    let progress = |job: Job| (job.phase, job.pieces_done);
+    let (mut furthest, mut failures) = (progress(claim.job()), 1);
+    loop {
+        match attempt(claim, input).await {
+            Err(Error::Unavailable(_)) if progress(claim.job()) > furthest => {
+                (furthest, failures) = (progress(claim.job()), 1);
+            }
+            Err(Error::Unavailable(_)) if failures < ATTEMPTS_MAX => failures += 1,
+            result => return result,
+        }
+        claim.client.runtime().sleep(ATTEMPT_BACKOFF).await;
+    }
+}
+
+async fn attempt(claim: &Claim, input: &Input) -> Result<JobState> {
+    let job = claim.job();
+    let work = match (job.kind(), input) {
+        _ if job.phase() == Phase::Finishing && !job.fenced.is_empty() => load::lift(claim).boxed(),
+        (Some(Kind::Backup(spec)), Input::Repository(tasks)) => {
+            backup::run(claim, tasks, spec).boxed()
+        }
+        (Some(Kind::Restore(spec)), Input::Repository(tasks)) => {
+            restore::run(claim, tasks, spec).boxed()
+        }
+        (Some(Kind::Verify(spec)), Input::Repository(tasks)) => verify(claim, tasks, *spec).boxed(),
+        (Some(Kind::Prune(spec)), Input::Repository(tasks)) => async {
+            let now_ms = claim.now_ms().await?;
+            let report = prune::run(&tasks.worker.repository, *spec, None, now_ms).await?;
+            claim.note(report.summary(spec.dry_run));
+            Ok(())
+        }
+        .boxed(),
+        (Some(Kind::Import(spec)), Input::Sorted(tasks, pieces)) => {
+            import::run(claim, tasks, *spec, pieces).boxed()
+        }
+        (Some(Kind::Migrate(spec)), Input::Cluster(source, limits)) => {
+            return migrate::run(claim, source, *spec, limits).boxed().await;
+        }
+        (_, Input::Missing(error)) => return Err(error.clone()),
+        _ => return Err(Error::Refused("this release cannot run the job".into())),
+    };
+    work.await.map(|()| JobState::Succeeded)
+}
+
+/// Undoes what a failed or cancelled job must not leave behind. It returns `error`, unless the job turns
+/// out to have done all its work.
+async fn clean_up(claim: &Claim, input: &Input, error: Error) -> Result<JobState> {
+    let has_finished = match claim.job().kind() {
+        Some(Kind::Backup(_)) => {
+            // A deposed coordinator's error must not end its successor's backup.
+            claim.save().await?;
+            backup::abandon(claim, input.repository()).await
+        }
+        _ => match load::abandon(claim, error == Error::Cancelled).await {
+            Ok(has_finished) => has_finished,
+            // The job keeps its fence. The first error says more than this one.
+            Err(Error::Unavailable(_)) if error != Error::Cancelled => false,
+            Err(other) => return Err(other),
+        },
+    };
+    match has_finished {
+        true => Ok(JobState::Succeeded),
+        false => Err(error),
+    }
+}
+
+async fn verify(claim: &Claim, tasks: &Dispatcher, spec: VerifySpec) -> Result<()> {
+    let verifier = verify::Verifier {
+        repository: &tasks.worker.repository,
+        check_piece: &|piece| tasks.run(0, Task::Verify(piece)).map_ok(drop).boxed(),
+        concurrency: tasks.prepare().await?,
+        observe: &|report| {
+            claim.update(|job| {
+                (job.rows, job.bytes, job.total_bytes) =
+                    (report.rows, report.bytes, report.total_bytes)
+            });
+        },
+    };
+    let report = verifier.run(spec).await?;
+    report.lines().into_iter().for_each(|line| claim.note(line));
+    report.result()
+}

@@ -1,0 +1,29 @@
+//! The sizes and intervals of jobs. Tests shrink them, so that little data exercises every path.
+
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The size of the keys and values in a data file. A task holds one file in memory.
+    pub file_bytes: u64,
+    /// The size of a page that is read from a store, and of a batch that is written to one.
+    pub page_bytes: u32,
+    /// The interval at which a backup commits its new pieces. A successor repeats the work since.
+    pub checkpoint_interval: Duration,
+    /// The time for which a GC barrier outlives its job.
+    pub barrier_ttl: Duration,
+    /// The longest wait for PD to spread the empty regions of a restore.
+    pub balance_wait: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            file_bytes: 16 << 20,
+            page_bytes: 512 << 10,
+            checkpoint_interval: Duration::from_secs(15),
+            barrier_ttl: Duration::from_secs(30 * 60),
+            balance_wait: Duration::from_secs(60),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The catalog of backups, which is the newest manifest.
+//!
+//! A writer commits by creating the manifest with the next sequence number. The object store lets only
+//! one such creation succeed, and the loser starts again from the winner's manifest. Each manifest is
+//! complete, so an older one still describes the older backups if the newest is lost.
+
+use super::Repository;
+use crate::error::{Error, Result};
+use crate::format::record::{self, RECORD_BYTES_MAX};
+use crate::format::{FORMAT, FormatError};
+use crate::planted::{self, Planted};
+use bytes::Bytes;
+use serde::Deserialize;
+use yadkv_proto::backuppb::Manifest;
+
+const HEADER: &str = "repository.json";
+const HEAD: &str = "head";
+pub(crate) const MANIFESTS: &str = "manifests";
+/// The size limit of the header and the head.
+const SMALL_BYTES_MAX: u64 = 4096;
+/// The number of rounds after which a commit gives way to the other writers.
+const COMMIT_ROUNDS_MAX: u32 = 16;
+
+#[derive(Deserialize)]
+struct Header {
+    format: u32,
+    /// A string, because JSON tools round large numbers.
+    cluster_id: String,
+}
+
+fn header(cluster_id: u64) -> Bytes {
+    format!("{{\"format\":{FORMAT},\"cluster_id\":\"{cluster_id}\"}}\n").into()
+}
+
+pub(crate) fn manifest_name(sequence: u64) -> String {
+    format!("{MANIFESTS}/{sequence:020}")
+}
+
+impl Repository {
+    /// Creates the repository unless it exists, and checks that this cluster can commit to it.
+    pub(crate) async fn initialize(&self, cluster_id: u64) -> Result<()> {
+        let create = || self.storage.create(HEADER, header(cluster_id));
+        if self.storage.get(HEADER, SMALL_BYTES_MAX).await?.is_none() {
+            create().await?;
+        }
+        check_owner(self.read_header().await?, cluster_id)?;
+        match create().await? {
+            false => Ok(()),
+            true => Err(Error::Refused(
+                "the destination ignores conditional writes (If-None-Match), so concurrent jobs \
+                 could corrupt it: use another one"
+                    .into(),
+            )),
+        }
+    }
+
+    /// Returns the catalog. It fails if there is any doubt that this is the newest manifest.
+    pub async fn catalog(&self) -> Result<Manifest> {
+        let head = self.read_head().await;
+        let manifest = self.newest(*head.as_ref().unwrap_or(&0)).await?;
+        match manifest.sequence {
+            0 => Ok(manifest),
+            _ => head.map(|_| manifest),
+        }
+    }
+
+    /// Returns the newest manifest that can be read, to restore a backup whose id is known.
+    pub(crate) async fn salvage_catalog(&self) -> Result<Manifest> {
+        for sequence in self.sequences().await?.into_iter().rev() {
+            match self.read_manifest(sequence).await {
+                Err(Error::Corrupt(_)) => {}
+                read => return read,
+            }
+        }
+        self.catalog().await
+    }
+
+    /// Applies `change` to the newest manifest and commits the result, which it returns.
+    ///
+    /// A commit ends when `change` finds nothing left to do, because the response to a successful
+    /// creation can be lost. It must therefore recognise its own earlier effect.
+    pub(crate) async fn commit(
+        &self,
+        cluster_id: u64,
+        mut change: impl FnMut(&mut Manifest) -> Result<()>,
+    ) -> Result<Manifest> {
+        for _ in 0..COMMIT_ROUNDS_MAX {
+            let head = match self.read_head().await {
+                Err(Error::Corrupt(_)) => None,
+                head => Some(head?),
+            };
+            let current = self.newest(head.unwrap_or(0)).await?;
+            check_owner(current.cluster_id, cluster_id)?;
+            if head != Some(current.sequence) {
+                let head = record::frame(&current.sequence.to_le_bytes());
+                self.storage.put(HEAD, head).await?;
+            }
+            let mut next = current.clone();
+            change(&mut next)?;
+            if next == current {
+                return Ok(current);
+            }
+            next.sequence += 1;
+            let bytes = record::encode(&next).map_err(|error| {
+                Error::Refused(format!(
+                    "the catalog is full, because {error}: prune old backups"
+                ))
+            })?;
+            let name = manifest_name(next.sequence);
+            if planted::is(Planted::ManifestOverwritten) {
+                self.storage.put(&name, bytes).await?;
+            } else {
+                self.storage.create(&name, bytes).await?;
+            }
+        }
+        Err(Error::Unavailable(
+            "other jobs keep changing the catalog".into(),
+        ))
+    }
+
+    /// Returns the newest manifest, which must have at least the sequence number `head`.
+    async fn newest(&self, head: u64) -> Result<Manifest> {
+        let sequence = self.sequences().await?.pop().unwrap_or(0).max(head);
+        if sequence == 0 && self.storage.get(HEADER, SMALL_BYTES_MAX).await?.is_none() {
+            let reason = "the destination holds no backup repository: check its path";
+            return Err(Error::Refused(reason.into()));
+        }
+        let cluster_id = self.read_header().await?;
+        let manifest = match sequence {
+            0 => Manifest {
+                cluster_id,
+                first_sequence: 1,
+                ..Manifest::default()
+            },
+            _ => self.read_manifest(sequence).await?,
+        };
+        match manifest.cluster_id == cluster_id {
+            true => Ok(manifest),
+            false => Err(Error::corrupt(HEADER, "the manifests name another cluster")),
+        }
+    }
+
+    /// Returns the sequence numbers of the existing manifests, in ascending order.
+    pub(crate) async fn sequences(&self) -> Result<Vec<u64>> {
+        let objects = self.storage.list(MANIFESTS).await?.objects;
+        let mut sequences: Vec<u64> = objects
+            .iter()
+            .filter_map(|one| one.name.parse().ok())
+            .collect();
+        sequences.sort_unstable();
+        Ok(sequences)
+    }
+
+    pub(crate) async fn read_manifest(&self, sequence: u64) -> Result<Manifest> {
+        let name = manifest_name(sequence);
+        let bytes = self.storage.get(&name, RECORD_BYTES_MAX).await?;
+        let bytes = bytes.ok_or_else(|| Error::missing(&name))?;
+        let manifest: Manifest = record::decode(bytes).map_err(|error| error.at(&name))?;
+        match manifest.sequence == sequence && sequence < u64::MAX {
+            true => Ok(manifest),
+            false => Err(Error::corrupt(&name, "it has another sequence number")),
+        }
+    }
+
+    async fn read_head(&self) -> Result<u64> {
+        let bytes = self.storage.get(HEAD, SMALL_BYTES_MAX).await?;
+        let body = record::unframe(bytes.ok_or_else(|| Error::missing(HEAD))?);
+        let sequence = body.map_err(|error| error.at(HEAD))?[..].try_into();
+        let sequence = sequence.map_err(|_| Error::corrupt(HEAD, "it has no sequence number"))?;
+        Ok(u64::from_le_bytes(sequence))
+    }
+
+    /// Returns the cluster id.
+    async fn read_header(&self) -> Result<u64> {
+        let bytes = self.storage.get(HEADER, SMALL_BYTES_MAX).await?;
+        let bytes = bytes.ok_or_else(|| Error::missing(HEADER))?;
+        let parsed: Header =
+            serde_json::from_slice(&bytes).map_err(|error| Error::corrupt(HEADER, error))?;
+        if parsed.format > FORMAT {
+            return Err(FormatError::TooNew(parsed.format).at(HEADER));
+        }
+        let cluster_id = parsed
+            .cluster_id
+            .parse()
+            .ok()
+            .filter(|id| header(*id) == bytes);
+        cluster_id.ok_or_else(|| Error::corrupt(HEADER, "it has been changed"))
+    }
+}
+
+fn check_owner(owner: u64, cluster_id: u64) -> Result<()> {
+    if owner == cluster_id || planted::is(Planted::ClusterUnchecked) {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the destination holds the backups of cluster {owner}, but this is cluster {cluster_id}: \
+         use another directory or prefix"
+    )))
+}

@@ -1,0 +1,170 @@
+//! Writes sorted rows as pieces, and reads them back.
+
+use super::coverage::range_of;
+use super::{Repository, object_name, reference};
+use crate::error::{Error, Result};
+use crate::format::data_file::{FILE_BYTES_MAX, Reader, Writer};
+use crate::planted::{self, Planted};
+use bytes::Bytes;
+use yadkv_proto::backuppb::{Object, Piece, Row, Space};
+use yadkv_proto::key::KeyRange;
+
+/// The size that a row adds to a file besides its key and value, at most.
+const ROW_OVERHEAD_MAX: u64 = 20;
+
+/// The properties that all pieces of a [`PieceWriter`] share.
+#[derive(Clone, Copy)]
+pub struct PieceOptions<'a> {
+    pub backup_id: u64,
+    pub space: Space,
+    pub ts: u64,
+    /// The size at which a piece ends.
+    pub file_bytes: u64,
+    /// The source of object ids.
+    pub random: &'a (dyn Fn() -> u64 + Send + Sync),
+}
+
+/// Divides a stream of sorted rows into pieces that tile a key range.
+pub struct PieceWriter<'a> {
+    repository: &'a Repository,
+    options: PieceOptions<'a>,
+    /// The start of the current piece.
+    start: Bytes,
+    file: Writer,
+    pieces: Vec<Piece>,
+}
+
+impl<'a> PieceWriter<'a> {
+    pub fn new(repository: &'a Repository, options: PieceOptions<'a>, start: Bytes) -> Self {
+        Self {
+            repository,
+            options,
+            start,
+            file: Writer::default(),
+            pieces: Vec::new(),
+        }
+    }
+
+    pub async fn add(&mut self, row: &Row) -> Result<()> {
+        let (rows, bytes) = self.file.size();
+        if bytes + rows * ROW_OVERHEAD_MAX >= self.options.file_bytes {
+            // A slice would keep the row's whole page in memory for as long as the piece.
+            self.end_piece(Bytes::copy_from_slice(&row.key)).await?;
+        }
+        self.file.add(row).map_err(Error::Refused)
+    }
+
+    /// Ends the range, and returns its pieces once all their files are durable.
+    pub async fn finish(mut self, end: Bytes) -> Result<Vec<Piece>> {
+        self.end_piece(end).await?;
+        Ok(self.pieces)
+    }
+
+    async fn end_piece(&mut self, end: Bytes) -> Result<()> {
+        let file = std::mem::take(&mut self.file);
+        let (rows, bytes) = file.size();
+        let file = match rows {
+            0 => None,
+            _ => Some(self.upload(file).await?),
+        };
+        let start = std::mem::replace(&mut self.start, end.clone());
+        self.pieces.push(Piece {
+            space: Some(self.options.space),
+            range: Some(KeyRange::new(start, end).into()),
+            ts: self.options.ts,
+            encrypted: file.is_some() && self.repository.encrypt.is_some(),
+            file,
+            rows,
+            bytes,
+        });
+        Ok(())
+    }
+
+    async fn upload(&self, file: Writer) -> Result<Object> {
+        let mut bytes = file.finish().map_err(Error::Refused)?;
+        if let Some(encrypt) = &self.repository.encrypt {
+            bytes = encrypt.encrypt(&bytes).map_err(Error::Refused)?;
+        }
+        let (backup_id, id) = (self.options.backup_id, (self.options.random)());
+        match self
+            .repository
+            .put_object(backup_id, id, bytes.clone())
+            .await
+        {
+            Err(_) if planted::is(Planted::UploadUnconfirmed) => {
+                Ok(reference(backup_id, id, &bytes))
+            }
+            uploaded => uploaded,
+        }
+    }
+}
+
+/// The rows of one piece, in key order.
+pub struct PieceReader {
+    /// The file's name and content, unless the piece is empty.
+    file: Option<(String, Reader)>,
+    range: KeyRange,
+    /// The number of rows that the index promises and that have not been read yet.
+    rows_left: u64,
+}
+
+impl Repository {
+    /// Downloads a piece's file, checks its hash and decrypts it.
+    pub async fn open_piece(&self, piece: &Piece) -> Result<PieceReader> {
+        let mut reader = PieceReader {
+            file: None,
+            range: range_of(piece),
+            rows_left: piece.rows,
+        };
+        let Some(object) = &piece.file else {
+            return Ok(reader);
+        };
+        let name = object_name(object);
+        let mut bytes = self.get_object(object, FILE_BYTES_MAX).await?;
+        if piece.encrypted {
+            let decrypt = self.decrypt.as_ref().ok_or_else(identity_required)?;
+            let plain = decrypt.decrypt(&bytes);
+            bytes = plain
+                .map_err(|reason| Error::Refused(format!("cannot decrypt {name}: {reason}")))?;
+        }
+        let file = Reader::new(bytes).map_err(|error| error.at(&name))?;
+        reader.file = Some((name, file));
+        Ok(reader)
+    }
+
+    /// Reads a whole piece. Without an identity, an encrypted file is checked only by its hash.
+    pub async fn check_piece(&self, piece: &Piece) -> Result<()> {
+        if let Some(object) = piece
+            .file
+            .filter(|_| piece.encrypted && self.decrypt.is_none())
+        {
+            return self.get_object(&object, FILE_BYTES_MAX).await.map(drop);
+        }
+        let mut rows = self.open_piece(piece).await?;
+        while rows.next_row()?.is_some() {}
+        Ok(())
+    }
+}
+
+impl PieceReader {
+    /// Returns the next row, or `None` once the piece has been found to match its index entry.
+    pub fn next_row(&mut self) -> Result<Option<Row>> {
+        let (name, row) = match &mut self.file {
+            Some((name, file)) => (&name[..], file.next_row().map_err(|error| error.at(name))?),
+            None => ("an empty piece", None),
+        };
+        match row {
+            None if self.rows_left == 0 => Ok(None),
+            Some(row) if self.rows_left > 0 && self.range.contains(&row.key) => {
+                self.rows_left -= 1;
+                Ok(Some(row))
+            }
+            _ => Err(Error::corrupt(name, "its rows do not match the index")),
+        }
+    }
+}
+
+pub(crate) fn identity_required() -> Error {
+    let reason = "the backup is encrypted: pass --identity with --local, or set the destination's identity_file";
+    Error::Refused(reason.into())
+}

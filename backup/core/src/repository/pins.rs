@@ -1,0 +1,41 @@
+//! Pins, which keep pruning away from a backup that is being restored.
+//!
+//! A restore writes its pin and then reads the catalog. Pruning commits a removal and then lists the
+//! pins. Either the restore finds the backup gone, or pruning finds the pin. A pin is in the repository
+//! rather than in PD, because another cluster may be restoring, and it expires in case that one dies.
+
+use super::Repository;
+use crate::error::Result;
+use crate::planted::{self, Planted};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+const PINS: &str = "pins";
+/// The time for which a pin holds.
+pub(crate) const PIN_TTL_MS: u64 = 3_600_000;
+
+impl Repository {
+    /// Pins a backup, and returns the pin's name.
+    pub(crate) async fn pin(&self, backup_id: u64, now_ms: u64, id: u64) -> Result<String> {
+        let name = format!("{PINS}/{backup_id}-{}-{id:016x}", now_ms + PIN_TTL_MS);
+        self.storage.put(&name, Bytes::new()).await?;
+        Ok(name)
+    }
+
+    /// Returns the pinned backups, and the names of the pins that have expired.
+    pub(crate) async fn pins(&self, now_ms: u64) -> Result<(BTreeSet<u64>, Vec<String>)> {
+        let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
+        for object in self.storage.list(PINS).await?.objects {
+            let mut numbers = object.name.split('-').map(str::parse::<u64>);
+            match (numbers.next(), numbers.next()) {
+                _ if planted::is(Planted::PinsIgnored) => {}
+                (Some(Ok(backup_id)), Some(Ok(expires_ms))) if now_ms < expires_ms => {
+                    pinned.insert(backup_id);
+                }
+                (Some(Ok(_)), Some(Ok(_))) => expired.push(format!("{PINS}/{}", object.name)),
+                _ => {}
+            }
+        }
+        Ok((pinned, expired))
+    }
+}

@@ -1,0 +1,109 @@
+//! Sends a coordinator's tasks to the stores, or runs them in its own process, and retries them.
+
+use super::{Worker, decode_result};
+use crate::error::{Error, Result};
+use futures::FutureExt;
+use parking_lot::Mutex;
+use std::time::Duration;
+use yadkv_proto::backuppb::task_request::Task;
+use yadkv_proto::backuppb::{TaskRequest, TaskResponse};
+use yadkv_proto::metapb::{Store, StoreState};
+
+/// Keep-alive pings detect a dead store, so this only has to exceed a region at the lowest rate.
+const TASK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// The number of attempts while the cluster is unavailable, and while the destination fails.
+const ATTEMPTS_MAX: u32 = 6;
+const STORAGE_ATTEMPTS_MAX: u32 = 3;
+/// The backoff grows by this much with each attempt.
+const BACKOFF: Duration = Duration::from_millis(200);
+
+pub struct Dispatcher {
+    /// The coordinator's own access to the cluster and the repository.
+    pub(crate) worker: Worker,
+    /// The destination's name on the stores, or `None` to run the tasks here.
+    destination: Option<String>,
+    /// The number of tasks that each process runs at once.
+    tasks: usize,
+    stores: Mutex<Vec<Store>>,
+}
+
+impl Dispatcher {
+    /// Runs up to `tasks` tasks in this process.
+    pub fn local(worker: Worker, tasks: usize) -> Self {
+        Self {
+            worker,
+            destination: None,
+            tasks,
+            stores: Mutex::default(),
+        }
+    }
+
+    /// Runs about `tasks` tasks on each store.
+    pub fn on_stores(worker: Worker, destination: String, tasks: usize) -> Self {
+        Self {
+            destination: Some(destination),
+            ..Self::local(worker, tasks)
+        }
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.destination.is_none()
+    }
+
+    /// Looks up the stores, and returns the number of tasks to keep in flight.
+    pub(crate) async fn prepare(&self) -> Result<usize> {
+        if self.is_local() {
+            return Ok(self.tasks);
+        }
+        let mut stores = self.worker.client.admin().stores(false).await?;
+        stores.retain(|store| store.state() == StoreState::Up);
+        let count = stores.len().max(1);
+        *self.stores.lock() = stores;
+        Ok(count * self.tasks)
+    }
+
+    /// Runs a task, first on the preferred store and then on the others in turn.
+    pub(crate) async fn run(&self, preferred_store: u64, task: Task) -> Result<TaskResponse> {
+        let runtime = self.worker.client.runtime();
+        let first = self
+            .stores
+            .lock()
+            .iter()
+            .position(|store| store.id == preferred_store);
+        let mut position = first.unwrap_or_else(|| runtime.random() as u16 as usize);
+        let mut attempts = 1;
+        loop {
+            match self.attempt(position, task.clone()).await {
+                Err(Error::Unavailable(_)) if attempts < ATTEMPTS_MAX => position += 1,
+                // Another store would hide a destination that is broken on this one.
+                Err(Error::Storage(_)) if attempts < STORAGE_ATTEMPTS_MAX => {}
+                result => return result,
+            }
+            runtime.sleep(BACKOFF * attempts).await;
+            attempts += 1;
+        }
+    }
+
+    async fn attempt(&self, position: usize, task: Task) -> Result<TaskResponse> {
+        let store = {
+            let stores = self.stores.lock();
+            stores.get(position % stores.len().max(1)).cloned()
+        };
+        let (Some(destination), Some(store)) = (self.destination.clone(), store) else {
+            // A task of its own compresses on another thread. Dropping the handle cancels it.
+            let worker = self.worker.clone();
+            let (task, handle) = async move { worker.run(task).await }.remote_handle();
+            self.worker.client.runtime().spawn(task.boxed());
+            return handle.await;
+        };
+        let request = TaskRequest {
+            destination,
+            task: Some(task),
+        };
+        let admin = self.worker.client.admin();
+        decode_result(
+            admin.run_task(&store, request, TASK_TIMEOUT).await?,
+            store.id,
+        )
+    }
+}

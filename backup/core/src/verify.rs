@@ -1,0 +1,148 @@
+//! Checks that the backups in a repository can be restored, and names every object that is corrupt or
+//! missing.
+
+use crate::error::{Error, Result};
+use crate::repository::Repository;
+use crate::repository::catalog::manifest_name;
+use crate::repository::coverage::{Coverage, spaces};
+use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
+use yadkv_proto::backuppb::{Backup, Manifest, Piece, VerifySpec};
+use yadkv_proto::key::KeyRange;
+
+/// The number of problems that a report lists. It counts the others.
+const PROBLEMS_MAX: usize = 100;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The number of complete backups that were checked.
+    pub backups: u64,
+    /// The rows in the files that have been checked, and the size of their keys and values.
+    pub rows: u64,
+    pub bytes: u64,
+    /// The value of `bytes` at the end.
+    pub total_bytes: u64,
+    pub problems: Vec<String>,
+    pub problem_count: u64,
+}
+
+impl Report {
+    /// Records corruption as a problem, and passes other errors on.
+    fn check<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+        match result {
+            Err(Error::Corrupt(problem)) => {
+                self.problem_count += 1;
+                self.problems
+                    .extend((self.problems.len() < PROBLEMS_MAX).then_some(problem));
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Returns the problems, or else a line that says what was checked.
+    pub fn lines(&self) -> Vec<String> {
+        match self.problems.is_empty() {
+            true => vec![format!(
+                "backups checked: {}; no object is corrupt or missing",
+                self.backups
+            )],
+            false => self.problems.clone(),
+        }
+    }
+
+    /// Returns an error if there is any problem.
+    pub fn result(&self) -> Result<()> {
+        match (self.problems.first(), self.problem_count) {
+            (None, _) => Ok(()),
+            (Some(first), 1) => Err(Error::Corrupt(first.clone())),
+            (Some(first), count) => Err(Error::Corrupt(format!(
+                "{count} problems; the first: {first}"
+            ))),
+        }
+    }
+}
+
+/// A verification. Its caller decides where the data files are read.
+pub struct Verifier<'a> {
+    pub repository: &'a Repository,
+    /// Does the work of [`Repository::check_piece`].
+    pub check_piece: &'a (dyn Fn(Piece) -> BoxFuture<'a, Result<()>> + Send + Sync),
+    pub concurrency: usize,
+    pub observe: &'a (dyn Fn(&Report) + Send + Sync),
+}
+
+impl Verifier<'_> {
+    pub async fn run(&self, spec: VerifySpec) -> Result<Report> {
+        let mut report = Report::default();
+        let catalog = match report.check(self.repository.catalog().await)? {
+            Some(catalog) => catalog,
+            None => match self.repository.salvage_catalog().await {
+                Err(Error::Corrupt(_)) => return Ok(report),
+                salvaged => salvaged?,
+            },
+        };
+        self.check_manifests(&catalog, &mut report).await?;
+        let is_wanted =
+            |backup: &&Backup| backup.complete && [0, backup.id].contains(&spec.backup_id);
+        let backups: Vec<_> = catalog.backups.iter().filter(is_wanted).collect();
+        if backups.is_empty() && report.problems.is_empty() {
+            return Err(Error::Refused(match spec.backup_id {
+                0 => "the destination has no complete backup".into(),
+                id => format!("the destination has no complete backup {id}"),
+            }));
+        }
+        report.total_bytes = backups
+            .iter()
+            .fold(0, |sum, one| one.bytes.saturating_add(sum));
+        for backup in backups {
+            self.check_backup(backup, spec.quick, &mut report).await?;
+            report.backups += 1;
+        }
+        Ok(report)
+    }
+
+    /// Checks the manifests before the catalog, which are the fallback if it is lost.
+    async fn check_manifests(&self, catalog: &Manifest, report: &mut Report) -> Result<()> {
+        let mut expected = catalog.first_sequence;
+        for sequence in self.repository.sequences().await? {
+            if (expected..=catalog.sequence).contains(&sequence) {
+                if sequence > expected {
+                    report.check::<()>(Err(Error::missing(&manifest_name(expected))))?;
+                }
+                report.check(self.repository.read_manifest(sequence).await)?;
+                expected = sequence + 1;
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_backup(&self, backup: &Backup, quick: bool, report: &mut Report) -> Result<()> {
+        let metadata = report.check(self.repository.metadata(backup).await)?;
+        let Some(pieces) = report.check(self.repository.pieces(backup).await)? else {
+            return Ok(());
+        };
+        let coverage = Coverage::new(pieces.clone());
+        for space in metadata.iter().flat_map(spaces) {
+            report.check(coverage.tiling(space, &KeyRange::default()))?;
+        }
+        if quick {
+            for error in self.repository.check_sizes(backup.id, &pieces).await? {
+                report.check::<()>(Err(error))?;
+            }
+            return Ok(());
+        }
+        let checks = stream::iter(pieces).map(|piece| async {
+            let (rows, bytes) = (piece.rows, piece.bytes);
+            ((self.check_piece)(piece).await, rows, bytes)
+        });
+        let mut checks = checks.buffered(self.concurrency);
+        while let Some((result, rows, bytes)) = checks.next().await {
+            report.check(result)?;
+            report.rows = report.rows.saturating_add(rows);
+            report.bytes = report.bytes.saturating_add(bytes);
+            (self.observe)(report);
+        }
+        Ok(())
+    }
+}

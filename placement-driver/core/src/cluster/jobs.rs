@@ -1,0 +1,289 @@
+//! The replicated table of jobs and backup schedules.
+//!
+//! PD runs no job. It gives coordinators a compare-and-swap on each job's record, with which they
+//! claim the job, renew their lease and save their progress. Apply also enforces the rules that span
+//! several records: fences never overlap, and a schedule starts one job at a time.
+
+use super::record::{self, FORMAT, META};
+use std::collections::BTreeMap;
+use yadkv_engine::WriteBatch;
+use yadkv_proto::backuppb::{Job, JobState, Range, Schedule};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::placementpb::{JobRecord, ScheduleRecord};
+
+/// The table's capacity. A new job replaces the oldest one that has ended.
+const JOBS_MAX: usize = 100;
+/// The limit on jobs that are active or hold a fence. Further ones are rejected.
+const OPEN_JOBS_MAX: usize = 32;
+const SCHEDULES_MAX: usize = 16;
+/// The longest wait before a schedule retries a failed backup.
+const RETRY_MS: u64 = 3_600_000;
+
+/// The reason why a change of the table was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JobError {
+    #[error("another request has changed the job first")]
+    Outdated,
+    #[error(
+        "job {0} has fenced an overlapping key range: wait for it, repeat its command to resume \
+         it, or run `yadkv backup cancel {0}`"
+    )]
+    Overlaps(u64),
+    #[error("{OPEN_JOBS_MAX} jobs are unfinished: wait for some, or cancel them")]
+    TooManyJobs,
+    #[error("there are {SCHEDULES_MAX} backup schedules: remove one first")]
+    TooManySchedules,
+    #[error("there is no backup schedule {0:?}")]
+    NoSchedule(String),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Jobs {
+    jobs: BTreeMap<u64, Job>,
+    schedules: BTreeMap<String, Schedule>,
+}
+
+impl Jobs {
+    pub(super) fn new(jobs: Vec<JobRecord>, schedules: Vec<ScheduleRecord>) -> Self {
+        let jobs = jobs.into_iter().filter_map(|record| record.job);
+        let schedules = schedules.into_iter().filter_map(|record| record.schedule);
+        Self {
+            jobs: jobs.map(|job| (job.id, job)).collect(),
+            schedules: schedules.map(|one| (one.name.clone(), one)).collect(),
+        }
+    }
+
+    /// Returns the jobs, oldest first.
+    pub fn all(&self) -> impl Iterator<Item = &Job> {
+        self.jobs.values()
+    }
+
+    pub fn get(&self, id: u64) -> Option<&Job> {
+        self.jobs.get(&id)
+    }
+
+    pub fn schedules(&self) -> impl Iterator<Item = &Schedule> {
+        self.schedules.values()
+    }
+
+    /// Returns whether a region boundary lies within a fenced range or at its end.
+    pub fn is_fenced_boundary(&self, key: &[u8]) -> bool {
+        let mut ranges = self.all().flat_map(|job| &job.fenced);
+        ranges.any(|range| range.start <= key && (range.end.is_empty() || key <= &range.end[..]))
+    }
+
+    pub(super) fn save(&mut self, job: Job, batch: &mut WriteBatch) -> Result<(), JobError> {
+        let revision = self.get(job.id).map_or(0, |known| known.revision);
+        if job.revision != revision + 1 {
+            return Err(JobError::Outdated);
+        }
+        let mut others = self.all().filter(|other| other.id != job.id);
+        if let Some(other) = others.find(|other| overlap(&other.fenced, &job.fenced)) {
+            return Err(JobError::Overlaps(other.id));
+        }
+        drop(others);
+        if revision == 0 {
+            self.admit(&job, batch)?;
+        }
+        if (revision == 0 || !job.is_active())
+            && let Some(mut schedule) = self.schedules.get(&job.schedule).cloned()
+        {
+            advance(&mut schedule, &job);
+            self.store_schedule(schedule, batch);
+        }
+        let record = JobRecord {
+            format: FORMAT,
+            job: Some(job.clone()),
+        };
+        batch.put(META, record::job_key(job.id), record::encode(&record));
+        self.jobs.insert(job.id, job);
+        Ok(())
+    }
+
+    /// Checks a new job, and makes room for it.
+    fn admit(&mut self, job: &Job, batch: &mut WriteBatch) -> Result<(), JobError> {
+        if !job.schedule.is_empty() && !self.is_due(&job.schedule, job.created_ms) {
+            return Err(JobError::Outdated);
+        }
+        let has_ended = |other: &&Job| {
+            other.fenced.is_empty() && (!other.is_active() || other.is_interrupted(job.created_ms))
+        };
+        if self.jobs.len() - self.all().filter(has_ended).count() >= OPEN_JOBS_MAX {
+            return Err(JobError::TooManyJobs);
+        }
+        let oldest = self.all().find(has_ended).map(|oldest| oldest.id);
+        if let Some(id) = oldest.filter(|_| self.jobs.len() >= JOBS_MAX) {
+            self.jobs.remove(&id);
+            batch.delete(META, record::job_key(id));
+        }
+        Ok(())
+    }
+
+    fn is_due(&self, name: &str, now_ms: u64) -> bool {
+        let schedule = self.schedules.get(name);
+        schedule.is_some_and(|schedule| schedule.next_ms <= now_ms)
+            && !self
+                .all()
+                .any(|job| job.schedule == name && job.is_active())
+    }
+
+    /// Sets a schedule. A new one is due at once, and a changed one keeps its history.
+    pub(super) fn set_schedule(
+        &mut self,
+        mut schedule: Schedule,
+        batch: &mut WriteBatch,
+    ) -> Result<(), JobError> {
+        match self.schedules.get(&schedule.name) {
+            Some(known) => {
+                let latest_ms = schedule.created_ms.saturating_add(schedule.every_ms);
+                schedule.next_ms = known.next_ms.min(latest_ms);
+                schedule.last_backup_ms = known.last_backup_ms;
+                schedule.created_ms = known.created_ms;
+            }
+            None if self.schedules.len() >= SCHEDULES_MAX => {
+                return Err(JobError::TooManySchedules);
+            }
+            None => (schedule.next_ms, schedule.last_backup_ms) = (schedule.created_ms, 0),
+        }
+        self.store_schedule(schedule, batch);
+        Ok(())
+    }
+
+    pub(super) fn remove_schedule(
+        &mut self,
+        name: String,
+        batch: &mut WriteBatch,
+    ) -> Result<(), JobError> {
+        if self.schedules.remove(&name).is_none() {
+            return Err(JobError::NoSchedule(name));
+        }
+        batch.delete(META, record::schedule_key(&name));
+        Ok(())
+    }
+
+    fn store_schedule(&mut self, schedule: Schedule, batch: &mut WriteBatch) {
+        let record = ScheduleRecord {
+            format: FORMAT,
+            schedule: Some(schedule.clone()),
+        };
+        let key = record::schedule_key(&schedule.name);
+        batch.put(META, key, record::encode(&record));
+        self.schedules.insert(schedule.name.clone(), schedule);
+    }
+}
+
+/// Updates a schedule for its job, which has just started or ended.
+fn advance(schedule: &mut Schedule, job: &Job) {
+    if job.revision == 1 {
+        // Skip the intervals that were missed, but keep the time of day.
+        let late_ms = job.created_ms - schedule.next_ms;
+        let left_ms = schedule.every_ms - late_ms % schedule.every_ms;
+        schedule.next_ms = job.created_ms.saturating_add(left_ms);
+    }
+    if let Some(taken_ms) = job.backup_ms() {
+        schedule.last_backup_ms = schedule.last_backup_ms.max(taken_ms);
+    } else if job.state() == JobState::Failed {
+        schedule.next_ms = schedule
+            .next_ms
+            .min(job.updated_ms.saturating_add(RETRY_MS));
+    }
+}
+
+fn overlap(ranges: &[Range], others: &[Range]) -> bool {
+    let keys = |range: &Range| KeyRange::from(range.clone());
+    let mut ranges = ranges.iter().map(keys);
+    ranges.any(|range| others.iter().any(|other| range.overlaps(&keys(other))))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use yadkv_proto::backuppb::{JobSpec, job_spec::Kind};
+
+    const DAY_MS: u64 = 86_400_000;
+
+    fn job(id: u64, revision: u64, state: JobState) -> Job {
+        Job {
+            id,
+            revision,
+            state: state.into(),
+            spec: Some(JobSpec {
+                kind: Some(Kind::Backup(Default::default())),
+                ..JobSpec::default()
+            }),
+            ..Job::default()
+        }
+    }
+
+    fn save(jobs: &mut Jobs, job: Job) -> Result<(), JobError> {
+        jobs.save(job, &mut WriteBatch::new())
+    }
+
+    #[test]
+    fn only_the_next_revision_is_saved() {
+        let jobs = &mut Jobs::default();
+        let outdated = Err(JobError::Outdated);
+        for (revision, result) in [(2, &outdated), (1, &Ok(())), (1, &outdated), (2, &Ok(()))] {
+            assert_eq!(&save(jobs, job(7, revision, JobState::Running)), result);
+        }
+    }
+
+    #[test]
+    fn fences_do_not_overlap() {
+        let jobs = &mut Jobs::default();
+        let fencing = |id, start: &'static str, end: &'static str| Job {
+            fenced: vec![KeyRange::new(start, end).into()],
+            ..job(id, 1, JobState::Failed)
+        };
+        save(jobs, fencing(1, "b", "d")).unwrap();
+        assert_eq!(save(jobs, fencing(2, "c", "")), Err(JobError::Overlaps(1)));
+        let fenced = ["a", "b", "d", "e"].map(|key| jobs.is_fenced_boundary(key.as_bytes()));
+        assert_eq!(fenced, [false, true, true, false]);
+        save(jobs, fencing(2, "d", "")).unwrap();
+    }
+
+    #[test]
+    fn the_table_is_bounded_and_keeps_open_jobs() {
+        let jobs = &mut Jobs::default();
+        save(jobs, job(1, 1, JobState::Queued)).unwrap();
+        (2..200).for_each(|id| save(jobs, job(id, 1, JobState::Succeeded)).unwrap());
+        assert_eq!(jobs.all().count(), JOBS_MAX);
+        assert!(jobs.get(1).is_some() && jobs.get(2).is_none());
+        (200..231).for_each(|id| save(jobs, job(id, 1, JobState::Queued)).unwrap());
+        let refused = save(jobs, job(300, 1, JobState::Queued));
+        assert_eq!(refused, Err(JobError::TooManyJobs));
+    }
+
+    #[test]
+    fn a_schedule_starts_one_job_per_interval_and_retries_a_failure_sooner() {
+        let jobs = &mut Jobs::default();
+        let schedule = Schedule {
+            name: "daily".into(),
+            every_ms: DAY_MS,
+            created_ms: 1000,
+            ..Schedule::default()
+        };
+        jobs.set_schedule(schedule, &mut WriteBatch::new()).unwrap();
+        let run = |id, revision, state, at_ms| Job {
+            schedule: "daily".into(),
+            created_ms: at_ms,
+            updated_ms: at_ms,
+            ts: at_ms << 18,
+            ..job(id, revision, state)
+        };
+        let times = |jobs: &Jobs| {
+            let schedule = jobs.schedules().next().unwrap();
+            (schedule.last_backup_ms, schedule.next_ms)
+        };
+        save(jobs, run(1, 1, JobState::Queued, 1500)).unwrap();
+        assert!(save(jobs, run(2, 1, JobState::Queued, 3 * DAY_MS)).is_err());
+        save(jobs, run(1, 2, JobState::Succeeded, 1500)).unwrap();
+        assert_eq!(times(jobs), (1500, DAY_MS + 1000));
+        assert!(save(jobs, run(2, 1, JobState::Queued, DAY_MS)).is_err());
+        save(jobs, run(2, 1, JobState::Queued, 3 * DAY_MS + 5000)).unwrap();
+        assert_eq!(times(jobs), (1500, 4 * DAY_MS + 1000));
+        save(jobs, run(2, 2, JobState::Failed, 3 * DAY_MS + 5000)).unwrap();
+        assert_eq!(times(jobs), (1500, 3 * DAY_MS + 5000 + RETRY_MS));
+    }
+}

@@ -1,0 +1,77 @@
+//! Applies the commands that create keyspaces and change their state.
+
+use super::record::{self, FORMAT};
+use super::{ApplyResult, Cluster, CommandError};
+use bytes::Bytes;
+use yadkv_engine::WriteBatch;
+use yadkv_proto::codec;
+use yadkv_proto::keyspacepb::KeyspaceState;
+use yadkv_proto::placementpb::{self, KeyspaceRecord};
+
+impl Cluster {
+    pub(super) fn save_keyspace(&mut self, keyspace: KeyspaceRecord, batch: &mut WriteBatch) {
+        let key = Bytes::copy_from_slice(&keyspace.id.to_be_bytes());
+        batch.put(record::KEYSPACE, key, record::encode(&keyspace));
+        self.keyspaces.insert(keyspace.name.clone(), keyspace);
+    }
+
+    pub(super) fn make_keyspace(
+        &mut self,
+        make: placementpb::MakeKeyspace,
+        batch: &mut WriteBatch,
+    ) -> ApplyResult {
+        if self.keyspaces.contains_key(&make.name) {
+            return Err(CommandError::KeyspaceExists(make.name));
+        }
+        let last = self.keyspaces.values().map(|keyspace| keyspace.id).max();
+        let next = last.map_or(0, |last| last + 1);
+        // Clients decode all boundaries in their keyspace, so skip ids whose range is split at a
+        // raw V1 key.
+        let is_free = |id: &u16| {
+            let parts = [b'r', b'x'].map(|mode| codec::keyspace(mode, *id));
+            let starts = self.regions.iter().map(|region| &region.start_key);
+            let mut inside = starts.filter(|key| parts.iter().any(|part| part.contains(key)));
+            inside.all(|key| codec::is_encoded(key))
+        };
+        let mut free = (next..=u32::from(u16::MAX)).filter_map(|id| u16::try_from(id).ok());
+        let id = free.find(is_free).ok_or(CommandError::TooManyKeyspaces)?;
+        let keyspace = KeyspaceRecord {
+            format: FORMAT,
+            id: id.into(),
+            name: make.name,
+            created_ms: make.now_ms,
+            ..KeyspaceRecord::default()
+        };
+        self.save_keyspace(keyspace, batch);
+        Ok(())
+    }
+
+    pub(super) fn set_keyspace_state(
+        &mut self,
+        set: &placementpb::SetKeyspaceState,
+        batch: &mut WriteBatch,
+    ) -> ApplyResult {
+        let mut all = self.keyspaces.values();
+        let known = all.find(|keyspace| keyspace.id == set.id);
+        let mut keyspace = known.cloned().ok_or(CommandError::NoKeyspace(set.id))?;
+        use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
+        let (from, to) = (keyspace.state(), set.state());
+        match (from, to) {
+            (from, to) if from == to => return Ok(()),
+            // Clients that name no keyspace use this one, so it stays enabled.
+            _ if keyspace.id == 0 => {}
+            (Enabled, Disabled) | (Disabled, Enabled | Archived) | (Archived, Tombstone) => {
+                keyspace.set_state(to);
+                keyspace.changed_ms = set.now_ms;
+                self.save_keyspace(keyspace, batch);
+                return Ok(());
+            }
+            _ => {}
+        }
+        Err(CommandError::KeyspaceState {
+            name: keyspace.name,
+            from: from.as_str_name(),
+            to: to.as_str_name(),
+        })
+    }
+}

@@ -1,0 +1,44 @@
+//! Metrics of the cluster's backups. They are 0 on a member that is not the leader.
+
+use yadkv_metrics::{Error, IntGauge, Meters, about, gauge_value};
+use yadkv_placement_core::Overview;
+
+/// The backup metrics. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct Backup {
+    age: IntGauge,
+    overdue: IntGauge,
+    stalled: IntGauge,
+}
+
+impl Backup {
+    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+        Ok(Self {
+            age: meters.gauge(about(
+                "backup_age_seconds",
+                "Age of the newest backup, or 0 if none has been taken.",
+                "How much would a restore lose?",
+            ))?,
+            overdue: meters.gauge(about(
+                "backup_overdue",
+                "1 if a schedule has missed two intervals or, without schedules, the newest backup \
+                 is more than two days old.",
+                "Have backups stopped?",
+            ))?,
+            stalled: meters.gauge(about(
+                "stalled_fences",
+                "Failed or interrupted restores, imports and migrations that still fence a key range.",
+                "Is a key range closed to clients?",
+            ))?,
+        })
+    }
+
+    pub(super) fn update(&self, overview: Option<&Overview>) {
+        let backup = overview.map(|overview| overview.backup.clone());
+        let backup = backup.unwrap_or_default();
+        let age = backup.age.unwrap_or_default().as_secs();
+        self.age.set(i64::try_from(age).unwrap_or(i64::MAX));
+        self.overdue.set(backup.is_overdue.into());
+        self.stalled.set(gauge_value(backup.stalled.len()));
+    }
+}

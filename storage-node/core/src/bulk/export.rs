@@ -1,0 +1,193 @@
+//! `Export`: reads one page of a region's rows, with their absolute expiry times.
+//!
+//! A backup reads all pages of a region from one engine snapshot, so that its raw keys are exact per
+//! region. A restore reads through its own fence, to check that the range is empty and to verify what
+//! it has written. Transactional data is read only that way, because this scan ignores locks.
+//!
+//! Unlike a client's scan, a page ends after a number of bytes and names the next key.
+
+use crate::mvcc::format::{Version, split_ts};
+use crate::mvcc::key_reader::{KeyReader, client_key, corrupt};
+use crate::mvcc::keys;
+use crate::planted::{self, Planted};
+use crate::raw::keys::KeySpace;
+use crate::region::export_snapshots::ExportSnapshot;
+use crate::region::layout::{self, RawValue, WRITE};
+use crate::region::view::RegionView;
+use crate::request::NO_CONTEXT;
+use crate::request::read_result::{Invalid, Packer, ReadError};
+use bytes::{Bytes, BytesMut};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use yadkv_engine::{Direction, Engine, Error, Family, Snapshot};
+use yadkv_proto::backuppb::Row;
+use yadkv_proto::checksum::RowChecksum;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::yadkvpb::{ExportRequest, ExportResponse};
+
+/// The largest page. A request for more gets this much, and a page may exceed it by one row.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// The length of an API V2 key's prefix.
+const PREFIX_BYTES: usize = 4;
+
+/// Evaluates the request. The caller has confirmed leadership and checks the fence.
+pub fn page(
+    engine: &Arc<dyn Engine>,
+    region: &RegionView,
+    clock_ms: u64,
+    request: &ExportRequest,
+) -> Result<ExportResponse, ReadError> {
+    let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
+    let raw = KeySpace::of(context, "")?;
+    if request.txn && request.token == 0 {
+        let reason = "transactional keys can be exported only behind a fence: use KvScan";
+        return Err(Invalid(reason.into()).into());
+    }
+    let id = request.snapshot_id;
+    let snapshot = match request.resume && !planted::is(Planted::ExportRereadsEngine) {
+        true => region.export_snapshots().take(id),
+        false => Some(ExportSnapshot {
+            engine: engine.clone().owned_snapshot(),
+            clock_ms,
+        }),
+    };
+    let Some(snapshot) = snapshot else {
+        return Ok(ExportResponse {
+            snapshot_lost: true,
+            ..ExportResponse::default()
+        });
+    };
+    let mut page = Page::new(request, keys::is_v1(Some(context)));
+    match request.txn {
+        true => page.read_versions(&*snapshot.engine, region.range())?,
+        false => page.read_raw(&snapshot, raw, region.range())?,
+    }
+    if id != 0 && page.next.is_some() {
+        region.export_snapshots().keep(id, snapshot);
+    }
+    Ok(ExportResponse {
+        rows: page.rows,
+        next: page.next,
+        snapshot_id: id,
+        checksum_rows: page.checksum.rows,
+        checksum: page.checksum.sum,
+        ..ExportResponse::default()
+    })
+}
+
+struct Page<'a> {
+    request: &'a ExportRequest,
+    is_v1: bool,
+    /// The bytes that may still be read, including those of rows that are left out.
+    budget: usize,
+    packer: Packer,
+    rows: Vec<Row>,
+    checksum: RowChecksum,
+    next: Option<Bytes>,
+}
+
+impl<'a> Page<'a> {
+    fn new(request: &'a ExportRequest, is_v1: bool) -> Self {
+        Self {
+            request,
+            is_v1,
+            budget: (request.page_bytes as usize).clamp(1, PAGE_BYTES_MAX),
+            packer: Packer::default(),
+            rows: Vec::new(),
+            checksum: RowChecksum::default(),
+            next: None,
+        }
+    }
+
+    fn read_raw(
+        &mut self,
+        snapshot: &ExportSnapshot,
+        keys: KeySpace,
+        region: &KeyRange,
+    ) -> Result<(), Error> {
+        let range = keys.stored_range(&self.request.start_key, &self.request.end_key);
+        let cutoff_ms = snapshot.clock_ms.max(self.request.cutoff_ms);
+        let mut scratch = BytesMut::new();
+        let range = range.intersect(region);
+        scan(&*snapshot.engine, keys.family(), &range, |stored, value| {
+            let (value, expires_ms) =
+                RawValue::parse(value).map_err(|error| corrupt(stored, &error))?;
+            let key = keys.client_key(stored, &mut scratch);
+            let key = key.ok_or_else(|| Error::Corrupt {
+                place: format!("raw key {stored:02x?}"),
+                reason: "no memcomparable encoding".into(),
+            })?;
+            let value = (value, layout::is_live(expires_ms, cutoff_ms));
+            Ok(self.add(key, value, expires_ms.unwrap_or(0)))
+        })
+    }
+
+    fn read_versions(&mut self, snapshot: &dyn Snapshot, region: &KeyRange) -> Result<(), Error> {
+        let range = keys::stored_range(&self.request.start_key, &self.request.end_key);
+        for part in keys::accessible_ranges(!self.is_v1, &range.intersect(region)) {
+            if self.next.is_some() {
+                break;
+            }
+            scan(snapshot, WRITE, &part, |stored, version| {
+                if split_ts(stored).1.is_some() {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                let version = Version::decode(Bytes::copy_from_slice(version))
+                    .map_err(|error| corrupt(stored, &error))?;
+                let value = KeyReader::new(snapshot, stored).value(version)?;
+                let value = (value.as_deref().unwrap_or_default(), value.is_some());
+                Ok(self.add(&client_key(stored)?, value, 0))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds a row unless it is expired or deleted, or ends a full page before it.
+    fn add(
+        &mut self,
+        key: &[u8],
+        (value, is_live): (&[u8], bool),
+        expires_ms: u64,
+    ) -> ControlFlow<()> {
+        if self.budget == 0 {
+            self.next = Some(Bytes::copy_from_slice(key));
+            return ControlFlow::Break(());
+        }
+        let bytes = size_of::<Row>() + key.len() + value.len();
+        self.budget = self.budget.saturating_sub(bytes);
+        if is_live && self.request.checksum_only {
+            let prefix = if self.is_v1 { 0 } else { PREFIX_BYTES };
+            let user_key = key.get(prefix..).unwrap_or_default();
+            self.checksum.add(user_key, value, expires_ms);
+        } else if is_live {
+            let (key, value) = self.packer.pack(key, value, u32::MAX);
+            self.rows.push(Row {
+                key,
+                value: Some(value),
+                expires_ms,
+            });
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Scans a range with a visitor that can fail.
+fn scan(
+    snapshot: &dyn Snapshot,
+    family: Family,
+    range: &KeyRange,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Error>,
+) -> Result<(), Error> {
+    if range.is_empty() {
+        return Ok(());
+    }
+    let mut result = Ok(());
+    let visit = &mut |key: &[u8], value: &[u8]| {
+        visit(key, value).unwrap_or_else(|error| {
+            result = Err(error);
+            ControlFlow::Break(())
+        })
+    };
+    snapshot.scan(family, &range.start, &range.end, Direction::Forward, visit)?;
+    result
+}

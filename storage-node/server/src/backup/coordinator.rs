@@ -1,0 +1,94 @@
+//! Polls PD for jobs without a coordinator and for schedules that are due.
+//!
+//! Every store does this, and PD lets only one of them claim a job or start a scheduled one.
+
+use super::Shared;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_backup::job::{self, Claim, Input};
+use yadkv_backup::task::Dispatcher;
+use yadkv_backup::{Error, Result};
+use yadkv_backup_storage::Access;
+use yadkv_client::Client;
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::backuppb::{Job, JobSpec, JobState};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // PD may be unavailable or still run an older release, which other tasks report.
+        if let Err(error) = poll(&shared).await {
+            tracing::debug!(%error, "cannot look for backup jobs");
+        }
+    }
+}
+
+async fn poll(shared: &Arc<Shared>) -> Result<()> {
+    let client = shared.client().await?;
+    let mut table = client.admin().job_table(true).await?;
+    for schedule in table.schedules {
+        if schedule.next_ms > table.now_ms
+            || table.jobs.iter().any(|job| job.schedule == schedule.name)
+        {
+            continue;
+        }
+        let spec = JobSpec {
+            destination: schedule.destination,
+            local: false,
+            kind: Some(Kind::Backup(schedule.backup.unwrap_or_default())),
+        };
+        match client.admin().submit_job(spec, &schedule.name).await {
+            Ok(job) => table.jobs.push(job),
+            Err(error) => {
+                tracing::debug!(schedule = schedule.name, %error, "scheduled backup not started")
+            }
+        }
+    }
+    // A store only cleans up after a command's job. PD's limit on open jobs bounds these tasks.
+    let is_free = |job: &Job| job.is_active() && !job.has_coordinator(table.now_ms);
+    let is_ours = |job: &Job| job.kind().is_some() && (job.cancel || !job.is_local());
+    for job in table
+        .jobs
+        .into_iter()
+        .filter(|job| is_free(job) && is_ours(job))
+    {
+        tokio::spawn(coordinate(shared.clone(), client.clone(), job));
+    }
+    Ok(())
+}
+
+async fn coordinate(shared: Arc<Shared>, client: Client, job: Job) {
+    let (id, kind, spec) = (
+        job.id,
+        job.kind_name(),
+        job.spec.clone().unwrap_or_default(),
+    );
+    let Ok(claim) = Claim::take(client, job, shared.store_id).await else {
+        return;
+    };
+    tracing::info!(job = id, kind, "coordinating a job");
+    let access = match spec.kind {
+        Some(Kind::Backup(_)) => Access::Create,
+        _ => Access::Existing,
+    };
+    let tasks = shared.settings.watch().borrow().backup.tasks;
+    let input = match spec.local {
+        true => Input::Missing(Error::Cancelled),
+        false => match shared.worker(&spec.destination, access).await {
+            Ok(worker) => Input::Repository(Dispatcher::on_stores(worker, spec.destination, tasks)),
+            Err(error) => Input::Missing(Error::Refused(format!(
+                "store {}: {error}",
+                shared.store_id
+            ))),
+        },
+    };
+    match job::run(&claim, &input).await {
+        Ok(job) if job.state() == JobState::Failed => {
+            tracing::warn!(job = id, kind, error = job.error, "job failed")
+        }
+        Ok(job) => tracing::info!(job = id, kind, state = ?job.state(), job.rows, "job ended"),
+        Err(error) => tracing::info!(job = id, kind, %error, "no longer coordinating the job"),
+    }
+}
