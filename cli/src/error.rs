@@ -18,3 +18,9 @@ impl<T, E: std::fmt::Display> Context<T> for Result<T, E> {
         self.map_err(|error| CliError(format!("{what}: {error}")))
     }
 }
+
+impl From<yadkv_backup::Error> for CliError {
+    fn from(error: yadkv_backup::Error) -> Self {
+        Self(error.to_string())
+    }
+}

@@ -11,6 +11,7 @@ mod output;
 mod reference;
 mod server;
 mod settings;
+mod table;
 mod text;
 mod tls;
 
@@ -61,6 +62,12 @@ enum Command {
     Raw(commands::raw::RawArgs),
     /// Read and write keys in transactions.
     Txn(commands::txn::TxnArgs),
+    /// Create, list, verify, prune and schedule backups.
+    Backup(commands::backup::BackupArgs),
+    /// Restore a backup, whole or in part.
+    Restore(commands::backup::restore::RestoreArgs),
+    /// Copy the keys of a running TiKV or yadkv cluster into this one.
+    Migrate(commands::migrate::MigrateArgs),
     /// Inspect and administer a running cluster.
     Ctl(commands::ctl::CtlArgs),
     /// Measure the throughput and latency of yadkv and other systems.
@@ -145,6 +152,9 @@ fn prepare(
         Command::Playground(args) => Box::pin(server::playground::run(args)),
         Command::Raw(args) => Box::pin(commands::raw::run(args)),
         Command::Txn(args) => Box::pin(commands::txn::run(args)),
+        Command::Backup(args) => Box::pin(commands::backup::run(args)),
+        Command::Restore(args) => Box::pin(commands::backup::restore::run(args)),
+        Command::Migrate(args) => Box::pin(commands::migrate::run(args)),
         Command::Ctl(args) => Box::pin(commands::ctl::run(args)),
         Command::Bench(args) => Box::pin(commands::bench::run(args)),
         Command::Completions { shell } => Box::pin(async move {

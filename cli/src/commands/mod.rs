@@ -1,8 +1,12 @@
 //! Client commands, which connect to a running cluster, print a result and exit.
 
+pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod ctl;
+mod job;
+pub(crate) mod migrate;
 pub(crate) mod raw;
+mod transfer;
 pub(crate) mod txn;
 
 use clap::{Args, ValueEnum};

@@ -51,7 +51,7 @@ pub(crate) struct PlaygroundArgs {
     #[arg(long)]
     pub(crate) tls: bool,
     /// Override a setting; can be repeated. `schedule.*`, `bootstrap.*`, `log.*` and `gc.*` go to
-    /// PD, `region.*` and `store.*` to the stores, and `tls.*` to both.
+    /// PD, `backup.*`, `region.*` and `store.*` to the stores, and `tls.*` to both.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// The servers' binary, if it is not the running one.
@@ -323,14 +323,14 @@ fn partition_settings(set: &[String]) -> CliResult<(Vec<String>, Vec<String>)> {
         let (name, _) = settings::split(one)?;
         match name.split('.').next() {
             Some("schedule" | "bootstrap" | "log" | "gc") => pd.push(one.clone()),
-            Some("region" | "store") => store.push(one.clone()),
+            Some("backup" | "region" | "store") => store.push(one.clone()),
             Some("tls") => {
                 pd.push(one.clone());
                 store.push(one.clone());
             }
             _ => {
                 return Err(CliError(format!(
-                    "--set {one}: unknown section; use schedule.*, bootstrap.*, log.*, gc.*, region.*, store.* or tls.*"
+                    "--set {one}: unknown section; use schedule.*, bootstrap.*, log.*, gc.*, backup.*, region.*, store.* or tls.*"
                 )));
             }
         }

@@ -6,10 +6,10 @@
 //! replicas differ or could not be compared.
 
 use super::key_encoding::describe_escaped;
-use super::table::line;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
+use crate::table::line;
 use crate::text::escape;
 use serde_json::{Value, json};
 use std::time::Duration;

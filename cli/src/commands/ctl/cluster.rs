@@ -3,10 +3,10 @@
 use super::health::{HealthChecker, RegionProblem};
 use super::operator::OPERATORS;
 use super::pd_api;
-use super::table::{Output, columns, text};
 use crate::connection::Endpoints;
 use crate::connection::http::{QueryError, query_status};
 use crate::error::CliResult;
+use crate::table::{Output, columns, duration, text};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -24,6 +24,9 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         .await
         .unwrap_or_default();
     let v1 = pd_api::get(pd, "/pd/api/v1/v1-owner")
+        .await
+        .unwrap_or_default();
+    let backup = pd_api::get(pd, "/pd/api/v1/backup")
         .await
         .unwrap_or_default();
     let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
@@ -59,9 +62,19 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         "data_deviation": balance["data_deviation"],
         "load_deviation": balance["load_deviation"],
         "v1_owner": v1["owner"],
+        "backup_age_s": backup["age_s"],
+        "backup_overdue": backup["overdue"],
         "running_operators": operators.filter(running).count(),
     });
-    let mut human_lines = describe(&row);
+    let human_lines = [describe(&row), warnings(&row, &balance, &backup)].concat();
+    Ok(Output::both(vec![row], human_lines))
+}
+
+fn warnings(row: &Value, balance: &Value, backup: &Value) -> Vec<String> {
+    let stalled = backup["stalled_jobs"].as_array().into_iter().flatten();
+    let stalled = stalled
+        .map(|id| format!("job {id} has left a key range fenced: see `yadkv backup status`"));
+    let mut human_lines: Vec<String> = stalled.collect();
     let stuck = balance["stuck"].as_array().into_iter().flatten();
     let slow = row["slow_stores"].as_array().into_iter().flatten();
     human_lines.extend(slow.map(|id| {
@@ -74,7 +87,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         let (region, reason) = (text(&one["region_id"]), text(&one["reason"]));
         format!("region {region} cannot be repaired: {reason}")
     }));
-    Ok(Output::both(vec![row], human_lines))
+    human_lines
 }
 
 /// Counts the stores in each state.
@@ -116,6 +129,15 @@ fn describe(row: &Value) -> Vec<String> {
         true => text(&row["pd_members"]),
         false => format!("{}, unreachable: {}", row["pd_members"], silent.join(", ")),
     };
+    let backup = match &row["backup_age_s"] {
+        Value::Null => "none".to_owned(),
+        age => format!("{} ago", duration(age)),
+    };
+    let overdue = if row["backup_overdue"] == true {
+        ", overdue"
+    } else {
+        ""
+    };
     let lines = [
         ("cluster", text(&row["cluster_id"])),
         ("PD members", members),
@@ -133,6 +155,7 @@ fn describe(row: &Value) -> Vec<String> {
         ("leader imbalance", percent(&row["leaders_deviation"])),
         ("data imbalance", percent(&row["data_deviation"])),
         ("load imbalance", percent(&row["load_deviation"])),
+        ("newest backup", backup + overdue),
     ];
     let rows = lines.map(|(name, value)| vec![format!("{name}:"), value]);
     let mut shown = columns(&["", ""], &rows);

@@ -9,10 +9,10 @@
 
 use super::pd_api;
 use super::servers::{Kind, Server, ServerSelector, servers};
-use super::table::{Output, columns, text};
 use crate::connection::Endpoints;
 use crate::connection::http::request_json;
 use crate::error::{CliError, CliResult, Context};
+use crate::table::{Output, columns, text};
 use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;

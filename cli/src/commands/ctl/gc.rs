@@ -1,9 +1,9 @@
 //! `yadkv ctl gc`: the status of MVCC garbage collection, from PD's `/pd/api/v1/gc`.
 
 use super::pd_api;
-use super::table::{Output, date_time, duration};
 use crate::connection::Endpoints;
 use crate::error::CliResult;
+use crate::table::{Output, date_time, duration};
 use serde_json::{Value, json};
 
 /// The width of the logical part of a TSO timestamp.

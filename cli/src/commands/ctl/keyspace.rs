@@ -2,9 +2,9 @@
 //! `/pd/api/v2/keyspaces`.
 
 use super::pd_api;
-use super::table::{Output, date_time};
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
+use crate::table::{Output, date_time};
 use clap::Subcommand;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

@@ -2,9 +2,9 @@
 //! `/pd/api/v1/members`.
 
 use super::pd_api;
-use super::table::text;
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult};
+use crate::table::text;
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};

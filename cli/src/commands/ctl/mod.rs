@@ -20,7 +20,6 @@ mod region_detail;
 mod rule;
 mod servers;
 mod store;
-mod table;
 mod transactions;
 mod why;
 
@@ -28,6 +27,7 @@ use super::ApiVersion;
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
+use crate::table::{self, Output};
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
@@ -38,7 +38,6 @@ use member::MemberAction;
 use profile::ProfileArgs;
 use rule::RuleAction;
 use serde_json::{Value, json};
-use table::Output;
 use yadkv_client::Api;
 use yadkv_client::Client;
 

@@ -7,9 +7,9 @@
 use super::health::{HealthChecker, RegionProblem};
 use super::key_encoding;
 use super::pd_api;
-use super::table::{Output, bytes, columns, text, truncated};
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
+use crate::table::{Output, bytes, columns, text, truncated};
 use crate::text::escape;
 use bytes::Bytes;
 use serde_json::{Value, json};

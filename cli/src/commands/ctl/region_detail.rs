@@ -8,10 +8,10 @@
 use super::health::HealthChecker;
 use super::pd_api;
 use super::region;
-use super::table::{Output, bytes, columns, duration, load, text};
 use crate::connection::Endpoints;
 use crate::connection::http::{QueryError, query_status};
 use crate::error::CliResult;
+use crate::table::{Output, bytes, columns, duration, load, text};
 use futures::future::join_all;
 use serde_json::{Value, json};
 

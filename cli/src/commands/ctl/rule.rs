@@ -1,10 +1,10 @@
 //! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
-use super::table::{Output, columns, text};
 use super::{key_encoding, pd_api, region};
 use crate::commands::ApiVersion;
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult};
+use crate::table::{Output, columns, text};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};

@@ -5,10 +5,10 @@
 
 use super::StoreAction;
 use super::pd_api;
-use super::table::{Output, bytes, columns, date_time, duration, load, text};
 use crate::connection::Endpoints;
 use crate::connection::http::request_json;
 use crate::error::CliResult;
+use crate::table::{Output, bytes, columns, date_time, duration, load, text};
 use hyper::Method;
 use serde_json::{Value, json};
 

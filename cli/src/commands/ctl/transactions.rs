@@ -3,10 +3,10 @@
 //! Both commands are read-only and resolve no locks. They print keys in the form that `yadkv txn`
 //! accepts.
 
-use super::table::{Output, columns, date_time, duration, truncated};
 use crate::commands::ApiVersion;
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
+use crate::table::{Output, columns, date_time, duration, truncated};
 use crate::text::{escape, show, unescape};
 use bytes::Bytes;
 use serde_json::{Value, json};

@@ -3,9 +3,9 @@
 //! PD computes the explanation with the same functions that its schedulers use.
 
 use super::pd_api;
-use super::table::{Output, bytes, duration, load, text};
 use crate::connection::Endpoints;
 use crate::error::CliResult;
+use crate::table::{Output, bytes, duration, load, text};
 use serde_json::Value;
 
 pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {

@@ -4,30 +4,22 @@
 //! verbatim ([`value`]). Output is escaped, and `import` accepts the `KEY<TAB>VALUE` lines that
 //! `scan` prints. Reading a missing key exits with code 1.
 
-mod decode;
-mod detect_format;
-mod export;
-mod import;
-mod partial;
-mod quoted;
-mod source;
-mod tsv;
 pub(crate) mod value;
 
 use super::KeyspaceArgs;
+use super::transfer::tsv::line;
+use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::{ignore_broken_pipe, print_line};
 use crate::text::{show, unescape, unescape_bytes};
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
-use detect_format::FormatArgs;
 use futures::StreamExt;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
-use tsv::line;
 use value::EscapeArgs;
 use yadkv_client::RawClient;
 use yadkv_client::raw::{ScanOptions, Ttl};
@@ -135,24 +127,21 @@ enum RawCommand {
     /// Import a file with one escaped, tab-separated key and value per line. Run the same command
     /// again to resume after an interruption.
     Import {
-        /// Read this file, or standard input for `-`.
-        file: PathBuf,
         #[command(flatten)]
-        overrides: FormatArgs,
+        args: ImportArgs,
+        /// Read a third field with each key's TTL in seconds, where 0 means that it never expires.
+        #[arg(long)]
+        ttl: bool,
     },
     /// Export the pairs with START <= key < END as tab-separated lines. The export is not a
-    /// point-in-time snapshot if other clients are writing.
+    /// point-in-time snapshot if other clients are writing. Run the same command again to resume an
+    /// interrupted export to a file.
     Export {
-        /// Start at this key.
-        #[arg(default_value = "")]
-        start: String,
-        /// Stop before this key; empty means no upper bound.
-        #[arg(default_value = "")]
-        end: String,
-        /// Write to this file, replacing it only when the export is complete. Run the same command
-        /// again to resume after an interruption.
+        #[command(flatten)]
+        args: ExportArgs,
+        /// Add a third field with each key's remaining TTL in seconds, or 0 if it never expires.
         #[arg(long)]
-        out: Option<PathBuf>,
+        ttl: bool,
     },
 }
 
@@ -160,7 +149,7 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
     let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?;
     let raw = client.raw();
-    let name = format!("cluster {}, {}", client.cluster_id(), args.space.name());
+    let keys = |ttl| Keys::new(&client, &args.space.name(), KeyKind::raw(ttl));
     match args.command {
         RawCommand::Get { key, raw: verbatim } => {
             let value = raw.get(unescape(&key)?).await.context(&key)?;
@@ -208,14 +197,8 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
                 .await
                 .context("delete-range")?;
         }
-        RawCommand::Import { file, overrides } => {
-            import::run(import::Target { raw, name }, &file, &overrides).await?;
-        }
-        RawCommand::Export { start, end, out } => {
-            let (start, end, target) = (unescape(&start)?, unescape(&end)?, name);
-            let range = partial::Range { target, start, end };
-            export::run(&raw, range, out.as_deref()).await?;
-        }
+        RawCommand::Import { args, ttl } => transfer::import(keys(ttl), args).await?,
+        RawCommand::Export { args, ttl } => transfer::export(keys(ttl), args).await?,
         RawCommand::Checksum => {
             let sum = raw.checksum("", "").await.context("checksum")?;
             print_line(format_args!(

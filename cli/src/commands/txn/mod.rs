@@ -9,6 +9,7 @@ mod statement;
 
 use super::KeyspaceArgs;
 use super::raw::value::{self, EscapeArgs};
+use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use crate::connection::{Endpoints, wait_notice};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
@@ -93,6 +94,11 @@ enum TxnCommand {
         #[arg(long)]
         keys_only: bool,
     },
+    /// Import a file with one escaped, tab-separated key and value per line, in one transaction per
+    /// batch. Run the same command again to resume after an interruption.
+    Import(ImportArgs),
+    /// Export the pairs with START <= key < END from one snapshot, as tab-separated lines.
+    Export(ExportArgs),
     /// Run statements from standard input, one per line: begin, get, put, delete, scan, commit, rollback.
     #[command(after_help = shell::HELP)]
     Shell,
@@ -100,8 +106,12 @@ enum TxnCommand {
 
 pub(crate) async fn run(args: TxnArgs) -> CliResult {
     let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
-    let client = pd.connect(args.space.api()?).await?.transactions();
-    let outcome = execute(&client, args.command).await;
+    let connection = pd.connect(args.space.api()?).await?;
+    let (client, keys) = (
+        connection.transactions(),
+        Keys::new(&connection, &args.space.name(), KeyKind::Txn),
+    );
+    let outcome = execute(&client, keys, args.command).await;
     let background = client.wait_for_background(BACKGROUND_WAIT_MAX);
     // The exit code stays that of the command, because the remaining locks do not change whether it committed.
     if let Err(error) =
@@ -114,7 +124,7 @@ pub(crate) async fn run(args: TxnArgs) -> CliResult {
     outcome
 }
 
-async fn execute(client: &TransactionClient, command: TxnCommand) -> CliResult {
+async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) -> CliResult {
     let begin = async || client.begin().await.context("begin");
     match command {
         TxnCommand::Get { key, raw } => {
@@ -155,6 +165,8 @@ async fn execute(client: &TransactionClient, command: TxnCommand) -> CliResult {
                 .scan(unescape(&start)?, unescape(&end)?, options);
             print(pairs, keys_only).await?;
         }
+        TxnCommand::Import(args) => transfer::import(keys, args).await?,
+        TxnCommand::Export(args) => transfer::export(keys, args).await?,
         TxnCommand::Shell => shell::run(client).await?,
     }
     Ok(())

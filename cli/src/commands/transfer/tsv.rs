@@ -1,5 +1,6 @@
 //! The import and export format: one `KEY<TAB>VALUE` line per record, with the escapes of
-//! [`crate::text`].
+//! [`crate::text`]. With `--ttl`, a third field has the key's TTL in seconds, where 0 or nothing means
+//! that it never expires.
 //!
 //! The reader transcodes a line, splits it into two fields, removes spreadsheet quotes if the
 //! format has them, and unescapes the fields. Unescaped bytes other than line terminators are taken
@@ -26,7 +27,7 @@ const EMPTY_KEY: &str = "\\empty";
 ///
 /// A leading quote that could be mistaken for spreadsheet quoting is escaped, so that importing the
 /// output is never ambiguous.
-pub(super) fn line(key: &[u8], value: &[u8]) -> String {
+pub(crate) fn line(key: &[u8], value: &[u8]) -> String {
     let field = |bytes, is_safe| match (show(bytes), is_safe) {
         (text, true) => text,
         (text, false) => format!("\\x22{}", &text[1..]),
@@ -50,6 +51,7 @@ pub(super) struct FileFormat {
     pub(super) line_end: u8,
     /// True if quotes around fields are spreadsheet quoting instead of data.
     pub(super) quoted: bool,
+    pub(super) with_ttl: bool,
 }
 
 impl FileFormat {
@@ -59,7 +61,13 @@ impl FileFormat {
             charset: Charset::from_bom(b""),
             line_end: b'\n',
             quoted: false,
+            with_ttl: false,
         }
+    }
+
+    /// Describes the options that change how the text is read. Checkpoints store the result.
+    pub(super) fn describe(self) -> String {
+        format!("{}, quotes removed: {}", self.charset, self.quoted)
     }
 }
 
@@ -89,6 +97,18 @@ impl Position {
 pub(super) struct Record {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
+    /// The TTL in seconds, or 0 for none.
+    pub(super) ttl_s: u64,
+}
+
+impl Record {
+    /// Formats the record as an export does, without the line terminator.
+    pub(super) fn line(&self, with_ttl: bool) -> String {
+        match (line(&self.key, &self.value), with_ttl) {
+            (line, true) => format!("{line}\t{}", self.ttl_s),
+            (line, false) => line,
+        }
+    }
 }
 
 /// A reader of TSV records.
@@ -121,6 +141,10 @@ impl<R: BufRead> Records<R> {
     /// Returns the position after the last record read.
     pub(super) fn position(&self) -> &Position {
         &self.position
+    }
+
+    pub(super) fn form(&self) -> FileFormat {
+        self.form
     }
 
     /// Returns the most recently read lines, even if they failed to parse.
@@ -229,9 +253,21 @@ impl<R: BufRead> Records<R> {
             }));
         };
         let columns = *self.columns.get_or_insert(fields.len());
-        if fields.len() > columns.max(2) || more.iter().any(|field| !field.is_empty()) {
-            let reason = format!("found {} fields instead of two", fields.len());
-            return Err(format!("{reason}: escape a tab in a key or value as \\t"));
+        let (ttl, more, expected) = match (self.form.with_ttl, more) {
+            (true, [ttl, more @ ..]) => (*ttl, more, (3, "three")),
+            _ => (&[][..], more, (2, "two")),
+        };
+        if fields.len() > columns.max(expected.0) || more.iter().any(|field| !field.is_empty()) {
+            let reason = format!("found {} fields instead of {}", fields.len(), expected.1);
+            let hint = match more {
+                [third] if !self.form.with_ttl && seconds(third).is_ok() => {
+                    ", or pass --ttl if the third is a raw key's TTL"
+                }
+                _ => "",
+            };
+            return Err(format!(
+                "{reason}: escape a tab in a key or value as \\t{hint}"
+            ));
         }
         if key.is_empty() {
             return Err(format!(
@@ -244,8 +280,18 @@ impl<R: BufRead> Records<R> {
                 false => field(key, "key")?,
             },
             value: field(value, "value")?,
+            ttl_s: seconds(ttl)?,
         }))
     }
+}
+
+/// Parses a TTL in seconds.
+fn seconds(text: &[u8]) -> Result<u64, String> {
+    let seconds = match std::str::from_utf8(text).map(str::trim) {
+        Ok("") => Some(0),
+        text => text.ok().and_then(|text| text.parse().ok()),
+    };
+    seconds.ok_or_else(|| "the TTL is not a whole number of seconds".into())
 }
 
 fn field(text: &[u8], name: &str) -> Result<Bytes, String> {
@@ -281,9 +327,41 @@ mod tests {
         read_as(text, FileFormat::plain())
     }
 
+    #[test]
+    fn a_third_field_is_a_ttl_only_on_request() {
+        let with_ttl = FileFormat {
+            with_ttl: true,
+            ..FileFormat::plain()
+        };
+        let records = read_as(b"a\t1\nb\t2\t60\nc\t3\t\n", with_ttl).unwrap();
+        let lines: Vec<_> = records.iter().map(|record| record.line(true)).collect();
+        assert_eq!(lines, ["a\t1\t0", "b\t2\t60", "c\t3\t0"]);
+        for (text, form, reason) in [
+            ("a\t1\t60\n", FileFormat::plain(), "pass --ttl"),
+            (
+                "a\t1\t1.5\n",
+                with_ttl,
+                "line 1: the TTL is not a whole number",
+            ),
+            (
+                "a\t1\t-1\n",
+                with_ttl,
+                "line 1: the TTL is not a whole number",
+            ),
+            ("a\t1\t2\t3\n", with_ttl, "found 4 fields instead of three"),
+        ] {
+            let message = read_as(text.as_bytes(), form).unwrap_err().to_string();
+            assert!(message.contains(reason), "{message}");
+        }
+    }
+
     fn record(key: &[u8], value: &[u8]) -> Record {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        Record { key, value }
+        Record {
+            key,
+            value,
+            ttl_s: 0,
+        }
     }
 
     #[test]

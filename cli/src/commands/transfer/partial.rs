@@ -7,7 +7,7 @@
 //! After a power loss the data file may contain garbage, so it is truncated at the first line that
 //! an export could not have written.
 
-use super::tsv::{FileFormat, Records, line};
+use super::tsv::{FileFormat, Records};
 use crate::error::{CliError, CliResult, Context};
 use crate::text::escape;
 use serde_json::{Value, json};
@@ -82,7 +82,11 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
         file.rewind().context(&name)?;
     }
     let is_truncated = last != [b'\n'];
-    let mut records = Records::new(BufReader::new(file), name.to_string(), FileFormat::plain())?;
+    let any_export = FileFormat {
+        with_ttl: true,
+        ..FileFormat::plain()
+    };
+    let mut records = Records::new(BufReader::new(file), name.to_string(), any_export)?;
     for _ in 0..SAMPLE_RECORDS {
         match records.next() {
             Ok(Some(_)) => {}
@@ -153,7 +157,7 @@ impl Partial {
             if known.len() > 0 {
                 let reason = match is_old {
                     true => "is more than an hour old",
-                    false => "belongs to another range or cluster",
+                    false => "belongs to another range, cluster or snapshot",
                 };
                 eprintln!("yadkv: {name} {reason}: starting over");
             }
@@ -165,16 +169,19 @@ impl Partial {
     }
 
     /// Seeks past the valid records, and returns their count and the key to resume from.
-    pub(super) fn resume(&mut self) -> CliResult<(u64, Option<Vec<u8>>)> {
+    pub(super) fn resume(&mut self, with_ttl: bool) -> CliResult<(u64, Option<Vec<u8>>)> {
         let name = self.path.display().to_string();
         let mut records = Records::new(
             BufReader::new(&self.file),
             name.clone(),
-            FileFormat::plain(),
+            FileFormat {
+                with_ttl,
+                ..FileFormat::plain()
+            },
         )?;
         let (mut count, mut end, mut last) = (0, 0, None);
         while let Ok(Some(record)) = records.next() {
-            let written = line(&record.key, &record.value) + "\n";
+            let written = record.line(with_ttl) + "\n";
             if records.lines() != written.as_bytes() || last.as_ref() >= Some(&record.key) {
                 break;
             }
@@ -242,7 +249,7 @@ mod tests {
         let resume = |range: &Range| {
             Partial::open(&destination, range)
                 .unwrap()
-                .resume()
+                .resume(false)
                 .unwrap()
         };
         let write = |text: &str| {

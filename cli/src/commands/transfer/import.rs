@@ -1,4 +1,4 @@
-//! `raw import`: writes the records of a TSV file, and resumes after an interruption.
+//! `import`: writes the records of a TSV file, and resumes after an interruption.
 //!
 //! The input is validated first ([`super::detect_format`]). Records are then sent in batches of
 //! [`BATCH_RECORDS`], with up to [`IN_FLIGHT_MAX`] in flight. The checkpoint advances when the
@@ -16,13 +16,13 @@
 //! many lines were imported. A stream cannot be resumed, and an invalid line beyond its buffered
 //! beginning is found only after the preceding records were written.
 
-use super::detect_format::{Detected, FormatArgs, find};
 use super::source::Source;
 use super::tsv::{FileFormat, Position, Record, Records};
+use super::{KeyKind, Keys};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::{Value, json};
 use std::collections::{HashSet, VecDeque};
 use std::ffi::OsString;
@@ -31,7 +31,7 @@ use std::io::{BufRead, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
-use yadkv_client::RawClient;
+use yadkv_client::{Client, Transaction, TransactionResult};
 
 /// Smaller batches cost more per record, and larger ones make Raft entries too large.
 const BATCH_RECORDS: usize = 1024;
@@ -44,34 +44,17 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(200);
 /// The format version of the checkpoint file.
 const FORMAT: u64 = 1;
 
-/// The destination of an import.
-pub(super) struct Target {
-    pub(super) raw: RawClient,
-    /// Identifies the cluster and key space in the checkpoint.
-    pub(super) name: String,
-}
-
-/// Imports a file, or standard input if `file` is `-`.
-pub(super) async fn run(target: Target, file: &Path, overrides: &FormatArgs) -> CliResult {
-    let is_input = file == Path::new("-");
-    let (name, mut source) = match is_input {
-        true => {
-            let name = "standard input".to_owned();
-            let source = Source::stream(std::io::stdin()).context(&name)?;
-            (name, source)
-        }
-        false => (file.display().to_string(), Source::open(file)?),
-    };
-    let found = find(&source, &name, overrides).context("nothing was imported")?;
-    let Detected { form, bytes, notes } = found;
-    notes.iter().for_each(|note| eprintln!("yadkv: {note}"));
+/// Imports a validated input, given its path and its name for messages.
+pub(super) async fn run(
+    target: Keys,
+    (file, name): (&Path, String),
+    mut source: Source,
+    form: FileFormat,
+    bar: ProgressBar,
+) -> CliResult {
     let checkpoint = match &source {
         Source::File(_) => Some(Checkpoint::next_to(file, target.name.clone(), form)),
         Source::Stream { .. } => None,
-    };
-    let bar = match source.is_complete() {
-        true => ProgressBar::new(bytes),
-        false => ProgressBar::no_length(),
     };
     let records = match &checkpoint {
         Some(checkpoint) => {
@@ -88,9 +71,26 @@ pub(super) async fn run(target: Target, file: &Path, overrides: &FormatArgs) -> 
     Import::new(target, records, checkpoint, bar).run().await
 }
 
+/// Writes a batch. Transactional keys get one transaction per batch.
+async fn write(client: Client, kind: KeyKind, batch: Vec<Record>) -> TransactionResult<()> {
+    if kind == KeyKind::Txn {
+        let put_all = |transaction: Transaction| {
+            let mut records = batch.iter().cloned();
+            std::future::ready(
+                records.try_for_each(|record| transaction.put(record.key, record.value)),
+            )
+        };
+        return client.transactions().retry(put_all).await;
+    }
+    let pairs = batch
+        .into_iter()
+        .map(|record| (record.key, record.value, Duration::from_secs(record.ttl_s)));
+    Ok(client.raw().batch_put_with_ttl(pairs).await?)
+}
+
 /// A batch in flight.
 struct Batch {
-    sent: JoinHandle<yadkv_client::Result<()>>,
+    sent: JoinHandle<TransactionResult<()>>,
     keys: Vec<Bytes>,
     first_line: u64,
     /// The position after the batch's last record.
@@ -98,7 +98,7 @@ struct Batch {
 }
 
 struct Import<R> {
-    target: Target,
+    target: Keys,
     records: Records<R>,
     checkpoint: Option<Checkpoint>,
     bar: ProgressBar,
@@ -118,16 +118,11 @@ struct Import<R> {
 
 impl<R: BufRead> Import<R> {
     fn new(
-        target: Target,
+        target: Keys,
         records: Records<R>,
         checkpoint: Option<Checkpoint>,
         bar: ProgressBar,
     ) -> Self {
-        let template = "{bar:40} {bytes}/{total_bytes}, {binary_bytes_per_sec}, {eta} left";
-        // The template is constant, and the default style is an acceptable fallback.
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            bar.set_style(style);
-        }
         Self {
             target,
             sent: records.position().line,
@@ -204,11 +199,7 @@ impl<R: BufRead> Import<R> {
         let end = self.records.position().clone();
         let first_line = self.sent + 1;
         self.sent = end.line;
-        let raw = self.target.raw.clone();
-        let put = async move {
-            let pairs = batch.into_iter().map(|record| (record.key, record.value));
-            raw.batch_put(pairs).await
-        };
+        let put = write(self.target.client.clone(), self.target.kind, batch);
         self.in_flight.push_back(Batch {
             sent: tokio::spawn(put),
             keys,
@@ -270,11 +261,10 @@ impl Checkpoint {
     fn next_to(file: &Path, target: String, form: FileFormat) -> Self {
         let mut path = OsString::from(file);
         path.push(".progress");
-        let words = format!("{}, quotes removed: {}", form.charset, form.quoted);
         Self {
             path: path.into(),
             target,
-            form: (form != FileFormat::plain()).then_some(words),
+            form: (form != FileFormat::plain()).then(|| form.describe()),
         }
     }
 

@@ -3,22 +3,22 @@
 use serde_json::Value;
 
 /// A command's output in both formats.
-pub(super) struct Output {
+pub(crate) struct Output {
     /// The objects that `--json` prints.
-    pub(super) rows: Vec<Value>,
+    pub(crate) rows: Vec<Value>,
     /// Human-readable lines. If `None`, each row is printed as `name=value` pairs.
-    pub(super) human_lines: Option<Vec<String>>,
+    pub(crate) human_lines: Option<Vec<String>>,
 }
 
 impl Output {
-    pub(super) fn rows(rows: Vec<Value>) -> Self {
+    pub(crate) fn rows(rows: Vec<Value>) -> Self {
         Self {
             rows,
             human_lines: None,
         }
     }
 
-    pub(super) fn both(rows: Vec<Value>, human_lines: Vec<String>) -> Self {
+    pub(crate) fn both(rows: Vec<Value>, human_lines: Vec<String>) -> Self {
         Self {
             rows,
             human_lines: Some(human_lines),
@@ -27,7 +27,7 @@ impl Output {
 }
 
 /// Formats an object as `name=value` pairs.
-pub(super) fn line(row: &Value) -> String {
+pub(crate) fn line(row: &Value) -> String {
     let fields = row.as_object().into_iter().flatten();
     fields
         .map(|(name, value)| format!("{name}={}", text(value)))
@@ -36,7 +36,7 @@ pub(super) fn line(row: &Value) -> String {
 }
 
 /// Formats a value, with `-` for null or an empty string.
-pub(super) fn text(value: &Value) -> String {
+pub(crate) fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
         Value::String(text) if text.is_empty() => "-".into(),
@@ -46,7 +46,7 @@ pub(super) fn text(value: &Value) -> String {
 }
 
 /// Aligns rows under their column headers, without trailing spaces.
-pub(super) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
+pub(crate) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let own = names.iter().map(ToString::to_string).collect();
     let all: Vec<&Vec<String>> = std::iter::once(&own).chain(rows).collect();
     let width = |column: usize| {
@@ -65,7 +65,7 @@ pub(super) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
 }
 
 /// Formats a value and truncates it to 40 characters.
-pub(super) fn truncated(value: &Value) -> String {
+pub(crate) fn truncated(value: &Value) -> String {
     const CHARS_MAX: usize = 40;
     let text = text(value);
     match text.char_indices().nth(CHARS_MAX) {
@@ -75,7 +75,7 @@ pub(super) fn truncated(value: &Value) -> String {
 }
 
 /// Formats a byte count, such as `1.5 GiB`.
-pub(super) fn bytes(value: &Value) -> String {
+pub(crate) fn bytes(value: &Value) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     let Some(bytes) = value.as_u64() else {
         return text(value);
@@ -93,7 +93,7 @@ pub(super) fn bytes(value: &Value) -> String {
 }
 
 /// Formats a number of seconds, such as `3 h 5 min`.
-pub(super) fn duration(value: &Value) -> String {
+pub(crate) fn duration(value: &Value) -> String {
     let Some(seconds) = value.as_f64() else {
         return text(value);
     };
@@ -109,7 +109,7 @@ pub(super) fn duration(value: &Value) -> String {
 
 /// Formats a load, such as `310 gets/s`. PD weighs every other request as an equivalent number of
 /// gets.
-pub(super) fn load(value: &Value) -> String {
+pub(crate) fn load(value: &Value) -> String {
     match value.as_u64() {
         Some(load) => format!("{load} gets/s"),
         None => text(value),
@@ -117,7 +117,7 @@ pub(super) fn load(value: &Value) -> String {
 }
 
 /// Formats a Unix time in seconds, such as `2024-02-29 12:00:00Z`.
-pub(super) fn date_time(value: &Value) -> String {
+pub(crate) fn date_time(value: &Value) -> String {
     let Some(seconds) = value.as_u64().filter(|seconds| *seconds > 0) else {
         return text(&Value::Null);
     };

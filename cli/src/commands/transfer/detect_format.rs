@@ -53,7 +53,12 @@ pub(super) struct Detected {
 }
 
 /// Examines a whole file, or the beginning of a stream.
-pub(super) fn find(source: &Source, name: &str, overrides: &FormatArgs) -> CliResult<Detected> {
+pub(super) fn find(
+    source: &Source,
+    name: &str,
+    overrides: &FormatArgs,
+    with_ttl: bool,
+) -> CliResult<Detected> {
     let mut reader = source.peek().context(name)?;
     let beginning = reader.fill_buf().context(name)?;
     let charset = match &overrides.encoding {
@@ -72,6 +77,7 @@ pub(super) fn find(source: &Source, name: &str, overrides: &FormatArgs) -> CliRe
         charset,
         line_end: line_end(text),
         quoted: false,
+        with_ttl,
     };
     let mut seen = TrialParse::through(source, name, plain)?;
     seen.is_sorted &= charset.is_utf_8() && !has_bom;
@@ -258,6 +264,7 @@ mod tests {
             &Source::stream(std::io::Cursor::new(text.to_vec())).unwrap(),
             "f",
             &overrides,
+            false,
         )
     }
 
@@ -333,7 +340,7 @@ mod tests {
         text.push_str("no record\n");
         let source = Source::stream(std::io::Cursor::new(text)).unwrap();
         assert!(!source.is_complete());
-        let found = find(&source, "f", &FormatArgs::default()).unwrap();
+        let found = find(&source, "f", &FormatArgs::default(), false).unwrap();
         assert_eq!((found.form, found.notes.len()), (FileFormat::plain(), 0));
     }
 }

@@ -6,7 +6,7 @@
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-/// The maximum number of columns. Only two are used, but empty ones may follow.
+/// The maximum number of columns. At most three are used, but empty ones may follow.
 const COLUMNS_MAX: usize = 64;
 
 /// The use of quotes in one field.

@@ -1,0 +1,111 @@
+//! `yadkv restore`.
+
+use super::destination::{LocalArgs, SelectionArgs, follow_unless};
+use super::{CommonArgs, milliseconds};
+use crate::commands::job;
+use crate::error::CliResult;
+use crate::text::unescape;
+use clap::{Args, ValueEnum};
+use std::time::SystemTime;
+use yadkv_proto::backuppb::RestoreSpec;
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::key::KeyRange;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Clients cannot use the restored keys until all of them are verified. Run the same command again \
+                        to resume after an interruption."
+)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    common: CommonArgs,
+    /// Read the backup from this destination.
+    #[arg(long, value_name = "DEST")]
+    from: String,
+    /// Restore this backup instead of the newest one.
+    #[arg(long, value_name = "ID")]
+    backup: Option<u64>,
+    /// Restore the newest backup that was taken by this UTC time, such as "2026-05-01 03:00:00".
+    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = parse_time)]
+    at: Option<u64>,
+    #[command(flatten)]
+    selection: SelectionArgs,
+    /// Restore the single selected keyspace under this name.
+    #[arg(long, value_name = "NAME", requires = "keyspace")]
+    into: Option<String>,
+    /// Restore only the keys with START <= key < END of the single selected key space. An empty END
+    /// means no upper bound.
+    #[arg(long, num_args = 2, value_names = ["START", "END"], action = clap::ArgAction::Set)]
+    range: Vec<String>,
+    /// Delete the existing keys in the restored range. Without it, the range must be empty.
+    #[arg(long)]
+    replace: bool,
+    /// Choose when raw keys with a TTL expire.
+    #[arg(long, value_enum, default_value = "absolute")]
+    ttl: TtlMode,
+    /// Also apply the backup's cluster-wide settings.
+    #[arg(long)]
+    settings: bool,
+    /// Run the checks and show what would be restored.
+    #[arg(long)]
+    dry_run: bool,
+    /// Return once the job is submitted, instead of waiting for it.
+    #[arg(long, conflicts_with = "local")]
+    detach: bool,
+    #[command(flatten)]
+    local: LocalArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum TtlMode {
+    /// Keep the original expiry times, and skip the keys that have expired.
+    Absolute,
+    /// Give each key the TTL that it had left when the backup was taken.
+    Remaining,
+}
+
+/// Returns Unix milliseconds. A whole second includes its end, so that the time which `backup list`
+/// shows selects that backup.
+fn parse_time(text: &str) -> Result<u64, String> {
+    let time = humantime::parse_rfc3339_weak(text)
+        .map_err(|error| format!("{error}: use YYYY-MM-DD HH:MM:SS in UTC"))?;
+    let since = time
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default();
+    Ok((milliseconds(since) + if text.contains('.') { 0 } else { 999 }).max(1))
+}
+
+pub(crate) async fn run(args: RestoreArgs) -> CliResult {
+    let range = match &args.range[..] {
+        [start, end] => Some(KeyRange::new(unescape(start)?, unescape(end)?).into()),
+        _ => None,
+    };
+    let spec = RestoreSpec {
+        backup_id: args.backup.unwrap_or(0),
+        at_ms: args.at.unwrap_or(0),
+        selection: args.selection.selection(),
+        into: args.into.unwrap_or_default(),
+        range,
+        replace: args.replace,
+        remaining_ttl: args.ttl == TtlMode::Remaining,
+        settings: args.settings,
+        dry_run: args.dry_run,
+    };
+    let client = args.common.connect().await?;
+    let job = match args.local.local {
+        true => {
+            args.local
+                .run(&client, &args.from, Kind::Restore(spec))
+                .await?
+        }
+        false => {
+            follow_unless(
+                &client,
+                client.admin().restore(&args.from, spec).await,
+                args.detach,
+            )
+            .await?
+        }
+    };
+    job::report(&job, args.common.json)
+}

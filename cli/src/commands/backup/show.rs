@@ -1,0 +1,145 @@
+//! Prints backups, jobs and schedules, as tables or as JSON.
+
+use crate::commands::job::{self, printable};
+use crate::error::{CliError, CliResult};
+use crate::output::print_line;
+use crate::table::{bytes, columns, date_time, duration, text};
+use serde_json::{Value, json};
+use yadkv_proto::backuppb::{Backup, Selection};
+use yadkv_proto::job::physical_ms;
+use yadkv_proto::yadkvpb::GetJobsResponse;
+
+/// A table's column: its header, and the JSON field that it shows in some format.
+type Column = (&'static str, &'static str, fn(&Value) -> String);
+
+fn print(rows: &[Value], table: &[Column], json: bool) -> CliResult {
+    if json {
+        return rows.iter().try_for_each(print_line);
+    }
+    let headers: Vec<_> = table.iter().map(|(header, ..)| *header).collect();
+    let cells = |row: &Value| {
+        table
+            .iter()
+            .map(|(_, field, show)| printable(&show(&row[field])))
+            .collect()
+    };
+    columns(&headers, &rows.iter().map(cells).collect::<Vec<_>>())
+        .iter()
+        .try_for_each(print_line)
+}
+
+fn yes_or_no(value: &Value) -> String {
+    if *value == true { "yes" } else { "no" }.into()
+}
+
+fn selection(selection: Option<&Selection>) -> Value {
+    let selection = selection.filter(|selection| !selection.is_all());
+    selection.map_or(
+        Value::Null,
+        |only| json!({ "keyspaces": only.keyspaces, "v1": only.v1 }),
+    )
+}
+
+fn key_spaces(selection: &Value) -> String {
+    let Some(keyspaces) = selection["keyspaces"].as_array() else {
+        return "all".into();
+    };
+    let v1 = (selection["v1"] == true).then(|| "API V1".to_owned());
+    keyspaces
+        .iter()
+        .map(text)
+        .chain(v1)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+pub(super) fn backups(backups: &[Backup], json: bool) -> CliResult {
+    let rows = backups.iter().map(|backup| {
+        json!({
+            "id": backup.id,
+            "state": if backup.complete { "complete" } else { "incomplete" },
+            "taken_at": physical_ms(backup.ts) / 1000,
+            "ts": backup.ts,
+            "selection": selection(backup.selection.as_ref()),
+            "schedule": (!backup.schedule.is_empty()).then_some(&backup.schedule),
+            "rows": backup.rows,
+            "bytes": backup.bytes,
+            "stored_bytes": backup.stored_bytes,
+            "encrypted": backup.encrypted,
+        })
+    });
+    let table: [Column; 9] = [
+        ("ID", "id", text),
+        ("TAKEN", "taken_at", date_time),
+        ("STATE", "state", text),
+        ("KEY SPACES", "selection", key_spaces),
+        ("KEYS", "rows", text),
+        ("SIZE", "bytes", bytes),
+        ("STORED", "stored_bytes", bytes),
+        ("ENCRYPTED", "encrypted", yes_or_no),
+        ("SCHEDULE", "schedule", text),
+    ];
+    print(&rows.collect::<Vec<_>>(), &table, json)
+}
+
+pub(super) fn jobs(mut response: GetJobsResponse, only: Option<u64>, json: bool) -> CliResult {
+    if let Some(id) = only {
+        response.jobs.retain(|job| job.id == id);
+        if response.jobs.is_empty() {
+            return Err(CliError(format!(
+                "there is no job {id}: PD keeps the 100 most recent ones"
+            )));
+        }
+    }
+    let rows = response
+        .jobs
+        .iter()
+        .map(|job| job::to_json(job, response.now_ms));
+    let table: [Column; 9] = [
+        ("ID", "id", text),
+        ("KIND", "kind", text),
+        ("STATE", "state", text),
+        ("STARTED", "created_at", date_time),
+        ("TIME", "seconds", duration),
+        ("DONE", "bytes", bytes),
+        ("OF", "total_bytes", bytes),
+        ("FENCED", "fenced", yes_or_no),
+        ("DESTINATION", "destination", text),
+    ];
+    print(&rows.collect::<Vec<_>>(), &table, json)?;
+    for job in response.jobs.iter().filter(|_| !json) {
+        let notes = job.notes.iter().filter(|_| only.is_some());
+        for line in notes.chain((!job.error.is_empty()).then_some(&job.error)) {
+            print_line(format_args!("job {}: {}", job.id, printable(line)))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn schedules(response: &GetJobsResponse, json: bool) -> CliResult {
+    let seconds = |ms: u64| (ms != 0).then_some(ms / 1000);
+    let rows = response.schedules.iter().map(|schedule| {
+        let backup = schedule.backup.clone().unwrap_or_default();
+        json!({
+            "name": schedule.name,
+            "destination": schedule.destination,
+            "selection": selection(backup.selection.as_ref()),
+            "full_every_s": seconds(schedule.every_ms),
+            "keep_s": seconds(backup.keep_ms),
+            "last_backup_at": seconds(schedule.last_backup_ms),
+            "next_backup_at": seconds(schedule.next_ms),
+            "overdue": schedule.is_overdue(response.now_ms),
+        })
+    });
+    let table: [Column; 8] = [
+        ("NAME", "name", text),
+        ("DESTINATION", "destination", text),
+        ("KEY SPACES", "selection", key_spaces),
+        ("EVERY", "full_every_s", duration),
+        ("KEEP", "keep_s", duration),
+        ("LAST", "last_backup_at", date_time),
+        ("NEXT", "next_backup_at", date_time),
+        ("OVERDUE", "overdue", yes_or_no),
+    ];
+    print(&rows.collect::<Vec<_>>(), &table, json)
+}

@@ -1,0 +1,190 @@
+//! Runs or follows a job with a progress bar, and reports its result.
+
+use crate::error::{CliError, CliResult, Context};
+use crate::output::print_line;
+use crate::table::{bytes, duration};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_backup::Limits;
+use yadkv_backup::job::{self, Claim, Input};
+use yadkv_backup::repository::Repository;
+use yadkv_backup::task::{Dispatcher, RateLimit, Worker};
+use yadkv_client::{AdminClient, Client};
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::backuppb::{Job, JobSpec, JobState};
+
+/// The number of key ranges that a command works on at once.
+pub(super) const LOCAL_TASKS: usize = 4;
+const BAR_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns a dispatcher that runs all tasks in this process. A `rate` of 0 is unlimited.
+pub(super) fn local_tasks(client: &Client, repository: Repository, rate: u64) -> Dispatcher {
+    let worker = Worker {
+        client: client.clone(),
+        repository,
+        rate_limit: Arc::new(RateLimit::new(rate)),
+        limits: Limits::default(),
+    };
+    Dispatcher::local(worker, LOCAL_TASKS)
+}
+
+/// Runs a job in this process. `description` identifies its input or output, so that the same command
+/// resumes it.
+pub(super) async fn run_here(
+    client: &Client,
+    description: String,
+    kind: Kind,
+    input: Input,
+) -> CliResult<Job> {
+    // An interrupted load can be resumed, but an interrupted backup would only leave files behind.
+    let cancels_on_interrupt = matches!(kind, Kind::Backup(_));
+    let spec = JobSpec {
+        destination: description,
+        local: true,
+        kind: Some(kind),
+    };
+    let claim = Claim::submit(client.clone(), spec).await?;
+    let (id, bar) = (claim.job().id, progress_bar());
+    if !claim.job().fenced.is_empty() {
+        eprintln!("yadkv: resuming job {id}");
+    }
+    let draw = async {
+        loop {
+            show_progress(&bar, claim.job().bytes, claim.job().total_bytes);
+            tokio::time::sleep(BAR_INTERVAL).await;
+        }
+    };
+    let interrupt = async {
+        if cancels_on_interrupt && tokio::signal::ctrl_c().await.is_ok() {
+            eprintln!("yadkv: cancelling job {id}; press Ctrl-C again to stop at once");
+            // If PD is unavailable, the job fails by itself.
+            let cancel = async { drop(client.admin().cancel_job(id).await) };
+            let _ = tokio::join!(cancel, tokio::signal::ctrl_c());
+        } else {
+            std::future::pending().await
+        }
+    };
+    let ended = tokio::select! {
+        ended = job::run(&claim, &input) => ended.context(format!("job {id}")),
+        () = interrupt => Err(CliError(format!("job {id} was interrupted"))),
+        never = draw => never,
+    };
+    bar.finish_and_clear();
+    ended
+}
+
+/// Waits for a job that a store runs.
+pub(super) async fn follow(admin: &AdminClient, id: u64) -> CliResult<Job> {
+    let bar = progress_bar();
+    let ended = admin
+        .wait_for_job(id, |job| show_progress(&bar, job.bytes, job.total_bytes))
+        .await;
+    bar.finish_and_clear();
+    ended.context(format!(
+        "job {id} may still be running: see `yadkv backup status {id}`"
+    ))
+}
+
+/// Returns a bar for bytes, which is drawn only on a terminal.
+pub(super) fn progress_bar() -> ProgressBar {
+    let template = "{bar:40} {bytes}/{total_bytes}, {binary_bytes_per_sec}, {eta} left";
+    // The template is constant, and the default style is an acceptable fallback.
+    let style =
+        ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+    ProgressBar::no_length().with_style(style)
+}
+
+pub(super) fn show_progress(bar: &ProgressBar, bytes: u64, total_bytes: u64) {
+    if total_bytes > 0 {
+        bar.set_length(total_bytes);
+    }
+    bar.set_position(bytes);
+}
+
+/// Returns the stable JSON form of a job.
+pub(super) fn to_json(job: &Job, now_ms: u64) -> Value {
+    let optional = |number: u64| (number != 0).then_some(number);
+    json!({
+        "id": job.id,
+        "kind": job.kind_name(),
+        "state": job.state_name(now_ms),
+        "destination": job.spec.as_ref().map(|spec| &spec.destination),
+        "local": job.is_local(),
+        "schedule": (!job.schedule.is_empty()).then_some(&job.schedule),
+        "coordinator_store": optional(job.store_id),
+        "backup_id": optional(job.backup_id),
+        "created_at": job.created_ms / 1000,
+        "seconds": job.updated_ms.saturating_sub(job.created_ms) as f64 / 1000.0,
+        "rows": job.rows,
+        "bytes": job.bytes,
+        "total_bytes": optional(job.total_bytes),
+        "fenced": !job.fenced.is_empty(),
+        "error": (!job.error.is_empty()).then_some(&job.error),
+        "notes": job.notes,
+    })
+}
+
+/// Prints a job's result, and fails if the job has failed or was cancelled.
+pub(super) fn report(job: &Job, json: bool) -> CliResult {
+    let (id, kind, row) = (job.id, job.kind_name(), to_json(job, job.updated_ms));
+    if json {
+        print_line(&row)?;
+    } else {
+        job.notes
+            .iter()
+            .try_for_each(|note| print_line(printable(note)))?;
+        summary(job, &row).map_or(Ok(()), print_line)?;
+    }
+    let next = match job.fenced.is_empty() {
+        true => String::new(),
+        false => format!(
+            ". The range stays fenced: repeat the command to resume, or run `yadkv backup cancel {id}`"
+        ),
+    };
+    match job.state() {
+        JobState::Failed => Err(CliError(format!(
+            "{kind} job {id} failed: {}{next}",
+            printable(&job.error)
+        ))),
+        JobState::Cancelled => Err(CliError(format!("{kind} job {id} was cancelled"))),
+        _ => Ok(()),
+    }
+}
+
+fn summary(job: &Job, row: &Value) -> Option<String> {
+    let amount = format!(
+        "{} keys ({}) in {}",
+        job.rows,
+        bytes(&row["bytes"]),
+        duration(&row["seconds"])
+    );
+    Some(match (job.state(), job.kind()?) {
+        (JobState::Queued | JobState::Running, _) => {
+            format!("job {0} has started: see `yadkv backup status {0}`", job.id)
+        }
+        (JobState::Paused, _) => format!(
+            "compared {amount}; the target stays fenced until you stop the writers and repeat the command with --final"
+        ),
+        (JobState::Failed | JobState::Cancelled, _) | (_, Kind::Verify(_) | Kind::Prune(_)) => {
+            return None;
+        }
+        (_, Kind::Restore(spec)) if spec.dry_run => format!(
+            "backup {} can be restored; nothing was changed",
+            job.backup_id
+        ),
+        (_, Kind::Backup(_)) => format!("backup {} is complete: {amount}", job.backup_id),
+        (_, Kind::Restore(_)) => format!(
+            "backup {} is restored and verified: {amount}",
+            job.backup_id
+        ),
+        (_, Kind::Import(_)) => format!("{} records imported", job.rows),
+        (_, Kind::Migrate(_)) => format!("the migration is complete: {amount}"),
+    })
+}
+
+/// Replaces the control characters in text that a repository or another client may have supplied.
+pub(super) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}

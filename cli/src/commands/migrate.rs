@@ -1,0 +1,110 @@
+//! `yadkv migrate`: copies a running cluster that speaks TiKV's protocol.
+
+use super::{ApiVersion, KeyspaceArgs, job};
+use crate::connection::Endpoints;
+use crate::error::CliResult;
+use crate::tls::TlsArgs;
+use clap::{Args, ValueEnum};
+use std::path::PathBuf;
+use yadkv_backup::Limits;
+use yadkv_backup::job::{Input, Source};
+use yadkv_client::TlsFiles;
+use yadkv_proto::backuppb::LoadSpec;
+use yadkv_proto::backuppb::job_spec::Kind;
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Each run is one pass, which writes the differences from the source and verifies them. The target \
+                        is closed to clients until a pass with --final, so stop the source's writers before that one."
+)]
+pub(crate) struct MigrateArgs {
+    /// Copy into the cluster with these PD addresses, separated by commas.
+    #[arg(long, default_value = "127.0.0.1:2379")]
+    pd: String,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    space: KeyspaceArgs,
+    /// Copy from the cluster with these PD addresses, separated by commas.
+    #[arg(long, value_name = "LIST")]
+    from_pd: String,
+    /// Select the kind of keys to copy.
+    #[arg(long, value_enum)]
+    kind: KeyKind,
+    /// Read the source with this API version instead of --api.
+    #[arg(long, value_enum)]
+    from_api: Option<ApiVersion>,
+    /// Read this keyspace of the source instead of --keyspace.
+    #[arg(long, value_name = "NAME")]
+    from_keyspace: Option<String>,
+    /// Enable TLS to the source, and trust the CA certificates in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    from_tls_ca: Option<PathBuf>,
+    /// Present the certificate in this PEM file to the source.
+    #[arg(long, value_name = "FILE", requires_all = ["from_tls_ca", "from_tls_key"])]
+    from_tls_cert: Option<PathBuf>,
+    /// Read that certificate's private key from this PEM file.
+    #[arg(long, value_name = "FILE", requires = "from_tls_cert")]
+    from_tls_key: Option<PathBuf>,
+    /// Copy raw keys without their TTLs, which saves one request per key.
+    #[arg(long)]
+    no_ttl: bool,
+    /// Delete the target's existing keys. Without it, the target must be empty.
+    #[arg(long)]
+    replace: bool,
+    /// Open the target to clients after this pass.
+    #[arg(long = "final")]
+    is_final: bool,
+    /// Print the result as one JSON object.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum KeyKind {
+    /// Copy raw keys with their TTLs. A pass is not a snapshot.
+    Raw,
+    /// Copy transactional keys at one timestamp.
+    Txn,
+}
+
+pub(crate) async fn run(args: MigrateArgs) -> CliResult {
+    let api = match (args.from_api, &args.from_keyspace) {
+        (Some(api), _) => api,
+        (None, Some(_)) => ApiVersion::V2,
+        (None, None) => args.space.api,
+    };
+    let inherited = args
+        .space
+        .keyspace
+        .clone()
+        .filter(|_| api == ApiVersion::V2);
+    let from = KeyspaceArgs {
+        api,
+        keyspace: args.from_keyspace.or(inherited),
+    };
+    let from_tls = args.from_tls_ca.map(|ca| TlsFiles {
+        ca,
+        identity: args.from_tls_cert.zip(args.from_tls_key),
+    });
+    let target = Endpoints::new(&args.pd, args.tls.files()?)?
+        .connect(args.space.api()?)
+        .await?;
+    let source = Source {
+        client: Endpoints::new(&args.from_pd, from_tls)?
+            .connect(from.api()?)
+            .await?,
+        with_ttl: !args.no_ttl,
+        is_final: args.is_final,
+    };
+    let description = format!("cluster {}, {}", source.client.cluster_id(), from.name());
+    let spec = LoadSpec {
+        space: Some(target.own_space(args.kind == KeyKind::Txn)),
+        replace: args.replace,
+    };
+    let input = Input::Cluster(source, Limits::default());
+    job::report(
+        &job::run_here(&target, description, Kind::Migrate(spec), input).await?,
+        args.json,
+    )
+}

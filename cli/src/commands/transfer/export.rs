@@ -1,0 +1,197 @@
+//! `export`: writes a key range as `KEY<TAB>VALUE` lines in key order.
+//!
+//! An export to a file is written to a [`Partial`] file and renamed when it is complete, so the
+//! destination always holds either the previous export or the whole new one.
+//!
+//! A transactional export is one snapshot, which a GC barrier protects, and cannot be resumed. A raw
+//! export resumes for the same range of the same cluster. It is not a snapshot, because raw keys have no
+//! versions: each page shows the data at the time it is read, so the export may contain a later write and
+//! miss an earlier one.
+
+use super::partial::{Partial, Range, check_destination};
+use super::tsv::Record;
+use super::{KeyKind, Keys};
+use crate::error::{CliError, CliResult, Context};
+use crate::output::ignore_broken_pipe;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use indicatif::ProgressBar;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::Path;
+use std::time::Duration;
+use yadkv_backup::Limits;
+use yadkv_backup::job::Barrier;
+use yadkv_client::bulk::ExportOptions;
+use yadkv_client::{Pair, ScanOptions, Timestamp, TransactionError, TransactionResult};
+use yadkv_proto::key::KeyRange;
+
+/// The number of pairs between updates of the progress bar.
+const BAR_PAIRS: u64 = 1000;
+
+/// An export in progress.
+struct Export<'a> {
+    keys: &'a Keys,
+    /// The snapshot of a transactional export.
+    snapshot: Option<Timestamp>,
+    bar: ProgressBar,
+}
+
+/// Exports into a file, or to standard output.
+pub(super) async fn run(keys: &Keys, mut range: Range, file: Option<&Path>) -> CliResult {
+    let mut export = Export {
+        keys,
+        snapshot: None,
+        bar: ProgressBar::new_spinner(),
+    };
+    export.bar.enable_steady_tick(Duration::from_millis(200));
+    let (count, consistency) = if keys.kind == KeyKind::Txn {
+        let ts = export
+            .snapshot
+            .insert(keys.client.timestamp().await.context("export")?)
+            .version();
+        range.target += &format!(" at {ts}");
+        let barrier = Barrier {
+            client: &keys.client,
+            name: format!("export-{ts}"),
+        };
+        let write = async { Ok(export.write(&range, file).await) };
+        let count = barrier.hold(ts, Limits::default().barrier_ttl, write).await;
+        barrier.release().await;
+        (count??, format!(" from the snapshot at timestamp {ts}"))
+    } else {
+        let warning = "; not a point-in-time snapshot: concurrent writes may be missing";
+        (export.write(&range, file).await?, warning.to_owned())
+    };
+    export.bar.finish_and_clear();
+    eprintln!("yadkv: {count} records exported{consistency}");
+    Ok(())
+}
+
+impl Export<'_> {
+    async fn write(&self, range: &Range, file: Option<&Path>) -> CliResult<u64> {
+        match file.filter(|file| *file != Path::new("-")) {
+            None => {
+                self.write_range(range.bounds(), std::io::stdout().lock(), ignore_broken_pipe)
+                    .await
+            }
+            Some(file) => self.write_file(range, file).await,
+        }
+    }
+
+    async fn write_file(&self, range: &Range, file: &Path) -> CliResult<u64> {
+        let name = file.display();
+        let written = |written: std::io::Result<()>| written.context(&name).map(|()| true);
+        // Replace the target of a symbolic link, not the link itself.
+        let destination = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+        if destination.metadata().is_ok_and(|there| !there.is_file()) {
+            // A pipe or terminal cannot be replaced, so write to it directly.
+            let out = File::options()
+                .write(true)
+                .open(&destination)
+                .context(&name)?;
+            return self.write_range(range.bounds(), out, written).await;
+        }
+        check_destination(&destination)?;
+        let mut partial = Partial::open(&destination, range)?;
+        let (resume, next) = partial.resume(self.keys.kind == KeyKind::RawWithTtl)?;
+        let (start, end) = range.bounds();
+        let count = self
+            .write_range((next.unwrap_or(start), end), partial.file(), written)
+            .await;
+        let next = if self.snapshot.is_some() {
+            "start again"
+        } else {
+            "resume"
+        };
+        let count = count
+            .map_err(|failure| CliError(format!("{failure}; run the same command to {next}")))?;
+        partial.finish()?;
+        Ok(resume + count)
+    }
+
+    async fn write_range(
+        &self,
+        (start, end): (Vec<u8>, Vec<u8>),
+        out: impl Write,
+        check_write: impl Fn(std::io::Result<()>) -> CliResult<bool>,
+    ) -> CliResult<u64> {
+        let mut out = BufWriter::with_capacity(1 << 20, out);
+        let (mut records, mut count) = (self.records(KeyRange::new(start, end)), 0);
+        while let Some(record) = records.next().await {
+            let record = match record {
+                Ok(record) => record,
+                Err(error) => {
+                    // Flush the complete lines, so that the export can resume after them.
+                    check_write(out.flush())?;
+                    return Err(CliError(format!("after {count} records: {error}")));
+                }
+            };
+            let line = record.line(self.keys.kind == KeyKind::RawWithTtl);
+            if !check_write(writeln!(out, "{line}"))? {
+                return Ok(count);
+            }
+            count += 1;
+            if count % BAR_PAIRS == 0 {
+                self.bar.set_message(format!("{count} records"));
+            }
+        }
+        check_write(out.flush())?;
+        Ok(count)
+    }
+
+    fn records(&self, range: KeyRange) -> BoxStream<'_, TransactionResult<Record>> {
+        let (client, options) = (&self.keys.client, ScanOptions::default());
+        let record = |Pair { key, value }| Record {
+            key,
+            value,
+            ttl_s: 0,
+        };
+        match self.snapshot {
+            Some(ts) => client
+                .transactions()
+                .snapshot(ts)
+                .scan(range.start, range.end, options)
+                .map_ok(record)
+                .boxed(),
+            // The ordinary scan reports a reversed range.
+            None if self.keys.kind == KeyKind::RawWithTtl && !range.is_empty() => {
+                self.records_with_ttl(range)
+            }
+            None => client
+                .raw()
+                .scan(range.start, range.end, options)
+                .map_ok(record)
+                .err_into()
+                .boxed(),
+        }
+    }
+
+    fn records_with_ttl(&self, range: KeyRange) -> BoxStream<'_, TransactionResult<Record>> {
+        let client = &self.keys.client;
+        let options = ExportOptions {
+            page_bytes: Limits::default().page_bytes,
+            ..ExportOptions::default()
+        };
+        let export = client.space(client.own_space(false)).export(range, options);
+        let pages = stream::try_unfold(export, move |mut export| async move {
+            let Some(page) = export.next().await? else {
+                return Ok::<_, TransactionError>(None);
+            };
+            let now_ms = client.timestamp().await?.physical_ms;
+            let records = page.rows.into_iter().map(move |row| {
+                Ok(Record {
+                    key: row.key,
+                    value: row.value.unwrap_or_default(),
+                    // A key that is about to expire must not become one that never does.
+                    ttl_s: match row.expires_ms {
+                        0 => 0,
+                        expires_ms => expires_ms.saturating_sub(now_ms).div_ceil(1000).max(1),
+                    },
+                })
+            });
+            Ok(Some((stream::iter(records), export)))
+        });
+        pages.try_flatten().boxed()
+    }
+}

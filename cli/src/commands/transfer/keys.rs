@@ -1,0 +1,43 @@
+//! The keys that a command imports or exports.
+
+use yadkv_client::Client;
+
+pub(crate) struct Keys {
+    pub(crate) client: Client,
+    pub(crate) kind: KeyKind,
+    /// Identifies the cluster and key space in checkpoints.
+    pub(crate) name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyKind {
+    Raw,
+    /// Raw keys, with their remaining TTLs in a third column.
+    RawWithTtl,
+    Txn,
+}
+
+impl KeyKind {
+    pub(crate) fn raw(with_ttl: bool) -> Self {
+        match with_ttl {
+            true => Self::RawWithTtl,
+            false => Self::Raw,
+        }
+    }
+}
+
+impl Keys {
+    /// `keyspace` is the name of the client's key space.
+    pub(crate) fn new(client: &Client, keyspace: &str, kind: KeyKind) -> Self {
+        let suffix = match kind {
+            KeyKind::Raw => "",
+            KeyKind::RawWithTtl => ", with TTLs",
+            KeyKind::Txn => ", transactional",
+        };
+        Self {
+            client: client.clone(),
+            kind,
+            name: format!("cluster {}, {keyspace}{suffix}", client.cluster_id()),
+        }
+    }
+}
