@@ -63,14 +63,14 @@ pub struct Process {
 pub type DiskFactory<'a> = Box<dyn FnOnce(&Path) -> Vec<Disk> + 'a>;
 
 /// The prefixes of store settings.
-const STORE_SECTIONS: &[&str] = &["store.", "region.", "tls."];
+const STORE_SECTIONS: &[&str] = &["store.", "region.", "backup.", "tls."];
 /// The prefixes of PD settings.
 const PD_SECTIONS: &[&str] = &["gc.", "bootstrap.", "schedule.", "log.", "tls."];
 
 /// The options for starting a cluster.
 #[derive(Default)]
 pub struct Setup<'a> {
-    /// Setting overrides. `store` and `region` go to the stores; `bootstrap`, `gc`, `schedule` and
+    /// Setting overrides. `store`, `region` and `backup` go to the stores; `bootstrap`, `gc`, `schedule` and
     /// `log` to PD; and `tls` to both.
     pub settings: &'a [&'a str],
     /// Puts the servers behind proxies, so that the test can partition the network.

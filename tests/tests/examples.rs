@@ -28,7 +28,12 @@ async fn reset_data(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sdk_examples_succeed() {
-    let cluster = Cluster::start(&[]);
+    let folder = tempfile::tempdir().unwrap();
+    let destination = format!(
+        "backup.destinations={{nightly={{url={:?}}}}}",
+        folder.path()
+    );
+    let cluster = Cluster::start(&[&destination]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();
     let count = examples::run(&client).await;

@@ -11,7 +11,10 @@ const PRELUDE: &str = r#"set -o pipefail; yadkv() { "$YADKV" "$1" --pd "$PD" "${
 /// Runs the `yadkv` commands in a page's shell blocks, and returns how many there were. The comment
 /// after a `get` is its expected output.
 fn run_session(page: &str) -> usize {
-    let mut cluster = Cluster::start(&[]);
+    run_session_on(Cluster::start(&[]), page)
+}
+
+fn run_session_on(mut cluster: Cluster, page: &str) -> usize {
     let blocks = page
         .split("```")
         .filter_map(|block| block.strip_prefix("sh\n"));
@@ -24,6 +27,7 @@ fn run_session(page: &str) -> usize {
             let mut shell = Command::new("bash");
             shell.arg("-c").arg(format!("{PRELUDE}; {line}"));
             let output = shell
+                .current_dir(cluster.folder.path())
                 .env("YADKV", binary())
                 .env("PD", cluster.pd())
                 .output()
@@ -63,6 +67,22 @@ fn keyspaces() {
         run_session(include_str!("../../docs/develop/keyspaces.md")),
         3
     );
+}
+
+#[test]
+fn backup_procedure() {
+    let folder = tempfile::tempdir().unwrap();
+    let destination = format!(
+        "backup.destinations={{nightly={{url={:?}}}}}",
+        folder.path()
+    );
+    let page = include_str!("../../docs/operate/backup.md");
+    assert_eq!(run_session_on(Cluster::start(&[&destination]), page), 16);
+}
+
+#[test]
+fn import_and_export() {
+    assert_eq!(run_session(include_str!("../../docs/operate/import.md")), 7);
 }
 
 #[test]

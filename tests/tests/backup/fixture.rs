@@ -1,0 +1,215 @@
+//! Commands and data that the backup tests share.
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+use yadkv_client::{Api, Client, Error, Options, Pair, ScanOptions};
+use yadkv_tests::{Cluster, binary, eventually, random_value};
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) type Pairs = BTreeMap<Bytes, Bytes>;
+
+/// Starts a cluster without the key with which the harness has probed it.
+pub(crate) fn empty_cluster(settings: &[&str]) -> Cluster {
+    let cluster = Cluster::start(settings);
+    run(&cluster, "raw delete ready");
+    cluster
+}
+
+/// Builds a command from words that are separated by spaces.
+fn command(pd: &str, line: &str) -> Command {
+    let (first, rest) = line.split_once(' ').unwrap();
+    let mut command = Command::new(binary());
+    command
+        .args([first, "--pd", pd])
+        .args(rest.split(' '))
+        .env("YADKV_LOG", "error");
+    for name in [
+        "AWS_ACCESS_KEY_ID",
+        "AWS_SECRET_ACCESS_KEY",
+        "AWS_SESSION_TOKEN",
+        "AWS_ENDPOINT_URL",
+    ] {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Returns the standard output of a successful command, or both outputs of a failed one.
+pub(crate) fn try_run(pd: &str, line: &str) -> Result<String, String> {
+    let output = command(pd, line).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(
+        matches!(output.status.code(), Some(0..=2)),
+        "{line}: {output:?}"
+    );
+    match output.status.success() {
+        true => Ok(text),
+        false => Err(text + &String::from_utf8_lossy(&output.stderr)),
+    }
+}
+
+#[track_caller]
+pub(crate) fn run(cluster: &Cluster, line: &str) -> String {
+    try_run(&cluster.pd(), line).unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+/// Asserts that a command fails with a message that contains `reason`.
+#[track_caller]
+pub(crate) fn fails(cluster: &Cluster, line: &str, reason: &str) {
+    let error = try_run(&cluster.pd(), line).expect_err(line);
+    assert!(
+        error.contains(reason),
+        "{line}: expected {reason:?} in: {error}"
+    );
+}
+
+#[track_caller]
+pub(crate) fn json(cluster: &Cluster, line: &str) -> Vec<Value> {
+    let text = run(cluster, &format!("{line} --json"));
+    text.lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// Sets the rule `orders` on the raw keys from `a` to `m` of a keyspace.
+pub(crate) fn set_rule(cluster: &Cluster, keyspace_id: u8, replicas: u8) {
+    let [from, to] = [b'a', b'm'].map(|key| {
+        let boundary = yadkv_proto::codec::encode(&[b'r', 0, 0, keyspace_id, key]);
+        String::from_iter(boundary.iter().map(|byte| format!("\\x{byte:02x}")))
+    });
+    run(
+        cluster,
+        &format!("ctl rule set orders --from {from} --to {to} --replicas {replicas}"),
+    );
+}
+
+/// A command that runs in the background, and is killed when this is dropped.
+pub(crate) struct Background(pub(crate) Child);
+
+pub(crate) fn spawn(cluster: &Cluster, line: &str) -> Background {
+    Background(
+        command(&cluster.pd(), line)
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap(),
+    )
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        self.0.wait().unwrap();
+    }
+}
+
+/// Waits until the newest job fulfils a condition, and returns it.
+pub(crate) fn wait_for_job(cluster: &Cluster, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    eventually(what, TIMEOUT, || {
+        json(cluster, "backup status").pop().filter(&holds)
+    })
+}
+
+pub(crate) fn path(folder: &Path, name: &str) -> String {
+    folder.join(name).display().to_string()
+}
+
+/// Lists the files under a directory, which may be changing.
+pub(crate) fn files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let below = |path: PathBuf| {
+        if path.is_dir() {
+            files(&path)
+        } else {
+            vec![path]
+        }
+    };
+    entries.flat_map(|entry| below(entry.path())).collect()
+}
+
+pub(crate) async fn connect(cluster: &Cluster, keyspace: Option<&str>) -> Client {
+    let api = keyspace.map_or(Api::V1, |name| Api::V2 {
+        keyspace: name.into(),
+    });
+    let options = Options {
+        api,
+        ..Options::default()
+    };
+    Client::connect(cluster.endpoints.clone(), options)
+        .await
+        .unwrap()
+}
+
+/// Returns `count` keys with incompressible values.
+pub(crate) fn sample(count: u64, value_bytes: usize) -> Pairs {
+    let pair = |number| {
+        (
+            format!("key{number:06}").into(),
+            random_value(number, value_bytes).into(),
+        )
+    };
+    (0..count).map(pair).collect()
+}
+
+pub(crate) async fn put_raw(client: &Client, pairs: &Pairs) {
+    for chunk in Vec::from_iter(pairs.clone()).chunks(100) {
+        client.raw().batch_put(chunk.to_vec()).await.unwrap();
+    }
+}
+
+pub(crate) async fn put_txn(client: &Client, pairs: &Pairs) {
+    for chunk in Vec::from_iter(pairs.clone()).chunks(100) {
+        let put_all = |transaction: yadkv_client::Transaction| async move {
+            chunk
+                .iter()
+                .cloned()
+                .try_for_each(|(key, value)| transaction.put(key, value))
+        };
+        client.transactions().retry(put_all).await.unwrap();
+    }
+}
+
+pub(crate) async fn raw_pairs(client: &Client) -> Pairs {
+    let pairs = client.raw().scan("", "", ScanOptions::default());
+    pairs
+        .map_ok(|Pair { key, value }| (key, value))
+        .try_collect()
+        .await
+        .unwrap()
+}
+
+pub(crate) async fn txn_pairs(client: &Client) -> Pairs {
+    let snapshot = client
+        .transactions()
+        .snapshot(client.timestamp().await.unwrap());
+    let pairs = snapshot.scan("", "", ScanOptions::default());
+    pairs
+        .map_ok(|Pair { key, value }| (key, value))
+        .try_collect()
+        .await
+        .unwrap()
+}
+
+/// Asserts that the stores reject reads and writes of a raw key in keyspace DEFAULT because of a fence.
+pub(crate) async fn assert_fenced(cluster: &Cluster, key: &'static str) {
+    let options = Options {
+        timeout: Duration::from_secs(3),
+        ..Options::default()
+    };
+    let raw = Client::connect(cluster.endpoints.clone(), options)
+        .await
+        .unwrap()
+        .raw();
+    let (get, put) = tokio::join!(raw.get(key), raw.put(key, "intruder"));
+    for error in [get.unwrap_err(), put.unwrap_err()] {
+        assert!(
+            matches!(&error, Error::Unavailable { last, .. } if last.contains("is fenced")),
+            "{error}"
+        );
+    }
+}
