@@ -8,6 +8,7 @@
 //! as a client error, a lost write or a timestamp regression, aborts the run.
 #![allow(clippy::print_stdout)]
 
+mod backup;
 mod balance;
 mod bench;
 mod clients;
@@ -81,7 +82,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 33] = [
+const BENCHMARKS: [(&str, Measure); 34] = [
     ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -104,6 +105,7 @@ const BENCHMARKS: [(&str, Measure); 33] = [
     ("rolling-restart", rolling::measure),
     ("rolling-upgrade", rolling::upgrade),
     ("import", import::measure),
+    ("backup", backup::measure),
     ("metrics", metrics::measure),
     ("tls", tls::measure),
     ("speed", speed::measure),
