@@ -15,6 +15,8 @@ use yadkv_client::runtime::Runtime;
 const FAILURES: u64 = 4;
 /// The chance in a thousand that a call takes seconds.
 const STALLS: u64 = 20;
+/// The chance in a thousand that an access to a manifest waits for another writer to create it.
+const RACES: u64 = 250;
 
 pub(super) struct FaultyStore {
     pub(super) objects: Arc<Memory>,
@@ -36,8 +38,12 @@ impl FaultyStore {
         let may_fail = !name.starts_with("pins");
         let (is_rejected, is_lost) = (may_fail && chance(FAILURES), may_fail && chance(FAILURES));
         let (sender, receiver) = oneshot::channel();
+        let is_raced = name.starts_with("manifests/") && chance(RACES);
         let call = async move {
             runtime.sleep(Duration::from_millis(delay_ms)).await;
+            if is_raced {
+                lose_race(&objects, &*runtime, &name).await;
+            }
             if !is_rejected {
                 let result = effect(&objects, &name).await;
                 if !is_lost {
@@ -50,6 +56,22 @@ impl FaultyStore {
         receiver
             .map(move |result| result.unwrap_or_else(failed))
             .boxed()
+    }
+}
+
+/// Holds back the creation of an object until another writer has created it and checked the result, or for
+/// two seconds. Random delays rarely produce this order.
+async fn lose_race(objects: &Memory, runtime: &dyn Runtime, name: &str) {
+    let exists = || objects.0.lock().contains_key(name);
+    if exists() {
+        return;
+    }
+    for _ in 0..10 {
+        let has_lost = exists();
+        runtime.sleep(Duration::from_millis(200)).await;
+        if has_lost {
+            return;
+        }
     }
 }
 
