@@ -72,7 +72,8 @@ async fn an_interrupted_restore_stays_fenced_through_restarts_until_it_is_resume
 async fn a_cancelled_backup_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();
     let repository = path(folder.path(), "backups");
-    let cluster = empty_cluster(&[&destination(&repository), "backup.rate=64KiB"]);
+    let cluster = empty_cluster(&[&destination(&repository)]);
+    run(&cluster, "ctl config set backup.rate=64KiB");
     fill(&cluster).await;
     let is_under_way = |job: &serde_json::Value| job["state"] == "running" && job["rows"] != 0;
     let is_clean = |id: &serde_json::Value| {

@@ -29,7 +29,7 @@ pub(super) enum ConfigAction {
         selector: ServerSelector,
     },
     /// Change settings online, on all servers that have them or on one. PD persists `schedule.*`
-    /// and `gc.*` for all its members. Changes to `log.*` (PD) and to `region.*` and `store.*`
+    /// and `gc.*` for all its members. Changes to `log.*` (PD) and to `backup.*`, `region.*` and `store.*`
     /// (stores) last until the server restarts.
     Set {
         /// Specify the new values, for example region.split_size=1MiB.
@@ -88,10 +88,10 @@ fn written(settings: &[String]) -> CliResult<Vec<Assignment>> {
 fn owner(setting: &Assignment) -> CliResult<Kind> {
     match setting.name.split('.').next() {
         Some("schedule" | "log" | "pd" | "bootstrap" | "gc") => Ok(Kind::Member),
-        Some("region" | "store") => Ok(Kind::Store),
+        Some("backup" | "region" | "store") => Ok(Kind::Store),
         _ => Err(CliError(format!(
             "{} is not a known setting: PD has schedule.*, gc.*, log.*, pd.* and bootstrap.*, stores \
-             have region.* and store.*",
+             have backup.*, region.* and store.*",
             setting.name
         ))),
     }
