@@ -20,6 +20,9 @@ const RECORD_BYTES: u64 = 1024;
 const KEY_BYTES: usize = 14;
 /// The rate of each store in the throttled backup.
 const THROTTLED_RATE: &str = "backup.rate=4MiB";
+/// A tenth of the default size. A backup reads several regions at once, so the small run needs as many
+/// regions as the large one to use the same number of buffers.
+const SMALL_REGIONS: &str = "region.split_size=26MiB";
 const CLIENTS: u64 = 32;
 /// The time for which the clients' throughput is measured.
 const WINDOW: Duration = Duration::from_secs(15);
@@ -45,7 +48,8 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let settings = [&destination[..], "store.memory=512MiB", "backup.rate=10GiB"];
 
     write_records(&file, records / 10);
-    let (small_backup, small_restore) = round_trip(&settings, &file, &small);
+    let small_settings = [&settings[..], &[SMALL_REGIONS]].concat();
+    let (small_backup, small_restore) = round_trip(&small_settings, &file, &small);
 
     let source = Cluster::start(&settings);
     write_records(&file, records);
