@@ -9,10 +9,11 @@ use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
 use tikv_client::transaction::ResolveLocksOptions;
-use tikv_client::{Config, TransactionClient};
+use tikv_client::{Config, TransactionClient, TransactionOptions};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use yadkv_client::{AdminClient, Client};
+use yadkv_proto::yadkvpb::{DataKind, Fence, FenceAction};
 use yadkv_tests::shared_cluster::SharedCluster;
 use yadkv_tests::{Cluster, Process, go, regions};
 
@@ -97,6 +98,9 @@ async fn perform(cluster: &Cluster, sdk: &Client, request: &str) -> String {
             let cleanup = client.cleanup_locks(range, &now, ResolveLocksOptions::default());
             cleanup.await.unwrap();
         }
+        ["raise-fence", start, end] => change_fence(sdk, FenceAction::Raise, start, end).await,
+        ["lift-fence", start, end] => change_fence(sdk, FenceAction::Lift, start, end).await,
+        ["rust-reads-are-fenced", start, end] => rust_reads_are_fenced(cluster, start, end).await,
         _ => panic!("unknown request: {request}"),
     }
     String::new()
@@ -106,6 +110,29 @@ async fn rust_client(cluster: &Cluster) -> TransactionClient {
     let config = Config::default().with_default_keyspace();
     let client = TransactionClient::new_with_config(cluster.endpoints.clone(), config);
     client.await.unwrap()
+}
+
+/// Sends the request with which a restore closes or opens a range.
+async fn change_fence(sdk: &Client, action: FenceAction, start: &str, end: &str) {
+    let change = Fence {
+        token: sdk.timestamp().await.unwrap().version(),
+        action: action.into(),
+        kind: DataKind::TxnV2Data.into(),
+        start: regions::boundary(start),
+        end: regions::boundary(end),
+    };
+    sdk.admin().fence(change).await.unwrap();
+}
+
+async fn rust_reads_are_fenced(cluster: &Cluster, start: &str, end: &str) {
+    let client = rust_client(cluster).await;
+    let now = client.current_timestamp().await.unwrap();
+    let mut snapshot = client.snapshot(now, TransactionOptions::new_optimistic());
+    let get = snapshot.get(start.to_owned()).await.err();
+    let range = start.to_owned()..end.to_owned();
+    for error in [get, snapshot.scan(range, 10).await.err()] {
+        assert!(format!("{error:?}").contains("is fenced"), "{error:?}");
+    }
 }
 
 /// Holds back what the other stores send to the leader of the key's region, and returns that leader's store id.
@@ -193,6 +220,11 @@ async fn pessimistic_transactions_that_prewrite_each_others_keys_end_soon() {
 #[tokio::test]
 async fn a_reverse_scan_returns_all_keys_while_regions_merge() {
     run("reverse-scan-during-merge").await;
+}
+
+#[tokio::test]
+async fn a_fenced_range_delays_or_fails_requests_and_never_looks_empty() {
+    run("fenced-range").await;
 }
 
 #[tokio::test]

@@ -30,6 +30,7 @@ var scenarios = map[string]func(){
 	"leader-steps-down-2pc":      func() { leaderStepsDown(twoPhase) },
 	"leader-steps-down-1pc":      func() { leaderStepsDown(onePhase) },
 	"reverse-scan-during-merge":  reverseScanDuringMerge,
+	"fenced-range":               fencedRange,
 	"pipelined":                  pipelined,
 	"commit-ts-of-locked-key":    commitTSOfLockedKey,
 	"read-committed-with-checks": readCommittedWithChecks,
