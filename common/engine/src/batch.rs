@@ -135,6 +135,13 @@ impl WriteBatch {
         self.bytes = self.operations.iter().map(Operation::bytes).sum();
     }
 
+    /// Keeps only the operations on one column family.
+    pub fn retain_family(&mut self, family: Family) {
+        self.operations
+            .retain(|operation| operation.family() == family);
+        self.bytes = self.operations.iter().map(Operation::bytes).sum();
+    }
+
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }

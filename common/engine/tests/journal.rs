@@ -315,6 +315,36 @@ fn flipped_byte_after_a_kill_loses_at_most_the_last_record() {
     }
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn salvage_skips_and_names_only_the_corrupt_batch(corrupt in 1..30_u8, size in 100..900_usize, at in 0..90_usize) {
+        let (directory, expected, salvaged) = (tempfile::tempdir().unwrap(), Memory::new(2), Memory::new(2));
+        let journal = open(directory.path()).unwrap();
+        for number in 1..=30 {
+            journal.write(put(number, size), Durability::Buffered).unwrap();
+            if number != u64::from(corrupt) {
+                LogEngine::write(&expected, put(number, size), Durability::Buffered).unwrap();
+            }
+        }
+        journal.sync().unwrap();
+        drop(journal);
+        prop_assert!(journal::salvage(directory.path(), &Memory::new(2)).unwrap().is_empty());
+
+        let value_in = |file: PathBuf| {
+            let offset = std::fs::read(&file).unwrap().windows(100).position(|bytes| bytes == [corrupt; 100])?;
+            Some((file, offset))
+        };
+        let (file, offset) = files(directory.path()).into_iter().find_map(value_in).unwrap();
+        flip(&file, offset + at);
+        let problems = journal::salvage(directory.path(), &salvaged).unwrap();
+        prop_assert_eq!(all(&salvaged), all(&expected));
+        prop_assert_eq!(problems.len(), 1);
+        prop_assert!(problems[0].to_string().contains(file.file_name().unwrap().to_str().unwrap()));
+    }
+}
+
 #[test]
 fn idle_journal_writes_a_sync_marker() {
     let directory = tempfile::tempdir().unwrap();

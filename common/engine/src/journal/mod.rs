@@ -41,11 +41,13 @@ mod record;
 mod recovery;
 mod rotation;
 mod salt;
+mod salvage;
 mod segment;
 mod tail;
 mod torn_tail;
 
 pub use group_commit::{SYNC_GAP, SYNCS_MAX};
+pub use salvage::salvage;
 
 use crate::{
     Direction, Durability, Error, Family, LogEngine, Operation, Result, Statistics, Visitor,

@@ -94,7 +94,7 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
     Ok((finished.map_err(failed)?, direct))
 }
 
-fn later_format(directory: &Path, format: u32) -> Error {
+pub(super) fn later_format(directory: &Path, format: u32) -> Error {
     Error::Open {
         directory: directory.display().to_string(),
         reason: format!(

@@ -168,7 +168,12 @@ pub struct Options {
     pub background_rate: u64,
     /// Enables background compactions. They stay disabled while a corrupt file is known.
     pub compactions: bool,
+    /// Opens SST files only when they are read, so that a missing one does not prevent the rest.
+    pub tolerates_missing_files: bool,
 }
+
+/// The number of open files if they are opened on demand.
+const LAZY_FILES_MAX: i32 = 512;
 
 impl Options {
     /// Returns the defaults: 64 MiB of memtables and one thread of each kind.
@@ -181,6 +186,7 @@ impl Options {
             flush_threads: 1,
             background_rate: 0,
             compactions: true,
+            tolerates_missing_files: false,
         }
     }
 
@@ -196,7 +202,10 @@ impl Options {
         let mut options = options.expect("invariant: RocksDB knows this option");
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        options.set_paranoid_checks(true);
+        options.set_paranoid_checks(!self.tolerates_missing_files);
+        if self.tolerates_missing_files {
+            options.set_max_open_files(LAZY_FILES_MAX);
+        }
         // Otherwise the applied index could become durable before the data that it covers.
         options.set_atomic_flush(true);
         options.set_db_write_buffer_size(self.write_buffer_bytes / 2);
