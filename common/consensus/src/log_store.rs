@@ -190,6 +190,14 @@ impl LogStore {
         batch.delete(layout::STATE, layout::origin_key(group));
     }
 
+    /// Adds the deletion of all groups' state to `batch`.
+    pub fn wipe_all(&self, batch: &mut WriteBatch) {
+        let (start, end) = layout::state_bounds();
+        batch.delete_range(layout::STATE, start.to_vec(), end.to_vec());
+        let key = |number| layout::entry_key(RegionId(number), Index(number));
+        batch.delete_range(layout::LOG, key(0), key(u64::MAX));
+    }
+
     /// Returns the peer that owns a group's log. An uninitialized peer has none, even if it has
     /// voted.
     pub fn owner(&self, group: RegionId) -> Result<Option<PeerId>, OpenError> {
@@ -202,6 +210,47 @@ impl LogStore {
     pub fn vote(&self, group: RegionId) -> Result<Option<(Term, PeerId)>, OpenError> {
         let state = self.hard_state(group)?;
         Ok(state.map(|state| (state.term, state.vote)))
+    }
+
+    /// Returns a group's stored commit index.
+    pub fn commit_index(&self, group: RegionId) -> Result<Option<Index>, OpenError> {
+        Ok(self.hard_state(group)?.map(|state| state.commit))
+    }
+
+    /// Returns the index of a group's last stored entry.
+    pub fn last_index(&self, group: RegionId) -> Result<Option<Index>, OpenError> {
+        let [start, end] = [0, u64::MAX].map(|index| layout::entry_key(group, Index(index)));
+        let mut last = None;
+        self.engine.scan(
+            layout::LOG,
+            &start,
+            &end,
+            Direction::Backward,
+            &mut |key, _| {
+                last = layout::entry_index(key);
+                ControlFlow::Break(())
+            },
+        )?;
+        Ok(last)
+    }
+
+    /// Reads the consecutive entries that follow the position (`index`, `term`), within the limits of
+    /// [`Self::entries`]. They may be uncommitted, and a gap in the log only ends them.
+    pub fn entries_after(
+        &self,
+        group: RegionId,
+        (index, term): (Index, Term),
+    ) -> Result<Vec<LogEntry>, OpenError> {
+        let mut entries = self
+            .scan(group, index.next(), Index(index.0.saturating_add(READ_MAX)))?
+            .0;
+        let mut previous = (index.0, term.0);
+        let consecutive = entries.iter().take_while(|entry| {
+            let (index, term) = std::mem::replace(&mut previous, (entry.index, entry.term));
+            entry.index == index + 1 && entry.term >= term
+        });
+        entries.truncate(consecutive.count());
+        Ok(entries)
     }
 
     /// Iterates over the entries `first..=last`, reading them in batches.
@@ -238,6 +287,28 @@ impl LogStore {
     ) -> Result<Vec<LogEntry>, OpenError> {
         let corrupt = |reason: String| OpenError::Corrupt { group, reason };
         let end = last.min(Index(first.0.saturating_add(READ_MAX - 1)));
+        let (entries, bytes) = self.scan(group, first, end)?;
+        let mut wanted = first;
+        for entry in &entries {
+            if entry.index != wanted.0 {
+                break;
+            }
+            wanted = wanted.next();
+        }
+        let truncated = bytes >= READ_BYTES_MAX && wanted.0 == first.0 + entries.len() as u64;
+        if wanted <= end && !truncated {
+            return Err(corrupt(format!("entry {wanted} is missing")));
+        }
+        Ok(entries)
+    }
+
+    /// Returns the stored entries of `first..=end` up to [`READ_BYTES_MAX`], and their size.
+    fn scan(
+        &self,
+        group: RegionId,
+        first: Index,
+        end: Index,
+    ) -> Result<(Vec<LogEntry>, usize), OpenError> {
         let mut entries: Vec<LogEntry> = Vec::new();
         let (mut problem, mut bytes) = (None, 0);
         self.engine.scan(
@@ -260,21 +331,9 @@ impl LogStore {
                 }
             },
         )?;
-        if let Some(reason) = problem {
-            return Err(corrupt(reason));
-        }
-        let mut wanted = first;
-        for entry in &entries {
-            if entry.index != wanted.0 {
-                break;
-            }
-            wanted = wanted.next();
-        }
-        let truncated = bytes >= READ_BYTES_MAX && wanted.0 == first.0 + entries.len() as u64;
-        if wanted <= end && !truncated {
-            return Err(corrupt(format!("entry {wanted} is missing")));
-        }
-        Ok(entries)
+        problem.map_or(Ok((entries, bytes)), |reason| {
+            Err(OpenError::Corrupt { group, reason })
+        })
     }
 
     fn delete_log(&self, group: RegionId, batch: &mut WriteBatch) {
