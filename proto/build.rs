@@ -17,7 +17,10 @@ const BOXED: [&str; 8] = [
     ".yadkvpb.CheckMessage",
 ];
 /// Large, rarely set fields that are boxed for the same reason.
-const BOXED_FIELDS: [&str; 6] = [
+const BOXED_FIELDS: [&str; 9] = [
+    ".recoverypb.RecoverRequest.plan",
+    ".recoverypb.RecoverResponse.inventory",
+    ".recoverypb.SyncMetadataResponse.metadata",
     ".yadkvpb.Envelope.region",
     ".yadkvpb.Command.operation.prepare_merge",
     ".yadkvpb.Command.operation.commit_merge",

@@ -7,6 +7,7 @@ mod commands;
 mod connection;
 mod error;
 mod output;
+mod recovery;
 #[cfg(test)]
 mod reference;
 mod server;
@@ -55,7 +56,13 @@ enum Command {
     /// Run a placement driver (PD) member.
     Pd(server::pd::PdArgs),
     /// Run a storage node (store).
-    Store(server::ServerArgs),
+    #[command(args_conflicts_with_subcommands = true)]
+    Store {
+        #[command(flatten)]
+        args: server::ServerArgs,
+        #[command(subcommand)]
+        offline: Option<commands::offline::OfflineCommand>,
+    },
     /// Run a local cluster with one process per server, until Ctrl-C.
     Playground(server::playground::PlaygroundArgs),
     /// Read and write raw keys.
@@ -140,7 +147,11 @@ fn prepare(
             runtime.worker_threads(pd_network_threads());
             Box::pin(server::pd::run(args, log))
         }
-        Command::Store(args) => {
+        Command::Store {
+            offline: Some(command),
+            ..
+        } => Box::pin(commands::offline::run(command)),
+        Command::Store { args, .. } => {
             let config = server::store::config(&args);
             runtime.worker_threads(
                 config

@@ -1,5 +1,7 @@
 //! Human-readable formatting of tables, sizes and times.
 
+use crate::error::CliResult;
+use crate::output::print_line;
 use serde_json::Value;
 
 /// A command's output in both formats.
@@ -15,6 +17,14 @@ impl Output {
         Self {
             rows,
             human_lines: None,
+        }
+    }
+
+    pub(crate) fn print(&self, json: bool) -> CliResult {
+        match &self.human_lines {
+            _ if json => self.rows.iter().try_for_each(print_line),
+            Some(lines) => lines.iter().try_for_each(print_line),
+            None => self.rows.iter().map(line).try_for_each(print_line),
         }
     }
 

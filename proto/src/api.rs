@@ -3,7 +3,7 @@
 //!
 //! A request's response is the variant with the same name.
 
-use crate::{backuppb, keyspacepb, kvrpcpb, pdpb, yadkvpb};
+use crate::{backuppb, keyspacepb, kvrpcpb, pdpb, recoverypb, yadkvpb};
 use prost::Message;
 
 /// The key in `StoreStats::op_latencies` for the latency of Raft log syncs, in microseconds.
@@ -109,6 +109,7 @@ calls! {
         Fence(yadkvpb::FenceRequest) -> yadkvpb::FenceResponse,
         Ingest(yadkvpb::IngestRequest) -> yadkvpb::IngestResponse,
         RunTask(Box<backuppb::TaskRequest>) -> backuppb::TaskResponse,
+        Recover(recoverypb::RecoverRequest) -> recoverypb::RecoverResponse,
         UnsafeDestroyRange(kvrpcpb::UnsafeDestroyRangeRequest) -> kvrpcpb::UnsafeDestroyRangeResponse,
         GetStoreSafeTs(kvrpcpb::StoreSafeTsRequest) -> kvrpcpb::StoreSafeTsResponse,
         GetHealthFeedback(kvrpcpb::GetHealthFeedbackRequest) -> kvrpcpb::GetHealthFeedbackResponse,
@@ -169,6 +170,8 @@ calls! {
         GetJobs(yadkvpb::GetJobsRequest) -> yadkvpb::GetJobsResponse,
         SaveJob(Box<yadkvpb::SaveJobRequest>) -> yadkvpb::SaveJobResponse,
         SetSchedule(yadkvpb::SetScheduleRequest) -> yadkvpb::SetScheduleResponse,
+        SyncMetadata(recoverypb::SyncMetadataRequest) -> recoverypb::SyncMetadataResponse,
+        RemoveLostStore(recoverypb::RemoveLostStoreRequest) -> recoverypb::RemoveLostStoreResponse,
     }
 }
 
@@ -200,7 +203,7 @@ sizes! {
     RawGetKeyTtl, RawCompareAndSwap, RawChecksum, KvGet, KvBatchGet, KvScan, KvScanLock, MvccGetByKey, MvccGetByStartTs, KvPrewrite, KvCommit,
     KvBatchRollback, KvCleanup, KvCheckTxnStatus, KvCheckSecondaryLocks, KvResolveLock, KvTxnHeartBeat, KvDeleteRange, KvPessimisticLock,
     KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, Export, Fence, Ingest, RunTask, UnsafeDestroyRange, GetStoreSafeTs,
-    GetHealthFeedback,
+    GetHealthFeedback, Recover,
 }
 
 /// Prewrite is boxed because it is by far the largest request.

@@ -69,3 +69,59 @@ pub fn min_end<'a>(left: &'a Bytes, right: &'a Bytes) -> &'a Bytes {
         left
     }
 }
+
+/// A set of keys, kept as sorted and disjoint ranges.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeSet(Vec<KeyRange>);
+
+/// Joins the ranges that overlap. Ranges that only touch stay separate.
+impl<R: Into<KeyRange>> FromIterator<R> for RangeSet {
+    fn from_iter<I: IntoIterator<Item = R>>(ranges: I) -> Self {
+        let mut ranges: Vec<KeyRange> = ranges.into_iter().map(Into::into).collect();
+        ranges.retain(|range| !range.is_empty());
+        ranges.sort_by(|left, right| left.start.cmp(&right.start));
+        ranges.dedup_by(|next, joined| {
+            let overlaps = joined.overlaps(next);
+            if overlaps && !joined.covers(next) {
+                joined.end = next.end.clone();
+            }
+            overlaps
+        });
+        Self(ranges)
+    }
+}
+
+impl RangeSet {
+    /// Returns all ranges in key order.
+    pub fn ranges(&self) -> &[KeyRange] {
+        &self.0
+    }
+
+    /// Returns the ranges that overlap `range`, which must not be empty.
+    pub fn overlapping(&self, range: &KeyRange) -> &[KeyRange] {
+        let is_below = |one: &KeyRange| !one.end.is_empty() && one.end <= range.start;
+        let rest = &self.0[self.0.partition_point(is_below)..];
+        &rest[..rest.partition_point(|one| one.overlaps(range))]
+    }
+
+    /// Returns whether the set has a key of `range`.
+    pub fn overlaps(&self, range: &KeyRange) -> bool {
+        !self.overlapping(range).is_empty()
+    }
+
+    /// Returns the parts of `range` that are not in the set.
+    pub fn gaps(&self, range: &KeyRange) -> Vec<KeyRange> {
+        let (mut gaps, mut rest) = (Vec::new(), range.clone());
+        for covered in self.overlapping(range) {
+            if covered.start > rest.start {
+                gaps.push(KeyRange::new(rest.start, covered.start.clone()));
+            }
+            if covered.end.is_empty() {
+                return gaps;
+            }
+            rest.start = covered.end.clone();
+        }
+        gaps.extend((!rest.is_empty()).then_some(rest));
+        gaps
+    }
+}

@@ -16,8 +16,10 @@ pub mod id;
 pub mod job;
 pub mod key;
 pub mod key_error;
+pub mod recovery;
 pub mod region_error;
 pub mod release;
+mod space;
 pub mod time;
 pub mod work;
 
@@ -45,6 +47,7 @@ package!(
     mvccpb,
     pdpb,
     placementpb,
+    recoverypb,
     storagepb,
     tikvpb,
     yadkvpb

@@ -31,7 +31,8 @@ pub const ENTRIES: u32 = 3;
 /// | 5 | shared settings and placement rules |
 /// | 6 | PD membership changes |
 /// | 7 | jobs and backup schedules |
-pub const COMMANDS: u32 = 7;
+/// | 8 | stores that move to another store's address |
+pub const COMMANDS: u32 = 8;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry
 /// level, which is 0 while any server's level is unknown.

@@ -3,8 +3,10 @@
 
 use proptest::prelude::*;
 use std::cmp::Ordering;
+use yadkv_proto::backuppb::Space;
+use yadkv_proto::codec;
 use yadkv_proto::epoch::{compare, is_stale};
-use yadkv_proto::key::{KeyRange, min_end};
+use yadkv_proto::key::{KeyRange, RangeSet, min_end};
 use yadkv_proto::metapb::RegionEpoch;
 
 /// Returns enough keys to distinguish all ranges whose bounds are empty or one byte below 8.
@@ -47,6 +49,26 @@ proptest! {
         } else if !left.is_empty() && !right.is_empty() {
             prop_assert_ne!(both, set(&right));
         }
+    }
+
+    #[test]
+    fn gaps_are_the_keys_that_a_set_lacks(ranges in prop::collection::vec(range(), 0..5), within in range()) {
+        prop_assume!(!within.is_empty());
+        let joined = RangeSet::from_iter(ranges.clone());
+        let is_covered = |key: &Vec<u8>| ranges.iter().any(|range| range.contains(key));
+        let (covered, lacking): (Vec<_>, Vec<_>) = set(&within).into_iter().partition(is_covered);
+        prop_assert_eq!(Vec::from_iter(joined.gaps(&within).iter().flat_map(set)), lacking);
+        prop_assert_eq!(joined.overlaps(&within), !covered.is_empty());
+    }
+
+    #[test]
+    fn user_ranges_have_the_keys_of_routing_ranges(bounds in range(), first in 0..3u8, last in 0..3u8) {
+        let routing = |id: u8, key: &[u8]| codec::encode(&[&[b'x', 0, 0, id], key].concat());
+        let range = KeyRange::new(routing(first, &bounds.start), routing(last, &bounds.end));
+        let mut expected = universe();
+        expected.retain(|key| range.contains(&routing(1, key)));
+        let found = Space { keyspace: Some(1), txn: true }.user_range(&range);
+        prop_assert_eq!(found.as_ref().map(set), Some(expected).filter(|keys| !keys.is_empty()));
     }
 
     #[test]

@@ -10,7 +10,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The packages that are not part of TiKV's protocol.
-const OURS: [&str; 4] = ["yadkvpb", "storagepb", "placementpb", "backuppb"];
+const OURS: [&str; 5] = [
+    "recoverypb",
+    "yadkvpb",
+    "storagepb",
+    "placementpb",
+    "backuppb",
+];
 
 /// One line for each message, field, enum, value, service and method.
 type Facts = BTreeSet<String>;

@@ -182,8 +182,8 @@ async fn garbage_on_every_port_is_harmless() {
     }
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let id = client.await.unwrap().cluster_id();
-    for store in &cluster.stores {
-        send_as_unknown_store(store.address(), id);
+    for (place, store) in cluster.stores.iter().enumerate() {
+        send_as_unknown_store(store.address(), id, cluster.store_id(place));
     }
     let dropped = || {
         let metrics = page(&cluster.status[0], "/metrics").unwrap().1;
@@ -235,19 +235,19 @@ async fn call_with_garbage(address: &str, path: &'static str) {
 }
 
 /// Sends Raft messages from an unknown store for a region that does not exist.
-fn send_as_unknown_store(address: &str, cluster: u64) {
+fn send_as_unknown_store(address: &str, cluster: u64, store: u64) {
     let peer = |id, store_id| Peer {
         id,
         store_id,
         ..Peer::default()
     };
-    let frame = |cluster_id| Frame {
+    let frame = |cluster_id, store_id| Frame {
         format: 1,
         cluster_id,
         envelopes: vec![Envelope {
             region_id: u64::MAX,
             from: Some(peer(666, 666)),
-            to: Some(peer(667, 1)),
+            to: Some(peer(667, store_id)),
             message: Some(RaftMessage {
                 from: 666,
                 to: 667,
@@ -257,7 +257,8 @@ fn send_as_unknown_store(address: &str, cluster: u64) {
             ..Envelope::default()
         }],
     };
-    let (foreign, ours) = (frame(cluster ^ 1), frame(cluster));
+    let (foreign, ours) = (frame(cluster ^ 1, store), frame(cluster, store));
+    let misaddressed = frame(cluster, store + 1);
     let later = Frame {
         format: 2,
         ..ours.clone()
@@ -270,6 +271,7 @@ fn send_as_unknown_store(address: &str, cluster: u64) {
     let preamble = b"YADKV\x01";
     for (begin, sent, error_text) in [
         (preamble, framed(&foreign), "frame of cluster"),
+        (preamble, framed(&misaddressed), "frame for store"),
         (preamble, framed(&later), "frame format 2 is not known"),
         (preamble, b"\0\0\0\x02\xff\xff".to_vec(), "invalid frame"),
         (preamble, b"\xff\xff\xff\xff".to_vec(), "frame size too big"),

@@ -5,6 +5,7 @@ pub(crate) mod bench;
 pub(crate) mod ctl;
 mod job;
 pub(crate) mod migrate;
+pub(crate) mod offline;
 pub(crate) mod raw;
 mod transfer;
 pub(crate) mod txn;

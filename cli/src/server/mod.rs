@@ -11,6 +11,7 @@ pub(crate) mod pd;
 pub(crate) mod playground;
 pub(crate) mod ports;
 mod profile;
+mod rebuild_pd;
 mod scheduling;
 pub(crate) mod store;
 

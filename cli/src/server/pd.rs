@@ -1,6 +1,7 @@
 //! `yadkv pd`: runs one placement driver (PD) member.
 
 use super::debug_routes::{LogFilter, routes};
+use super::rebuild_pd::RecoverArgs;
 use super::{ServerArgs, bind, shutdown};
 use crate::error::{CliResult, Context};
 use crate::output::print_line;
@@ -18,10 +19,12 @@ pub(crate) struct PdArgs {
     #[arg(long)]
     redact: bool,
     /// Join the existing cluster with these comma-separated PD addresses, instead of using --pd.
-    /// The member is a learner until `yadkv ctl member add` promotes it. This flag matters only on
-    /// the first start.
+    /// The member is a learner until `yadkv ctl member add` promotes it. Later starts use the
+    /// addresses only to find members that have moved.
     #[arg(long, value_name = "PD", conflicts_with = "pd", value_delimiter = ',')]
     join: Vec<String>,
+    #[command(flatten)]
+    recover: RecoverArgs,
 }
 
 pub(crate) async fn run(args: PdArgs, log: LogFilter) -> CliResult {
@@ -29,6 +32,7 @@ pub(crate) async fn run(args: PdArgs, log: LogFilter) -> CliResult {
         server: args,
         redact,
         join,
+        recover,
     } = args;
     if args.print_default_config {
         let settings = toml::to_string_pretty(&Config::default()).context("default settings")?;
@@ -41,6 +45,10 @@ pub(crate) async fn run(args: PdArgs, log: LogFilter) -> CliResult {
     }
     config.validate().context("settings")?;
     let listener = bind(&config.pd.addr).await?;
+    let bound = listener.local_addr().context("the listening socket")?;
+    if recover.run(&config, bound).await?.is_break() {
+        return Ok(());
+    }
     let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.pd.data_dir.clone();
     let routes = routes(log, online::local_only(&config));

@@ -1,7 +1,7 @@
 //! `yadkv store`: runs one storage node.
 //!
-//! After data corruption or a full disk has stopped the engine, the store restarts itself with
-//! `exec`, which keeps its process id.
+//! After data corruption or a full disk has stopped the engine, and when a recovery freezes it, the store
+//! restarts itself with `exec`, which keeps its process id.
 
 use super::debug_routes::{LogFilter, routes};
 use super::{ServerArgs, bind, scheduling, shutdown};
@@ -52,6 +52,9 @@ pub(crate) async fn run(args: ServerArgs, config: CliResult<Config>, log: LogFil
                 "yadkv: {reason}: restarting the store so that its corrupt replicas can be replaced"
             );
             Err(restart(restarts() + 1)).context(format!("store at {}", data_dir.display()))
+        }
+        Err(NodeError::Frozen) => {
+            Err(restart(restarts())).context(format!("store at {}", data_dir.display()))
         }
         Err(NodeError::DiskFull(reason)) => {
             eprintln!(

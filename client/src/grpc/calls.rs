@@ -96,6 +96,7 @@ pub(super) async fn unary(
         Export by operations.export,
         Fence by operations.fence,
         Ingest by operations.ingest,
+        Recover by operations.recover,
     );
     result.map_err(|status| {
         if status.code() == Code::Unavailable {

@@ -151,6 +151,7 @@ async fn unary(channel: Channel, request: PdRequest) -> Result<PdResponse, Failu
         GetOperator by client.get_operator,
         SplitRegions by client.split_regions,
         SplitAndScatterRegions by client.split_and_scatter_regions,
+        DeleteGcBarrier by client.delete_gc_barrier,
         UpdateServiceGcSafePoint by client.update_service_gc_safe_point,
         LoadKeyspace by keyspaces.load_keyspace,
         UpdateKeyspaceState by keyspaces.update_keyspace_state,
@@ -160,6 +161,8 @@ async fn unary(channel: Channel, request: PdRequest) -> Result<PdResponse, Failu
         ShareSettings by placement.share_settings,
         GetMetadata by placement.get_metadata,
         GetJobs by placement.get_jobs,
+        SyncMetadata by placement.sync_metadata,
+        RemoveLostStore by placement.remove_lost_store,
         SetSchedule by placement.set_schedule,
     ))
 }

@@ -154,6 +154,8 @@ impl Router {
         let retry = match error {
             CallError::Refused(_) => return Failure::Final(budget.refused(text)),
             CallError::NotServed(reason) => {
+                // A PD member may have moved to the store's address.
+                self.stores.lock().remove(&route.leader().store_id);
                 return Failure::Final(Error::NotServed {
                     call: budget.call,
                     reason,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::{GetPrevRegionResponse, GetRegionById, PdRequest, PdResponse};
 use yadkv_proto::time::Moment;
-use yadkv_proto::{keyspacepb, pdpb, yadkvpb};
+use yadkv_proto::{keyspacepb, pdpb, recoverypb, yadkvpb};
 
 /// The timeout of `GetMembers`, which members serve from memory.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -84,11 +84,14 @@ with_header!(
     pdpb::SplitRegionsResponse;
     pdpb::SplitAndScatterRegionsResponse;
     pdpb::UpdateServiceGcSafePointResponse;
+    pdpb::DeleteGcBarrierResponse;
     yadkvpb::MakeKeyspaceResponse;
     yadkvpb::GetMetadataResponse;
     yadkvpb::GetJobsResponse;
     yadkvpb::SaveJobResponse;
     yadkvpb::SetScheduleResponse;
+    recoverypb::SyncMetadataResponse;
+    recoverypb::RemoveLostStoreResponse;
 );
 
 impl PdClient {
@@ -172,6 +175,11 @@ impl PdClient {
                 Err(CallError::Lost(text)) => Retry::not_executed(Backoff::Exponential, text),
                 Err(CallError::Refused(text)) => return Err(budget.refused(text)),
                 Err(CallError::NotServed(reason)) => {
+                    // A store may have moved to the member's address.
+                    budget.wait_for(self.refresh(generation, None)).await?;
+                    if self.state.lock().current != current {
+                        continue;
+                    }
                     return Err(Error::NotServed {
                         call: budget.call,
                         reason,

@@ -5,6 +5,7 @@
 
 use crate::key_text;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_proto::codec;
@@ -64,6 +65,9 @@ pub struct Config {
     /// The 1 to 7 initial members, including this one. After a membership change the replicated
     /// list replaces it.
     pub members: Vec<MemberAddress>,
+    /// The `host:port` at which members were last seen. They override the configured and the
+    /// replicated addresses, because members must find each other before they can replicate anything.
+    pub addresses: BTreeMap<PeerId, String>,
     /// Unique per process start, which keeps ReadIndex contexts distinct across restarts.
     pub boot_id: u64,
     /// The seed for election timeouts and the cluster id.
@@ -253,6 +257,7 @@ impl Config {
         Self {
             member,
             members,
+            addresses: BTreeMap::new(),
             boot_id,
             seed,
             schedule: ScheduleConfig::default(),

@@ -1,8 +1,10 @@
 //! The errors of requests, of startup and of a running member.
 
+use crate::cluster::CommandError;
 use crate::cluster::record::LoadError;
 use crate::config::ConfigError;
 use yadkv_proto::id::{ClusterId, Index};
+use yadkv_proto::recovery::BEFORE_ERASING_A_MEMBER;
 
 /// The reason why a request failed. It had no effect, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,10 +46,12 @@ pub enum OpenError {
     )]
     OtherMembers { formed: Vec<u64>, listed: Vec<u64> },
     #[error(
-        "member {0} was removed from the cluster: to add it again, start it with an empty \
-         directory and --join"
+        "member {0} was removed from the cluster, and can return only as a new member with --join. \
+         {BEFORE_ERASING_A_MEMBER}"
     )]
     Removed(u64),
+    #[error("the state that was collected from the stores is invalid: {0}")]
+    Rebuild(#[from] CommandError),
 }
 
 /// An error after which the member must stop, or it would diverge or acknowledge data that is not

@@ -6,6 +6,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`member`] | routes inputs, ticks and apply results |
+//! | [`recovery`] | the planner of disaster recoveries, and the state of a rebuilt PD |
 //! | [`service`] | the leader's services: TSO, ids, GC, heartbeats, splits, admin commands, queries |
 //! | [`schedule`] | pure scheduling decisions, and the operators that execute them |
 //! | [`replica`] | PD's own Raft replica: log, lease reads, snapshots, membership |
@@ -48,6 +49,7 @@ mod error;
 pub mod key_text;
 pub mod member;
 pub mod planted;
+pub mod recovery;
 pub mod replica;
 pub mod schedule;
 pub mod service;

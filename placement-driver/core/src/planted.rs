@@ -5,6 +5,12 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
+    /// A recovery gives a stale survivor its whole range, although healthy regions own a part of it.
+    SurvivorNotClipped,
+    /// A PD keeps serving stores that know a later generation.
+    OldGenerationServes,
+    /// A rebuilt PD starts its timestamps at its own clock.
+    CeilingIgnored,
     /// A new leader reads the timestamp bound before applying an entry of its own term, and may
     /// miss its predecessor's last increase.
     TsoBoundReadTooEarly,

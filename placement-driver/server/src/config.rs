@@ -3,9 +3,9 @@
 //! Unknown names are rejected, and [`Config::validate`] runs before anything is opened.
 //!
 //! `pd.members` is the same on every member. Entries without ids are numbered from 1 in address
-//! order, so the order of the list is irrelevant, and a member finds itself by its address. After
-//! the first membership change the list is ignored in favour of the stored one
-//! ([`Config::core_at`]).
+//! order, so the order of the list is irrelevant, and a member finds itself by its address. Once
+//! the cluster exists, the ids come from the data directory ([`Config::core_at`]), and the list only says
+//! where to look for the other members.
 
 use crate::data_dir::StoredMembership;
 use bytesize::ByteSize;
@@ -53,9 +53,10 @@ pub struct PdSection {
     /// The data directory.
     pub data_dir: PathBuf,
     /// The initial members, as `host:port` or `ID=host:port`. Empty means only this member.
+    /// After a move, list their new addresses.
     pub members: Vec<String>,
-    /// Addresses of existing members, used instead of `members` to join a cluster. Only the first
-    /// start reads it.
+    /// Addresses of existing members, used instead of `members` to join a cluster. Later starts
+    /// use them only to find members that have moved.
     pub join: Vec<String>,
     /// The total memory for block cache and memtables; default 128 MiB, minimum 32 MiB. If it is
     /// too small, startup reads go to disk; if too large, it starves the page cache.
@@ -296,17 +297,32 @@ impl Config {
         seed: u64,
     ) -> Result<CoreConfig, ConfigError> {
         let own = self.own_address(bound)?;
-        let known = place.members.iter().find(|(id, _)| *id == place.member);
-        if let Some((_, known)) = known.filter(|(_, known)| *known != own) {
-            let allowed = format!("{known}, this member's registered address");
-            return Err(ConfigError::value("pd.addr", own, &allowed));
-        }
         let member = |(id, address): &(u64, String)| MemberAddress {
             is_learner: place.is_learner && *id == place.member,
             ..self.member(*id, address)
         };
         let members = place.members.iter().map(member).collect();
-        self.core_of(PeerId(place.member), members, boot_id, seed)
+        let mut core = self.core_of(PeerId(place.member), members, boot_id, seed)?;
+        let known = place.members.iter().chain(&place.addresses);
+        core.addresses = known
+            .map(|(id, address)| (PeerId(*id), address.clone()))
+            .collect();
+        core.addresses.insert(core.member, own);
+        Ok(core)
+    }
+
+    /// Returns the addresses in `pd.members` and `pd.join`.
+    pub fn configured_addresses(&self) -> Vec<String> {
+        let listed = self.pd.members.iter().chain(&self.pd.join);
+        listed
+            .map(|text| {
+                host_and_port(text.split_once('=').map_or(text, |(_, address)| address)).to_owned()
+            })
+            .collect()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        usize::try_from(self.pd.memory.as_u64()).unwrap_or(usize::MAX)
     }
 
     fn core_of(

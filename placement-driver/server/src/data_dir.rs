@@ -3,7 +3,7 @@
 //! | path | content |
 //! |---|---|
 //! | `LOCK` | locked exclusively while a process uses the directory |
-//! | `MEMBER` | TOML: format, member id, initial members, cluster id, incarnation, join and change flags |
+//! | `MEMBER` | TOML: format, member id, initial members, current addresses, cluster id, incarnation, flags |
 //! | `kv/` | the replicated state; it has no WAL, so the Raft log replays unflushed writes |
 //! | `raft/` | the synced log and hard state; it starts no later than what `kv/` has flushed |
 //!
@@ -29,6 +29,7 @@ use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_placement_core::GROUP;
 use yadkv_placement_core::{Config, FAMILIES, MemberAddress};
+use yadkv_proto::recovery::BEFORE_ERASING_A_MEMBER;
 use yadkv_tls::host_and_port;
 
 /// A failure to open the data directory, which needs an operator's attention.
@@ -42,7 +43,9 @@ pub enum OpenError {
     #[error("{0} is in use by another process: stop it, or choose another --data-dir")]
     InUse(String),
     /// The directory belongs to another member or cluster, or `MEMBER` is unreadable.
-    #[error("{path}: {reason}: choose another --data-dir, or correct the list of members")]
+    #[error(
+        "{path}: {reason}: check --data-dir and the list of members. {BEFORE_ERASING_A_MEMBER}"
+    )]
     Identity { path: String, reason: String },
     /// An engine is corrupt or locked.
     #[error(transparent)]
@@ -51,15 +54,13 @@ pub enum OpenError {
     Log(#[from] yadkv_consensus::OpenError),
     /// The Raft log is missing, and with it this member's votes.
     #[error(
-        "{0} is missing, so this member must not vote: restore it unchanged. If it is lost, \
-         empty the whole data directory, restart the member and follow the advice in its log"
+        "{0} is missing, so this member must not vote: restore it unchanged if you can. {BEFORE_ERASING_A_MEMBER}"
     )]
     LogMissing(String),
     /// The state is missing, and the compacted log cannot rebuild it.
     #[error(
-        "{0} is missing and cannot be rebuilt from the compacted log: restore it unchanged. If \
-         it is lost, empty the whole data directory, restart the member and follow the advice \
-         in its log"
+        "{0} is missing and cannot be rebuilt from the compacted log: restore it unchanged if you can. \
+         {BEFORE_ERASING_A_MEMBER}"
     )]
     StateMissing(String),
 }
@@ -82,33 +83,58 @@ struct Marker {
     /// True if the membership has changed, so that `pd.members` is ignored.
     #[serde(default)]
     changed: bool,
+    /// True if `yadkv pd --recover` has created the directory.
+    #[serde(default)]
+    rebuilt: bool,
+    /// The members as `ID=URL` at their last known addresses, once those differ from `members`.
+    #[serde(default)]
+    addresses: Vec<String>,
 }
 
-/// A member's identity when it does not come from `pd.members`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The identity of a member that belongs to a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredMembership {
     pub member: u64,
     /// The ids and addresses of all members at its first start.
     pub members: Vec<(u64, String)>,
+    /// Later addresses, which override those.
+    pub addresses: Vec<(u64, String)>,
     /// True if it joined as a learner.
     pub is_learner: bool,
+    /// True if the cluster's members are no longer the initial ones.
+    pub has_changed: bool,
+    /// True if it is the first member of a rebuilt PD.
+    pub is_rebuilt: bool,
 }
 
 impl StoredMembership {
-    /// Reads it from a data directory. Returns `None` if the configuration still applies.
+    /// Reads it from a data directory. Returns `None` until the member has formed or joined a cluster.
     pub fn of(root: &Path) -> Result<Option<Self>, OpenError> {
         let marker = read_marker(&root.join("MEMBER"))?;
-        let kept = marker.filter(|marker| marker.joined || marker.changed);
+        let kept =
+            marker.filter(|marker| marker.joined || marker.changed || marker.cluster_id != 0);
+        let parse = |list: &[String]| list.iter().filter_map(|one| parse_member(one)).collect();
         Ok(kept.map(|marker| Self {
             member: marker.member_id,
-            members: marker
-                .members
-                .iter()
-                .filter_map(|one| parse_member(one))
-                .collect(),
+            members: parse(&marker.members),
+            addresses: parse(&marker.addresses),
             is_learner: marker.joined,
+            has_changed: marker.joined || marker.changed,
+            is_rebuilt: marker.rebuilt,
         }))
     }
+}
+
+/// Formats members as `ID=URL`. The scheme is always `http`, so that a cluster can enable TLS later.
+fn format_members(members: &[MemberAddress]) -> Vec<String> {
+    let format = |member: &MemberAddress| {
+        format!(
+            "{}=http://{}",
+            member.id.0,
+            host_and_port(&member.client_url)
+        )
+    };
+    members.iter().map(format).collect()
 }
 
 /// Parses `ID=URL`.
@@ -153,6 +179,20 @@ impl DataDir {
         config: &Config,
         random: NonZeroU64,
     ) -> Result<Self, OpenError> {
+        let mut data = Self::open_unmarked(root, memory_bytes, config)?;
+        if data.incarnation == 0 {
+            (data.incarnation, data.identity.marker.life) = (random.get(), random.get());
+            data.identity.write()?;
+        }
+        Ok(data)
+    }
+
+    /// Opens or creates the engines, but neither writes `MEMBER` nor chooses an incarnation.
+    pub(crate) fn open_unmarked(
+        root: &Path,
+        memory_bytes: usize,
+        config: &Config,
+    ) -> Result<Self, OpenError> {
         fs::create_dir_all(root).map_err(io(root))?;
         let lock = lock(root)?;
         let path = root.join("MEMBER");
@@ -186,15 +226,10 @@ impl DataDir {
         } else {
             Start::Bootstrap
         };
-        let mut marker = known.unwrap_or(wanted);
-        let fresh = marker.life == 0;
-        if fresh {
-            marker.life = random.get();
-        }
-        let identity = Identity { path, marker };
-        if fresh {
-            identity.write()?;
-        }
+        let identity = Identity {
+            path,
+            marker: known.unwrap_or(wanted),
+        };
         Ok(Self {
             kv,
             log,
@@ -224,12 +259,38 @@ impl Identity {
         }
     }
 
-    /// Records that the membership has changed.
-    pub fn record_membership_change(&mut self) -> Result<(), OpenError> {
-        if self.marker.changed {
-            return Ok(());
+    /// Returns the recorded cluster id, or 0.
+    pub fn cluster_id(&self) -> u64 {
+        self.marker.cluster_id
+    }
+
+    /// Records the current members, and whether the membership has ever changed.
+    pub fn record_members(
+        &mut self,
+        members: &[MemberAddress],
+        has_changed: bool,
+    ) -> Result<(), OpenError> {
+        let before = self.marker.clone();
+        self.marker.changed |= has_changed;
+        let current = format_members(members);
+        // After a crash, the state may lack a member until it is found, so earlier addresses stay.
+        let id = |one: &String| parse_member(one).map(|(id, _)| id);
+        let addresses = &mut self.marker.addresses;
+        addresses.retain(|old| current.iter().all(|new| id(new) != id(old)));
+        addresses.extend(
+            current
+                .into_iter()
+                .filter(|one| !before.members.contains(one)),
+        );
+        match self.marker == before {
+            true => Ok(()),
+            false => self.write(),
         }
-        self.marker.changed = true;
+    }
+
+    /// Marks a new directory as that of a rebuilt PD's first member.
+    pub(crate) fn record_rebuild(&mut self) -> Result<(), OpenError> {
+        (self.marker.changed, self.marker.rebuilt) = (true, true);
         self.write()
     }
 
@@ -278,19 +339,16 @@ fn lock(root: &Path) -> Result<File, OpenError> {
 }
 
 fn expected_marker(config: &Config) -> Marker {
-    let members = config.members.iter();
-    // The scheme is not part of the identity, so that a cluster can enable TLS later.
-    let url = |member: &MemberAddress| format!("http://{}", host_and_port(&member.client_url));
     Marker {
         format: MARKER_FORMAT,
         member_id: config.member.0,
-        members: members
-            .map(|member| format!("{}={}", member.id.0, url(member)))
-            .collect(),
+        members: format_members(&config.members),
         cluster_id: 0,
         life: 0,
         joined: config.members.iter().any(|member| member.is_learner),
         changed: false,
+        rebuilt: false,
+        addresses: Vec::new(),
     }
 }
 

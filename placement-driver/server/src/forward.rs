@@ -185,6 +185,8 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
         ReportResolved => report_resolved,
         GetMetadata => get_metadata,
         GetJobs => get_jobs,
+        SyncMetadata => sync_metadata,
+        RemoveLostStore => remove_lost_store,
         SetSchedule => set_schedule,
     })
 }

@@ -194,6 +194,12 @@ impl Handle {
         let _ = self.send(Input::Removed);
     }
 
+    /// Reports the address that another member has announced.
+    pub fn announced(&self, member: PeerId, incarnation: u64, address: String) {
+        // If the inbox is full, the next announcement reports it again.
+        let _ = self.send(Input::Announced(member, incarnation, address));
+    }
+
     pub fn members(&self) -> Arc<[MemberAddress]> {
         self.state.borrow().members.clone()
     }

@@ -45,7 +45,11 @@ pub async fn configuration(
     let (boot_id, seed, incarnation) = (rand::random(), rand::random(), rand::random());
     let at = |place: &StoredMembership| config.core_at(place, bound, boot_id, seed);
     let root = &config.pd.data_dir;
-    if let Some(place) = StoredMembership::of(root)? {
+    // A list of another length is an attempt to change the membership, which opening the directory rejects.
+    let applies = |place: &StoredMembership| {
+        place.has_changed || place.members.len() == config.pd.members.len().max(1)
+    };
+    if let Some(place) = StoredMembership::of(root)?.filter(applies) {
         return Ok(Some((at(&place)?, incarnation)));
     }
     if config.pd.join.is_empty() || !data_dir::is_new(root)? {
@@ -66,6 +70,7 @@ pub async fn configuration(
             .map(|one| (one.id, one.address))
             .collect(),
         is_learner: true,
+        ..StoredMembership::default()
     };
     Ok(Some((at(&place)?, incarnation)))
 }

@@ -18,6 +18,7 @@
 pub mod clock;
 pub mod config;
 pub mod data_dir;
+pub mod discovery;
 pub mod driver;
 pub mod flush;
 pub mod forward;
@@ -28,6 +29,7 @@ pub mod member_status;
 pub mod metrics;
 pub mod node;
 pub mod online;
+pub mod rebuild;
 pub mod service;
 pub mod transport;
 

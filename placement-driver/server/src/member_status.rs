@@ -3,6 +3,7 @@
 
 use yadkv_placement_core::{MemberAddress, MemberStatus};
 use yadkv_proto::id::PeerId;
+use yadkv_proto::recovery::BEFORE_ERASING_A_MEMBER;
 use yadkv_tls::host_and_port;
 
 /// Returns why the member is inactive and what to do, or `None` if it is active.
@@ -27,13 +28,17 @@ pub fn advice(status: MemberStatus, own: PeerId, members: &[MemberAddress]) -> O
         ),
         MemberStatus::Replaced => format!(
             "this data directory of member {own} has been replaced by a newer one, so it \
-             cannot vote. Restart the member with the newer directory; if that is lost, start \
-             it with an empty one and follow the advice in its log"
+             cannot vote. Restart the member with the newer directory. If that is lost, it needs \
+             an empty one. {BEFORE_ERASING_A_MEMBER}"
         ),
         MemberStatus::Removed => format!(
-            "member {own} was removed from the cluster: stop it. To add it again, start it \
-             with an empty directory and --join {}",
+            "member {own} was removed from the cluster: stop it. It can return only as a new \
+             member, with --join {}. {BEFORE_ERASING_A_MEMBER}",
             host_and_port(url)
+        ),
+        MemberStatus::Superseded => format!(
+            "member {own} belongs to a PD that `yadkv pd --recover` has replaced: stop it. It can \
+             return only as a new member, with --join. {BEFORE_ERASING_A_MEMBER}"
         ),
     })
 }

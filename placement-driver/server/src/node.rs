@@ -7,6 +7,7 @@
 use crate::clock;
 use crate::config::Config;
 use crate::data_dir::{DataDir, Identity, OpenError};
+use crate::discovery::Discovery;
 use crate::driver::Driver;
 use crate::flush::Flusher;
 use crate::forward::Forwarder;
@@ -114,6 +115,15 @@ pub async fn run(
     let streams = Streams::default();
     let (handle, inputs, state) = handle::inbox(&metrics);
     let outgoing = Outgoing::new(core.member, &tls, (&handle, &metrics), (&tasks, &stop));
+    let discovery = Discovery {
+        handle: handle.clone(),
+        incarnation: data.incarnation,
+        stored_cluster_id: data.identity.cluster_id(),
+    };
+    let announcing = discovery
+        .clone()
+        .run(config.configured_addresses(), tls.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(announcing));
     let DataDir {
         kv,
         log,
@@ -152,6 +162,7 @@ pub async fn run(
     ));
     let service = Service {
         dispatcher,
+        discovery,
         streams,
         tasks: tasks.clone(),
         stop: stop.clone(),
@@ -201,8 +212,12 @@ fn open(
     core: CoreConfig,
     incarnation: NonZeroU64,
 ) -> Result<(DataDir, Member), NodeError> {
-    let memory = usize::try_from(config.pd.memory.as_u64()).unwrap_or(usize::MAX);
-    let mut data = DataDir::open(&config.pd.data_dir, memory, &core, incarnation)?;
+    let mut data = DataDir::open(
+        &config.pd.data_dir,
+        config.memory_bytes(),
+        &core,
+        incarnation,
+    )?;
     let member = Member::open(
         core,
         data.incarnation,
@@ -252,8 +267,8 @@ async fn graceful_shutdown(leave: CancellationToken, handle: Handle, stop: Cance
     stop.cancel();
 }
 
-/// Records the cluster id in the data directory once it is known, and later the first membership
-/// change.
+/// Records the cluster id in the data directory once it is known, and later every change of the
+/// members or their addresses.
 async fn record_identity(identity: Identity, handle: Handle, stop: CancellationToken) {
     let mut state = handle.state();
     let noting = async {
@@ -261,13 +276,23 @@ async fn record_identity(identity: Identity, handle: Handle, stop: CancellationT
         let Ok(cluster_id) = known.map(|state| state.cluster_id) else {
             return Ok(());
         };
-        let identity = write(identity, move |identity| {
+        let mut identity = write(identity, move |identity| {
             identity.record_cluster_id(cluster_id)
         })
         .await?;
-        let changed = state.wait_for(|state| state.member_id_bound != 0).await;
-        if changed.map(drop).is_ok() {
-            write(identity, Identity::record_membership_change).await?;
+        let members_of =
+            |state: &handle::State| (state.members.clone(), state.member_id_bound != 0);
+        let mut recorded = None;
+        while let Ok(current) = state
+            .wait_for(|state| Some(members_of(state)) != recorded)
+            .await
+            .map(|state| members_of(&state))
+        {
+            let (members, has_changed) = recorded.insert(current).clone();
+            identity = write(identity, move |identity| {
+                identity.record_members(&members, has_changed)
+            })
+            .await?;
         }
         Ok::<(), OpenError>(())
     };

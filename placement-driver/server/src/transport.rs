@@ -43,7 +43,8 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Sends envelopes to the other members.
 pub struct Outgoing {
     own: PeerId,
-    queues: BTreeMap<u64, mpsc::Sender<Vec<Envelope>>>,
+    /// Each member's URL and queue.
+    queues: BTreeMap<u64, (String, mpsc::Sender<Vec<Envelope>>)>,
     tls: Tls,
     handle: Handle,
     metrics: Metrics,
@@ -74,9 +75,13 @@ impl Outgoing {
 
     /// Updates the membership, keeping one link task per other member.
     pub fn set_members(&mut self, members: &[MemberAddress]) {
-        let is_member = |id: u64| members.iter().any(|member| member.id.0 == id);
+        let is_member = |id: u64, url: &str| {
+            members
+                .iter()
+                .any(|member| member.id.0 == id && member.peer_url == url)
+        };
         // A task ends when its queue is dropped.
-        self.queues.retain(|id, _| is_member(*id));
+        self.queues.retain(|id, (url, _)| is_member(*id, url));
         for other in members.iter().filter(|member| member.id != self.own) {
             if self.queues.contains_key(&other.id.0) {
                 continue;
@@ -97,7 +102,8 @@ impl Outgoing {
                 }
             };
             self.tasks.spawn_on(linked, &self.runtime);
-            self.queues.insert(other.id.0, sender);
+            self.queues
+                .insert(other.id.0, (other.peer_url.clone(), sender));
         }
     }
 
@@ -111,7 +117,10 @@ impl Outgoing {
                 .push(envelope);
         }
         for (member, bundle) in bundles {
-            let sent = self.queues.get(&member).map(|queue| queue.try_send(bundle));
+            let sent = self
+                .queues
+                .get(&member)
+                .map(|(_, queue)| queue.try_send(bundle));
             if !matches!(sent, Some(Ok(()))) {
                 self.metrics
                     .dropped_messages

@@ -150,7 +150,13 @@ async fn three_stores_bootstrap_the_cluster() {
     assert_eq!(error.r#type(), ErrorType::NotBootstrapped);
 
     let stores = cluster.join(&mut pd, id, 3).await;
-    let taken = put_store(&mut pd, id, stores[1], "127.0.0.1:20160")
+    // Only a known store may take another one's address.
+    let request = AllocIdRequest {
+        header: header(id),
+        count: 1,
+    };
+    let new = pd.alloc_id(request).await.unwrap().into_inner().id;
+    let taken = put_store(&mut pd, id, new, "127.0.0.1:20160")
         .await
         .unwrap();
     let error = taken.header.unwrap().error.unwrap();

@@ -163,7 +163,8 @@ async fn a_directory_belongs_to_one_member_of_one_cluster() {
         .unwrap_err();
     assert!(refused.to_string().contains("in use"), "{refused}");
 
-    // The directory belongs to another member.
+    // The directory belongs to a cluster with another number of members.
+    other.pd.members = vec![address.clone(), cluster.servers[0].address.to_string()];
     cluster.servers[0].stop().await.unwrap();
     let second = bind(address.parse().unwrap()).await;
     let refused = Server::start(other, second)

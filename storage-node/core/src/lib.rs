@@ -11,6 +11,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`dispatch`] | validates and routes requests; start reading here |
+//! | [`recovery`] | disaster recovery and dumps, which work on the engines while Raft is stopped |
 //! | [`txn`] | Percolator commands, their scheduler, deadlock reports and GC |
 //! | [`raftstore`] | Raft workers, peers, apply, lease reads, snapshots, split and merge |
 //! | [`bulk`] | the reads of backups and the writes of restores |
@@ -47,6 +48,7 @@ pub mod mvcc;
 pub mod planted;
 pub mod raftstore;
 pub mod raw;
+pub mod recovery;
 pub mod region;
 pub mod request;
 pub mod txn;

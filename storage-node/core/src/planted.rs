@@ -6,6 +6,10 @@
 /// A bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
+    /// A recovery applies only the entries that the survivor knows to be committed.
+    RecoveryDropsLogTail,
+    /// A store accepts the messages of a store that a recovery has declared lost.
+    LostStoreAccepted,
     /// A region hibernates with pending TTLs, which stops its clock.
     RestsWhileValuesExpire,
     /// Store liveness heartbeats renew a hibernating leader's lease.

@@ -3,9 +3,11 @@
 //! | path | content |
 //! |---|---|
 //! | `LOCK` | locked exclusively by the running process |
+//! | `CLUSTER` | a copy of PD's metadata ([`crate::metadata_file`]) |
 //! | `kv/` | RocksDB without a WAL; unflushed writes are replayed from the Raft logs |
 //! | `kv.staged/` | incoming snapshots |
 //! | `raft/` | the Raft log engine (journal): synced entries and hard states |
+//! | `raft.corrupt-TIME/` | a journal that has been [salvaged](crate::recovery::salvage) |
 //!
 //! The `StoreRecord` in `kv/` binds the directory to one store of one cluster. The store refuses to
 //! start if only one of the engines exists, or if opening finds corruption; the error then names
@@ -16,14 +18,16 @@ use fs4::fs_std::FileExt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::{self, File};
 use std::hash::RandomState;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use yadkv_consensus::LogStore;
 use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, Compression, FamilyOptions, Options, Rocks};
 use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{Engine, Family, Ingest};
+use yadkv_proto::recovery::BEFORE_ERASING_A_STORE;
 use yadkv_proto::storagepb::StoreRecord;
+use yadkv_storage_core::raftstore::snapshot::install::Engines;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::{layout, records};
 
@@ -99,15 +103,80 @@ pub enum OpenError {
     },
     #[error("{0} is in use by another process: stop it, or choose another --data-dir")]
     InUse(String),
+    #[error("{0} holds no store's data: check --data-dir")]
+    NoStore(String),
     /// An engine is corrupt or locked.
-    #[error(transparent)]
+    #[error("{0}{advice}", advice = advice_for(.0))]
     Engine(#[from] yadkv_engine::Error),
     /// A metadata record is corrupt.
-    #[error(transparent)]
+    #[error("{0}. {BEFORE_ERASING_A_STORE}")]
     Store(#[from] StoreError),
     /// The Raft logs are inconsistent with the data.
-    #[error("{path}: {reason}")]
+    #[error("{path}: {reason}. {BEFORE_ERASING_A_STORE}")]
     Log { path: String, reason: String },
+}
+
+fn advice_for(error: &yadkv_engine::Error) -> String {
+    match error {
+        yadkv_engine::Error::Corrupt { .. } => format!(". {BEFORE_ERASING_A_STORE}"),
+        _ => String::new(),
+    }
+}
+
+/// Returns the conversion of an I/O error at `path`.
+pub(crate) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError + use<> {
+    let path = path.display().to_string();
+    move |source| OpenError::Io { path, source }
+}
+
+/// Checks that a directory has a data engine and is not a PD member's, before a tool opens it.
+pub(crate) fn check_is_store(root: &Path) -> Result<(), OpenError> {
+    match root.join("kv").is_dir() && !root.join("MEMBER").exists() {
+        true => Ok(()),
+        false => Err(OpenError::NoStore(root.display().to_string())),
+    }
+}
+
+/// Locks a data directory through its `LOCK` file, which `open` opens.
+pub(crate) fn lock(
+    root: &Path,
+    open: fn(PathBuf) -> std::io::Result<File>,
+) -> Result<File, OpenError> {
+    let path = root.join("LOCK");
+    let lock = open(path.clone()).map_err(io(&path))?;
+    match lock.try_lock_exclusive().map_err(io(&path))? {
+        true => Ok(lock),
+        false => Err(OpenError::InUse(root.display().to_string())),
+    }
+}
+
+pub(crate) fn data_options(config: &Config) -> Options {
+    let cache = BlockCache::new(config.cache_bytes());
+    let families = (0..layout::FAMILIES.len() as u8)
+        .map(Family)
+        .map(family_options);
+    let mut options = Options::new(families.collect(), cache);
+    options.compaction_threads = config.store.compaction_threads;
+    // At most two memtables wait for a flush without stopping writes.
+    options.flush_threads = config.store.compaction_threads.div_ceil(4).min(2);
+    options.write_buffer_bytes = config.data_memtable_bytes();
+    options.background_rate = config.store.background_rate.as_u64();
+    options
+}
+
+pub(crate) fn open_data(root: &Path, options: &Options) -> yadkv_engine::Result<Rocks> {
+    raise_open_file_limit();
+    Rocks::open(root.join("kv"), options)
+}
+
+pub(crate) fn open_journal(path: &Path, config: &Config) -> yadkv_engine::Result<Journal> {
+    let options = journal::Options {
+        families: yadkv_consensus::FAMILIES.to_vec(),
+        segment_bytes: config.log_segment_bytes(),
+        spare_bytes: config.log_kept_bytes(),
+        marker_delay: MARKER_DELAY,
+    };
+    Journal::open(path, options)
 }
 
 /// An open data directory. It stays locked until this is dropped.
@@ -126,34 +195,22 @@ pub struct DataDir {
 }
 
 impl DataDir {
+    pub fn engines(&self) -> Engines {
+        Engines {
+            kv: self.kv.clone(),
+            intake: self.intake.clone(),
+            log: self.log.clone(),
+        }
+    }
+
     /// Opens or creates the directory.
     pub fn open(config: &Config) -> Result<Self, OpenError> {
         let root = &config.store.data_dir;
-        let io = |path: &Path| {
-            let path = path.display().to_string();
-            move |source| OpenError::Io { path, source }
-        };
         fs::create_dir_all(root).map_err(io(root))?;
-        let lock_path = root.join("LOCK");
-        let lock = File::create(&lock_path).map_err(io(&lock_path))?;
-        let locked = lock.try_lock_exclusive().map_err(io(&lock_path))?;
-        if !locked {
-            return Err(OpenError::InUse(root.display().to_string()));
-        }
+        let lock = lock(root, File::create)?;
         let raft_path = root.join("raft");
         let raft_existed = journal::exists(&raft_path);
-        let cache = BlockCache::new(config.cache_bytes());
-        let families = (0..layout::FAMILIES.len() as u8)
-            .map(Family)
-            .map(family_options);
-        let mut options = Options::new(families.collect(), cache);
-        options.compaction_threads = config.store.compaction_threads;
-        // At most two memtables wait for a flush without stopping writes.
-        options.flush_threads = config.store.compaction_threads.div_ceil(4).min(2);
-        options.write_buffer_bytes = config.data_memtable_bytes();
-        options.background_rate = config.store.background_rate.as_u64();
-        raise_open_file_limit();
-        let rocks = Arc::new(Rocks::open(root.join("kv"), &options)?);
+        let rocks = Arc::new(open_data(root, &data_options(config))?);
         let (families, bytes) = (layout::DATA, config.row_bytes());
         let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());
         let rows = Arc::new(rows);
@@ -162,16 +219,10 @@ impl DataDir {
         if record.is_some() && !raft_existed {
             return Err(OpenError::Log {
                 path: raft_path.display().to_string(),
-                reason: "the Raft logs are gone: this store must not vote again. Give it an empty --data-dir".into(),
+                reason: "the Raft logs are gone: this store must not vote again".into(),
             });
         }
-        let options = journal::Options {
-            families: yadkv_consensus::FAMILIES.to_vec(),
-            segment_bytes: config.log_segment_bytes(),
-            spare_bytes: config.log_kept_bytes(),
-            marker_delay: MARKER_DELAY,
-        };
-        let raft = Arc::new(Journal::open(&raft_path, options)?);
+        let raft = Arc::new(open_journal(&raft_path, config)?);
         let log_error = |error: yadkv_consensus::OpenError| OpenError::Log {
             path: raft_path.display().to_string(),
             reason: error.to_string(),
@@ -181,9 +232,7 @@ impl DataDir {
         if orphaned {
             return Err(OpenError::Log {
                 path: root.join("kv").display().to_string(),
-                reason:
-                    "the data is gone, but the Raft logs exist: give this store an empty --data-dir"
-                        .into(),
+                reason: "the data is gone, but the Raft logs exist".into(),
             });
         }
         Ok(Self {

@@ -11,6 +11,7 @@
 //! | [`pd`] | registration, heartbeats, operators, deadlock reports and GC |
 //! | [`lock_resolver`] | recovery of abandoned transactions |
 //! | [`backup`] | the tasks and coordinators of backups and restores |
+//! | [`recovery`] | disaster recovery: the frozen store, log salvage and offline dumps |
 //! | [`status`], [`metrics`] | HTTP endpoints and Prometheus metrics |
 //!
 //! Every channel is bounded. A full one rejects requests with `ServerIsBusy` and drops Raft
@@ -29,10 +30,12 @@ pub mod labels;
 pub mod lifecycle;
 pub mod lock_resolver;
 pub mod machine;
+pub mod metadata_file;
 pub mod metrics;
 pub mod node;
 pub mod online_config;
 pub mod pd;
+pub mod recovery;
 pub mod router;
 pub mod service;
 pub mod status;

@@ -22,6 +22,11 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
     ),
     ("backup/storage", "yadkv-backup-storage", &["yadkv-backup"]),
     (
+        "backup/recovery",
+        "yadkv-recovery",
+        &["yadkv-client", "yadkv-placement-core", "yadkv-proto"],
+    ),
+    (
         "storage-node/core",
         "yadkv-storage-core",
         &["yadkv-consensus", "yadkv-engine", "yadkv-proto"],
@@ -85,6 +90,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
             "yadkv-engine",
             "yadkv-placement-core",
             "yadkv-proto",
+            "yadkv-recovery",
             "yadkv-storage-core",
         ],
     ),
@@ -108,6 +114,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
             "yadkv-client",
             "yadkv-placement-driver",
             "yadkv-proto",
+            "yadkv-recovery",
             "yadkv-settings",
             "yadkv-storage-node",
             "yadkv-tls",

@@ -19,8 +19,8 @@ use prost::Message;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{
-    Backup, BackupSpec, BackupTask, ClusterMetadata, Index, JobState, Manifest, Phase, Piece,
-    PruneSpec, Selection, Space,
+    Backup, BackupSpec, BackupTask, ClusterMetadata, Index, JobState, Manifest, Phase, PruneSpec,
+    Selection, Space,
 };
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::keyspacepb::KeyspaceState;
@@ -265,13 +265,8 @@ impl Writer<'_> {
             &self.tasks.worker.repository,
             self.claim.client.runtime().random(),
         );
-        let sum = |of: fn(&Piece) -> u64| index.pieces.iter().map(of).sum::<u64>();
         let mut next = self.backup.clone();
-        next.indexes
-            .push(repository.put_record(next.id, id, &index).await?);
-        next.rows += sum(|piece| piece.rows);
-        next.bytes += sum(|piece| piece.bytes);
-        next.stored_bytes += sum(|piece| piece.file.map_or(0, |file| file.size));
+        repository.add_index(&mut next, id, &index).await?;
         if index
             .pieces
             .iter()

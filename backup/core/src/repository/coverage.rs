@@ -6,7 +6,7 @@
 use crate::error::{Error, Result};
 use std::collections::BTreeMap;
 use yadkv_proto::backuppb::{ClusterMetadata, Piece, Space};
-use yadkv_proto::key::KeyRange;
+use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::storagepb::V1Owner;
 
 /// The pieces of one backup, by space and in key order.
@@ -62,18 +62,7 @@ impl Coverage {
 
     /// Returns the parts of a range that no piece covers.
     pub fn gaps(&self, space: Space, range: &KeyRange) -> Vec<KeyRange> {
-        let (mut gaps, mut rest) = (Vec::new(), range.clone());
-        for covered in self.within(space, range).into_iter().map(range_of) {
-            if covered.start > rest.start {
-                gaps.push(KeyRange::new(rest.start.clone(), covered.start));
-            }
-            if covered.end.is_empty() {
-                return gaps;
-            }
-            rest.start = rest.start.max(covered.end);
-        }
-        gaps.extend((!rest.is_empty()).then_some(rest));
-        gaps
+        RangeSet::from_iter(self.within(space, range).into_iter().map(range_of)).gaps(range)
     }
 
     /// Returns the pieces that hold a range, if each of its keys lies in exactly one of them.

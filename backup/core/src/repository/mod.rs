@@ -14,6 +14,7 @@
 
 pub mod catalog;
 pub mod coverage;
+mod dump;
 pub mod pieces;
 pub mod pins;
 
@@ -94,6 +95,23 @@ impl Repository {
             Error::Refused(format!("cannot store the backup's metadata: {error}"))
         })?;
         self.put_object(backup_id, id, bytes).await
+    }
+
+    /// Writes an index under a random `id`, and adds it and its sizes to a backup's entry.
+    pub(crate) async fn add_index(
+        &self,
+        backup: &mut Backup,
+        id: u64,
+        index: &Index,
+    ) -> Result<()> {
+        let sum = |of: fn(&Piece) -> u64| index.pieces.iter().map(of).sum::<u64>();
+        backup
+            .indexes
+            .push(self.put_record(backup.id, id, index).await?);
+        backup.rows += sum(|piece| piece.rows);
+        backup.bytes += sum(|piece| piece.bytes);
+        backup.stored_bytes += sum(|piece| piece.file.map_or(0, |file| file.size));
+        Ok(())
     }
 
     pub(crate) async fn get_record<R: Record>(&self, object: &Object) -> Result<R> {

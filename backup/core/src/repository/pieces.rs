@@ -54,9 +54,26 @@ impl<'a> PieceWriter<'a> {
         self.file.add(row).map_err(Error::Refused)
     }
 
+    /// Records that the content of `range`, which follows all rows so far, is unknown. If the range is
+    /// unbounded, only [`Self::finish`] may follow.
+    pub async fn skip(&mut self, range: KeyRange) -> Result<()> {
+        if range.start > self.start {
+            self.end_piece(range.start).await?;
+        }
+        self.end_piece(range.end).await?;
+        self.pieces
+            .iter_mut()
+            .rev()
+            .take(1)
+            .for_each(|piece| piece.missing = true);
+        Ok(())
+    }
+
     /// Ends the range, and returns its pieces once all their files are durable.
     pub async fn finish(mut self, end: Bytes) -> Result<Vec<Piece>> {
-        self.end_piece(end).await?;
+        if self.pieces.is_empty() || self.start != end {
+            self.end_piece(end).await?;
+        }
         Ok(self.pieces)
     }
 
@@ -76,6 +93,7 @@ impl<'a> PieceWriter<'a> {
             file,
             rows,
             bytes,
+            missing: false,
         });
         Ok(())
     }

@@ -1,15 +1,63 @@
-//! `yadkv ctl gc`: the status of MVCC garbage collection, from PD's `/pd/api/v1/gc`.
+//! `yadkv ctl gc`: the status of MVCC garbage collection, from PD's `/pd/api/v1/gc`, and its barriers.
 
 use super::pd_api;
 use crate::connection::Endpoints;
-use crate::error::CliResult;
+use crate::error::{CliError, CliResult, Context};
 use crate::table::{Output, date_time, duration};
+use clap::Subcommand;
 use serde_json::{Value, json};
+use yadkv_client::Api;
+use yadkv_proto::pdpb::{DeleteGcBarrierRequest, DeleteGcBarrierResponse};
 
 /// The width of the logical part of a TSO timestamp.
 const LOGICAL_BITS: u32 = 18;
 
-pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
+#[derive(Debug, Subcommand)]
+pub(super) enum GcAction {
+    /// Manage the barriers with which programs hold back GC.
+    #[command(subcommand)]
+    Barrier(BarrierAction),
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BarrierAction {
+    /// Remove a barrier whose program has gone. GC may then delete the versions that it protected.
+    Remove {
+        /// Specify the name that `yadkv ctl gc` shows.
+        name: String,
+    },
+}
+
+pub(super) async fn run(pd: &Endpoints, action: Option<&GcAction>) -> CliResult<Output> {
+    let Some(GcAction::Barrier(BarrierAction::Remove { name })) = action else {
+        return show(pd).await;
+    };
+    let request = |header| {
+        DeleteGcBarrierRequest {
+            header,
+            barrier_id: name.clone(),
+            ..Default::default()
+        }
+        .into()
+    };
+    let admin = pd.connect(Api::V1).await?.admin();
+    let response: DeleteGcBarrierResponse = admin
+        .ask("remove", request)
+        .await
+        .context(format!("barrier {name:?}"))?;
+    let unknown = || CliError(format!("there is no barrier {name:?}: see `yadkv ctl gc`"));
+    let ts = response
+        .deleted_barrier_info
+        .ok_or_else(unknown)?
+        .barrier_ts;
+    let line = format!("barrier {name:?} at {} is removed", since(&json!(ts)));
+    Ok(Output::both(
+        vec![json!({ "name": name, "ts": ts })],
+        vec![line],
+    ))
+}
+
+async fn show(pd: &Endpoints) -> CliResult<Output> {
     let gc = pd_api::get(pd, "/pd/api/v1/gc").await?;
     let mut human_lines = vec![
         format!("GC life time: {}", duration(&gc["life_s"])),

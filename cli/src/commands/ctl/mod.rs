@@ -15,6 +15,7 @@ mod member;
 mod operator;
 mod pd_api;
 mod profile;
+mod recover;
 mod region;
 mod region_detail;
 mod rule;
@@ -26,11 +27,12 @@ mod why;
 use super::ApiVersion;
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
-use crate::output::print_line;
-use crate::table::{self, Output};
+use crate::recovery::LossArgs;
+use crate::table::Output;
 use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
+use gc::GcAction;
 use health::RegionProblem;
 use hyper::Method;
 use keyspace::KeyspaceAction;
@@ -126,7 +128,13 @@ enum CtlCommand {
         action: Option<RuleAction>,
     },
     /// Show MVCC GC status: safe point, garbage rows, and anything blocking GC.
-    Gc,
+    Gc {
+        #[command(subcommand)]
+        action: Option<GcAction>,
+    },
+    /// Rebuild the regions that have permanently lost their quorum. Without --apply, only show which
+    /// keys survive and which may lose writes.
+    Recover(LossArgs),
     /// Fetch a timestamp from PD's timestamp oracle (TSO).
     Tso,
     /// Show server settings or change them online.
@@ -283,23 +291,13 @@ pub(crate) async fn run(args: CtlArgs) -> CliResult {
     }
     if let CtlCommand::Config { action } = &args.command {
         let result = config::run(&pd, action).await?;
-        print(&result.shown, args.json)?;
+        result.shown.print(args.json)?;
         return match result.failed.is_empty() {
             true => Ok(()),
             false => Err(CliError(result.failed.join("; "))),
         };
     }
-    print(&show(&pd, &args).await?, args.json)
-}
-
-fn print(shown: &Output, json: bool) -> CliResult {
-    if json {
-        return shown.rows.iter().try_for_each(print_line);
-    }
-    match &shown.human_lines {
-        Some(lines) => lines.iter().try_for_each(print_line),
-        None => shown.rows.iter().map(table::line).try_for_each(print_line),
-    }
+    show(&pd, &args).await?.print(args.json)
 }
 
 async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
@@ -337,7 +335,8 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Mvcc { key, api } => transactions::mvcc(pd, key, *api).await,
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
         CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
-        CtlCommand::Gc => gc::show(pd).await,
+        CtlCommand::Gc { action } => gc::run(pd, action.as_ref()).await,
+        CtlCommand::Recover(loss) => recover::run(pd, loss, args.json).await,
         CtlCommand::Profile(args) => profile::run(pd, args).await.map(Output::rows),
         CtlCommand::Log { server, filter } => {
             let server = pd.at(server);

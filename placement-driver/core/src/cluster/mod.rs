@@ -19,6 +19,7 @@ pub mod bootstrap;
 pub mod id_allocator;
 pub mod jobs;
 mod keyspaces;
+pub(crate) mod metadata;
 pub mod pending_regions;
 pub mod record;
 pub mod region_load;
@@ -69,7 +70,7 @@ pub enum CommandError {
     )]
     AddressTaken { address: String, owner: StoreId },
     /// The store was permanently removed.
-    #[error("store {id} is a tombstone: empty its data directory and start it as a new store", id = .0.0)]
+    #[error("store {id} is a tombstone and can never rejoin. If a recovery has declared it lost, save its data with `yadkv store dump`", id = .0.0)]
     Tombstone(StoreId),
     #[error("store id {0} was not allocated by this cluster: request one with AllocID")]
     UnknownId(StoreId),
@@ -403,7 +404,8 @@ impl Cluster {
             Operation::FormCluster(form) => self.form(form),
             Operation::AdmitMember(admit) => self.admit_member(&admit),
             Operation::ClaimV1(claim) => self.claim_v1(claim.owner()),
-            Operation::PutStore(put) => self.put_store(put.store.unwrap_or_default(), batch),
+            Operation::PutStore(put) => self.put_store(put.store.unwrap_or_default(), false, batch),
+            Operation::MoveStore(put) => self.put_store(put.store.unwrap_or_default(), true, batch),
             Operation::SetStoreState(set) => self.set_store_state(&set, batch),
             Operation::RaiseIdBound(raise) => {
                 self.meta.id_bound = self.meta.id_bound.max(raise.bound);
@@ -583,7 +585,17 @@ impl Cluster {
         Ok(())
     }
 
-    fn put_store(&mut self, new: Store, batch: &mut WriteBatch) -> ApplyResult {
+    /// Returns another store in state Up that is registered at a store's address.
+    pub(crate) fn address_owner(&self, store: &Store) -> Option<StoreId> {
+        let owner = self.stores.values().find(|other| {
+            other.id != store.id
+                && other.address == store.address
+                && other.state() == StoreState::Up
+        });
+        owner.map(|owner| StoreId(owner.id))
+    }
+
+    fn put_store(&mut self, new: Store, moves: bool, batch: &mut WriteBatch) -> ApplyResult {
         let id = StoreId(new.id);
         if id == StoreId::NONE || id.0 >= self.meta.id_bound {
             return Err(CommandError::UnknownId(id));
@@ -592,11 +604,7 @@ impl Cluster {
         if old.is_some_and(|old| old.state() == StoreState::Tombstone) {
             return Err(CommandError::Tombstone(id));
         }
-        let owner = self.stores.values().find(|other| {
-            other.id != new.id && other.address == new.address && other.state() == StoreState::Up
-        });
-        if let Some(owner) = owner {
-            let owner = StoreId(owner.id);
+        if let Some(owner) = self.address_owner(&new).filter(|_| !moves) {
             return Err(CommandError::AddressTaken {
                 address: new.address,
                 owner,

@@ -76,6 +76,9 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         Pd::PutStore(request) => stores::register(ctx, request.store, reply, false),
         Pd::Bootstrap(request) => stores::register(ctx, request.store, reply, true),
         Pd::StoreHeartbeat(request) => stores::heartbeat(ctx, request, reply),
+        Pd::RemoveLostStore(request) => {
+            decommission::remove_lost(ctx, StoreId(request.store_id), reply)
+        }
         Pd::RegionHeartbeat(request) => regions.heartbeat(ctx, scheduler, request, reply, deadline),
         Pd::AskBatchSplit(request) => report::ask_split(ctx, regions, request, reply, deadline),
         Pd::ReportBatchSplit(request) => {

@@ -41,6 +41,8 @@ pub enum Input {
     Resign,
     /// Another member reports that this one was removed ([`super::Member::has_removed`]).
     Removed,
+    /// Another member, with this incarnation, has announced its `host:port`.
+    Announced(PeerId, u64, String),
     /// The state engine is durable up to this index, as [`super::Member::flush`] requested.
     Durable(Index),
 }

@@ -46,6 +46,7 @@ use crate::replica::snapshot::SnapshotStats;
 use crate::replica::write::Callback;
 use crate::service::call::Call;
 use crate::service::parked::ParkedCalls;
+use crate::service::query::request_header;
 use crate::service::tso::oracle::AHEAD_MAX_MS;
 use leader::Leader;
 use std::sync::Arc;
@@ -99,6 +100,9 @@ impl Member {
             Input::Durable(index) => self.replica.on_flushed(index),
             Input::Resign => self.if_leader(now, |leader| leader.replica.resign(now)),
             Input::Removed => self.replica.on_removed(),
+            Input::Announced(member, incarnation, address) => {
+                self.replica.on_announced(member, incarnation, address)
+            }
             Input::Ping(pong) => pong(),
             Input::Configure(config, reply) => reply(self.configure(*config, now)),
         }
@@ -209,6 +213,15 @@ impl Member {
 
     /// Serves a call locally, redirects it to the leader, parks it, or dispatches it.
     fn serve_until(&mut self, call: Call, deadline: Moment, now: Now) {
+        if let Call::Pd(request, _) = &call
+            && let Some(header) = request_header(request)
+        {
+            self.replica.observe_generation(header);
+        }
+        if self.status() == MemberStatus::Superseded {
+            let reason = "this PD has been replaced by one that was rebuilt from the stores";
+            return call.reject(RequestError::Unavailable(reason));
+        }
         let call = match call {
             Call::Pd(request, reply) => match dispatch::serve_locally(&self.replica, &request) {
                 Some(response) => return reply(response),

@@ -1,6 +1,7 @@
 //! The Raft node with its log, and the state machine that it applies entries to.
 
 use super::membership::Membership;
+use crate::cluster::metadata::is_changed_by;
 use crate::cluster::record::FORMAT;
 use crate::cluster::{ApplyResult, Cluster};
 use crate::config::Config;
@@ -39,6 +40,8 @@ pub(super) struct Group {
     pub(super) node: Node,
     pub(super) cluster: Cluster,
     pub(super) membership: Membership,
+    /// No later entry has changed the [`Cluster::metadata`] that stores copy.
+    pub(super) metadata_index: Index,
     /// Applied conf changes, which the node accepts only after the round is persisted.
     conf_changes: Vec<(ConfChange, Members)>,
 }
@@ -72,11 +75,10 @@ impl Group {
             node,
             cluster,
             membership,
+            metadata_index: applied,
             conf_changes: Vec::new(),
         };
-        if changed {
-            group.load_membership();
-        }
+        group.load_membership();
         Ok(group)
     }
 
@@ -84,6 +86,7 @@ impl Group {
     pub(super) fn reopen(&mut self, cluster: Cluster, now: Now) -> Result<(), Fatal> {
         let applied = cluster.applied().0;
         self.cluster = cluster;
+        self.metadata_index = applied;
         self.load_membership();
         let opened = open_node(
             &self.config,
@@ -107,12 +110,20 @@ impl Group {
             let fatal = |reason: String| Fatal::Entry { index, reason };
             let results = match entry.kind {
                 NORMAL => {
-                    let commands = Cluster::decode(&entry.data).map_err(fatal)?.into_iter();
+                    let commands = Cluster::decode(&entry.data).map_err(fatal)?;
+                    if commands
+                        .iter()
+                        .flat_map(|command| &command.operation)
+                        .any(is_changed_by)
+                    {
+                        self.metadata_index = index;
+                    }
                     let apply = |command| self.cluster.apply(command, &mut batch);
-                    commands.map(apply).collect()
+                    commands.into_iter().map(apply).collect()
                 }
                 CONF_CHANGE_ENTRY => {
                     self.apply_conf_change(entry).map_err(fatal)?;
+                    self.metadata_index = index;
                     vec![Ok(())]
                 }
                 kind => {
@@ -184,8 +195,8 @@ impl Group {
     }
 
     /// Adopts the membership of the replicated state.
-    fn load_membership(&mut self) {
-        let changed = !self.cluster.members().is_empty();
+    pub(super) fn load_membership(&mut self) {
+        let changed = !self.cluster.members().is_empty() || !self.config.addresses.is_empty();
         let membership = Membership::of(self.cluster.members(), &self.config);
         if membership != self.membership {
             let members = membership.records().iter();

@@ -71,6 +71,8 @@ pub enum MemberStatus {
     Replaced,
     /// The member was removed from the cluster.
     Removed,
+    /// A store knows a PD that was rebuilt after this one, so the member serves nothing.
+    Superseded,
 }
 
 /// The last incarnation header from another member.
@@ -94,6 +96,8 @@ pub(super) struct Incarnations {
     initialized: bool,
     /// True if another member has reported this one as removed.
     removed: bool,
+    /// True if a store has reported a later generation of PD.
+    superseded: bool,
     contacts: BTreeMap<PeerId, Contact>,
 }
 
@@ -129,6 +133,9 @@ impl Incarnations {
             initialized,
             ..
         } = *self;
+        if self.superseded {
+            return MemberStatus::Superseded;
+        }
         if self.removed || group.membership.get(group.config.member).is_none() {
             return MemberStatus::Removed;
         }
@@ -216,7 +223,10 @@ impl Incarnations {
             MemberStatus::Waiting => {
                 is_current && self.admitted.0 == self.own && matches!(payload, Payload::Snapshot(_))
             }
-            MemberStatus::Lost | MemberStatus::Replaced | MemberStatus::Removed => false,
+            MemberStatus::Lost
+            | MemberStatus::Replaced
+            | MemberStatus::Removed
+            | MemberStatus::Superseded => false,
         }
     }
 
@@ -241,6 +251,10 @@ impl Incarnations {
 
     pub(super) fn on_removed(&mut self) {
         self.removed = true;
+    }
+
+    pub(super) fn on_superseded(&mut self) {
+        self.superseded = true;
     }
 
     /// Returns the time since the last message from a member.
@@ -354,9 +368,9 @@ impl Incarnations {
         let recent = |peer: &&Contact| now.moment.since(peer.at) < CONTACT_TIMEOUT;
         let Some(contact) = self.contacts.get(&member).filter(recent) else {
             return Err(format!(
-                "member {id} is unreachable: start it with an empty directory (and --join if \
-                 the membership has ever changed), or start another member with --join; then \
-                 retry"
+                "member {id} is unreachable. If its directory is lost, start it with an empty one \
+                 (and --join if the membership has ever changed), or start another member with \
+                 --join; then retry"
             ));
         };
         let known = group

@@ -43,6 +43,11 @@ impl Membership {
             [] => configured(),
             kept => kept.to_vec(),
         };
+        for member in &mut members {
+            if let Some(address) = config.addresses.get(&PeerId(member.id)) {
+                member.address.clone_from(address);
+            }
+        }
         members.sort_by_key(|member| member.id);
         Self(members)
     }

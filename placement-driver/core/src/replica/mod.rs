@@ -23,6 +23,7 @@ use crate::cluster::Cluster;
 use crate::cluster::record::{self, FORMAT};
 use crate::config::{Config, ConfigError, MemberAddress, OnlineConfig};
 use crate::error::OpenError;
+use crate::planted::{self, Planted};
 use group::{GROUP, Group};
 use incarnation::{Incarnations, MemberStatus};
 use log_compaction::LogCompaction;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 use yadkv_consensus::{LogStore, Node, Proposal, ProposeError, ReadError, ReadToken, Role, Start};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, PeerId};
+use yadkv_proto::pdpb::RequestHeader;
 use yadkv_proto::placementpb::{AdmitMember, Command, MembersEntry};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
@@ -284,6 +286,39 @@ impl Replica {
         self.incarnations.on_removed();
     }
 
+    /// Returns the index below which a store's copy of the metadata may be out of date.
+    pub(crate) fn metadata_index(&self) -> Index {
+        self.group.metadata_index
+    }
+
+    /// Stops serving if a request comes from a store of this cluster that knows a later generation.
+    pub(crate) fn observe_generation(&mut self, header: &RequestHeader) {
+        let cluster = &self.group.cluster;
+        if header.generation() > cluster.generation()
+            && cluster.id().is_some_and(|id| id.0 == header.cluster_id)
+            && !planted::is(Planted::OldGenerationServes)
+        {
+            self.incarnations.on_superseded();
+        }
+    }
+
+    /// Adopts the address that a member has announced, unless it comes from a replaced directory.
+    pub(crate) fn on_announced(&mut self, member: PeerId, incarnation: u64, address: String) {
+        let group = &mut self.group;
+        let is_current = group
+            .cluster
+            .incarnation(member)
+            .is_none_or(|known| known.life == incarnation);
+        let has_moved = group
+            .membership
+            .get(member)
+            .is_some_and(|known| known.address != address);
+        if is_current && has_moved && member != group.config.member {
+            group.config.addresses.insert(member, address);
+            group.load_membership();
+        }
+    }
+
     /// Validates new settings and makes all of them effective, or none.
     pub(crate) fn configure(&mut self, wanted: OnlineConfig) -> Result<(), ConfigError> {
         let config = Config {
@@ -364,7 +399,12 @@ impl Replica {
 
     /// Returns whether no member is known to lack the commands of [`BASE_LEVEL`].
     pub(crate) fn no_member_outdated(&self) -> bool {
-        self.incarnations.no_member_below(BASE_LEVEL)
+        self.no_member_below(BASE_LEVEL)
+    }
+
+    /// Returns whether no member is known to lack the commands of a level.
+    pub(crate) fn no_member_below(&self, level: u32) -> bool {
+        self.incarnations.no_member_below(level)
     }
 
     /// Returns whether every member has announced support for the commands of [`BASE_LEVEL`].

@@ -49,6 +49,7 @@ impl Context<'_> {
 
     pub(crate) fn query(&self) -> QueryContext<'_> {
         QueryContext {
+            metadata_index: self.replica.metadata_index().0,
             cluster: self.cluster,
             reports: self.reports,
             now: self.now.moment,

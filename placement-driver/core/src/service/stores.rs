@@ -19,6 +19,8 @@ use yadkv_proto::release;
 
 /// The size limit of a store's registration.
 const STORE_BYTES_MAX: usize = 16 << 10;
+/// The command level that introduced `MoveStore`.
+const MOVE_LEVEL: u32 = 8;
 
 /// Handles `PutStore`, and `Bootstrap`, which only registers the store because PD creates the
 /// initial regions itself.
@@ -38,7 +40,16 @@ pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply
             release::own(&store)
         ))));
     }
-    let put = Operation::PutStore(PutStore { store: Some(store) });
+    // A known store may take any address. A new one at a taken address has probably lost its disk.
+    let moves = ctx.cluster.stores().contains_key(&StoreId(store.id))
+        && ctx.cluster.address_owner(&store).is_some()
+        && ctx.replica.no_member_below(MOVE_LEVEL);
+    let put = PutStore { store: Some(store) };
+    let put = if moves {
+        Operation::MoveStore(put)
+    } else {
+        Operation::PutStore(put)
+    };
     ctx.propose(put, Completion::PutStore(reply, bootstrap));
 }
 

@@ -9,6 +9,7 @@ mod keyspaces;
 pub mod pd;
 pub mod streams;
 
+use crate::discovery::Discovery;
 use crate::forward::{FORWARDED, Forwarder, RETRY_INTERVAL, is_retryable};
 use crate::handle::Handle;
 use crate::metrics::Metrics;
@@ -34,6 +35,7 @@ pub struct Dispatcher {
 #[derive(Clone)]
 pub struct Service {
     pub dispatcher: Dispatcher,
+    pub discovery: Discovery,
     pub streams: heartbeats::Streams,
     /// The tasks of open streams.
     pub tasks: TaskTracker,

@@ -14,14 +14,17 @@ use yadkv_proto::keyspacepb::{
 };
 use yadkv_proto::pdpb::pd_server::Pd;
 use yadkv_proto::pdpb::*;
+use yadkv_proto::recoverypb::{
+    RemoveLostStoreRequest, RemoveLostStoreResponse, SyncMetadataRequest, SyncMetadataResponse,
+};
 use yadkv_proto::yadkvpb::placement_server::Placement;
 use yadkv_proto::yadkvpb::{
-    ClaimV1Request, ClaimV1Response, GetJobsRequest, GetJobsResponse, GetMetadataRequest,
-    GetMetadataResponse, JoinMemberRequest, JoinMemberResponse, MakeKeyspaceRequest,
-    MakeKeyspaceResponse, RemoveRuleRequest, RemoveRuleResponse, ReportResolvedRequest,
-    ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse, SaveJobRequest,
-    SaveJobResponse, SetRuleRequest, SetRuleResponse, SetScheduleRequest, SetScheduleResponse,
-    ShareSettingsRequest, ShareSettingsResponse,
+    Announcement, ClaimV1Request, ClaimV1Response, GetJobsRequest, GetJobsResponse,
+    GetMetadataRequest, GetMetadataResponse, JoinMemberRequest, JoinMemberResponse,
+    MakeKeyspaceRequest, MakeKeyspaceResponse, RemoveRuleRequest, RemoveRuleResponse,
+    ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse,
+    SaveJobRequest, SaveJobResponse, SetRuleRequest, SetRuleResponse, SetScheduleRequest,
+    SetScheduleResponse, ShareSettingsRequest, ShareSettingsResponse,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -341,6 +344,25 @@ impl Placement for Service {
         request: Request<GetMetadataRequest>,
     ) -> RpcResult<GetMetadataResponse> {
         self.dispatcher.unary(request).await
+    }
+
+    async fn sync_metadata(
+        &self,
+        request: Request<SyncMetadataRequest>,
+    ) -> RpcResult<SyncMetadataResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn remove_lost_store(
+        &self,
+        request: Request<RemoveLostStoreRequest>,
+    ) -> RpcResult<RemoveLostStoreResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn announce(&self, request: Request<Announcement>) -> RpcResult<Announcement> {
+        self.discovery.receive(request.get_ref());
+        Ok(Response::new(self.discovery.announcement()))
     }
 
     async fn get_jobs(&self, request: Request<GetJobsRequest>) -> RpcResult<GetJobsResponse> {

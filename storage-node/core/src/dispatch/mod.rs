@@ -41,6 +41,7 @@ use yadkv_proto::kvrpcpb::{
     ApiVersion, Context, DeleteRangeRequest, DeleteRangeResponse, GetHealthFeedbackResponse,
     HealthFeedback, SplitRegionRequest, StoreSafeTsResponse, UnsafeDestroyRangeResponse,
 };
+use yadkv_proto::recoverypb::RecoverResponse;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
@@ -455,6 +456,10 @@ impl Dispatcher {
             StoreRequest::RunTask(_) => StoreResponse::RunTask(TaskResponse {
                 failure: TaskFailure::Refused.into(),
                 error: "this store has no backup destinations".into(),
+                ..Default::default()
+            }),
+            StoreRequest::Recover(_) => StoreResponse::Recover(RecoverResponse {
+                error: "this store does not take part in recoveries".into(),
                 ..Default::default()
             }),
             StoreRequest::GetHealthFeedback(_) => {

@@ -17,6 +17,7 @@ use yadkv_engine::{Direction, Durability, Engine, WriteBatch};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
+use yadkv_proto::recoverypb::Metadata;
 use yadkv_proto::storagepb::{V1Owner, V1Record};
 
 /// The owner as known to this store.
@@ -30,6 +31,33 @@ pub enum Access {
     Denied(&'static str),
     /// The owner is unknown, and the request would write as this owner.
     Unknown(V1Owner),
+}
+
+/// Returns the owner without PD: from a copy of its metadata, the store's record, or the keys. A store
+/// that has only been a follower has the keys but no record.
+pub fn infer(kv: &dyn Engine, copy: Option<&Metadata>) -> V1Owner {
+    let copied = copy.and_then(|copy| Some(copy.cluster.as_ref()?.v1_owner()));
+    let record = layout::load::<V1Record>(kv, layout::V1_KEY).ok().flatten();
+    // Unreadable keys exist too.
+    let has_keys = |family, start: &[u8], end: &[u8]| {
+        let mut found = false;
+        let visit = &mut |_: &[u8], _: &[u8]| {
+            found = true;
+            ControlFlow::Break(())
+        };
+        kv.snapshot()
+            .scan(family, start, end, Direction::Forward, visit)
+            .is_err()
+            || found
+    };
+    let v2 = codec::keyspaces(b'x');
+    let has_txn_keys = |family| has_keys(family, b"", &v2.start) || has_keys(family, &v2.end, b"");
+    match record.map(|record| record.owner()).or(copied) {
+        Some(owner) if owner != V1Owner::Nobody => owner,
+        _ if has_keys(layout::RAW, b"", b"") => V1Owner::Raw,
+        _ if has_txn_keys(layout::WRITE) || has_txn_keys(layout::LOCK) => V1Owner::Transactions,
+        _ => V1Owner::Nobody,
+    }
 }
 
 impl V1Ownership {

@@ -19,7 +19,8 @@ use crate::region::registry::RegionRegistry;
 use std::collections::BTreeSet;
 use yadkv_engine::{CorruptFile, Engine, Error};
 use yadkv_proto::id::RegionId;
-use yadkv_proto::key::KeyRange;
+use yadkv_proto::key::{KeyRange, RangeSet};
+use yadkv_proto::recovery::BEFORE_ERASING_A_STORE;
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,11 +37,9 @@ pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
         return Ok(Corruption::default());
     }
     if let Some(file) = files.iter().find(|file| file.family == META) {
-        let reason =
-            "the file holds store metadata; empty the data directory and restart as a new store";
         return Err(StoreError::Engine(Error::Corrupt {
             place: file.name.clone(),
-            reason: reason.to_owned(),
+            reason: format!("the file holds store metadata. {BEFORE_ERASING_A_STORE}"),
         }));
     }
     let here = load_regions(kv)?;
@@ -53,13 +52,15 @@ pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
     Ok(Corruption { files, regions })
 }
 
-/// Returns the replicas that PD must replace: those from [`find`], and those that have halted.
+/// Returns the replicas that PD must replace: those from [`find`], those that have halted, and those
+/// that a recovery has retired.
 pub fn report(kv: &dyn Engine, registry: &RegionRegistry) -> Result<Corruption, StoreError> {
     let mut corruption = find(kv)?;
     let halted = registry.halted();
     corruption
         .regions
         .extend(halted.iter().map(|view| view.id()));
+    corruption.regions.extend(registry.take_retired());
     Ok(corruption)
 }
 
@@ -85,10 +86,18 @@ pub fn discard_files(
     Ok(stay)
 }
 
+/// Returns the key ranges of all corrupt files.
+pub(crate) fn ranges(kv: &dyn Engine) -> Result<RangeSet, StoreError> {
+    Ok(kv.corrupt_files()?.iter().map(range_of).collect())
+}
+
+fn range_of(file: &CorruptFile) -> KeyRange {
+    KeyRange::new(file.first.clone(), [&file.last[..], &[0]].concat())
+}
+
 fn overlaps(file: &CorruptFile, record: &RegionRecord) -> bool {
-    let Some(region) = &record.region else {
-        return false;
-    };
-    let range = KeyRange::of(region);
-    range.start <= file.last && (range.end.is_empty() || file.first < range.end)
+    record
+        .region
+        .as_ref()
+        .is_some_and(|region| KeyRange::of(region).overlaps(&range_of(file)))
 }

@@ -9,6 +9,7 @@
 //! | `meta` | `02`, region id (8 bytes, big endian), `01` | `RegionRecord` |
 //! | `meta` | `02`, region id, `02` | `AppliedRecord` |
 //! | `meta` | `03` | `V1Record` |
+//! | `meta` | `04` | `RecoveryRecord` |
 //!
 //! A raw value is one flag byte, then (if the flag is 1) the expiry in Unix milliseconds as 8
 //! big-endian bytes, then the value.
@@ -20,6 +21,7 @@ use prost::Message;
 use yadkv_engine::{Engine, Family, Value};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::recoverypb::RecoveryRecord;
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord, StoreRecord, V1Record};
 use yadkv_proto::yadkvpb::{Space, TransactFamily};
 
@@ -53,6 +55,8 @@ pub const FORMAT: u32 = 1;
 pub const STORE_KEY: &[u8] = &[1];
 /// Key of the [`V1Record`].
 pub const V1_KEY: &[u8] = &[3];
+/// Key of the [`RecoveryRecord`].
+pub const RECOVERY_KEY: &[u8] = &[4];
 const REGION_PREFIX: u8 = 2;
 const REGION_RECORD: u8 = 1;
 const APPLIED_RECORD: u8 = 2;
@@ -224,7 +228,13 @@ macro_rules! record {
         fn format(&self) -> u32 { self.format }
     })*};
 }
-record!(StoreRecord, RegionRecord, AppliedRecord, V1Record);
+record!(
+    StoreRecord,
+    RegionRecord,
+    AppliedRecord,
+    V1Record,
+    RecoveryRecord
+);
 
 /// Reads a record of the `meta` family; `None` if it is absent.
 pub fn load<T: Record>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, LoadError> {

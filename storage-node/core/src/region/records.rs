@@ -10,6 +10,8 @@ use prost::Message;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
+use yadkv_proto::metapb::Region;
+use yadkv_proto::recoverypb::RecoveryRecord;
 use yadkv_proto::storagepb::{AppliedRecord, RegionRecord, StoreRecord};
 
 /// A fatal error of a worker or of store startup.
@@ -26,6 +28,12 @@ pub enum StoreError {
     /// A region's Raft log is inconsistent with its data.
     #[error("region {region}: {reason}")]
     Region { region: RegionId, reason: String },
+    /// Another store reports that the cluster has been recovered without this one.
+    #[error(
+        "a recovery has declared this store lost, so it can never rejoin. It may hold writes that the cluster \
+             lacks: save them with `yadkv store dump` before you erase its directory"
+    )]
+    DeclaredLost,
 }
 
 /// The apply state of a region.
@@ -80,6 +88,35 @@ pub fn write_store_record(kv: &dyn Engine, record: &StoreRecord) -> Result<(), S
         record.encode_to_vec(),
     );
     Ok(kv.write(batch, Durability::Synced)?)
+}
+
+/// Loads the store's part in disaster recoveries.
+pub fn recovery_record(kv: &dyn Engine) -> Result<RecoveryRecord, StoreError> {
+    let record = layout::load(kv, layout::RECOVERY_KEY)?.unwrap_or_default();
+    Ok(RecoveryRecord {
+        format: FORMAT,
+        ..record
+    })
+}
+
+/// Writes and syncs the recovery record, atomically with `batch`.
+pub fn write_recovery_record(
+    kv: &dyn Engine,
+    record: &RecoveryRecord,
+    mut batch: WriteBatch,
+) -> Result<(), StoreError> {
+    batch.put(META, layout::RECOVERY_KEY, record.encode_to_vec());
+    Ok(kv.write(batch, Durability::Synced)?)
+}
+
+/// Returns the active replicas in key order, each with its descriptor.
+pub fn active_regions(kv: &dyn Engine) -> Result<Vec<(Region, RegionRecord)>, StoreError> {
+    let active = load_regions(kv)?.into_iter().filter(layout::is_active);
+    let mut found: Vec<_> = active
+        .filter_map(|record| Some((record.region.clone()?, record)))
+        .collect();
+    found.sort_by(|(left, _), (right, _)| left.start_key.cmp(&right.start_key));
+    Ok(found)
 }
 
 pub fn load_apply_state(

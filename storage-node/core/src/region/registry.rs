@@ -19,6 +19,8 @@ pub struct RegionRegistry {
     views: ArcSwap<GenericHashMap<RegionId, Arc<RegionView>, FxBuildHasher, DefaultSharedPtr>>,
     liveness: Arc<StoreLiveness>,
     contended: Arc<ContendedRegions>,
+    /// The regions that still count on a peer which a recovery has retired here.
+    retired: ArcSwap<imbl::OrdSet<RegionId>>,
 }
 
 impl RegionRegistry {
@@ -72,6 +74,16 @@ impl RegionRegistry {
         let views = self.views.load();
         let halted = views.values().filter(|view| view.is_halted());
         halted.cloned().collect()
+    }
+
+    /// Records that a region's leader has addressed a retired peer.
+    pub(crate) fn report_retired(&self, region: RegionId) {
+        self.retired.rcu(|regions| regions.update(region));
+    }
+
+    /// Returns the regions that have been reported since the last call.
+    pub(crate) fn take_retired(&self) -> Vec<RegionId> {
+        self.retired.swap(Arc::default()).iter().copied().collect()
     }
 }
 

@@ -24,6 +24,7 @@ pub fn describe(request: &StoreRequest) -> Option<(Kind, &Context)> {
                 $(StoreRequest::$name(request) => (Kind::$name, request.context.as_deref()),)*
                 StoreRequest::UnsafeDestroyRange(_)
                 | StoreRequest::RunTask(_)
+                | StoreRequest::Recover(_)
                 | StoreRequest::GetStoreSafeTs(_)
                 | StoreRequest::GetHealthFeedback(_) => return None,
             }

@@ -69,6 +69,12 @@ impl Call {
         Some((messages, ResponseStream(stream)))
     }
 
+    /// Fails the call without reading its request.
+    pub fn reject(mut self, status: Status) {
+        // An error means that the client has gone.
+        let _ = self.respond.send_response(status.into_http::<()>(), true);
+    }
+
     fn open(self, gate: &LargeMessageGate) -> Option<(Messages, SendResponse<Bytes>)> {
         let Self {
             request,

@@ -3,6 +3,8 @@
 //! [`run`] validates the settings, opens the data directory, loads or allocates the store id,
 //! recovers the regions and starts the threads. It then serves requests while it registers with PD.
 //! No thread or task outlives it, and an engine error anywhere becomes its result.
+//!
+//! A store that a disaster recovery has frozen serves only that recovery, until it is thawed.
 
 mod serve;
 mod start;
@@ -15,6 +17,7 @@ use crate::lock_resolver;
 use crate::online_config::Settings;
 use crate::pd::register::RegisterError;
 use crate::pd::{Pd, register, splits};
+use crate::recovery::{Recovery, frozen};
 use crate::router::Router;
 use crate::service::RequestHandler;
 use crate::service::read_pool;
@@ -31,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 use yadkv_engine::rocks::Rocks;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_metrics::Meters;
+use yadkv_proto::id::ClusterId;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::config::ConfigError;
@@ -71,13 +75,16 @@ pub enum NodeError {
     /// The disk is full. Restart after [`crate::disk::wait_for_space`].
     #[error("{0}: free space on the disk")]
     DiskFull(String),
+    /// The node must restart at once, without its Raft workers.
+    #[error("a recovery has frozen the store")]
+    Frozen,
 }
 
 /// Runs a node until a fatal error or shutdown. `leave` starts a graceful shutdown, which transfers
 /// leaders first; `stop` skips that. `status` is the listener for [`crate::status`], with extra
 /// routes.
 pub async fn run(
-    config: Config,
+    mut config: Config,
     listener: TcpListener,
     status: Option<(TcpListener, axum::Router)>,
     (leave, stop): (CancellationToken, CancellationToken),
@@ -88,16 +95,14 @@ pub async fn run(
         true => NodeError::DiskFull(error.to_string()),
         false => error.into(),
     })?;
-    let pd = Pd::new(&config.store.pd, tls.clone());
-    let pd = Arc::new(pd.map_err(|error| NodeError::Address(error.to_string()))?);
-    let identity = register::identity(&pd, &*data.kv, data.record);
-    let record = tokio::select! {
-        record = identity => record?,
+    let listeners = (&listener, status.as_ref().map(|(listener, _)| listener));
+    let (record, pd, recovery) = tokio::select! {
+        admitted = admit(&mut config, &data, listeners, &tls) => admitted?,
         () = leave.cancelled() => return Ok(()),
         () = stop.cancelled() => return Ok(()),
     };
     let (kv, raft) = (data.rocks.clone(), data.log.engine().clone());
-    let node = Node::start(&config, data, record, (pd, tls))?;
+    let node = Node::start(&config, data, record, (Arc::new(pd), tls), recovery.clone())?;
     let failure = node.failure.clone();
     tokio::spawn({
         let (lifecycle, stopped) = (node.lifecycle.clone(), failure.stop.clone());
@@ -117,6 +122,7 @@ pub async fn run(
     let served = tokio::select! {
         served = node.serve(&config, listener, status) => served,
         () = node.run_txn_tasks(lock_resolver::start(&config)) => Ok(()),
+        () = recovery.restart_requested() => Err(NodeError::Frozen),
     };
     failure.stop.cancel();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;
@@ -128,6 +134,36 @@ pub async fn run(
             .map_err(|error| NodeError::Fatal(error.to_string()))
             .and(served),
     }
+}
+
+/// Waits until the store has an identity and may take part in Raft.
+async fn admit(
+    config: &mut Config,
+    data: &DataDir,
+    listeners: (&TcpListener, Option<&TcpListener>),
+    tls: &Tls,
+) -> Result<(StoreRecord, Pd, Recovery), NodeError> {
+    let connect = |config: &Config| {
+        Pd::new(&config.store.pd, tls.clone())
+            .map_err(|error| NodeError::Address(error.to_string()))
+    };
+    let mut pd = connect(config)?;
+    let record = register::identity(&pd, &*data.kv, data.record).await?;
+    let mut recovery = Recovery::open(config, data, record)?;
+    let was_frozen = recovery.is_frozen();
+    while recovery.is_frozen() {
+        let served = frozen::serve(&recovery, config, listeners, tls).await;
+        served.map_err(|error| NodeError::Serve(error.to_string()))?;
+        let mut members = recovery.take_pd_addresses();
+        members.retain(|address| !config.store.pd.contains(address));
+        config.store.pd.splice(..0, members);
+        (pd, recovery) = (connect(config)?, Recovery::open(config, data, record)?);
+    }
+    pd.require_generation(ClusterId(record.cluster_id), recovery.generation());
+    if !was_frozen {
+        register::check_membership(&pd, &*data.kv, &record).await?;
+    }
+    Ok((record, pd, recovery))
 }
 
 /// Returns whether corruption in the data engine is the only cause of the write failure.
@@ -156,6 +192,7 @@ struct Node {
     snapshot_progress: SnapshotProgress,
     lifecycle: Lifecycle,
     settings: Settings,
+    recovery: Recovery,
     failure: Failure,
     pd_channels: Mutex<Option<PdChannels>>,
     lookups: Mutex<Option<mpsc::Receiver<Box<PendingLookup>>>>,

@@ -13,7 +13,7 @@ use crate::pd::region_heartbeat::RegionHeartbeats;
 use crate::pd::register::RegisterError;
 use crate::pd::splits::Splits;
 use crate::pd::store_heartbeat::Heartbeat;
-use crate::pd::{deadlock, gc, register};
+use crate::pd::{deadlock, gc, metadata_copy, register};
 use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
 use crate::transport::raft::receive::RaftReceiver;
@@ -43,6 +43,7 @@ impl Node {
     fn raft_receiver(&self) -> RaftReceiver {
         RaftReceiver {
             cluster: ClusterId(self.record.cluster_id),
+            store: StoreId(self.record.store_id),
             router: self.router.clone(),
             stop: self.failure.stop.clone(),
         }
@@ -74,6 +75,7 @@ impl Node {
             handler: self.handler.clone(),
             destroyer: Destroyer::new(self.handler.clone(), self.stores.clone(), self.tls.clone()),
             backups,
+            recovery: self.recovery.clone(),
             gate: LargeMessageGate::default(),
             others: Routes::new(health_service).add_service(snapshots).prepare(),
         }
@@ -129,9 +131,17 @@ impl Node {
             .handler
             .flow_control
             .run(&self.data.rocks, config.store.background_rate.as_u64());
+        let cluster = ClusterId(self.record.cluster_id);
+        let metadata = metadata_copy::run(
+            self.recovery.metadata(),
+            &self.pd,
+            cluster,
+            StoreId(store_id),
+        );
         tokio::select! {
             () = self.run_lookups() => Ok(()),
             () = flow_control => Ok(()),
+            () = metadata => Ok(()),
             () = disk.run() => Ok(()),
             () = corruption.run() => Ok(()),
             () = served => Ok(()),

@@ -6,6 +6,7 @@ use crate::data_dir::DataDir;
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::pd::{Pd, StoreAddresses, lookups, region_heartbeat, splits};
+use crate::recovery::Recovery;
 use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
 use crate::service::admission::Admission;
@@ -44,7 +45,7 @@ use yadkv_storage_core::raftstore::apply::{Applier, replay};
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask};
 use yadkv_storage_core::raftstore::shard::Shard;
-use yadkv_storage_core::raftstore::snapshot::install::{self, Engines};
+use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::registry::RegionRegistry;
@@ -108,6 +109,7 @@ impl Node {
         data: DataDir,
         record: StoreRecord,
         (pd, tls): (Arc<Pd>, Tls),
+        recovery: Recovery,
     ) -> Result<Self, NodeError> {
         let meters = Meters::new(metrics::PREFIX);
         let metrics = Metrics::new(&meters).map_err(metrics_error)?;
@@ -139,6 +141,7 @@ impl Node {
         let mut node = Self {
             lifecycle: Lifecycle::new(handler.dispatcher.clone(), router.clone()),
             stores: Arc::new(StoreAddresses::new(pd.clone(), &record)),
+            recovery: recovery.with_registry(handler.dispatcher.registry.clone()),
             record,
             data,
             pd,
@@ -289,11 +292,7 @@ impl Node {
         let (moves, tasks) = channel::bounded(peer_lifecycle::QUEUE);
         let thread = LifecycleThread {
             tasks,
-            engines: Engines {
-                kv: self.data.kv.clone(),
-                intake: self.data.intake.clone(),
-                log: self.data.log.clone(),
-            },
+            engines: self.data.engines(),
             router: self.router.clone(),
             metrics: self.handler.metrics.clone(),
             failure: self.failure.clone(),

@@ -1,7 +1,7 @@
 //! Reports wait-for edges to PD's deadlock detector and aborts its victims. Without PD, deadlocked
 //! waits time out.
 
-use super::{Pd, header};
+use super::Pd;
 use crate::clock;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub async fn run(pd: &Pd, cluster: ClusterId, dispatcher: Arc<Dispatcher>) {
         }
         has_reported = !waits.is_empty();
         let request = ReportWaitsRequest {
-            header: header(cluster, dispatcher.store),
+            header: pd.header(cluster, dispatcher.store),
             waits,
         };
         let asked = pd.call_with_channel(|channel| {

@@ -4,7 +4,7 @@
 //! Regions are collected one at a time, at a rate that grows with the backlog. Without PD, nothing
 //! is collected.
 
-use super::{Pd, header};
+use super::Pd;
 use crate::clock;
 use crate::config::Config;
 use crate::service::RequestHandler;
@@ -78,7 +78,7 @@ async fn report(
         let mut part = parts.next().unwrap_or_default();
         let response = loop {
             let request = ReportResolvedRequest {
-                header: header(cluster, handler.dispatcher.store),
+                header: pd.header(cluster, handler.dispatcher.store),
                 ranges: part,
                 garbage,
                 split_bytes,

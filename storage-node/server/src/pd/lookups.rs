@@ -3,7 +3,7 @@
 //! The results are cached, so few requests come here. They fail with `ServerIsBusy` if PD is
 //! unavailable.
 
-use super::{Pd, checked, header};
+use super::{Pd, checked};
 use crate::clock;
 use crate::service::RequestHandler;
 use tokio::sync::mpsc;
@@ -76,7 +76,7 @@ impl Lookups<'_> {
             return Ok(());
         }
         let request = ClaimV1Request {
-            header: header(self.cluster, dispatcher.store),
+            header: self.pd.header(self.cluster, dispatcher.store),
             owner: owner as i32,
         };
         let asked = self.pd.call_with_channel(|channel| {
@@ -127,7 +127,7 @@ impl Lookups<'_> {
 
     async fn fresh_timestamp(&self) -> Result<u64, LookupError> {
         let request = GetMinTsRequest {
-            header: header(self.cluster, self.handler.dispatcher.store),
+            header: self.pd.header(self.cluster, self.handler.dispatcher.store),
         };
         let asked = clock::moment();
         let response = self.pd.call(|mut pd| {

@@ -7,6 +7,7 @@
 pub mod deadlock;
 pub mod gc;
 pub mod lookups;
+pub mod metadata_copy;
 pub mod region_heartbeat;
 pub mod register;
 pub mod splits;
@@ -42,6 +43,8 @@ pub struct Pd {
     members: Mutex<Vec<(String, Channel)>>,
     tls: Tls,
     last_good: AtomicUsize,
+    /// The cluster, and the newest generation of its PD that this store knows.
+    generation: Mutex<(ClusterId, u64)>,
 }
 
 /// Connects (lazily) to one member.
@@ -54,14 +57,6 @@ fn member(address: &str, tls: &Tls) -> Result<Channel, tonic::transport::Error> 
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
     Ok(endpoint.connect_with_connector_lazy(tls.connector()))
-}
-
-pub fn header(cluster: ClusterId, store: StoreId) -> Option<RequestHeader> {
-    Some(RequestHeader {
-        cluster_id: cluster.0,
-        sender_id: store.0,
-        ..Default::default()
-    })
 }
 
 /// Converts an error in a response header into a status.
@@ -85,7 +80,40 @@ impl Pd {
             members: Mutex::new(members),
             tls,
             last_good: AtomicUsize::new(0),
+            generation: Mutex::default(),
         })
+    }
+
+    pub fn header(&self, cluster: ClusterId, store: StoreId) -> Option<RequestHeader> {
+        let header = RequestHeader {
+            cluster_id: cluster.0,
+            sender_id: store.0,
+            ..Default::default()
+        };
+        Some(header.with_generation(self.generation.lock().1))
+    }
+
+    /// Makes every PD of an earlier generation reject this client's requests.
+    pub fn require_generation(&self, cluster: ClusterId, generation: u64) {
+        let mut known = self.generation.lock();
+        *known = (cluster, known.1.max(generation));
+    }
+
+    /// Tells every configured address of a rebuilt PD, so that an earlier one stops serving clients too.
+    pub async fn announce_generation(&self) {
+        let (members, (cluster, generation)) =
+            (self.members.lock().clone(), *self.generation.lock());
+        let calls = members
+            .into_iter()
+            .filter(|_| generation > 0)
+            .map(|(_, channel)| async move {
+                let request = pdpb::GetMembersRequest {
+                    header: self.header(cluster, StoreId::NONE),
+                };
+                tokio::time::timeout(CALL_TIMEOUT, PdClient::new(channel).get_members(request))
+                    .await
+            });
+        futures::future::join_all(calls).await;
     }
 
     /// Replaces the member list, keeping existing connections.
@@ -170,8 +198,11 @@ impl Pd {
 
     /// Fetches and updates the member list.
     pub async fn members(&self) -> Result<GetMembersResponse, Status> {
+        let cluster = self.generation.lock().0;
         let asked = self.call(|mut pd| async move {
-            let request = pdpb::GetMembersRequest::default();
+            let request = pdpb::GetMembersRequest {
+                header: self.header(cluster, StoreId::NONE),
+            };
             pd.get_members(request).await
         });
         let response = asked.await?;
@@ -204,7 +235,7 @@ impl AddressResolver for StoreAddresses {
     fn resolve(&self, store: StoreId) -> BoxFuture<'_, Option<String>> {
         async move {
             let request = GetStoreRequest {
-                header: header(self.cluster, self.store),
+                header: self.pd.header(self.cluster, self.store),
                 store_id: store.0,
             };
             let ask = |mut pd: PdClient<Channel>| {

@@ -3,7 +3,7 @@
 //! Whenever the stream opens, the workers report every region that they lead. A broken stream is
 //! reopened after [`RETRY`].
 
-use super::{Pd, header};
+use super::Pd;
 use crate::router::Router;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ impl RegionHeartbeats {
             tokio::select! {
                 report = self.reports.recv() => {
                     let Some(mut report) = report else { return Ok(()) };
-                    report.header = header(self.cluster, self.store);
+                    report.header = self.pd.header(self.cluster, self.store);
                     sender.send(report).await.map_err(|_| Status::unavailable("the stream is gone"))?;
                 }
                 operator = operators.message() => match operator? {

@@ -4,13 +4,13 @@
 //! once (`StoreRecord.regions_created`). Transient errors are retried. Permanent ones, such as a
 //! wrong cluster or a rejected address, stop the node.
 
-use super::{Pd, checked, header};
+use super::{Pd, checked};
 use crate::router::Router;
 use std::time::Duration;
 use tonic::{Code, Status};
 use yadkv_engine::Engine;
 use yadkv_proto::id::{ClusterId, StoreId};
-use yadkv_proto::metapb::{Region, Store};
+use yadkv_proto::metapb::{PeerRole, Region, Store, StoreState};
 use yadkv_proto::pdpb;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::raftstore::message::Input;
@@ -20,19 +20,24 @@ use yadkv_storage_core::region::records::StoreError;
 use yadkv_tls::error_text;
 
 const RETRY: Duration = Duration::from_millis(200);
+/// The time for which a store with unreplicated regions waits for PD before it serves them.
+const MEMBERSHIP_WAIT: Duration = Duration::from_secs(10);
 
 /// The reason why a store cannot join the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
     #[error(
-        "the data directory belongs to cluster {ours}, the placement driver's is {theirs}: use the other placement driver, or another --data-dir"
+        "the data directory belongs to cluster {ours}, the placement driver's is {theirs}: check --pd. \
+         If PD has lost its data, keep this directory, stop the empty PD, and rebuild it with `yadkv pd --recover`. \
+         See \"Disaster recovery\" in the manual"
     )]
     OtherCluster { ours: u64, theirs: u64 },
     #[error("the placement driver refuses this store: {0}")]
     Refused(String),
     /// The store has been decommissioned and is a tombstone.
     #[error(
-        "store {0} was removed from the cluster; use an empty data directory to start a new store"
+        "store {0} was removed from the cluster and can never rejoin. If a recovery has declared it lost, \
+         save its data with `yadkv store dump`"
     )]
     Removed(u64),
     /// The identity could not be written.
@@ -94,7 +99,7 @@ pub async fn identity(
     let cluster = members.await?;
     let allocated = retry("allocate a store id", || async {
         let request = pdpb::AllocIdRequest {
-            header: header(cluster, StoreId::NONE),
+            header: pd.header(cluster, StoreId::NONE),
             count: 1,
         };
         let response = pd.call(|mut pd| {
@@ -113,6 +118,49 @@ pub async fn identity(
     };
     records::write_store_record(kv, &record)?;
     Ok(record)
+}
+
+/// Asks PD whether the store has been removed, if it is the only voter of a region. Its other regions
+/// need no such check, because PD gives a removed store no addresses of peers.
+pub async fn check_membership(
+    pd: &Pd,
+    kv: &dyn Engine,
+    record: &StoreRecord,
+) -> Result<(), RegisterError> {
+    let store_id = record.store_id;
+    let is_alone = |region: &Region| {
+        region
+            .peers
+            .iter()
+            .all(|peer| peer.store_id == store_id || peer.role() == PeerRole::Learner)
+    };
+    if !records::active_regions(kv)?
+        .iter()
+        .any(|(region, _)| is_alone(region))
+    {
+        return Ok(());
+    }
+    let header = &pd.header(ClusterId(record.cluster_id), StoreId::NONE);
+    let asked = retry("confirm this store", || {
+        pd.call(|mut pd| async move {
+            pd.get_store(pdpb::GetStoreRequest {
+                header: header.clone(),
+                store_id,
+            })
+            .await
+        })
+    });
+    let response = tokio::time::timeout(MEMBERSHIP_WAIT, asked)
+        .await
+        .ok()
+        .and_then(Result::ok);
+    match response
+        .and_then(|response| response.store)
+        .map(|store| store.state())
+    {
+        Some(StoreState::Tombstone) => Err(RegisterError::Removed(store_id)),
+        _ => Ok(()),
+    }
 }
 
 /// Checks the cluster id and registers the store.
@@ -136,7 +184,7 @@ pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<()
         });
     }
     let request = pdpb::PutStoreRequest {
-        header: header(ClusterId(record.cluster_id), StoreId(record.store_id)),
+        header: pd.header(ClusterId(record.cluster_id), StoreId(record.store_id)),
         store: Some(store),
     };
     retry("register this store", || async {
@@ -161,7 +209,7 @@ pub async fn create_bootstrap_regions(
     if record.regions_created {
         return Ok(());
     }
-    let header = header(ClusterId(record.cluster_id), StoreId(record.store_id));
+    let header = pd.header(ClusterId(record.cluster_id), StoreId(record.store_id));
     let regions = retry("bootstrap the cluster", || async {
         let request = pdpb::IsBootstrappedRequest {
             header: header.clone(),

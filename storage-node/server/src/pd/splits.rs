@@ -3,7 +3,7 @@
 //! The results return through the workers' inboxes. Without PD no new split starts, but an applied
 //! one takes effect, and region heartbeats report it later.
 
-use super::{Pd, checked, header};
+use super::{Pd, checked};
 use crate::router::Router;
 use futures::StreamExt;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ impl Splits {
             asked: since,
         } = lookup;
         let request = GetRegionRequest {
-            header: header(self.cluster, self.store),
+            header: self.pd.header(self.cluster, self.store),
             region_key: start,
             ..Default::default()
         };
@@ -97,7 +97,7 @@ impl Splits {
         });
         let Ok(owner) = asked.await else { return };
         let request = GetRegionByIdRequest {
-            header: header(self.cluster, self.store),
+            header: self.pd.header(self.cluster, self.store),
             region_id: region.0,
             ..Default::default()
         };
@@ -135,7 +135,7 @@ impl Splits {
             false => SplitReason::Size,
         };
         let ask = AskBatchSplitRequest {
-            header: header(self.cluster, self.store),
+            header: self.pd.header(self.cluster, self.store),
             region: Some(request.region.clone()),
             split_count: u32::try_from(request.keys.len()).unwrap_or(u32::MAX),
             reason: reason as i32,
@@ -150,7 +150,7 @@ impl Splits {
 
     async fn report(&self, regions: Vec<Region>) {
         let report = ReportBatchSplitRequest {
-            header: header(self.cluster, self.store),
+            header: self.pd.header(self.cluster, self.store),
             regions,
         };
         for _ in 0..REPORT_TRIES {

@@ -3,8 +3,8 @@
 //! A failed heartbeat is skipped; write counts cover the time since the last successful one.
 //! Unknown statistics are omitted. The node stops if PD reports that the store was removed.
 
+use super::Pd;
 use super::register::RegisterError;
-use super::{Pd, header};
 use crate::clock;
 use crate::config::Config;
 use crate::lifecycle::Lifecycle;
@@ -119,7 +119,7 @@ impl Heartbeat {
                 ..self.stats()
             };
             let request = StoreHeartbeatRequest {
-                header: header(self.cluster, self.store),
+                header: self.pd.header(self.cluster, self.store),
                 stats: Some(stats),
                 ..Default::default()
             };

@@ -274,6 +274,7 @@ fn encode(response: StoreResponse) -> Option<ResponseCmd> {
         | StoreResponse::Fence(_)
         | StoreResponse::Ingest(_)
         | StoreResponse::RunTask(_)
+        | StoreResponse::Recover(_)
         | StoreResponse::MvccGetByKey(_)
         | StoreResponse::MvccGetByStartTs(_)
         | StoreResponse::UnsafeDestroyRange(_)

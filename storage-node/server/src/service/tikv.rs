@@ -7,6 +7,7 @@ use super::{RequestHandler, batch, unsupported};
 use crate::backup::Backups;
 use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};
+use crate::recovery::Recovery;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
@@ -22,6 +23,7 @@ pub struct Service {
     pub handler: RequestHandler,
     pub destroyer: Destroyer,
     pub backups: Backups,
+    pub recovery: Recovery,
     pub gate: LargeMessageGate,
     /// The health and snapshot services.
     pub others: Routes,
@@ -46,6 +48,7 @@ impl Service {
     async fn serve_unary(&self, method: Unary, message: Bytes) -> Result<Bytes, Status> {
         let decode = match method {
             Unary::Served(decode) => decode,
+            Unary::Recover => return Box::pin(self.recovery.serve(message)).await,
             Unary::Unsupported(response) => {
                 return Ok(framed(response.len(), |bytes| bytes.extend(&response)).into());
             }
@@ -74,6 +77,7 @@ impl Service {
 /// The handling of a unary call.
 enum Unary {
     Served(Decode),
+    Recover,
     /// The encoded response to a call that is not implemented.
     Unsupported(Vec<u8>),
 }
@@ -81,7 +85,9 @@ enum Unary {
 impl Unary {
     fn at(path: &str) -> Option<Self> {
         let served = decoder(path).map(Self::Served);
-        served.or_else(|| unsupported::unary_response(path).map(Self::Unsupported))
+        served
+            .or_else(|| (path == Recovery::PATH).then_some(Self::Recover))
+            .or_else(|| unsupported::unary_response(path).map(Self::Unsupported))
     }
 }
 

@@ -81,7 +81,8 @@ impl LifecycleThread {
             tracing::error!(
                 file = file.name,
                 "this corrupt file is no longer needed, but cannot be discarded: remove this store \
-                 (`yadkv ctl store remove`), empty its directory and start it again"
+                 (`yadkv ctl store remove`), and wait until `yadkv ctl store` shows it as Tombstone. \
+                 Only then empty its directory and start it again"
             );
         }
         *kept = found;

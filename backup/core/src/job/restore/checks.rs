@@ -23,6 +23,7 @@ pub(super) async fn run(
     if repository.decrypt.is_none() && pieces.iter().any(|piece| piece.encrypted) {
         return Err(identity_required());
     }
+    check_missing(claim, spec, plan)?;
     let errors = repository
         .check_sizes(plan.backup.id, pieces.clone())
         .await?;
@@ -56,6 +57,34 @@ pub(super) async fn run(
         .map_ok(drop)
         .try_collect()
         .await
+}
+
+/// Reports the ranges that a store's dump lacks, and refuses to replace existing keys with nothing.
+fn check_missing(claim: &Claim, spec: &RestoreSpec, plan: &Plan) -> Result<()> {
+    let mut missing = plan.targets().flat_map(|(target, pieces)| {
+        let parts = target.parts(pieces.iter().filter(|piece| piece.missing));
+        parts.into_iter().map(move |part| {
+            format!(
+                "{} from \"{}\"",
+                target.name,
+                part.range.start.escape_ascii()
+            )
+        })
+    });
+    let Some(first) = missing.next() else {
+        return Ok(());
+    };
+    let lacks = format!(
+        "the backup is a dump that lacks key ranges: {}, the first in {first}",
+        1 + missing.count()
+    );
+    if spec.replace {
+        return Err(Error::Refused(format!(
+            "{lacks}. With --replace, select only what it has with --keyspace and --range"
+        )));
+    }
+    claim.note(lacks);
+    Ok(())
 }
 
 /// Refuses a restore that cannot fit even if the stores compress as well as the backup does.

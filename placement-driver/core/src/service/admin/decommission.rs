@@ -10,15 +10,18 @@ use crate::cluster::reports::StoreStatus;
 use crate::error::RequestError;
 use crate::schedule::projected_load::ProjectedLoad;
 use crate::schedule::rules::Rules;
-use crate::service::call::{AdminReply, StoreCommand};
+use crate::service::call::{AdminReply, Reply, StoreCommand};
 use crate::service::completion::Completion;
 use crate::service::context::Context;
+use crate::service::query::header;
 use crate::service::regions::RegionService;
 use std::collections::BTreeSet;
+use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::placementpb::SetStoreState;
 use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::recoverypb::RemoveLostStoreResponse;
 
 /// Turns empty decommissioned stores into tombstones, one at a time.
 #[derive(Default)]
@@ -90,6 +93,37 @@ pub(crate) fn execute(
     );
 }
 
+/// Handles `RemoveLostStore`, with which a disaster recovery skips the drain.
+pub(crate) fn remove_lost(ctx: &mut Context<'_>, id: StoreId, reply: Reply) {
+    let header = header(ctx.cluster_id());
+    let response = PdResponse::RemoveLostStore(RemoveLostStoreResponse { header });
+    if ctx
+        .cluster
+        .stores()
+        .get(&id)
+        .is_none_or(|store| store.state() == StoreState::Tombstone)
+    {
+        return reply(Ok(response));
+    }
+    tracing::warn!(store = id.0, "a recovery has declared the store lost");
+    let done = move |result: Result<(), RequestError>| {
+        reply(match result {
+            Err(RequestError::Invalid(_)) => Err(RequestError::Unavailable(
+                "the store's state has just changed",
+            )),
+            result => result.map(|()| response),
+        })
+    };
+    ctx.propose(
+        set_state(id, StoreState::Offline, false),
+        Completion::Nothing,
+    );
+    ctx.propose(
+        set_state(id, StoreState::Tombstone, false),
+        Completion::StoreState(Box::new(done)),
+    );
+}
+
 /// Returns whether the command changes the store's state, or why it is not allowed.
 fn validate(ctx: &Context<'_>, id: StoreId, command: StoreCommand) -> Result<bool, String> {
     let config = &ctx.config.schedule;
@@ -101,7 +135,7 @@ fn validate(ctx: &Context<'_>, id: StoreId, command: StoreCommand) -> Result<boo
         return Err(format!("store {} does not exist: list the stores", id.0));
     };
     if current == StoreStatus::Tombstone {
-        let advice = "it can rejoin only as a new store, with an empty directory";
+        let advice = "its machine can rejoin only as a new store";
         return Err(format!("store {} was removed: {advice}", id.0));
     }
     let wanted = match command {

@@ -2,7 +2,7 @@
 
 use super::QueryContext;
 use std::time::Duration;
-use yadkv_proto::backuppb::{ClusterMetadata, Job, Keyspace};
+use yadkv_proto::backuppb::Job;
 use yadkv_proto::yadkvpb::{GetJobsRequest, GetJobsResponse, GetMetadataResponse};
 
 /// The age at which the newest backup is overdue in a cluster without schedules.
@@ -50,20 +50,9 @@ pub(super) fn jobs(ctx: &QueryContext<'_>, request: &GetJobsRequest) -> GetJobsR
 
 /// Handles `GetMetadata`, except for the split size, which the scheduler knows.
 pub(crate) fn metadata(ctx: &QueryContext<'_>) -> GetMetadataResponse {
-    let cluster = ctx.cluster;
-    let keyspaces = cluster.keyspaces().map(|record| Keyspace {
-        id: record.id,
-        name: record.name.clone(),
-        state: record.state,
-    });
     GetMetadataResponse {
         header: ctx.header(),
-        metadata: Some(ClusterMetadata {
-            keyspaces: keyspaces.collect(),
-            v1_owner: cluster.v1_owner().into(),
-            rules: cluster.rules().values().cloned().collect(),
-            settings: cluster.settings().to_vec(),
-        }),
+        metadata: Some(ctx.cluster.metadata().for_backup()),
         ..GetMetadataResponse::default()
     }
 }

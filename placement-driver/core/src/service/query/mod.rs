@@ -29,6 +29,8 @@ use yadkv_proto::time::Moment;
 #[derive(Clone, Copy)]
 pub struct QueryContext<'a> {
     pub cluster: &'a Cluster,
+    /// The log index below which a store's copy of the metadata may be out of date.
+    pub metadata_index: u64,
     /// The heartbeats received in this leader's term.
     pub reports: &'a Reports,
     pub now: Moment,
@@ -113,12 +115,17 @@ pub fn error(
 
 /// Returns the cluster id in a request, or `None` if the request does not require one.
 pub fn request_cluster_id(request: &PdRequest) -> Option<u64> {
+    match request {
+        PdRequest::GetMembers(_) | PdRequest::GetClusterInfo(_) | PdRequest::JoinMember(_) => None,
+        _ => Some(request_header(request).map_or(0, |header| header.cluster_id)),
+    }
+}
+
+pub fn request_header(request: &PdRequest) -> Option<&pdpb::RequestHeader> {
     macro_rules! headers {
         ($($name:ident),*) => {
             match request {
-                PdRequest::GetMembers(_)
-                | PdRequest::GetClusterInfo(_)
-                | PdRequest::JoinMember(_) => return None,
+                PdRequest::GetClusterInfo(_) => return None,
                 PdRequest::GetPrevRegion(request) => &request.0.header,
                 $(PdRequest::$name(request) => &request.header,)*
             }
@@ -170,9 +177,13 @@ pub fn request_cluster_id(request: &PdRequest) -> Option<u64> {
         GetMetadata,
         GetJobs,
         SaveJob,
-        SetSchedule
+        SetSchedule,
+        SyncMetadata,
+        RemoveLostStore,
+        GetMembers,
+        JoinMember
     );
-    Some(header.as_ref().map_or(0, |header| header.cluster_id))
+    header.as_ref()
 }
 
 /// Executes a read-only request. Returns `None` for any other request.
@@ -212,6 +223,9 @@ pub fn read(ctx: &QueryContext<'_>, request: &PdRequest) -> Option<PdResponse> {
             header: ctx.header(),
             safe_point: ctx.cluster.safe_point(),
         }),
+        PdRequest::SyncMetadata(request) => {
+            PdResponse::SyncMetadata(stores::sync_metadata(ctx, request))
+        }
         PdRequest::GetJobs(request) => PdResponse::GetJobs(backups::jobs(ctx, request)),
         PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(ctx, request)),
         PdRequest::GetAllKeyspacesGcStates(request) => {

@@ -1,12 +1,30 @@
-//! Store lookups: `GetStore` and `GetAllStores`.
+//! Store lookups: `GetStore` and `GetAllStores`, and the stores' `SyncMetadata`.
 
 use super::QueryContext;
+use crate::cluster::CommandError;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::pdpb::{self, ErrorType};
+use yadkv_proto::recoverypb::{SyncMetadataRequest, SyncMetadataResponse};
 
 /// Returns a store and its last heartbeat.
 pub fn get(ctx: &QueryContext<'_>, request: &pdpb::GetStoreRequest) -> pdpb::GetStoreResponse {
+    // Without each other's addresses, lost stores that return cannot revive their regions.
+    let sender = StoreId(request.header.as_ref().map_or(0, |header| header.sender_id));
+    if ctx
+        .cluster
+        .stores()
+        .get(&sender)
+        .is_some_and(|store| store.state() == StoreState::Tombstone)
+    {
+        return pdpb::GetStoreResponse {
+            header: ctx.error(
+                ErrorType::StoreTombstone,
+                CommandError::Tombstone(sender).to_string(),
+            ),
+            ..Default::default()
+        };
+    }
     let id = StoreId(request.store_id);
     let Some(store) = ctx.cluster.stores().get(&id) else {
         let header = ctx.error(ErrorType::Unknown, unknown_store(id));
@@ -39,6 +57,19 @@ pub fn all(
     pdpb::GetAllStoresResponse {
         header: ctx.header(),
         stores,
+    }
+}
+
+pub fn sync_metadata(
+    ctx: &QueryContext<'_>,
+    request: &SyncMetadataRequest,
+) -> SyncMetadataResponse {
+    let has_changed =
+        (request.generation, request.index) < (ctx.cluster.generation(), ctx.metadata_index);
+    SyncMetadataResponse {
+        header: ctx.header(),
+        metadata: has_changed.then(|| Box::new(ctx.cluster.metadata())),
+        ceiling_ms: ctx.wall_ms.max(ctx.cluster.tso_bound_ms()),
     }
 }
 

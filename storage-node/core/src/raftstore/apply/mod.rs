@@ -23,6 +23,7 @@ mod conf_change;
 mod error;
 mod fence;
 pub(crate) mod merge;
+pub(crate) mod offline;
 mod parked;
 pub mod queue;
 pub mod replay;

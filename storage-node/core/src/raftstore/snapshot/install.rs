@@ -365,7 +365,7 @@ fn holds_data(kv: &dyn Engine, range: &KeyRange) -> bool {
     })
 }
 
-fn delete_data(batch: &mut WriteBatch, range: &KeyRange, is_live: bool) {
+pub(crate) fn delete_data(batch: &mut WriteBatch, range: &KeyRange, is_live: bool) {
     if !is_live {
         return;
     }

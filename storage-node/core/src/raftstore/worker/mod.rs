@@ -19,6 +19,7 @@ mod merge;
 mod peer_lifecycle;
 mod receive;
 mod recover;
+mod shut_out;
 mod split;
 mod uninitialized;
 mod unsynced;
@@ -88,6 +89,7 @@ pub struct Worker {
     unsynced: unsynced::Unsynced,
     effects: Effects,
     pending_votes: split::PendingVotes,
+    shut_out: shut_out::ShutOut,
     hibernation: hibernate::HibernationTracker,
     /// The time of the last PD lookup for released merge sources.
     released_lookup_at: Moment,
@@ -103,6 +105,7 @@ impl Worker {
     /// Recovers the regions of this shard from the engines.
     pub fn open(shared: Shared, shard: Shard, now: Now) -> Result<Self, StoreError> {
         let mut worker = Self {
+            shut_out: shut_out::ShutOut::load(&*shared.kv)?,
             shared,
             shard,
             peers: IndexMap::default(),

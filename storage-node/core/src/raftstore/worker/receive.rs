@@ -27,6 +27,9 @@ pub(super) type DropReason = &'static str;
 
 impl Worker {
     pub(super) fn receive(&mut self, envelope: Envelope, now: Now) -> Result<(), StoreError> {
+        if self.shuts_out(&envelope)? {
+            return Ok(());
+        }
         if let (Some(beat), Some(from)) = (envelope.beat, envelope.from) {
             let store = StoreId(from.store_id);
             let liveness = self.shared.registry.liveness();

@@ -1,7 +1,7 @@
 //! The receiving end of a Raft connection, which routes each message to its worker.
 //!
-//! A frame of another cluster or a newer format closes the connection with an error message. The
-//! worker checks region membership.
+//! A frame for another cluster or store, or in a newer format, closes the connection with an error
+//! message, so that the sender looks the address up again. The worker checks region membership.
 
 use super::FORMAT;
 use super::wire::{FRAME_BYTES_MAX, PREFACE, codec};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
-use yadkv_proto::id::ClusterId;
+use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::yadkvpb::Frame;
 use yadkv_tls::Connection;
 
@@ -35,6 +35,7 @@ const RETAINED_ENVELOPES: usize = 256;
 #[derive(Clone)]
 pub struct RaftReceiver {
     pub cluster: ClusterId,
+    pub store: StoreId,
     pub router: Router,
     /// Ends the connections when the node stops.
     pub stop: CancellationToken,
@@ -139,6 +140,13 @@ impl RaftReceiver {
         if theirs != ours {
             return Err(format!("frame of cluster {theirs}, this is {ours}"));
         }
+        let addressee = frame.envelopes.first().and_then(|envelope| envelope.to);
+        if let Some(to) = addressee.filter(|to| to.store_id != self.store.0) {
+            return Err(format!(
+                "frame for store {}, this is {}",
+                to.store_id, self.store.0
+            ));
+        }
         for envelope in frame.envelopes.drain(..) {
             self.router.receive(envelope);
         }
@@ -180,6 +188,7 @@ mod tests {
         };
         let receiver = RaftReceiver {
             cluster: ClusterId(7),
+            store: StoreId(1),
             router: Router::new(vec![handle]),
             stop: CancellationToken::new(),
         };

@@ -75,6 +75,7 @@ fn with_context(test: impl FnOnce(&QueryContext<'_>)) {
         reports: &reports,
         now: Moment(0),
         wall_ms: 0,
+        metadata_index: 0,
     });
 }
 
@@ -194,6 +195,7 @@ fn lookups_fail_before_bootstrap() {
         reports: &reports,
         now: Moment(0),
         wall_ms: 0,
+        metadata_index: 0,
     };
     let response = by_key(&ctx, &pdpb::GetRegionRequest::default());
     let error = response.header.unwrap().error.unwrap();
@@ -227,6 +229,7 @@ fn lookups_include_pending_and_down_peers() {
         reports: &reports,
         now: start.after(std::time::Duration::from_secs(30)),
         wall_ms: 0,
+        metadata_index: 0,
     };
     let unresponsive = vec![pdpb::PeerStats {
         peer: Some(other),

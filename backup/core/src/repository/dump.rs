@@ -1,0 +1,74 @@
+//! Commits a backup that was written without a cluster, from a store's data directory.
+
+use super::Repository;
+use super::coverage::{Coverage, spaces};
+use crate::error::{Error, Result};
+use yadkv_proto::backuppb::{Backup, ClusterMetadata, Index, Piece};
+use yadkv_proto::job::physical_ms;
+use yadkv_proto::key::KeyRange;
+
+/// An index of this many pieces fits into a record even with the longest keys.
+const INDEX_PIECES: usize = 512;
+
+impl Repository {
+    /// The backup id of a dump, which is the only backup in its repository.
+    pub const DUMP_ID: u64 = 1;
+
+    /// Creates the repository. A dump may be partial, so it must not become the newest of other backups.
+    pub async fn begin_dump(&self, cluster_id: u64) -> Result<()> {
+        self.initialize(cluster_id).await?;
+        match self.catalog().await?.sequence {
+            0 => Ok(()),
+            _ => Err(Error::Refused(
+                "the destination already holds backups: use a new directory or prefix".into(),
+            )),
+        }
+    }
+
+    /// Commits pieces that tile every space of `metadata`. `random` is the source of object ids.
+    pub async fn commit_dump(
+        &self,
+        metadata: &ClusterMetadata,
+        pieces: &[Piece],
+        random: impl Fn() -> u64,
+    ) -> Result<Backup> {
+        let coverage = Coverage::new(pieces.to_vec());
+        for space in spaces(metadata) {
+            coverage.tiling(space, &KeyRange::default())?;
+        }
+        let (id, ts) = (Self::DUMP_ID, pieces.first().map_or(0, |piece| piece.ts));
+        let mut backup = Backup {
+            id,
+            ts,
+            complete: true,
+            updated_ms: physical_ms(ts),
+            metadata: Some(self.put_record(id, random(), metadata).await?),
+            encrypted: self.encrypt.is_some(),
+            ..Backup::default()
+        };
+        for pieces in pieces.chunks(INDEX_PIECES) {
+            self.add_index(
+                &mut backup,
+                random(),
+                &Index {
+                    pieces: pieces.to_vec(),
+                },
+            )
+            .await?;
+        }
+        let cluster_id = self.catalog().await?.cluster_id;
+        self.commit(cluster_id, |catalog| {
+            if catalog.backups.is_empty() {
+                catalog.backups.push(backup.clone());
+            }
+            match catalog.backups.contains(&backup) {
+                true => Ok(()),
+                false => Err(Error::Refused(
+                    "another command has written to the destination".into(),
+                )),
+            }
+        })
+        .await?;
+        Ok(backup)
+    }
+}

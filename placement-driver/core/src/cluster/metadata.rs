@@ -1,0 +1,79 @@
+//! The metadata that every store copies, and the state that is rebuilt from such a copy.
+
+use super::{Cluster, CommandError, record};
+use yadkv_engine::WriteBatch;
+use yadkv_proto::metapb::Region;
+use yadkv_proto::placementpb::ScheduleRecord;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::recoverypb::Metadata;
+
+/// Returns whether the stores need a new copy after a command. The frequent commands change only what a
+/// recovery derives from the stores themselves.
+pub(crate) fn is_changed_by(operation: &Operation) -> bool {
+    match operation {
+        Operation::RaiseIdBound(_)
+        | Operation::RaiseTsoBound(_)
+        | Operation::RaiseSafePoint(_)
+        | Operation::ReplaceRegions(_)
+        | Operation::NoteLeaders(_) => false,
+        Operation::SaveJob(save) => save.job.as_ref().is_some_and(|job| !job.is_active()),
+        _ => true,
+    }
+}
+
+impl Cluster {
+    /// Returns the number of times that PD has been rebuilt from the stores.
+    pub fn generation(&self) -> u64 {
+        self.meta.generation
+    }
+
+    /// Returns the state without its regions and jobs.
+    pub fn metadata(&self) -> Metadata {
+        Metadata {
+            cluster: Some(self.meta.clone()),
+            stores: self.stores.values().cloned().collect(),
+            keyspaces: self.keyspaces.values().cloned().collect(),
+            rules: self.rules.values().cloned().collect(),
+            schedules: self.jobs.schedules().cloned().collect(),
+        }
+    }
+
+    /// Returns the batch that replaces all stored state. The regions do not merge until `kept_until_ms`.
+    pub(crate) fn rebuild(
+        metadata: Metadata,
+        regions: Vec<Region>,
+        kept_until_ms: u64,
+    ) -> Result<WriteBatch, CommandError> {
+        let (mut cluster, mut batch) = (Self::default(), WriteBatch::new());
+        for family in record::ALL {
+            batch.delete_range(family, "", "");
+        }
+        cluster.regions.bootstrap(regions.clone())?;
+        for region in regions {
+            cluster.save_region(region, kept_until_ms, &mut batch);
+        }
+        for store in metadata.stores {
+            cluster.save_store(store, &mut batch);
+        }
+        for keyspace in metadata.keyspaces {
+            cluster.save_keyspace(keyspace, &mut batch);
+        }
+        for rule in metadata.rules {
+            cluster.set_rule(rule, &mut batch)?;
+        }
+        for schedule in metadata.schedules {
+            let key = record::schedule_key(&schedule.name);
+            let value = ScheduleRecord {
+                format: record::FORMAT,
+                schedule: Some(schedule),
+            };
+            batch.put(record::META, key, record::encode(&value));
+        }
+        batch.put(
+            record::META,
+            record::CLUSTER_KEY,
+            record::encode(&metadata.cluster.unwrap_or_default()),
+        );
+        Ok(batch)
+    }
+}

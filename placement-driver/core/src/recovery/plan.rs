@@ -1,0 +1,280 @@
+//! Decides which key ranges a recovery rebuilds, and from which replicas.
+//!
+//! A region is **kept** if its descriptor is the newest for all its keys, and a quorum of its voters
+//! can still run it. All other keys are **rebuilt**: every replica that has some of them is retired, and
+//! the best one's data becomes a new region. A stale or merging replica can reach into a kept region,
+//! which may lose its quorum by that retirement, so the planner repeats until nothing changes.
+//!
+//! Rebuilding more than necessary loses nothing. If a quorum survives, its most up-to-date log has every
+//! committed entry (Raft paper, section 5.4.1).
+
+use super::segments::{self, Segment, StoreCopy, is_log_salvaged};
+use crate::cluster::region_map::epoch_of;
+use crate::planted::{self, Planted};
+use std::collections::{BTreeMap, BTreeSet};
+use yadkv_proto::key::{KeyRange, RangeSet};
+use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
+use yadkv_proto::recoverypb::{Inventory, NewRegion, Outcome, Plan, Replica, Retirement};
+
+/// The distance from the highest known version to that of the new regions. It exceeds what lost stores
+/// can have reached unseen, so that PD and the clients' caches prefer the new regions.
+const VERSION_STEP: u64 = 1 << 20;
+
+/// Returns the plan for the live `stores`, without ids for its new regions, and the kept regions.
+/// Together they tile the key space. `map` has PD's descriptors, if there is a PD.
+pub fn plan(stores: &[Inventory], map: &[Region]) -> (Plan, Vec<Region>) {
+    let segments = segments::divide(stores, map);
+    let planner = Planner::new(stores, &segments);
+    let same_region =
+        |left: &Segment, right: &Segment| left.newest.is_some() && left.newest == right.newest;
+    let mut kept: Vec<&[Segment]> = segments.chunk_by(same_region).collect();
+    let (mut rebuilt, mut ranges) = (Vec::new(), RangeSet::default());
+    loop {
+        let known = rebuilt.len();
+        rebuilt.extend(kept.extract_if(.., |run| !planner.can_keep(run, &ranges)));
+        if rebuilt.len() == known {
+            break;
+        }
+        ranges = rebuilt.iter().map(|run| range_of(run)).collect();
+    }
+    rebuilt.sort_by_key(|run| range_of(run).start);
+    let kept: Vec<Region> = kept
+        .iter()
+        .filter_map(|run| run[0].newest.cloned())
+        .collect();
+    let plan = Plan {
+        regions: rebuilt
+            .iter()
+            .enumerate()
+            .flat_map(|(number, run)| planner.new_regions(run, number))
+            .collect(),
+        retirements: retirements(stores, &kept, &ranges),
+        ..Plan::default()
+    };
+    (plan, kept)
+}
+
+/// Gives each new region and its peer an id. `ids` must have two for each.
+pub fn assign_ids(plan: &mut Plan, ids: impl IntoIterator<Item = u64>) {
+    let regions = plan
+        .regions
+        .iter_mut()
+        .filter_map(|new| new.region.as_mut());
+    let slots = regions
+        .flat_map(|Region { id, peers, .. }| peers.iter_mut().map(|peer| &mut peer.id).chain([id]));
+    slots.zip(ids).for_each(|(slot, id)| *slot = id);
+}
+
+struct Planner {
+    /// The ids of the live stores, in ascending order.
+    live: Vec<u64>,
+    /// The term and index at which each region's most up-to-date log ends.
+    log_ends: BTreeMap<u64, (u64, u64)>,
+    version: u64,
+}
+
+impl Planner {
+    fn new(stores: &[Inventory], segments: &[Segment]) -> Self {
+        let mut log_ends = BTreeMap::new();
+        for survivor in stores.iter().flat_map(|store| &store.survivors) {
+            let end = log_ends.entry(survivor.log_id).or_default();
+            *end = (survivor.term, survivor.index).max(*end);
+        }
+        let versions = segments
+            .iter()
+            .filter_map(|segment| Some(epoch_of(segment.newest?).version));
+        Self {
+            live: BTreeSet::from_iter(stores.iter().map(|store| store.store_id))
+                .into_iter()
+                .collect(),
+            log_ends,
+            version: versions.max().unwrap_or(0).saturating_add(VERSION_STEP),
+        }
+    }
+
+    /// Returns the descriptor of a run of segments, if no write can have been committed without the live
+    /// stores. A descriptor that has lost keys to another one has successors that no store knows.
+    fn current<'a>(&self, run: &[Segment<'a>]) -> Option<&'a Region> {
+        let region = run[0]
+            .newest
+            .filter(|region| KeyRange::of(region) == range_of(run))?;
+        let copies = run.iter().flat_map(|segment| &segment.copies);
+        let later = copies.map(|copy| copy.survivor.descriptor());
+        let later = later.filter(|other| {
+            other.id == region.id && epoch_of(other).conf_ver > epoch_of(region).conf_ver
+        });
+        let is_live = |peer: &Peer| self.live.binary_search(&peer.store_id).is_ok();
+        later
+            .chain([region])
+            .all(|one| has_quorum(one, is_live))
+            .then_some(region)
+    }
+
+    fn can_keep(&self, run: &[Segment], rebuilt: &RangeSet) -> bool {
+        let Some(region) = self.current(run) else {
+            return false;
+        };
+        let descriptor_of = |peer: &Peer| {
+            let copies = run.iter().flat_map(|segment| &segment.copies);
+            let usable = copies.filter(|copy| {
+                copy.store_id == peer.store_id
+                    && !copy.log_salvaged
+                    && !rebuilt.overlaps(&extent(copy.replica))
+            });
+            usable
+                .map(|copy| copy.replica.descriptor())
+                .find(|local| local.peers.iter().any(|own| own.id == peer.id))
+        };
+        // A peer campaigns in the membership that it has applied.
+        let can_lead = |local: &Region| has_quorum(local, |peer| descriptor_of(peer).is_some());
+        can_lead(region) && region.peers.iter().filter_map(descriptor_of).any(can_lead)
+    }
+
+    /// Orders the copies of one segment by how recent their data is.
+    ///
+    /// A split or merge in an uncommitted tail raises the version, but counts only in a region's most
+    /// up-to-date log. Another tail may be a deposed leader's.
+    fn recency(&self, copy: &StoreCopy) -> (u64, (u64, u64)) {
+        let (survivor, end) = (copy.survivor, (copy.survivor.term, copy.survivor.index));
+        let region = survivor.descriptor();
+        match self.log_ends.get(&survivor.log_id) == Some(&end) {
+            false => (epoch_of(copy.replica.descriptor()).version, end),
+            true if survivor.log_id == region.id => (epoch_of(region).version, end),
+            // The child of an uncommitted split has no entries of its own.
+            true => (epoch_of(region).version, (0, 0)),
+        }
+    }
+
+    fn choose<'a>(&self, segment: &Segment<'a>) -> Option<StoreCopy<'a>> {
+        let rank = |copy: &&StoreCopy| {
+            (
+                !copy.survivor.corrupt,
+                self.recency(copy),
+                !copy.log_salvaged,
+                copy.store_id,
+            )
+        };
+        segment.copies.iter().max_by_key(rank).copied()
+    }
+
+    /// Returns the regions that replace a run. `number` spreads the empty ones over the stores.
+    fn new_regions(&self, run: &[Segment], number: usize) -> Vec<NewRegion> {
+        let current = self.current(run);
+        let is_complete = |segment: &Segment| {
+            let is_intact = |peer: &Peer| {
+                segment.copies.iter().any(|copy| {
+                    copy.store_id == peer.store_id && !copy.log_salvaged && !copy.survivor.corrupt
+                })
+            };
+            current.is_some_and(|region| has_quorum(region, is_intact))
+        };
+        let source = |segment: &Segment| {
+            self.choose(segment)
+                .map(|copy| (copy.store_id, copy.survivor.descriptor().id))
+        };
+        let new_region = |part: &[Segment]| {
+            let chosen = self.choose(&part[0]);
+            let applied = part
+                .iter()
+                .filter_map(|segment| self.choose(segment)?.replica.applied);
+            let outcome = match chosen {
+                None => Outcome::Empty,
+                Some(_) if part.iter().all(is_complete) => Outcome::Complete,
+                Some(_) => Outcome::MayLoseWrites,
+            };
+            let range = match chosen {
+                Some(copy) if planted::is(Planted::SurvivorNotClipped) => copy.survivor.range(),
+                _ => range_of(part),
+            };
+            let any_store = self.live.get(number % self.live.len().max(1)).copied();
+            let store_id = chosen.map(|copy| copy.store_id).or(any_store).unwrap_or(0);
+            NewRegion {
+                region: Some(Region {
+                    start_key: range.start,
+                    end_key: range.end,
+                    region_epoch: Some(RegionEpoch {
+                        conf_ver: 1,
+                        version: self.version,
+                    }),
+                    peers: vec![Peer {
+                        store_id,
+                        ..Peer::default()
+                    }],
+                    ..Region::default()
+                }),
+                outcome: outcome.into(),
+                applied_ms: applied.map(|applied| applied.clock_ms).min().unwrap_or(0),
+                corrupt: chosen.is_some_and(|copy| copy.survivor.corrupt),
+            }
+        };
+        run.chunk_by(|left, right| source(left) == source(right))
+            .map(new_region)
+            .collect()
+    }
+}
+
+fn retirements(stores: &[Inventory], kept: &[Region], rebuilt: &RangeSet) -> Vec<Retirement> {
+    let ranges_of = |store: &Inventory| match is_log_salvaged(store) {
+        true => RangeSet::from_iter([KeyRange::default()]),
+        false => store
+            .replicas
+            .iter()
+            .map(extent)
+            .filter(|range| rebuilt.overlaps(range))
+            .collect(),
+    };
+    let mut retired: BTreeMap<_, _> = stores
+        .iter()
+        .map(|store| (store.store_id, (ranges_of(store), BTreeSet::new())))
+        .collect();
+    retired.retain(|_, (ranges, _)| !ranges.ranges().is_empty());
+    // A kept region may yet commit the splits and membership changes in its log.
+    let survivors = stores.iter().flat_map(|store| &store.survivors);
+    let upcoming = survivors
+        .filter(|one| !rebuilt.overlaps(&one.range()))
+        .map(|one| one.descriptor());
+    for region in kept.iter().chain(upcoming) {
+        for peer in &region.peers {
+            if let Some((ranges, peers)) = retired.get_mut(&peer.store_id)
+                && ranges.overlaps(&KeyRange::of(region))
+            {
+                peers.insert(peer.id);
+            }
+        }
+    }
+    let retirement = |(store_id, (ranges, peers)): (u64, (RangeSet, BTreeSet<u64>))| Retirement {
+        store_id,
+        ranges: ranges.ranges().iter().cloned().map(Into::into).collect(),
+        peers: peers.into_iter().collect(),
+    };
+    retired.into_iter().map(retirement).collect()
+}
+
+/// Returns whether the peers that count are a majority of the voters. In joint consensus, that must hold
+/// for both configurations.
+fn has_quorum(region: &Region, counts: impl Fn(&Peer) -> bool) -> bool {
+    [PeerRole::IncomingVoter, PeerRole::DemotingVoter]
+        .into_iter()
+        .all(|role| {
+            let voters = region
+                .peers
+                .iter()
+                .filter(|peer| [PeerRole::Voter, role].contains(&peer.role()));
+            2 * voters.clone().filter(|peer| counts(peer)).count() > voters.count()
+        })
+}
+
+fn extent(replica: &Replica) -> KeyRange {
+    replica
+        .extent
+        .clone()
+        .map_or_else(|| replica.range(), Into::into)
+}
+
+/// Returns the keys of adjacent segments, of which there is at least one.
+fn range_of(run: &[Segment]) -> KeyRange {
+    KeyRange::new(
+        run[0].range.start.clone(),
+        run[run.len() - 1].range.end.clone(),
+    )
+}

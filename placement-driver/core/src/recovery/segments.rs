@@ -1,0 +1,101 @@
+//! Divides the key space at every boundary that any store or PD knows.
+//!
+//! The stores' descriptors come from different times, so they overlap. Within one **segment**, all keys
+//! have the same descriptors.
+
+use crate::cluster::bootstrap;
+use crate::cluster::region_map::epoch_of;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use yadkv_proto::epoch;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::metapb::Region;
+use yadkv_proto::recoverypb::{Inventory, Replica, Survivor};
+
+pub(super) struct Segment<'a> {
+    pub(super) range: KeyRange,
+    /// The newest committed descriptor of these keys.
+    pub(super) newest: Option<&'a Region>,
+    /// At most one per store.
+    pub(super) copies: Vec<StoreCopy<'a>>,
+}
+
+/// The data that one store has of a segment.
+#[derive(Clone, Copy)]
+pub(super) struct StoreCopy<'a> {
+    pub(super) store_id: u64,
+    pub(super) log_salvaged: bool,
+    pub(super) replica: &'a Replica,
+    pub(super) survivor: &'a Survivor,
+}
+
+pub(super) fn is_log_salvaged(store: &Inventory) -> bool {
+    store
+        .record
+        .as_ref()
+        .is_some_and(|record| record.log_salvaged)
+}
+
+/// Returns segments that tile the key space. `map` has PD's descriptors, if there is a PD.
+pub(super) fn divide<'a>(stores: &'a [Inventory], map: &'a [Region]) -> Vec<Segment<'a>> {
+    let replicas = stores.iter().flat_map(|store| &store.replicas);
+    let committed = replicas.map(Replica::descriptor).chain(map);
+    let survivors = stores
+        .iter()
+        .flat_map(|store| &store.survivors)
+        .map(Survivor::descriptor);
+    let bounds = committed
+        .clone()
+        .chain(survivors)
+        .flat_map(|region| [&region.start_key, &region.end_key]);
+    let starts: BTreeSet<Bytes> = bounds
+        .cloned()
+        .chain(bootstrap::boundaries(&[]))
+        .chain([Bytes::new()])
+        .collect();
+    let ends = starts.iter().skip(1).cloned().chain([Bytes::new()]);
+    let segment = |(start, end): (&Bytes, Bytes)| Segment {
+        range: KeyRange::new(start.clone(), end),
+        newest: None,
+        copies: Vec::new(),
+    };
+    let mut segments: Vec<_> = starts.iter().zip(ends).map(segment).collect();
+    for region in committed {
+        for segment in within(&mut segments, KeyRange::of(region)) {
+            if segment
+                .newest
+                .is_none_or(|known| epoch::compare(&epoch_of(region), &epoch_of(known)).is_gt())
+            {
+                segment.newest = Some(region);
+            }
+        }
+    }
+    for store in stores {
+        for survivor in &store.survivors {
+            for segment in within(&mut segments, survivor.range()) {
+                let after = store
+                    .replicas
+                    .partition_point(|one| one.descriptor().start_key <= segment.range.start);
+                segment
+                    .copies
+                    .extend(store.replicas[..after].last().map(|replica| StoreCopy {
+                        store_id: store.store_id,
+                        log_salvaged: is_log_salvaged(store),
+                        replica,
+                        survivor,
+                    }));
+            }
+        }
+    }
+    segments
+}
+
+fn within<'s, 'a>(
+    segments: &'s mut [Segment<'a>],
+    range: KeyRange,
+) -> impl Iterator<Item = &'s mut Segment<'a>> {
+    let first = segments.partition_point(|segment| segment.range.start < range.start);
+    segments[first..]
+        .iter_mut()
+        .take_while(move |segment| range.contains(&segment.range.start))
+}

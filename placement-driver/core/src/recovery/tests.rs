@@ -1,0 +1,198 @@
+//! The planner's choices. Stores 1 to 3 are live, and all others are lost.
+
+use super::plan::plan;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
+use yadkv_proto::recoverypb::{Inventory, RecoveryRecord, Replica, Survivor};
+
+fn region(
+    id: u64,
+    (start, end): (&'static str, &'static str),
+    version: u64,
+    stores: &[u64],
+) -> Region {
+    let peer = |store_id: &u64| Peer {
+        id: 100 * id + store_id,
+        store_id: *store_id,
+        ..Peer::default()
+    };
+    Region {
+        id,
+        start_key: start.into(),
+        end_key: end.into(),
+        region_epoch: Some(RegionEpoch {
+            conf_ver: 1,
+            version,
+        }),
+        peers: stores.iter().map(peer).collect(),
+        ..Region::default()
+    }
+}
+
+/// Returns a store whose logs all end at (`term`, `index`), and change no descriptor.
+fn store(store_id: u64, regions: &[&Region], (term, index): (u64, u64)) -> Inventory {
+    let mut store = Inventory {
+        store_id,
+        ..Inventory::default()
+    };
+    for region in regions {
+        let (log_id, region) = (region.id, Some(Region::clone(region)));
+        store.replicas.push(Replica {
+            region: region.clone(),
+            ..Replica::default()
+        });
+        store.survivors.push(Survivor {
+            region,
+            log_id,
+            term,
+            index,
+            corrupt: false,
+        });
+    }
+    store
+}
+
+/// Makes the uncommitted tail of a store's only log lead to these descriptors.
+fn with_tail(mut store: Inventory, regions: &[&Region]) -> Inventory {
+    let parent = store.survivors.remove(0);
+    let survivor = |region: &&Region| Survivor {
+        region: Some(Region::clone(region)),
+        ..parent.clone()
+    };
+    store.survivors.extend(regions.iter().map(survivor));
+    store
+}
+
+fn rebuilt(stores: &[Inventory], map: &[Region]) -> Vec<String> {
+    let regions = plan(stores, map).0.regions.into_iter();
+    let lines = regions.map(|new| {
+        let KeyRange { start, end } = new.range();
+        format!(
+            "{}..{} on {}: {:?}",
+            start.escape_ascii(),
+            end.escape_ascii(),
+            new.store_id(),
+            new.outcome()
+        )
+    });
+    lines.collect()
+}
+
+#[test]
+fn only_regions_without_a_quorum_are_rebuilt() {
+    let map = [
+        region(1, ("", "g"), 1, &[1, 2, 7]),
+        region(2, ("g", "m"), 1, &[2, 7, 8]),
+        region(3, ("m", ""), 1, &[7, 8, 9]),
+    ];
+    let stores = [
+        store(1, &[&map[0]], (6, 9)),
+        store(2, &[&map[0], &map[1]], (6, 9)),
+    ];
+    assert_eq!(
+        rebuilt(&stores, &map),
+        ["g..m on 2: MayLoseWrites", "m.. on 2: Empty"]
+    );
+}
+
+#[test]
+fn joint_consensus_needs_both_quorums() {
+    let mut joint = region(1, ("", ""), 1, &[1, 7, 2, 8]);
+    joint.peers[2].set_role(PeerRole::DemotingVoter);
+    joint.peers[3].set_role(PeerRole::IncomingVoter);
+    let stores = [store(1, &[&joint], (6, 9)), store(2, &[&joint], (6, 8))];
+    assert_eq!(rebuilt(&stores, &[]), [".. on 1: MayLoseWrites"]);
+
+    joint.region_epoch = Some(RegionEpoch {
+        conf_ver: 2,
+        version: 1,
+    });
+    let before = region(1, ("", ""), 1, &[1, 7, 2]);
+    let stores = [
+        with_tail(store(1, &[&before], (6, 9)), &[&joint]),
+        store(2, &[&before], (6, 8)),
+    ];
+    assert_eq!(
+        rebuilt(&stores, &[]),
+        [".. on 1: MayLoseWrites"],
+        "the change is only in a log"
+    );
+}
+
+#[test]
+fn a_stale_survivor_is_clipped_and_leaves_the_healthy_region() {
+    let (parent, left) = (
+        region(1, ("", ""), 1, &[1, 7, 8]),
+        region(2, ("", "m"), 2, &[1, 2, 3]),
+    );
+    let stores = [
+        store(1, &[&parent], (6, 9)),
+        store(2, &[&left], (6, 7)),
+        store(3, &[&left], (6, 7)),
+    ];
+    assert_eq!(rebuilt(&stores, &[]), ["m.. on 1: MayLoseWrites"]);
+    assert_eq!(plan(&stores, &[]).0.retirements[0].peers, [201]);
+    let without_quorum = ["..m on 2: Complete", "m.. on 1: MayLoseWrites"];
+    assert_eq!(rebuilt(&stores[..2], &[]), without_quorum);
+}
+
+#[test]
+fn an_uncommitted_split_counts_only_in_the_most_up_to_date_log() {
+    let of = |id, range, version| region(id, range, version, &[1, 2, 7, 8, 9]);
+    let (parent, left, right) = (of(1, ("", ""), 1), of(2, ("", "m"), 2), of(1, ("m", ""), 2));
+    let with = |other| {
+        rebuilt(
+            &[
+                with_tail(store(1, &[&parent], (6, 20)), &[&left, &right]),
+                other,
+            ],
+            &[],
+        )
+    };
+    assert_eq!(
+        with(store(2, &[&parent], (7, 10))),
+        [".. on 2: MayLoseWrites"]
+    );
+    assert_eq!(
+        with(store(2, &[&parent], (6, 10))),
+        ["..m on 1: MayLoseWrites", "m.. on 1: MayLoseWrites"]
+    );
+    assert_eq!(
+        with(store(2, &[&left, &right], (6, 15))),
+        ["..m on 2: MayLoseWrites", "m.. on 1: MayLoseWrites"]
+    );
+}
+
+#[test]
+fn a_merge_source_is_rebuilt_with_its_target() {
+    let (source, target) = (
+        region(1, ("", "m"), 2, &[1, 2, 7]),
+        region(2, ("m", ""), 1, &[1, 7, 8]),
+    );
+    let mut stores = [
+        store(1, &[&source, &target], (6, 9)),
+        store(2, &[&source], (6, 8)),
+    ];
+    stores[0]
+        .replicas
+        .iter_mut()
+        .for_each(|replica| replica.extent = Some(KeyRange::default().into()));
+    assert_eq!(
+        rebuilt(&stores, &[]),
+        ["..m on 1: Complete", "m.. on 1: MayLoseWrites"]
+    );
+}
+
+#[test]
+fn a_salvaged_log_is_no_vote_and_corrupt_data_is_the_last_choice() {
+    let only = region(1, ("", ""), 1, &[1, 2, 7]);
+    let mut stores = [store(1, &[&only], (6, 9)), store(2, &[&only], (6, 8))];
+    assert_eq!(rebuilt(&stores, &[]), [""; 0]);
+    stores[0].record = Some(RecoveryRecord {
+        log_salvaged: true,
+        ..RecoveryRecord::default()
+    });
+    assert_eq!(rebuilt(&stores, &[]), [".. on 1: MayLoseWrites"]);
+    stores[0].survivors[0].corrupt = true;
+    assert_eq!(rebuilt(&stores, &[]), [".. on 2: MayLoseWrites"]);
+}

@@ -1,0 +1,47 @@
+//! Converts routing keys to the user keys of a [`Space`].
+
+use crate::backuppb::Space;
+use crate::codec;
+use crate::key::KeyRange;
+use bytes::Bytes;
+
+/// The length of an API V2 key's prefix.
+const PREFIX_BYTES: usize = 4;
+
+impl Space {
+    /// Returns the routing keys among which the space's keys lie.
+    pub fn routing_range(self) -> KeyRange {
+        let mode = if self.txn { b'x' } else { b'r' };
+        // No larger keyspace id is ever allocated.
+        let of = |id| codec::keyspace(mode, u16::try_from(id).unwrap_or(u16::MAX));
+        self.keyspace.map(of).unwrap_or_default()
+    }
+
+    /// Decodes a routing key of the space. Returns `None` if it is malformed.
+    pub fn user_key(self, routing_key: &[u8]) -> Option<Bytes> {
+        if self.keyspace.is_none() && !self.txn {
+            return Some(Bytes::copy_from_slice(routing_key));
+        }
+        let prefix = self.keyspace.map_or(0, |_| PREFIX_BYTES);
+        let key = codec::decode(routing_key).ok()?;
+        (key.len() >= prefix).then(|| key.slice(prefix..))
+    }
+
+    /// Returns the user keys whose routing keys lie in `range`, or `None` if there are none.
+    pub fn user_range(self, range: &KeyRange) -> Option<KeyRange> {
+        if self.keyspace.is_none() && !self.txn {
+            return (!range.is_empty()).then(|| range.clone());
+        }
+        let all = self.routing_range();
+        let range = KeyRange::new(codec::ceil(&range.start), codec::ceil(&range.end));
+        let range = Some(range.intersect(&all)).filter(|range| !range.is_empty())?;
+        let end = match range.end == all.end {
+            true => Bytes::new(),
+            false => self.user_key(&range.end).filter(|end| !end.is_empty())?,
+        };
+        Some(KeyRange::new(
+            self.user_key(&range.start).unwrap_or_default(),
+            end,
+        ))
+    }
+}

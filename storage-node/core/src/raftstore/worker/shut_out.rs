@@ -1,0 +1,60 @@
+//! Keeps the stores and peers that a disaster recovery has given up out of Raft.
+
+use super::Worker;
+use crate::planted::{self, Planted};
+use crate::region::records::{self, StoreError};
+use std::collections::BTreeSet;
+use yadkv_consensus::is_from_leader;
+use yadkv_engine::Engine;
+use yadkv_proto::id::RegionId;
+use yadkv_proto::yadkvpb::Envelope;
+
+/// The results of earlier recoveries. They change only while no worker runs.
+pub(super) struct ShutOut {
+    lost_stores: BTreeSet<u64>,
+    retired_peers: BTreeSet<u64>,
+}
+
+impl ShutOut {
+    pub(super) fn load(kv: &dyn Engine) -> Result<Self, StoreError> {
+        let record = records::recovery_record(kv)?;
+        Ok(Self {
+            lost_stores: record.lost_stores.into_iter().collect(),
+            retired_peers: record.retired_peers.into_iter().collect(),
+        })
+    }
+}
+
+impl Worker {
+    /// Handles a message from a lost store or to a retired peer, and returns false for any other.
+    /// A snapshot needs no such check, because a leader sends one only to a peer that has responded.
+    pub(super) fn shuts_out(&mut self, envelope: &Envelope) -> Result<bool, StoreError> {
+        let (from, to) = (
+            envelope.from.unwrap_or_default(),
+            envelope.to.unwrap_or_default(),
+        );
+        if self.shut_out.lost_stores.contains(&from.store_id)
+            && !planted::is(Planted::LostStoreAccepted)
+        {
+            self.effects
+                .send
+                .extend((!envelope.declared_lost).then(|| Envelope {
+                    from: Some(to),
+                    to: Some(from),
+                    declared_lost: true,
+                    ..Envelope::default()
+                }));
+            return Ok(true);
+        }
+        if envelope.declared_lost && to.store_id == self.shared.store.0 {
+            return Err(StoreError::DeclaredLost);
+        }
+        let region = RegionId(envelope.region_id);
+        let is_retired =
+            self.shut_out.retired_peers.contains(&to.id) && !self.peers.contains_key(&region);
+        if is_retired && envelope.message.as_ref().is_some_and(is_from_leader) {
+            self.shared.registry.report_retired(region);
+        }
+        Ok(is_retired)
+    }
+}
