@@ -10,7 +10,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | Running seeds | [`run`], [`backup`], [`parallel`], [`shrink`], [`failure_report`] |
+//! | Running seeds | [`run`], [`backup`], [`recovery`], [`parallel`], [`shrink`], [`failure_report`] |
 //! | The cluster and its faults | [`world`], [`nemesis`] |
 //! | Simulated processes | [`pd`], [`store`], [`workload`] |
 //! | Checkers | [`check`] |
@@ -40,6 +40,7 @@ pub mod parallel;
 pub mod pd;
 pub mod planted;
 pub mod random;
+pub mod recovery;
 pub mod run;
 pub mod scheduler;
 pub mod sdk_runtime;

@@ -29,6 +29,7 @@ use yadkv_client::runtime::CallError;
 use yadkv_consensus::{LogStore, Start, is_heartbeat};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
+use yadkv_placement_core::recovery::rebuild::State;
 use yadkv_placement_core::{
     AdminCommand, Config, FAMILIES, Input, Member, MemberAddress, Reply, RequestError, Round,
 };
@@ -249,6 +250,20 @@ impl PdHost {
             self.former = Some(self.id);
             self.joined_members = None;
         }
+    }
+
+    /// Gives a stopped machine a new directory with a rebuilt PD's first member.
+    pub fn rebuild(&mut self, scheduler: &Shared, state: State) -> Result<(), String> {
+        self.lose_disks(false);
+        self.id = state.member();
+        let members = vec![address(self.id, &self.machine().address())];
+        self.joined_members = Some(members.clone());
+        scheduler.lock().members.insert(self.id.0, self.number);
+        let log =
+            LogStore::open(Arc::new(self.raft.clone()), CACHE_BYTES).expect("the log store opens");
+        state
+            .install(&Config::new(self.id, members, 0, 0), &self.kv, &log)
+            .map_err(|error| error.to_string())
     }
 
     fn disks(&self) -> Disks<'_> {

@@ -72,6 +72,11 @@
 //! | `barrier-omitted` | A backup sets no GC barrier. | GC removes its snapshot |
 //! | `reads-ignore-fence` | Clients can read a fenced region. | a read sees a partial restore |
 //! | `export-rereads-engine` | Each page of a raw backup reads a new snapshot. | a region is inconsistent |
+//! | `recovery-drops-log-tail` | A survivor applies only its committed entries. | a write that it holds is lost |
+//! | `survivor-not-clipped` | A stale survivor keeps its whole range. | regions overlap |
+//! | `lost-store-accepted` | Stores accept messages from lost stores. | a lost store serves |
+//! | `old-generation-serves` | A replaced PD ignores the generation. | it issues timestamps |
+//! | `ceiling-ignored` | A rebuilt PD trusts its own clock. | timestamps go back |
 //!
 //! The remaining transaction bugs are documented in the storage core's `planted` module.
 
@@ -177,10 +182,15 @@ pub enum Planted {
     BarrierOmitted,
     ReadsIgnoreFence,
     ExportRereadsEngine,
+    RecoveryDropsLogTail,
+    SurvivorNotClipped,
+    LostStoreAccepted,
+    OldGenerationServes,
+    CeilingIgnored,
 }
 
 impl Planted {
-    pub const ALL: [Self; 77] = [
+    pub const ALL: [Self; 82] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -258,6 +268,11 @@ impl Planted {
         Self::BarrierOmitted,
         Self::ReadsIgnoreFence,
         Self::ExportRereadsEngine,
+        Self::RecoveryDropsLogTail,
+        Self::SurvivorNotClipped,
+        Self::LostStoreAccepted,
+        Self::OldGenerationServes,
+        Self::CeilingIgnored,
     ];
 
     /// Returns the value for `--planted`.
@@ -340,6 +355,11 @@ impl Planted {
             Self::BarrierOmitted => "barrier-omitted",
             Self::ReadsIgnoreFence => "reads-ignore-fence",
             Self::ExportRereadsEngine => "export-rereads-engine",
+            Self::RecoveryDropsLogTail => "recovery-drops-log-tail",
+            Self::SurvivorNotClipped => "survivor-not-clipped",
+            Self::LostStoreAccepted => "lost-store-accepted",
+            Self::OldGenerationServes => "old-generation-serves",
+            Self::CeilingIgnored => "ceiling-ignored",
         }
     }
 
@@ -384,6 +404,8 @@ mod switch {
             _ => None,
         });
         storage::set(match bug {
+            Some(Planted::LostStoreAccepted) => Some(Storage::LostStoreAccepted),
+            Some(Planted::RecoveryDropsLogTail) => Some(Storage::RecoveryDropsLogTail),
             Some(Planted::IngestIgnoresFence) => Some(Storage::IngestIgnoresFence),
             Some(Planted::IngestStopsClock) => Some(Storage::IngestStopsClock),
             Some(Planted::ReadsIgnoreFence) => Some(Storage::ReadsIgnoreFence),
@@ -444,6 +466,9 @@ mod switch {
             _ => None,
         });
         placement::set(match bug {
+            Some(Planted::CeilingIgnored) => Some(Placement::CeilingIgnored),
+            Some(Planted::OldGenerationServes) => Some(Placement::OldGenerationServes),
+            Some(Planted::SurvivorNotClipped) => Some(Placement::SurvivorNotClipped),
             Some(Planted::TsoBoundReadTooEarly) => Some(Placement::TsoBoundReadTooEarly),
             Some(Planted::PdLogTruncatedBeforeSync) => Some(Placement::LogTruncatedBeforeFlush),
             Some(Planted::PdOldStateKept) => Some(Placement::OldStateKept),

@@ -21,7 +21,7 @@ use crate::tasks::Tasks;
 use crate::workload::ClientTask;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
@@ -47,6 +47,10 @@ pub struct World {
     pub plan: Plan,
     /// The id of the current fault's next action.
     pub next_action: ActionId,
+    /// True if the nemesis leaves disks, drains and rules alone, because a disaster is coming.
+    pub awaits_disaster: bool,
+    /// The machines that a disaster has taken, which do not boot.
+    pub destroyed: BTreeSet<Machine>,
 }
 
 impl World {
@@ -86,6 +90,8 @@ impl World {
             faults_until: 0,
             plan: Plan::of(seed),
             next_action: ActionId::default(),
+            awaits_disaster: false,
+            destroyed: BTreeSet::new(),
         }
     }
 
@@ -106,6 +112,7 @@ impl World {
     /// Starts a process unless it is running.
     pub fn boot(&mut self, machine: Machine) {
         match machine {
+            _ if self.destroyed.contains(&machine) => {}
             Machine::Pd(number) if self.pds[number].process.is_none() => {
                 self.pds[number].boot(&self.scheduler)
             }

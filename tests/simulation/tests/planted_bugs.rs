@@ -11,7 +11,7 @@ use yadkv_simulation::run::{run, run_plan};
 use yadkv_simulation::seed::has_rules;
 use yadkv_simulation::seed::{PERIOD, REPLICA_READS, has_client_go, is_idle};
 use yadkv_simulation::shrink::{shrink, signature};
-use yadkv_simulation::{backup, failure_report};
+use yadkv_simulation::{backup, failure_report, recovery};
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
@@ -558,10 +558,14 @@ fn finds_wait_outlives_hibernation() {
     found_by(seeds, Planted::WaitOutlivesHibernation, &["unanswered"]);
 }
 
-/// As [`found`], but with the seeds of the backup simulation.
 fn found_by_backups(bug: Planted, symptom: &str) {
+    found_by_scenario(backup::run, bug, symptom);
+}
+
+/// As [`found`], but with the seeds of the backup or the recovery simulation.
+fn found_by_scenario<R>(run: fn(u64) -> Result<R, String>, bug: Planted, symptom: &str) {
     set(Some(bug));
-    let failed = (0..SEEDS_MAX).find_map(|seed| Some((seed, backup::run(seed).err()?)));
+    let failed = (0..SEEDS_MAX).find_map(|seed| Some((seed, run(seed).err()?)));
     set(None);
     let (seed, failure) = failed.unwrap_or_else(|| panic!("no seed finds {}", bug.name()));
     println!("{} found by seed {seed}: {failure}", bug.name());
@@ -570,7 +574,7 @@ fn found_by_backups(bug: Planted, symptom: &str) {
         "found in an unexpected way: {failure}"
     );
     assert_eq!(
-        backup::run(seed).err(),
+        run(seed).err(),
         None,
         "the seed fails without the bug as well"
     );
@@ -632,4 +636,37 @@ fn backups_find_export_rereads_engine() {
         Planted::ExportRereadsEngine,
         "never had these values together",
     );
+}
+
+#[test]
+fn recoveries_find_recovery_drops_log_tail() {
+    found_by_scenario(
+        recovery::run,
+        Planted::RecoveryDropsLogTail,
+        "which a survivor held",
+    );
+}
+
+#[test]
+fn recoveries_find_survivor_not_clipped() {
+    found_by_scenario(recovery::run, Planted::SurvivorNotClipped, "overlap");
+}
+
+#[test]
+fn recoveries_find_lost_store_accepted() {
+    found_by_scenario(
+        recovery::run,
+        Planted::LostStoreAccepted,
+        "lost stores have returned",
+    );
+}
+
+#[test]
+fn recoveries_find_old_generation_serves() {
+    found_by_scenario(recovery::run, Planted::OldGenerationServes, "old PD");
+}
+
+#[test]
+fn recoveries_find_ceiling_ignored() {
+    found_by_scenario(recovery::run, Planted::CeilingIgnored, "does not follow");
 }

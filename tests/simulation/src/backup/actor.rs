@@ -3,7 +3,7 @@
 use super::object_store::FaultyStore;
 use super::stragglers::Stragglers;
 use crate::machine::{Machine, PD_MEMBERS};
-use crate::run::unless_violated;
+use crate::run::finish;
 use crate::scheduler;
 use crate::sdk_runtime::SimulatedRuntime;
 use crate::world::World;
@@ -46,17 +46,6 @@ pub(super) struct Actor {
     pub(super) client: Client,
     pub(super) shared: Arc<Shared>,
     scheduler: scheduler::Shared,
-}
-
-/// Runs a task to its end, and returns its result or the first violation.
-pub(super) fn finish<T: Send + 'static>(
-    world: &mut World,
-    what: &str,
-    task: impl Future<Output = Result<T, String>> + Send + 'static,
-) -> Result<T, String> {
-    let result = world.finish(Duration::from_secs(400), task);
-    unless_violated(world, |_| true)?;
-    result.unwrap_or_else(|| Err(format!("{what} does not finish")))
 }
 
 impl Actor {

@@ -1,8 +1,8 @@
 //! The first cluster, which is backed up by concurrent jobs while clients write.
 
-use super::actor::{Actor, Shared, finish};
+use super::actor::{Actor, Shared};
 use super::model::{self, EXPIRING_KEY, KEYS, STEP_KEY};
-use crate::run::{start_faults, unless_violated};
+use crate::run::{finish, start_faults, unless_violated};
 use crate::world::World;
 use futures::FutureExt;
 use futures::executor::block_on;

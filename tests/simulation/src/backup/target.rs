@@ -1,11 +1,11 @@
 //! The second cluster, into which a backup is restored over existing keys while clients read them.
 
-use super::actor::{Actor, Shared, finish};
+use super::actor::{Actor, Shared};
 use super::model::{self, EXPIRING_KEY, KEYS, STEP_KEY, State};
 use super::source::{Taken, TakenBackup, backup_spec};
 use super::stragglers::DELAY_MAX;
 use crate::machine::EPOCH_MS;
-use crate::run::{start_faults, unless_violated};
+use crate::run::{finish, start_faults, unless_violated};
 use crate::world::World;
 use bytes::Bytes;
 use futures::TryStreamExt;

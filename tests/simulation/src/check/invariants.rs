@@ -85,6 +85,13 @@ impl Invariants {
     }
     // ANCHOR_END: applying
 
+    /// Returns whether some replica has applied this entry.
+    pub fn is_committed(&self, region: RegionId, entry: &LogEntry) -> bool {
+        self.entries
+            .get(&(region.0, entry.index))
+            .is_some_and(|(term, _)| *term == entry.term)
+    }
+
     /// Checks a store after one of its steps.
     pub fn after_store<'a>(
         &mut self,
@@ -176,10 +183,10 @@ impl Invariants {
     pub fn after_pd(&mut self, scheduler: &Shared, pd: usize, member: &Member, kv: &Memory) {
         if member.is_leader() {
             let leader = (Machine::Pd(pd), pd as u64);
-            self.check_leader(scheduler, 0, member.term().0, leader);
+            self.check_leader(scheduler, 0, generation(member) + member.term().0, leader);
         }
         let cluster = member.cluster();
-        let applied = cluster.applied().0.0;
+        let applied = generation(member) + cluster.applied().0.0;
         if self.maps.insert(pd, applied) == Some(applied) {
             return;
         }
@@ -236,6 +243,11 @@ impl Invariants {
             ));
         }
     }
+}
+
+/// Returns an offset that keeps the terms and log indexes of a rebuilt PD apart from earlier ones.
+fn generation(member: &Member) -> u64 {
+    member.cluster().generation() << 32
 }
 
 fn hash(data: &[u8]) -> u64 {

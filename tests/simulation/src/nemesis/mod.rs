@@ -283,7 +283,13 @@ impl World {
     /// Starts the fault selected by a number below [`CHOICES`].
     fn choose(&mut self, choice: u64) {
         match choice {
-            _ if has_rules(self.plan.seed) && choice.is_multiple_of(12) => self.inject_rule(),
+            150.. if self.awaits_disaster => self.inject_region_fault(),
+            _ if has_rules(self.plan.seed)
+                && !self.awaits_disaster
+                && choice.is_multiple_of(12) =>
+            {
+                self.inject_rule()
+            }
             _ if has_replica_reads(self.plan.seed) && choice % 8 == 1 => {
                 self.compound_quiet_merge()
             }
@@ -455,7 +461,7 @@ impl World {
 }
 
 /// Split keys at and between the workloads' keys, in each key space.
-const SPLIT_KEYS: [&[u8]; 11] = [
+pub(crate) const SPLIT_KEYS: [&[u8]; 11] = [
     b"b",
     b"c",
     b"h",

@@ -308,6 +308,17 @@ pub(crate) fn unless_violated(
     }
 }
 
+/// Runs a task to its end, and returns its result or the first violation.
+pub(crate) fn finish<T: Send + 'static>(
+    world: &mut World,
+    what: &str,
+    task: impl Future<Output = Result<T, String>> + Send + 'static,
+) -> Result<T, String> {
+    let result = world.finish(Duration::from_secs(400), task);
+    unless_violated(world, |_| true)?;
+    result.unwrap_or_else(|| Err(format!("{what} does not finish")))
+}
+
 /// Waits until the clients have stopped and the cluster has converged, then does the final reads.
 pub fn converge(world: &mut World) -> Result<(), String> {
     let ended = unless_violated(world, |world| {

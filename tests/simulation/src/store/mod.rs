@@ -12,6 +12,7 @@ pub mod apply;
 mod corruption;
 pub mod pd_client;
 pub mod read;
+mod recovery;
 pub mod snapshot;
 pub mod split;
 pub mod worker;
@@ -22,6 +23,7 @@ use crate::lifecycle::{self, Disks};
 use crate::machine::Machine;
 use crate::scheduler::{Scheduler, Shared};
 use futures::channel::mpsc;
+use parking_lot::Mutex;
 use read::Job;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -36,6 +38,7 @@ use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
+use yadkv_proto::recoverypb::MetadataCopy;
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
@@ -51,6 +54,7 @@ use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::task::SplitTask;
 use yadkv_storage_core::raftstore::worker::{Shared as Parts, Worker};
+use yadkv_storage_core::recovery::Participant;
 use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::records::{self, StoreError};
 use yadkv_storage_core::region::registry::RegionRegistry;
@@ -83,6 +87,8 @@ pub struct StoreHost {
     pub powered: bool,
     /// A power loss that is armed for the next log write with a vote.
     pub trap: Option<Trap>,
+    /// The file with the copy of PD's metadata. Only runs that may lose PD have one.
+    pub metadata: Option<Arc<Mutex<MetadataCopy>>>,
 }
 
 /// A power loss that triggers while a vote is being written.
@@ -99,6 +105,8 @@ pub struct Process {
     pub boot_id: u64,
     /// Present once the regions are open.
     pub running: Option<Running>,
+    /// Present once the store has its identity.
+    participant: Option<Participant>,
 }
 
 /// The state of a store whose regions are open.
@@ -134,6 +142,7 @@ impl StoreHost {
             process: None,
             powered: true,
             trap: None,
+            metadata: None,
         }
     }
 
@@ -149,6 +158,7 @@ impl StoreHost {
         self.process = Some(Process {
             boot_id,
             running: None,
+            participant: None,
         });
         let identity = pd_client::identity(scheduler.clone(), machine, self.kv.clone());
         scheduler.lock().spawned.push((machine, Box::pin(identity)));
@@ -308,6 +318,17 @@ impl StoreHost {
             log,
             registry: directory.clone(),
         };
+        match Participant::open(parts.engines(), record)
+            .map(|opened| process.participant.insert(opened).is_frozen())
+        {
+            Ok(false) => {}
+            Ok(true) => return,
+            Err(error) => {
+                return scheduler
+                    .lock()
+                    .violated(format!("{machine} cannot freeze: {error}"));
+            }
+        }
         install::discard_orphans(&parts.engines()).expect("no engine error is injected");
         let workers = match open_workers(&parts, self.workers, now) {
             Ok(workers) => workers,
@@ -354,6 +375,7 @@ impl StoreHost {
             reports,
         });
         self.begin(&mut scheduler.lock(), pd_task);
+        self.copy_metadata(scheduler, &record);
     }
 
     /// Starts the ticks and background tasks.
@@ -393,6 +415,9 @@ impl StoreHost {
                 self.snapshot_ended(scheduler, transfer, arrived);
             }
             Message::StoreCall(call, request) => {
+                if let StoreRequest::Recover(request) = *request {
+                    return self.recover(scheduler, call, request);
+                }
                 if self.running().is_none() {
                     let refused =
                         RpcResult::Failed(CallError::NotSent("connection refused".into()));

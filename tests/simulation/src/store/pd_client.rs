@@ -105,7 +105,7 @@ impl Pd {
         None
     }
 
-    async fn call(&self, member: usize, request: PdRequest) -> Option<PdResponse> {
+    pub(super) async fn call(&self, member: usize, request: PdRequest) -> Option<PdResponse> {
         let to = Machine::Pd(member);
         match call(
             &self.scheduler,
@@ -153,6 +153,14 @@ fn header(cluster: u64, store: u64) -> Option<RequestHeader> {
         sender_id: store,
         ..Default::default()
     })
+}
+
+/// Returns the header of a registered store's requests.
+pub(super) fn own_header(kv: &Memory, record: &StoreRecord) -> Option<RequestHeader> {
+    let generation = records::recovery_record(kv)
+        .expect("a valid record")
+        .generation;
+    header(record.cluster_id, record.store_id).map(|header| header.with_generation(generation))
 }
 
 /// Loads or allocates the store's identity, then opens its regions.
@@ -242,7 +250,7 @@ pub async fn run(
     reports: mpsc::Receiver<RegionHeartbeatRequest>,
 ) {
     let pd = Pd::new(scheduler, machine);
-    let header = header(record.cluster_id, record.store_id);
+    let header = own_header(&kv, &record);
     let store = Store {
         id: record.store_id,
         address: machine.address(),

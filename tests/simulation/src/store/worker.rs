@@ -32,6 +32,7 @@ use yadkv_storage_core::raftstore::message::{Effects, Input, Round};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
+use yadkv_storage_core::region::records::StoreError;
 
 /// The maximum number of inputs per iteration.
 const DRAIN_MAX: usize = 4096;
@@ -165,8 +166,13 @@ impl StoreHost {
         }
         host.last_round = now.moment;
         let failed = "no engine error is injected";
-        for input in host.inbox.drain(..host.inbox.len().min(DRAIN_MAX)) {
-            host.worker.handle(input, now).expect(failed);
+        let handled = host
+            .inbox
+            .drain(..host.inbox.len().min(DRAIN_MAX))
+            .try_for_each(|input| host.worker.handle(input, now));
+        match handled {
+            Err(StoreError::DeclaredLost) => return self.exit(scheduler),
+            handled => handled.expect(failed),
         }
         let applied: Vec<_> = std::mem::take(&mut host.mailbox).into_values().collect();
         if !applied.is_empty() {

@@ -1,0 +1,90 @@
+//! The operator, which repeats the dry run and the recovery until the command succeeds.
+
+use super::disaster::Disaster;
+use crate::machine::Machine;
+use futures::future::{Either, select};
+use std::pin::pin;
+use std::time::Duration;
+use yadkv_client::Client;
+use yadkv_placement_core::recovery::rebuild::State;
+use yadkv_proto::recoverypb::NewRegion;
+use yadkv_recovery::{Confirmation, Error, Report, lost_pd, lost_stores};
+
+/// The number of commands that are killed at a random time, and the number of all commands.
+const KILLED: u32 = 4;
+const ATTEMPTS_MAX: u32 = 12;
+
+/// Returns the losses that the operator has confirmed, and the state of a new PD if one is needed.
+pub(super) async fn recover(
+    client: Client,
+    disaster: Disaster,
+    wall_ms: u64,
+) -> Result<(Vec<NewRegion>, Option<State>), String> {
+    let (runtime, mut losses, mut failure) = (client.runtime(), Vec::new(), String::new());
+    for number in 0..ATTEMPTS_MAX {
+        runtime
+            .sleep(Duration::from_millis(runtime.random() % 1500))
+            .await;
+        let lifetime_ms = if number < KILLED {
+            runtime.random() % 600
+        } else {
+            200_000
+        };
+        let ended = match select(
+            pin!(attempt(&client, &disaster, wall_ms, &mut losses)),
+            runtime.sleep(Duration::from_millis(lifetime_ms)),
+        )
+        .await
+        {
+            Either::Left((ended, _)) => ended,
+            Either::Right(_) => continue,
+        };
+        match ended {
+            Ok(state) => return Ok((losses, state)),
+            Err(error) => failure = error.to_string(),
+        }
+    }
+    Err(format!("the recovery keeps failing: {failure}"))
+}
+
+async fn attempt(
+    client: &Client,
+    disaster: &Disaster,
+    wall_ms: u64,
+    losses: &mut Vec<NewRegion>,
+) -> Result<Option<State>, Error> {
+    let mut confirm = |report: Report| {
+        if report
+            .plan
+            .regions
+            .windows(2)
+            .any(|pair| pair[0].range().overlaps(&pair[1].range()))
+        {
+            return Err(Error::Failed("the new regions overlap".into()));
+        }
+        losses.extend(report.losses().cloned());
+        Ok(Confirmation {
+            plan_id: Some(report.id()),
+            accepts_empty: true,
+        })
+    };
+    let lost = &disaster.lost_ids;
+    if !disaster.loses_pd {
+        let confirmation = confirm(lost_stores::dry_run(client, lost).await?)?;
+        return lost_stores::apply(client, lost, &confirmation)
+            .await
+            .map(|_| None);
+    }
+    let addresses = disaster
+        .survivors
+        .iter()
+        .map(|number| Machine::Store(*number).address())
+        .collect();
+    let recovery =
+        lost_pd::Recovery::inspect(client.runtime().clone(), addresses, lost, wall_ms).await?;
+    let confirmation = confirm(recovery.plan()?.0)?;
+    let (_, state) = recovery
+        .apply(&confirmation, &Machine::Pd(0).address())
+        .await?;
+    Ok(Some(state))
+}

@@ -1,0 +1,69 @@
+//! Runs random seeds of the backup and the recovery simulations.
+//!
+//! `SEED=7 cargo test -p yadkv-simulation --test disasters` runs one seed. `SEEDS=500` runs that many,
+//! starting at `SEED` or 0.
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
+
+use std::fmt::Debug;
+use yadkv_simulation::{backup, recovery};
+
+fn number(name: &str) -> Option<u64> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().expect("SEED and SEEDS are numbers"))
+}
+
+/// Runs the selected seeds, which must all pass, and returns their reports.
+fn run_seeds<R: Debug>(run: fn(u64) -> Result<R, String>, default_count: u64) -> Vec<R> {
+    let first = number("SEED").unwrap_or(0);
+    let count = number("SEEDS").unwrap_or(if number("SEED").is_some() {
+        1
+    } else {
+        default_count
+    });
+    let (mut failures, mut reports) = (Vec::new(), Vec::new());
+    for seed in first..first + count {
+        let result = run(seed);
+        println!("seed {seed}: {result:?}");
+        match result {
+            Ok(report) => reports.push(report),
+            Err(_) => failures.push(seed),
+        }
+    }
+    assert_eq!(failures, [0; 0], "these seeds failed, see above");
+    reports
+}
+
+#[test]
+fn backups_restore_exactly_under_faults() {
+    let reports = run_seeds(backup::run, 12);
+    let takeovers: u64 = reports.iter().map(|report| report.takeovers).sum();
+    assert!(
+        takeovers >= reports.len() as u64,
+        "coordinators were rarely replaced"
+    );
+}
+
+#[test]
+fn recoveries_lose_only_what_they_report() {
+    let reports = run_seeds(recovery::run, 30);
+    let lossy = reports
+        .iter()
+        .filter(|report| report.lost_writes > 0)
+        .count();
+    assert!(
+        lossy >= reports.len() / 10,
+        "the disasters rarely lost a write"
+    );
+}
+
+/// The plan changes after its dry run, and a store with a salvaged log keeps the cancellation.
+#[test]
+fn a_cancelled_plan_is_not_resumed_as_the_recovery() {
+    recovery::run(158).unwrap();
+}
+
+#[test]
+fn runs_are_deterministic() {
+    assert_eq!(backup::run(3), backup::run(3));
+    assert_eq!(recovery::run(3), recovery::run(3));
+}
