@@ -272,6 +272,15 @@ impl Process {
         self.program = binary();
     }
 
+    /// Uses this command line from the next start on, with the same settings. Like the original, it
+    /// starts with `KIND --addr ADDRESS --data-dir FOLDER`.
+    pub fn set_command(&mut self, mut args: Vec<String>) {
+        let settings = self.args.iter().skip_while(|arg| *arg != "--set");
+        args.extend(settings.cloned());
+        self.address.clone_from(&args[2]);
+        self.args = args;
+    }
+
     /// Adds a setting override for all later starts.
     pub fn set(&mut self, setting: &str) {
         self.args.extend(["--set".into(), setting.into()]);

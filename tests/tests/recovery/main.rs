@@ -1,0 +1,10 @@
+//! The procedures of the manual's "Disaster recovery" page, on real servers under a bank workload.
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
+
+mod addresses;
+mod bank;
+mod dump;
+mod fixture;
+mod gc_barrier;
+mod lost_pd;
+mod lost_stores;
