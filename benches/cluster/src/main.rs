@@ -29,6 +29,7 @@ mod many_regions;
 mod metrics;
 mod pd_kill;
 mod pd_scale;
+mod recovery;
 mod regions;
 mod replicas;
 mod restart;
@@ -82,7 +83,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 34] = [
+const BENCHMARKS: [(&str, Measure); 35] = [
     ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -106,6 +107,7 @@ const BENCHMARKS: [(&str, Measure); 34] = [
     ("rolling-upgrade", rolling::upgrade),
     ("import", import::measure),
     ("backup", backup::measure),
+    ("recovery", recovery::measure),
     ("metrics", metrics::measure),
     ("tls", tls::measure),
     ("speed", speed::measure),
