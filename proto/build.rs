@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// Large message types that are boxed, so that requests and responses stay cheap to move through
 /// queues and futures.
-const BOXED: [&str; 8] = [
+const BOXED: [&str; 9] = [
     ".kvrpcpb.Context",
     ".errorpb.Error",
     ".kvrpcpb.KeyError",
@@ -15,6 +15,7 @@ const BOXED: [&str; 8] = [
     ".kvrpcpb.ExecDetailsV2",
     ".yadkvpb.StateMessage",
     ".yadkvpb.CheckMessage",
+    ".yadkvpb.Closing",
 ];
 /// Large, rarely set fields that are boxed for the same reason.
 const BOXED_FIELDS: [&str; 9] = [

@@ -113,7 +113,7 @@ impl Client {
         Ok(Self {
             keyspace,
             transactions,
-            raw: RawClient::new(Arc::new(router)),
+            raw: RawClient::new(Arc::new(router), tso.clone()),
             admin: AdminClient::new(runtime, pd.clone(), options),
             cluster_id: pd.cluster_id(),
             tso,

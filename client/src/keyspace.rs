@@ -14,6 +14,7 @@
 //! All conversions preserve order.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::ApiVersion;
@@ -41,6 +42,25 @@ impl Keyspace {
             Self::V1 | Self::V1Encoded => Self::V1Encoded,
             Self::V2([_, a, b, c]) => Self::V2([b'x', *a, *b, *c]),
         }
+    }
+
+    pub(crate) fn space(&self) -> Space {
+        match *self {
+            Self::V1 | Self::V1Encoded => Space {
+                keyspace: None,
+                txn: *self == Self::V1Encoded,
+            },
+            Self::V2([mode, a, b, c]) => Space {
+                keyspace: Some(u32::from_be_bytes([0, a, b, c])),
+                txn: mode == b'x',
+            },
+        }
+    }
+
+    /// Converts a range of user keys to routing keys.
+    pub(crate) fn routing_range(&self, range: &KeyRange) -> KeyRange {
+        let wire = self.wire_range(range);
+        KeyRange::new(self.routing_key(&wire.start), self.routing_key(&wire.end))
     }
 
     pub(crate) fn api_version(&self) -> ApiVersion {

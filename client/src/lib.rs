@@ -4,6 +4,7 @@
 //!
 //! - [`RawClient`] for linearizable single-key operations, batches, scans and TTLs.
 //! - [`TransactionClient`] for multi-key transactions with snapshot isolation.
+//! - A [`watch`] on either of them, which follows the changes of a key range.
 //! - [`AdminClient`] for inspecting stores, regions and locks, and for backups.
 //!
 //! The client caches the location of regions, sends each request to its region's leader, and
@@ -37,6 +38,7 @@ pub mod runtime;
 mod testing;
 mod tso;
 mod txn;
+pub mod watch;
 
 pub use admin::{AdminClient, Members};
 pub use client::Client;

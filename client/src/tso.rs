@@ -14,7 +14,9 @@ use futures::channel::oneshot;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 use yadkv_proto::pdpb;
+use yadkv_proto::time::{Moment, ts_delta};
 
 /// The queue's capacity. Further callers fail immediately.
 const WAITING_MAX: usize = 65_536;
@@ -84,6 +86,8 @@ struct State {
     is_draining: bool,
     /// The greatest timestamp returned so far.
     last: u64,
+    /// The time at which it arrived.
+    last_at: Option<Moment>,
 }
 
 impl Tso {
@@ -118,10 +122,26 @@ impl Tso {
         }
     }
 
+    /// Returns a timestamp of about `age` ago. It is never above one that PD has issued.
+    pub(crate) async fn ago(self: &Arc<Self>, age: Duration) -> Result<Timestamp> {
+        let known = {
+            let state = self.state.lock();
+            state
+                .last_at
+                .and_then(|at| age.checked_sub(self.runtime.now().since(at)))
+                .map(|rest| (state.last, rest))
+        };
+        let (ts, rest) = match known {
+            Some(known) => known,
+            None => (self.timestamp().await?.version(), age),
+        };
+        Ok(Timestamp::from_version(ts.saturating_sub(ts_delta(rest))))
+    }
+
     fn unavailable(&self, last: &str) -> Error {
         Error::Unavailable {
             call: CALL,
-            waited: std::time::Duration::ZERO,
+            waited: Duration::ZERO,
             attempts: 0,
             last: last.to_owned(),
         }
@@ -191,7 +211,7 @@ impl Tso {
                 now: first,
             });
         }
-        state.last = last;
+        (state.last, state.last_at) = (last, Some(self.runtime.now()));
         Ok(first)
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! A request's response is the variant with the same name.
 
-use crate::{backuppb, keyspacepb, kvrpcpb, pdpb, recoverypb, yadkvpb};
+use crate::{backuppb, feedpb, keyspacepb, kvrpcpb, pdpb, recoverypb, yadkvpb};
 use prost::Message;
 
 /// The key in `StoreStats::op_latencies` for the latency of Raft log syncs, in microseconds.
@@ -110,6 +110,7 @@ calls! {
         Ingest(yadkvpb::IngestRequest) -> yadkvpb::IngestResponse,
         RunTask(Box<backuppb::TaskRequest>) -> backuppb::TaskResponse,
         Recover(recoverypb::RecoverRequest) -> recoverypb::RecoverResponse,
+        PollFeed(feedpb::PollRequest) -> feedpb::PollResponse,
         UnsafeDestroyRange(kvrpcpb::UnsafeDestroyRangeRequest) -> kvrpcpb::UnsafeDestroyRangeResponse,
         GetStoreSafeTs(kvrpcpb::StoreSafeTsRequest) -> kvrpcpb::StoreSafeTsResponse,
         GetHealthFeedback(kvrpcpb::GetHealthFeedbackRequest) -> kvrpcpb::GetHealthFeedbackResponse,
@@ -203,7 +204,7 @@ sizes! {
     RawGetKeyTtl, RawCompareAndSwap, RawChecksum, KvGet, KvBatchGet, KvScan, KvScanLock, MvccGetByKey, MvccGetByStartTs, KvPrewrite, KvCommit,
     KvBatchRollback, KvCleanup, KvCheckTxnStatus, KvCheckSecondaryLocks, KvResolveLock, KvTxnHeartBeat, KvDeleteRange, KvPessimisticLock,
     KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, Export, Fence, Ingest, RunTask, UnsafeDestroyRange, GetStoreSafeTs,
-    GetHealthFeedback, Recover,
+    GetHealthFeedback, Recover, PollFeed,
 }
 
 /// Prewrite is boxed because it is by far the largest request.

@@ -21,6 +21,14 @@ impl KeyRange {
         }
     }
 
+    /// Returns the range of the keys that begin with `prefix`.
+    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
+        let start: Bytes = prefix.into();
+        let last = start.iter().rposition(|byte| *byte < u8::MAX);
+        let end = last.map(|last| [&start[..last], &[start[last] + 1]].concat());
+        Self::new(start, end.unwrap_or_default())
+    }
+
     /// Returns the range of a region.
     pub fn of(region: &Region) -> Self {
         Self {

@@ -41,6 +41,7 @@ package!(
     eraftpb,
     errorpb,
     etcdserverpb,
+    feedpb,
     keyspacepb,
     kvrpcpb,
     metapb,
@@ -50,5 +51,6 @@ package!(
     recoverypb,
     storagepb,
     tikvpb,
+    watchpb,
     yadkvpb
 );

@@ -17,7 +17,8 @@ pub const TIKV: &str = "6.1.0";
 /// | 1 | the entries of the first release |
 /// | 2 | transactions |
 /// | 3 | fences and ingestion |
-pub const ENTRIES: u32 = 3;
+/// | 4 | stamps and the history of raw keys |
+pub const ENTRIES: u32 = 4;
 
 /// The feature level of the commands that this release's PD can apply, which members exchange.
 ///

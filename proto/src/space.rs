@@ -3,10 +3,38 @@
 use crate::backuppb::Space;
 use crate::codec;
 use crate::key::KeyRange;
+use crate::yadkvpb::DataKind;
 use bytes::Bytes;
 
 /// The length of an API V2 key's prefix.
 const PREFIX_BYTES: usize = 4;
+
+impl DataKind {
+    /// The kinds of raw data.
+    pub const RAW: [Self; 2] = [Self::RawV1Data, Self::RawV2Data];
+    /// All kinds of data.
+    pub const ALL: [Self; 4] = [
+        Self::RawV1Data,
+        Self::RawV2Data,
+        Self::TxnV1Data,
+        Self::TxnV2Data,
+    ];
+
+    /// Returns the kind of transactional or raw data in API V2 or V1.
+    pub fn of(txn: bool, v2: bool) -> Self {
+        match (txn, v2) {
+            (false, false) => Self::RawV1Data,
+            (false, true) => Self::RawV2Data,
+            (true, false) => Self::TxnV1Data,
+            (true, true) => Self::TxnV2Data,
+        }
+    }
+
+    /// Returns whether the data is transactional.
+    pub fn is_txn(self) -> bool {
+        matches!(self, Self::TxnV1Data | Self::TxnV2Data)
+    }
+}
 
 impl Space {
     /// Returns the routing keys among which the space's keys lie.

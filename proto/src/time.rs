@@ -34,3 +34,20 @@ pub struct Now {
     /// Wall clock, milliseconds since the Unix epoch.
     pub wall_ms: u64,
 }
+
+/// The width of the logical part of a TSO timestamp.
+const LOGICAL_BITS: u32 = 18;
+
+/// Returns the difference between two TSO timestamps that are `duration` apart.
+pub const fn ts_delta(duration: Duration) -> u64 {
+    let millis = duration
+        .as_secs()
+        .saturating_mul(1000)
+        .saturating_add(duration.subsec_millis() as u64);
+    millis.saturating_mul(1 << LOGICAL_BITS)
+}
+
+/// Returns the time from one TSO timestamp to another, or zero if they are reversed.
+pub fn ts_elapsed(earlier: u64, later: u64) -> Duration {
+    Duration::from_millis(later.saturating_sub(earlier) >> LOGICAL_BITS)
+}

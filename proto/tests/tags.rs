@@ -10,8 +10,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The packages that are not part of TiKV's protocol.
-const OURS: [&str; 5] = [
+const OURS: [&str; 7] = [
     "recoverypb",
+    "feedpb",
+    "watchpb",
     "yadkvpb",
     "storagepb",
     "placementpb",

@@ -2,9 +2,9 @@
 
 use super::{SpaceClient, no_error};
 use crate::error::Result;
-use crate::raw::expect;
 use crate::routing::Target;
 use crate::routing::cache::Route;
+use crate::routing::expect;
 use crate::routing::retry::Effect;
 use bytes::Bytes;
 use yadkv_proto::backuppb::Row;

@@ -3,9 +3,9 @@
 use super::{SpaceClient, no_error};
 use crate::admin::AdminClient;
 use crate::error::Result;
-use crate::raw::expect;
 use crate::routing::Target;
 use crate::routing::cache::Route;
+use crate::routing::expect;
 use crate::routing::retry::{Backoff, Effect, Retry};
 use bytes::Bytes;
 use yadkv_proto::codec;

@@ -2,8 +2,8 @@
 
 use super::{SpaceClient, no_error};
 use crate::error::{Error, Result};
-use crate::raw::expect;
 use crate::routing::Target;
+use crate::routing::expect;
 use crate::routing::retry::{Effect, Failure};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::yadkvpb::{IngestRequest, IngestResponse};

@@ -56,11 +56,10 @@ impl Client {
     /// Returns the raw or transactional space of [`crate::Options::api`].
     #[doc(hidden)]
     pub fn own_space(&self, txn: bool) -> Space {
-        let keyspace = match self.keyspace {
-            Keyspace::V2([_, a, b, c]) => Some(u32::from_be_bytes([0, a, b, c])),
-            Keyspace::V1 | Keyspace::V1Encoded => None,
-        };
-        Space { keyspace, txn }
+        Space {
+            txn,
+            ..self.keyspace.space()
+        }
     }
 
     /// Returns the client's source of time, randomness and tasks.
@@ -90,12 +89,7 @@ impl SpaceClient {
 
     /// Converts a range to routing keys.
     pub fn routing_range(&self, range: &KeyRange) -> KeyRange {
-        let keyspace = &self.router.keyspace;
-        let wire = keyspace.wire_range(range);
-        KeyRange::new(
-            keyspace.routing_key(&wire.start),
-            keyspace.routing_key(&wire.end),
-        )
+        self.router.keyspace.routing_range(range)
     }
 
     /// Divides a range at the region boundaries that PD knows now.

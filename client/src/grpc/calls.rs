@@ -5,6 +5,7 @@ use super::connection::Connection;
 use crate::runtime::CallError;
 use tonic::Code;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::feedpb::feed_client::FeedClient;
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as Command;
 use yadkv_proto::tikvpb::batch_commands_response::response::Cmd as Answer;
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
@@ -66,6 +67,7 @@ pub(super) async fn unary(
     let (channel, generation) = connection.channel().await?;
     let mut operations =
         OperationsClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+    let mut feed = FeedClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let mut client = TikvClient::new(channel)
         .max_decoding_message_size(usize::MAX)
         .max_encoding_message_size(usize::MAX);
@@ -97,6 +99,7 @@ pub(super) async fn unary(
         Fence by operations.fence,
         Ingest by operations.ingest,
         Recover by operations.recover,
+        PollFeed by feed.poll,
     );
     result.map_err(|status| {
         if status.code() == Code::Unavailable {

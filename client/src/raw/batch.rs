@@ -35,7 +35,7 @@ impl RawClient {
         wanted.dedup();
         let responses = self
             .router
-            .send_sharded(call, Effect::Read, wanted, |context, keys| {
+            .send_sharded(call, self.reads, wanted, |context, keys| {
                 kvrpcpb::RawBatchGetRequest {
                     context: Some(context),
                     keys,

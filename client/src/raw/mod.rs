@@ -12,8 +12,11 @@ pub use range::Checksum;
 pub use scan::ScanOptions;
 
 use crate::error::{Error, Result};
-use crate::routing::retry::{Effect, RetryBudget};
+use crate::routing::expect;
+use crate::routing::retry::Effect;
 use crate::routing::{Router, Target};
+use crate::tso::Tso;
+use crate::watch::WatchBuilder;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +39,9 @@ use yadkv_proto::kvrpcpb;
 #[derive(Clone)]
 pub struct RawClient {
     router: Arc<Router>,
+    tso: Arc<Tso>,
+    /// Says whether reads may be stale.
+    reads: Effect,
 }
 
 /// A key with its value.
@@ -100,8 +106,59 @@ pub enum Ttl {
 }
 
 impl RawClient {
-    pub(crate) fn new(router: Arc<Router>) -> Self {
-        Self { router }
+    pub(crate) fn new(router: Arc<Router>, tso: Arc<Tso>) -> Self {
+        Self {
+            router,
+            tso,
+            reads: Effect::Read,
+        }
+    }
+
+    /// Returns a client whose reads go to the nearest replica. They see every write that was acknowledged
+    /// more than `region.stale_max` ago, by default 5 s. A read may return an older value than the one
+    /// before it. Writes are not affected.
+    ///
+    /// ```no_run
+    /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
+    /// println!("{:?}", raw.stale().get("greeting").await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn stale(&self) -> Self {
+        Self {
+            reads: Effect::StaleRead,
+            ..self.clone()
+        }
+    }
+
+    /// Prepares a [watch](crate::watch) of the keys with `start <= key < end`. An empty `end` is unbounded.
+    ///
+    /// ```no_run
+    /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::watch::WatchError> {
+    /// let changes = raw.watch("a", "n").ordered().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> WatchBuilder {
+        WatchBuilder::new(
+            self.router.clone(),
+            self.tso.clone(),
+            KeyRange::new(start, end),
+        )
+    }
+
+    /// Prepares a [watch](crate::watch) of the keys that begin with `prefix`.
+    ///
+    /// ```no_run
+    /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::watch::WatchError> {
+    /// let changes = raw.watch_prefix("user/").with_snapshot().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> WatchBuilder {
+        let KeyRange { start, end } = KeyRange::prefix(prefix);
+        self.watch(start, end)
     }
 
     /// Returns the value of a key, or `None` if it does not exist.
@@ -116,7 +173,7 @@ impl RawClient {
     /// ```
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
         let response: kvrpcpb::RawGetResponse = self
-            .point("raw get", Effect::Read, &key.into(), |context, key| {
+            .point("raw get", self.reads, &key.into(), |context, key| {
                 kvrpcpb::RawGetRequest {
                     context: Some(context),
                     key,
@@ -216,7 +273,7 @@ impl RawClient {
     /// ```
     pub async fn ttl(&self, key: impl Into<Bytes>) -> Result<Option<Ttl>> {
         let response: kvrpcpb::RawGetKeyTtlResponse = self
-            .point("raw ttl", Effect::Read, &key.into(), |context, key| {
+            .point("raw ttl", self.reads, &key.into(), |context, key| {
                 kvrpcpb::RawGetKeyTtlRequest {
                     context: Some(context),
                     key,
@@ -354,15 +411,6 @@ impl RawClient {
             .await?;
         expect(&budget, response)
     }
-}
-
-/// Converts a response to the expected type.
-pub(crate) fn expect<T: TryFrom<StoreResponse, Error = StoreResponse>>(
-    budget: &RetryBudget,
-    response: StoreResponse,
-) -> Result<T> {
-    T::try_from(response)
-        .map_err(|other| budget.refused(format!("unexpected response type {}", other.name())))
 }
 
 /// Builds a range. A reversed one is rejected, because an empty result would hide the mistake.

@@ -3,9 +3,10 @@
 //! Each step starts at the end of the region that served the previous one, so the steps cover the
 //! range exactly once despite splits and merges.
 
-use super::{RawClient, expect, no_error, range};
+use super::{RawClient, no_error, range};
 use crate::error::Result;
 use crate::routing::Target;
+use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use bytes::Bytes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -90,10 +91,7 @@ impl RawClient {
             .into()
         };
         let range = range(call, start, end)?;
-        let mut budget = self
-            .router
-            .budget(call, Effect::Read)
-            .with_growing_timeout();
+        let mut budget = self.router.budget(call, self.reads).with_growing_timeout();
         let mut sum = Checksum::default();
         let done = |budget: &RetryBudget, response| {
             let response: kvrpcpb::RawChecksumResponse = expect(budget, response)?;

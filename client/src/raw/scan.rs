@@ -3,10 +3,11 @@
 //! A scan returns every key that exists for its whole duration exactly once, in order. A page that
 //! the store rejects as too large is retried with half the limit.
 
-use super::{Pair, RawClient, expect, no_pair_error, range};
+use super::{Pair, RawClient, no_pair_error, range};
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::routing::Router;
+use crate::routing::expect;
 use crate::routing::retry::Effect;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -40,6 +41,7 @@ pub struct ScanOptions {
 
 struct Scan {
     router: Arc<Router>,
+    reads: Effect,
     options: ScanOptions,
     cursor: Cursor,
     remaining: usize,
@@ -118,6 +120,7 @@ impl RawClient {
         Ok(Scan {
             cursor: Cursor::new(self.router.keyspace.wire_range(&range), options.reverse),
             router: self.router.clone(),
+            reads: self.reads,
             remaining: options.limit.unwrap_or(usize::MAX),
             options,
         })
@@ -172,7 +175,7 @@ impl Scan {
     }
 
     async fn ask(&mut self, limit: usize) -> Result<Vec<Pair>> {
-        let mut budget = self.router.budget(CALL, Effect::Read);
+        let mut budget = self.router.budget(CALL, self.reads);
         let target = self.cursor.target(&self.router.keyspace);
         let (route, response) = self
             .router

@@ -8,9 +8,10 @@ pub(crate) mod cache;
 #[cfg(test)]
 mod merge_tests;
 pub(crate) mod pd;
-mod region_error;
+pub(crate) mod region_error;
 pub(crate) mod retry;
 mod shard;
+mod stale;
 
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -64,6 +65,16 @@ pub(crate) struct Router {
     /// Addresses of stores by id.
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
     lookup_locks: Vec<futures::lock::Mutex<()>>,
+    latencies: Mutex<stale::Latencies>,
+}
+
+/// Converts a response to the expected type.
+pub(crate) fn expect<T: TryFrom<StoreResponse, Error = StoreResponse>>(
+    budget: &RetryBudget,
+    response: StoreResponse,
+) -> Result<T> {
+    T::try_from(response)
+        .map_err(|other| budget.refused(format!("unexpected response type {}", other.name())))
 }
 
 impl Router {
@@ -80,6 +91,7 @@ impl Router {
             regions: Mutex::new(RegionCache::new(options.regions_max)),
             options,
             stores: Mutex::new(BTreeMap::new()),
+            latencies: Mutex::default(),
             lookup_locks: (0..LOOKUP_LOCKS)
                 .map(|_| futures::lock::Mutex::new(()))
                 .collect(),
@@ -100,8 +112,10 @@ impl Router {
     ) -> Result<(Arc<Route>, StoreResponse)> {
         loop {
             let route = self.route(budget, target).await?;
-            let request = make(self.context(&route), &route);
-            match self.attempt(budget, &route, request).await {
+            match self
+                .attempt_any(budget, &route, |context| make(context, &route))
+                .await
+            {
                 Ok(response) => return Ok((route, response)),
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
@@ -128,7 +142,7 @@ impl Router {
         request: StoreRequest,
     ) -> std::result::Result<StoreResponse, Failure> {
         let address = self
-            .address(budget, route)
+            .address(budget, route.leader().store_id)
             .await
             .map_err(Failure::Final)?
             .ok_or_else(|| self.unknown_store(route))?;
@@ -143,7 +157,7 @@ impl Router {
     }
 
     /// Handles a transport failure. The leader or the store's address may have changed.
-    fn transport_failure(
+    pub(crate) fn transport_failure(
         &self,
         budget: &RetryBudget,
         route: &Route,
@@ -171,7 +185,7 @@ impl Router {
         retry.into()
     }
 
-    fn unknown_store(&self, route: &Route) -> Failure {
+    pub(crate) fn unknown_store(&self, route: &Route) -> Failure {
         self.regions.lock().next_peer(route);
         let text = format!("store {} is not known", route.leader().store_id);
         Retry::not_executed(Backoff::Exponential, text).into()
@@ -300,9 +314,12 @@ impl Router {
         &self.lookup_locks[hash as usize % LOOKUP_LOCKS]
     }
 
-    /// Returns the leader's address, or `None` if PD does not know its store.
-    async fn address(&self, budget: &mut RetryBudget, route: &Route) -> Result<Option<Arc<str>>> {
-        let store_id = route.leader().store_id;
+    /// Returns a store's address, or `None` if PD does not know the store.
+    pub(crate) async fn address(
+        &self,
+        budget: &mut RetryBudget,
+        store_id: u64,
+    ) -> Result<Option<Arc<str>>> {
         let known = self.stores.lock().get(&store_id).cloned();
         match known {
             Some(address) => Ok(Some(address)),

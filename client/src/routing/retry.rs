@@ -26,6 +26,8 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(10);
 pub(crate) enum Effect {
     /// The request changes nothing.
     Read,
+    /// The same, and any replica that is recent enough may serve it.
+    StaleRead,
     /// The request is idempotent, like a put or delete.
     Idempotent,
     /// The request must not be executed twice, like a compare-and-swap.
@@ -230,6 +232,16 @@ impl RetryBudget {
         self.deadline = self.started.after(options.timeout);
     }
 
+    /// Returns whether this is the first attempt of a stale read. Retries go to the leader, because a
+    /// follower may still have a lock that the client has just resolved.
+    pub(crate) fn take_stale(&mut self) -> bool {
+        let is_stale = self.effect == Effect::StaleRead;
+        if is_stale {
+            self.effect = Effect::Read;
+        }
+        is_stale
+    }
+
     pub(crate) fn has_waited(&self) -> bool {
         self.has_waited
     }
@@ -246,7 +258,9 @@ impl RetryBudget {
             "" => "no attempt has ended".to_owned(),
             last => last.to_owned(),
         };
-        if (self.maybe_executed || self.partly_done) && self.effect != Effect::Read {
+        if (self.maybe_executed || self.partly_done)
+            && !matches!(self.effect, Effect::Read | Effect::StaleRead)
+        {
             return Error::OutcomeUnknown {
                 call: self.call,
                 attempts: self.attempts,

@@ -180,8 +180,11 @@ impl Router {
         shard: Shard<T>,
         make: &(impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync),
     ) -> (Vec<T>, std::result::Result<StoreResponse, Failure>) {
-        let request = make(self.context(&shard.route), shard.items.clone());
-        let result = self.attempt(&mut budget, &shard.route, request).await;
+        let result = self
+            .attempt_any(&mut budget, &shard.route, |context| {
+                make(context, shard.items.clone())
+            })
+            .await;
         let result = result.map_err(|failure| match failure {
             // This shard timed out, but only the caller knows the outcome of the whole call.
             Failure::Final(Error::Unavailable { last, .. }) => {

@@ -18,7 +18,7 @@ use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
 use super::transaction::{Inner, Locks, Transaction, ended};
 use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
-use crate::raw::expect;
+use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;

@@ -23,15 +23,18 @@ pub use snapshot::Snapshot;
 pub use transaction::{Savepoint, Transaction};
 
 use crate::error::{Error, Result};
-use crate::raw::expect;
+use crate::routing::expect;
 use crate::routing::retry::{Backoff, Effect, Retry, RetryBudget};
 use crate::routing::{Router, Target};
 use crate::tso::{Timestamp, Tso};
+use crate::watch::WatchBuilder;
 use background::Background;
 use bytes::Bytes;
 use lock_resolver::StatusCache;
 use std::sync::Arc;
+use std::time::Duration;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::Context;
 
 /// A client that starts transactions. Clones are cheap and share connections and caches.
@@ -57,7 +60,7 @@ pub struct TransactionClient {
 
 /// The state that all transactions of a client share.
 struct Shared {
-    router: Router,
+    router: Arc<Router>,
     tso: Arc<Tso>,
     statuses: StatusCache,
     background: Background,
@@ -66,7 +69,7 @@ struct Shared {
 impl TransactionClient {
     pub(crate) fn new(router: Router, tso: Arc<Tso>) -> Self {
         let shared = Shared {
-            router,
+            router: Arc::new(router),
             tso,
             statuses: StatusCache::default(),
             background: Background::default(),
@@ -103,6 +106,49 @@ impl TransactionClient {
     /// ```
     pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
         Snapshot::new(self.shared.clone(), timestamp)
+    }
+
+    /// Returns a [stale](Snapshot::stale) snapshot of the data as it was about `age` ago. Followers are
+    /// usually up to date after 4 s. Most calls need no request to PD.
+    ///
+    /// ```no_run
+    /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
+    /// let recent = client.transactions().stale_snapshot(std::time::Duration::from_secs(5)).await?;
+    /// println!("{:?}", recent.get("greeting").await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn stale_snapshot(&self, age: Duration) -> TransactionResult<Snapshot> {
+        Ok(self.snapshot(self.shared.tso.ago(age).await?).stale())
+    }
+
+    /// Prepares a [watch](crate::watch) of the keys with `start <= key < end`. An empty `end` is unbounded.
+    ///
+    /// ```no_run
+    /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::watch::WatchError> {
+    /// let changes = client.transactions().watch("a", "n").ordered().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> WatchBuilder {
+        WatchBuilder::new(
+            self.shared.router.clone(),
+            self.shared.tso.clone(),
+            KeyRange::new(start, end),
+        )
+    }
+
+    /// Prepares a [watch](crate::watch) of the keys that begin with `prefix`.
+    ///
+    /// ```no_run
+    /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::watch::WatchError> {
+    /// let changes = client.transactions().watch_prefix("user/").with_snapshot().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> WatchBuilder {
+        let KeyRange { start, end } = KeyRange::prefix(prefix);
+        self.watch(start, end)
     }
 
     /// Runs `work` in a transaction and commits it. After a
@@ -178,7 +224,7 @@ fn without_effect(error: Error) -> Error {
             last,
         } => Error::Unavailable {
             call,
-            waited: std::time::Duration::ZERO,
+            waited: Duration::ZERO,
             attempts,
             last,
         },

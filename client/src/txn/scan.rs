@@ -8,8 +8,8 @@ use super::snapshot::Snapshot;
 use super::{TransactionResult, without_effect};
 use crate::cursor::Cursor;
 use crate::error::Error;
-use crate::raw::{Pair, ScanOptions, expect, range};
-use crate::routing::retry::Effect;
+use crate::raw::{Pair, ScanOptions, range};
+use crate::routing::expect;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -92,7 +92,11 @@ impl Scan {
         if self.cursor.is_done() || self.remaining == 0 {
             return Ok(None);
         }
-        let mut budget = self.snapshot.shared.router.budget(CALL, Effect::Read);
+        let mut budget = self
+            .snapshot
+            .shared
+            .router
+            .budget(CALL, self.snapshot.reads);
         loop {
             let limit = self.cursor.limit(self.remaining);
             let shared = &self.snapshot.shared;

@@ -30,6 +30,8 @@ pub struct Snapshot {
     timestamp: Timestamp,
     /// Transactions that will commit above this snapshot, whose locks reads may ignore.
     pushed: Arc<Mutex<Vec<u64>>>,
+    /// Says whether followers may serve the reads.
+    pub(super) reads: Effect,
 }
 
 impl Snapshot {
@@ -38,6 +40,24 @@ impl Snapshot {
             shared,
             timestamp,
             pushed: Arc::default(),
+            reads: Effect::Read,
+        }
+    }
+
+    /// Lets the nearest replica serve the reads, if it has all commits up to the snapshot's timestamp. The
+    /// results are the same as the leader's.
+    ///
+    /// ```no_run
+    /// # async fn example(snapshot: yadkv_client::Snapshot) -> Result<(), yadkv_client::TransactionError> {
+    /// println!("{:?}", snapshot.stale().get("greeting").await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn stale(self) -> Self {
+        Self {
+            reads: Effect::StaleRead,
+            ..self
         }
     }
 
@@ -68,7 +88,7 @@ impl Snapshot {
     pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
         let call = "transaction get";
         let key = self.shared.router.keyspace.wire_key(&key.into());
-        let mut budget = self.shared.router.budget(call, Effect::Read);
+        let mut budget = self.shared.router.budget(call, self.reads);
         loop {
             let request = |context| GetRequest {
                 context: self.context(context),
@@ -118,20 +138,21 @@ impl Snapshot {
         let mut found = BTreeMap::new();
         keys.sort();
         keys.dedup();
+        let mut reads = self.reads;
         while !keys.is_empty() {
             let asked = std::mem::take(&mut keys);
-            let sent =
-                self.shared
-                    .router
-                    .send_sharded(call, Effect::Read, asked, |context, keys| {
-                        BatchGetRequest {
-                            context: self.context(context),
-                            keys,
-                            version: self.timestamp.version(),
-                            ..Default::default()
-                        }
-                        .into()
-                    });
+            let sent = self
+                .shared
+                .router
+                .send_sharded(call, reads, asked, |context, keys| {
+                    BatchGetRequest {
+                        context: self.context(context),
+                        keys,
+                        version: self.timestamp.version(),
+                        ..Default::default()
+                    }
+                    .into()
+                });
             let mut locked = None;
             for (_, answer) in sent.await? {
                 let StoreResponse::KvBatchGet(response) = answer else {
@@ -153,6 +174,7 @@ impl Snapshot {
                 }
             }
             if let Some(error) = locked {
+                reads = Effect::Read;
                 self.handle_key_error(&mut budget, error).await?;
             }
         }

@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use prost::Message;
+use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Family, Snapshot};
 use yadkv_proto::key::KeyRange;
@@ -37,14 +38,11 @@ pub fn first(head: SnapshotHead) -> SnapshotChunk {
 /// Splits a key range of an engine snapshot into chunks.
 #[derive(Clone, Debug)]
 pub struct ChunkEncoder {
-    families: &'static [Family],
-    range: KeyRange,
+    /// The ranges that are left to read.
+    rest: VecDeque<(Family, KeyRange)>,
     bytes_max: usize,
     /// The number of the next chunk.
     number: u64,
-    /// The index of the column family to read next, starting at the key `start`.
-    family: usize,
-    start: Vec<u8>,
     /// The running checksum of all chunks.
     sum: u32,
     done: bool,
@@ -55,15 +53,20 @@ impl ChunkEncoder {
     /// one.
     pub fn new(families: &'static [Family], range: KeyRange, bytes_max: usize) -> Self {
         Self {
-            families,
-            start: range.start.to_vec(),
-            range,
+            rest: families
+                .iter()
+                .map(|family| (*family, range.clone()))
+                .collect(),
             bytes_max,
             number: 1,
-            family: 0,
             sum: 0,
             done: false,
         }
+    }
+
+    /// Adds a range, which must follow all others in column family and key.
+    pub fn push(&mut self, family: Family, range: KeyRange) {
+        self.rest.push_back((family, range));
     }
 
     /// Returns the next chunk, or `None` after the last. Every call must pass the same `view`.
@@ -76,8 +79,8 @@ impl ChunkEncoder {
             ..SnapshotChunk::default()
         };
         self.number += 1;
-        while let Some(family) = self.families.get(self.family).copied() {
-            let pairs = self.read(view, family)?;
+        while let Some((family, range)) = self.rest.pop_front() {
+            let pairs = self.read(view, family, range)?;
             if !pairs.is_empty() {
                 let family = u32::from(family.0);
                 chunk.pairs = SnapshotPairs { family, pairs }.encode_to_vec().into();
@@ -92,11 +95,12 @@ impl ChunkEncoder {
         Ok(Some(chunk))
     }
 
-    /// Reads one chunk of pairs and advances the cursor.
+    /// Reads one chunk of pairs and puts the rest of the range back.
     fn read(
         &mut self,
         view: &dyn Snapshot,
         family: Family,
+        range: KeyRange,
     ) -> yadkv_engine::Result<Vec<SnapshotPair>> {
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         let visit = &mut |key: &[u8], value: &[u8]| {
@@ -111,14 +115,13 @@ impl ChunkEncoder {
             }
         };
         let forward = Direction::Forward;
-        view.scan(family, &self.start, &self.range.end, forward, visit)?;
-        match pairs.last() {
+        view.scan(family, &range.start, &range.end, forward, visit)?;
+        if let Some(last) = pairs.last().filter(|_| bytes >= self.bytes_max) {
             // Continue at the smallest key after the last one.
-            Some(last) if bytes >= self.bytes_max => self.start = [&last.key[..], &[0]].concat(),
-            _ => {
-                self.family += 1;
-                self.start = self.range.start.to_vec();
-            }
+            self.rest.push_front((
+                family,
+                KeyRange::new([&last.key[..], &[0]].concat(), range.end),
+            ));
         }
         Ok(pairs)
     }

@@ -8,6 +8,7 @@
 //! | `state` | `01` group:8 `01` | hard state: `01` peer:8 term:8 vote:8 commit:8 |
 //! | `state` | `01` group:8 `02` | truncated state: `01` index:8 term:8 |
 //! | `state` | `01` group:8 `03` | origin, if a split created the group: `01` parent:8 index:8 |
+//! | `state` | `02` | a storage node's timestamp floor: `01` timestamp:8 |
 //! | `log` | group:8 index:8 | entry: `01`, then `yadkvpb.LogEntry` in protobuf |
 //!
 //! The first byte of a value is its format version. The hard state includes the peer id, so that a
@@ -31,6 +32,8 @@ pub(crate) const LOG: Family = Family(0);
 pub(crate) const STATE: Family = Family(1);
 /// Key of the store's format record.
 pub(crate) const FORMAT_KEY: &[u8] = &[0];
+/// Key of the timestamp floor.
+pub(crate) const FLOOR_KEY: &[u8] = &[2];
 /// The store format that this code writes.
 pub(crate) const FORMAT: u8 = 1;
 /// The first byte of every per-group state key.
@@ -151,6 +154,14 @@ pub(crate) fn decode_origin(value: &[u8]) -> Result<Origin, Malformed> {
         parent: RegionId(parent),
         index: Index(index),
     })
+}
+
+pub(crate) fn encode_floor(ts: u64) -> Bytes {
+    record(&[ts])
+}
+
+pub(crate) fn decode_floor(value: &[u8]) -> Result<u64, Malformed> {
+    numbers(value).map(|[ts]| ts)
 }
 
 /// Encodes an entry without copying its data, provided that the data is the last field.

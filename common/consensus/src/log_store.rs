@@ -1,7 +1,7 @@
 //! The logs and hard states of all Raft groups in a process, kept in one log engine.
 //!
 //! [`crate::Node::ready`] adds a group's writes to the caller's batch, so many groups share one
-//! sync. The store itself writes only its format record. [`crate::storage`] is the per-group view
+//! sync. The store itself writes only its format and the floor. [`crate::storage`] is the per-group view
 //! that raft-rs reads, and [`crate::entry_cache`] bounds the memory of all groups.
 //!
 //! A group's initial state never overwrites existing state, because a new region may have voted or
@@ -142,6 +142,25 @@ impl LogStore {
             group,
             reason: format!("origin: {error}"),
         })
+    }
+
+    /// Returns the timestamp that [`Self::set_floor`] has stored, or 0.
+    pub fn floor(&self) -> Result<u64, OpenError> {
+        let found = self.engine.get(layout::STATE, layout::FLOOR_KEY)?;
+        found
+            .as_deref()
+            .map_or(Ok(0), layout::decode_floor)
+            .map_err(|error| OpenError::Corrupt {
+                group: RegionId(0),
+                reason: format!("timestamp floor: {error}"),
+            })
+    }
+
+    /// Stores the timestamp that a storage node attaches to its votes after a restart.
+    pub fn set_floor(&self, ts: u64, durability: Durability) -> yadkv_engine::Result<()> {
+        let mut batch = WriteBatch::new();
+        batch.put(layout::STATE, layout::FLOOR_KEY, layout::encode_floor(ts));
+        self.engine.write(batch, durability)
     }
 
     /// Resets the log to start after a snapshot at (`index`, `term`).

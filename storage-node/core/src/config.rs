@@ -82,6 +82,9 @@ pub struct Config {
     /// The Raft tick. Default 100 ms; 90 to 150 ms, because the 550 ms lease must be above 3 ticks
     /// and well below 8.
     pub tick: Duration,
+    /// A stale raw read sees every write that was acknowledged longer ago than this. Default 5 s; 3 s
+    /// to 1 h. A small value sends more of those reads to the leader.
+    pub stale_max: Duration,
 }
 
 impl Default for Config {
@@ -106,6 +109,7 @@ impl Default for Config {
             check_interval: Duration::from_secs(24 * 3600),
             hibernate_after: Duration::from_secs(10),
             tick: Duration::from_millis(100),
+            stale_max: Duration::from_secs(5),
         }
     }
 }
@@ -125,6 +129,7 @@ impl Config {
     ///
     /// - `entry_bytes_max`: a follower with a lower limit would drop the leader's entries.
     /// - `apply_queue_bytes`, `apply_bytes`: the apply queue is sized at startup.
+    /// - `stale_max`: the dispatcher reads it.
     /// - `tick`: leases depend on it, on this store and on the followers.
     ///
     /// Online settings affect only queue limits and when a leader proposes, sends or reports. They
@@ -137,6 +142,7 @@ impl Config {
             apply_bytes: self.apply_bytes,
             unapplied_bytes_max: self.unapplied_bytes_max,
             tick: self.tick,
+            stale_max: self.stale_max,
             pack_bytes: wanted.pack_bytes,
             queued_bytes_max: wanted.queued_bytes_max,
             park: wanted.park,
@@ -216,6 +222,12 @@ impl Config {
             "region.rest_after",
             format!("{:?}", self.hibernate_after),
             "100ms or more",
+        )?;
+        check(
+            (3..=3600).contains(&self.stale_max.as_secs()),
+            "region.stale_max",
+            format!("{:?}", self.stale_max),
+            "3s to 1h",
         )?;
         self.validate_growth()
     }

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | [`dispatch`] | validates and routes requests; start reading here |
 //! | [`recovery`] | disaster recovery and dumps, which work on the engines while Raft is stopped |
+//! | [`feed`] | the change feed that serves watches |
 //! | [`txn`] | Percolator commands, their scheduler, deadlock reports and GC |
 //! | [`raftstore`] | Raft workers, peers, apply, lease reads, snapshots, split and merge |
 //! | [`bulk`] | the reads of backups and the writes of restores |
@@ -43,6 +44,7 @@
 pub mod bulk;
 pub mod config;
 pub mod dispatch;
+pub mod feed;
 pub mod health;
 pub mod mvcc;
 pub mod planted;

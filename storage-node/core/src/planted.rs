@@ -114,6 +114,46 @@ pub enum Planted {
     SyncCountsForLater,
     /// The completion of one sync is counted for all syncs in flight.
     SyncCountsForYounger,
+    /// A leader closes a timestamp without a quorum.
+    ClosedWithoutQuorum,
+    /// A vote does not carry the floor.
+    VoteWithoutFloor,
+    /// The floor is not synced before a round is confirmed.
+    FloorNotSynced,
+    /// A round ignores in-memory locks.
+    ClosingIgnoresMemoryLocks,
+    /// A round includes regions with a pending split or merge.
+    ClosesDuringMerge,
+    /// A replica adopts a closed timestamp before it has applied its index.
+    ClosedBeforeApplied,
+    /// A stale read ignores the closed timestamp.
+    StaleReadUnchecked,
+    /// A checkpoint is queued before the changes that it covers.
+    CheckpointOvertakes,
+    /// The changes during a catch-up scan are dropped.
+    ScanMissesLiveChanges,
+    /// A moved or locked MVCC version is published as a change.
+    MovedVersionIsChange,
+    /// A failed compare-and-swap is published as a change.
+    FailedSwapIsChange,
+    /// A merge does not publish its source's last changes.
+    MergeDropsChanges,
+    /// A catch-up scan ignores what GC has deleted.
+    HistoryLossUnchecked,
+    /// A Raft snapshot leaves the history out.
+    HistoryNotSent,
+    /// A watch continues across a Raft snapshot.
+    SnapshotKeepsSpans,
+    /// A new leader stops recording unless it knows of a watch.
+    NewLeaderStopsRecording,
+    /// The commands of an entry share one stamp.
+    StampPerEntry,
+    /// The resolved timestamp ignores locks.
+    LocksIgnoredByResolved,
+    /// A full queue drops changes without ending their span.
+    OverflowDropsSilently,
+    /// A resumed watch starts one timestamp late.
+    ResumeSkipsFirstTimestamp,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -34,6 +34,8 @@ pub struct Config {
 /// Upper bound of [`Config::data_memtable_bytes`]. Larger memtables would lengthen flushes and
 /// recovery, so the block cache gets the rest of their share.
 const MEMTABLE_BYTES_MAX: usize = 768 << 20;
+/// Lower bound of [`Config::watch_bytes`], which must hold several of the largest values.
+const WATCH_BYTES_MIN: usize = 80 << 20;
 const MEMORY_MIN: ByteSize = ByteSize::mib(64);
 /// Bounds of [`Config::log_segment_bytes`].
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
@@ -72,7 +74,7 @@ pub struct StoreSection {
     /// 1, requests 1, responses 1, incoming Raft messages 0.5 and the apply queue 0.5. Outgoing
     /// Raft messages may hold another 1, but share their buffers with requests or the entry cache.
     /// Memtables get at most 768 MiB, and the block cache the rest. The process needs up to 128 MiB
-    /// more.
+    /// more, and slow watches can add another 4 sixteenths.
     #[serde(with = "yadkv_settings::size")]
     pub memory: ByteSize,
     /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB.
@@ -165,6 +167,10 @@ pub struct RegionSection {
     /// Idle time after which a region hibernates. Default 10 s.
     #[serde(with = "humantime_serde")]
     pub rest_after: Duration,
+    /// A stale read of raw keys sees every write that was acknowledged longer ago than this. Default 5 s;
+    /// 3 s to 1 h. A small value sends more of those reads to the leader.
+    #[serde(with = "humantime_serde")]
+    pub stale_max: Duration,
     /// Has no effect. It is accepted so that existing configurations keep working.
     pub thrifty_from: usize,
     /// The Raft tick. Default 100 ms.
@@ -292,6 +298,7 @@ impl Default for RegionSection {
             rest_after: core.hibernate_after,
             thrifty_from: 0,
             tick: core.tick,
+            stale_max: core.stale_max,
         }
     }
 }
@@ -387,6 +394,12 @@ impl Config {
         self.memory(2)
     }
 
+    /// The queues of the feed, and separately the watches of the public service. Both are usually empty,
+    /// and outside the budget.
+    pub fn watch_bytes(&self) -> usize {
+        self.memory(4).max(WATCH_BYTES_MIN)
+    }
+
     /// Returns the settings of the storage core.
     pub fn core(&self) -> yadkv_storage_core::config::Config {
         let bytes = |size: ByteSize| usize::try_from(size.as_u64()).unwrap_or(usize::MAX);
@@ -408,6 +421,7 @@ impl Config {
             check_interval: self.region.check_interval,
             hibernate_after: self.region.rest_after,
             tick: self.region.tick,
+            stale_max: self.region.stale_max,
             ..yadkv_storage_core::config::Config::default()
         }
     }

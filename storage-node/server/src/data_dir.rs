@@ -63,6 +63,12 @@ fn family_options(family: Family) -> FamilyOptions {
             memtable_divisor: 2,
             ..versions
         },
+        // The history is appended, scanned and soon deleted.
+        layout::HISTORY => FamilyOptions {
+            bloom_bits_per_key: 0.0,
+            level0_files: 16,
+            ..base
+        },
         // Locks are deleted within seconds, and every scan has to skip their tombstones.
         layout::LOCK => FamilyOptions {
             block_bytes: 4 << 10,

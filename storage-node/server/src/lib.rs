@@ -8,8 +8,10 @@
 //! | [`router`] | the inboxes through which every event reaches a Raft worker |
 //! | [`threads`] | Raft workers, log sync, apply and background work |
 //! | [`transport`] | Raft messages and snapshots between stores |
-//! | [`pd`] | registration, heartbeats, operators, deadlock reports and GC |
+//! | [`pd`] | registration, heartbeats, operators, deadlock reports, closing rounds and GC |
 //! | [`lock_resolver`] | recovery of abandoned transactions |
+//! | [`feed`] | the threads of the change feed |
+//! | [`watch`] | the public gRPC service for watches |
 //! | [`backup`] | the tasks and coordinators of backups and restores |
 //! | [`recovery`] | disaster recovery: the frozen store, log salvage and offline dumps |
 //! | [`status`], [`metrics`] | HTTP endpoints and Prometheus metrics |
@@ -25,6 +27,7 @@ pub mod config;
 pub mod corruption;
 pub mod data_dir;
 pub mod disk;
+pub mod feed;
 pub mod grpc;
 pub mod labels;
 pub mod lifecycle;
@@ -41,3 +44,4 @@ pub mod service;
 pub mod status;
 pub mod threads;
 pub mod transport;
+pub mod watch;

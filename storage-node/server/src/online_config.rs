@@ -25,6 +25,7 @@ pub type Settings = Arc<Live<Config>>;
 /// - `store.batch_threads`: the scheduling policy is set once.
 /// - `region.entry_size`: followers drop larger entries, so all stores must raise it before any
 ///   leader uses it.
+/// - `region.stale_max`: the read path uses the settings from startup.
 /// - `region.tick`: leases and elections on all stores depend on it.
 /// - `store.allowed_hosts`, `store.open_pages`: a request must not widen the checks that admitted
 ///   it.

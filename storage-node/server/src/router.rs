@@ -278,13 +278,17 @@ impl Router {
     }
 }
 
-/// Returns the size of an envelope's entries, for budgets.
+/// Returns the size of an envelope's entries or region list, for budgets.
 pub(crate) fn entry_bytes(envelope: &Envelope) -> usize {
     let message = envelope.message.as_ref();
     let entries = message.iter().flat_map(|message| &message.entries);
-    entries
-        .map(|entry| entry.data.len() + entry.context.len())
-        .sum()
+    let closing = envelope
+        .closing
+        .as_ref()
+        .map_or(0, |closing| size_of_val(&closing.regions[..]));
+    entries.fold(closing, |sum, entry| {
+        sum + entry.data.len() + entry.context.len()
+    })
 }
 
 #[cfg(test)]
@@ -346,6 +350,7 @@ mod tests {
     fn progress() -> Progress {
         Progress {
             applied: ApplyState {
+                history: Default::default(),
                 region: RegionId(1),
                 index: Index(6),
                 term: Term(6),

@@ -10,6 +10,7 @@ use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberResponse, SnapshotChunk};
 use yadkv_storage_core::dispatch::PendingLookup;
+use yadkv_storage_core::raftstore::closing::ClosingRound;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::message::{ConfChangeTask, MergeTask, SizeCheckTask};
 use yadkv_storage_core::raftstore::snapshot::send::SendTask;
@@ -106,8 +107,12 @@ pub enum StoreEvent {
     Located(Box<Region>, Moment),
     /// PD no longer knows a region, and has returned the one that contains its start key.
     RegionGone(RegionId, Box<Region>),
-    /// A region is woken so that it acquires a lease.
-    Wake(RegionId),
+    /// A closing round starts.
+    Close(ClosingRound),
+    /// The feed takes a step.
+    FeedStep,
+    /// The oldest scan of the feed takes its next step.
+    FeedScan,
     /// A merge is requested.
     Merge(RegionId, Box<MergeTask>),
     /// A waiting request gets its timestamp from PD, or 0 on failure.

@@ -77,6 +77,26 @@
 //! | `lost-store-accepted` | Stores accept messages from lost stores. | a lost store serves |
 //! | `old-generation-serves` | A replaced PD ignores the generation. | it issues timestamps |
 //! | `ceiling-ignored` | A rebuilt PD trusts its own clock. | timestamps go back |
+//! | `closed-without-quorum` | A leader closes a timestamp without a quorum. | a change below a closed timestamp |
+//! | `vote-without-floor` | A vote does not carry the floor. | a change below a closed timestamp |
+//! | `floor-not-synced` | The floor is not synced before a round is confirmed. | a change below a closed timestamp |
+//! | `closing-ignores-memory-locks` | A round ignores in-memory locks. | a change below a closed timestamp |
+//! | `closes-during-merge` | A round includes regions with a pending split or merge. | a change below a closed timestamp |
+//! | `closed-before-applied` | A replica adopts a closed timestamp before it has applied its index. | a change below a closed timestamp |
+//! | `stale-read-unchecked` | A stale read ignores the closed timestamp. | wrong stale read |
+//! | `checkpoint-overtakes` | A checkpoint is queued before the changes that it covers. | a missed change |
+//! | `scan-misses-live-changes` | The changes during a catch-up scan are dropped. | a missed change |
+//! | `moved-version-is-change` | A moved or locked MVCC version is published as a change. | an invented change |
+//! | `failed-swap-is-change` | A failed compare-and-swap is published as a change. | changes differ from rows |
+//! | `merge-drops-changes` | A merge does not publish its source's last changes. | changes differ from rows |
+//! | `history-loss-unchecked` | A catch-up scan ignores what GC has deleted. | a missed change |
+//! | `history-not-sent` | A Raft snapshot leaves the history out. | a missed change |
+//! | `snapshot-keeps-spans` | A watch continues across a Raft snapshot. | a missed change |
+//! | `new-leader-stops-recording` | A new leader stops recording unless it knows of a watch. | needless `TooOld` |
+//! | `stamp-per-entry` | The commands of an entry share one stamp. | two changes with one stamp |
+//! | `locks-ignored-by-resolved` | The resolved timestamp ignores locks. | a missed change |
+//! | `overflow-drops-silently` | A full queue drops changes without ending their span. | a missed change |
+//! | `resume-skips-first-timestamp` | A resumed watch starts one timestamp late. | a missed change |
 //!
 //! The remaining transaction bugs are documented in the storage core's `planted` module.
 
@@ -186,11 +206,31 @@ pub enum Planted {
     SurvivorNotClipped,
     LostStoreAccepted,
     OldGenerationServes,
+    ClosedWithoutQuorum,
+    VoteWithoutFloor,
+    FloorNotSynced,
+    ClosingIgnoresMemoryLocks,
+    ClosesDuringMerge,
+    ClosedBeforeApplied,
+    StaleReadUnchecked,
+    CheckpointOvertakes,
+    ScanMissesLiveChanges,
+    MovedVersionIsChange,
+    FailedSwapIsChange,
+    MergeDropsChanges,
+    HistoryLossUnchecked,
+    HistoryNotSent,
+    SnapshotKeepsSpans,
+    NewLeaderStopsRecording,
+    StampPerEntry,
+    LocksIgnoredByResolved,
+    OverflowDropsSilently,
+    ResumeSkipsFirstTimestamp,
     CeilingIgnored,
 }
 
 impl Planted {
-    pub const ALL: [Self; 82] = [
+    pub const ALL: [Self; 102] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -272,6 +312,26 @@ impl Planted {
         Self::SurvivorNotClipped,
         Self::LostStoreAccepted,
         Self::OldGenerationServes,
+        Self::ClosedWithoutQuorum,
+        Self::VoteWithoutFloor,
+        Self::FloorNotSynced,
+        Self::ClosingIgnoresMemoryLocks,
+        Self::ClosesDuringMerge,
+        Self::ClosedBeforeApplied,
+        Self::StaleReadUnchecked,
+        Self::CheckpointOvertakes,
+        Self::ScanMissesLiveChanges,
+        Self::MovedVersionIsChange,
+        Self::FailedSwapIsChange,
+        Self::MergeDropsChanges,
+        Self::HistoryLossUnchecked,
+        Self::HistoryNotSent,
+        Self::SnapshotKeepsSpans,
+        Self::NewLeaderStopsRecording,
+        Self::StampPerEntry,
+        Self::LocksIgnoredByResolved,
+        Self::OverflowDropsSilently,
+        Self::ResumeSkipsFirstTimestamp,
         Self::CeilingIgnored,
     ];
 
@@ -359,6 +419,26 @@ impl Planted {
             Self::SurvivorNotClipped => "survivor-not-clipped",
             Self::LostStoreAccepted => "lost-store-accepted",
             Self::OldGenerationServes => "old-generation-serves",
+            Self::ClosedWithoutQuorum => "closed-without-quorum",
+            Self::VoteWithoutFloor => "vote-without-floor",
+            Self::FloorNotSynced => "floor-not-synced",
+            Self::ClosingIgnoresMemoryLocks => "closing-ignores-memory-locks",
+            Self::ClosesDuringMerge => "closes-during-merge",
+            Self::ClosedBeforeApplied => "closed-before-applied",
+            Self::StaleReadUnchecked => "stale-read-unchecked",
+            Self::CheckpointOvertakes => "checkpoint-overtakes",
+            Self::ScanMissesLiveChanges => "scan-misses-live-changes",
+            Self::MovedVersionIsChange => "moved-version-is-change",
+            Self::FailedSwapIsChange => "failed-swap-is-change",
+            Self::MergeDropsChanges => "merge-drops-changes",
+            Self::HistoryLossUnchecked => "history-loss-unchecked",
+            Self::HistoryNotSent => "history-not-sent",
+            Self::SnapshotKeepsSpans => "snapshot-keeps-spans",
+            Self::NewLeaderStopsRecording => "new-leader-stops-recording",
+            Self::StampPerEntry => "stamp-per-entry",
+            Self::LocksIgnoredByResolved => "locks-ignored-by-resolved",
+            Self::OverflowDropsSilently => "overflow-drops-silently",
+            Self::ResumeSkipsFirstTimestamp => "resume-skips-first-timestamp",
             Self::CeilingIgnored => "ceiling-ignored",
         }
     }
@@ -405,6 +485,26 @@ mod switch {
         });
         storage::set(match bug {
             Some(Planted::LostStoreAccepted) => Some(Storage::LostStoreAccepted),
+            Some(Planted::ClosedWithoutQuorum) => Some(Storage::ClosedWithoutQuorum),
+            Some(Planted::VoteWithoutFloor) => Some(Storage::VoteWithoutFloor),
+            Some(Planted::FloorNotSynced) => Some(Storage::FloorNotSynced),
+            Some(Planted::ClosingIgnoresMemoryLocks) => Some(Storage::ClosingIgnoresMemoryLocks),
+            Some(Planted::ClosesDuringMerge) => Some(Storage::ClosesDuringMerge),
+            Some(Planted::ClosedBeforeApplied) => Some(Storage::ClosedBeforeApplied),
+            Some(Planted::StaleReadUnchecked) => Some(Storage::StaleReadUnchecked),
+            Some(Planted::CheckpointOvertakes) => Some(Storage::CheckpointOvertakes),
+            Some(Planted::ScanMissesLiveChanges) => Some(Storage::ScanMissesLiveChanges),
+            Some(Planted::MovedVersionIsChange) => Some(Storage::MovedVersionIsChange),
+            Some(Planted::FailedSwapIsChange) => Some(Storage::FailedSwapIsChange),
+            Some(Planted::MergeDropsChanges) => Some(Storage::MergeDropsChanges),
+            Some(Planted::HistoryLossUnchecked) => Some(Storage::HistoryLossUnchecked),
+            Some(Planted::HistoryNotSent) => Some(Storage::HistoryNotSent),
+            Some(Planted::SnapshotKeepsSpans) => Some(Storage::SnapshotKeepsSpans),
+            Some(Planted::NewLeaderStopsRecording) => Some(Storage::NewLeaderStopsRecording),
+            Some(Planted::StampPerEntry) => Some(Storage::StampPerEntry),
+            Some(Planted::LocksIgnoredByResolved) => Some(Storage::LocksIgnoredByResolved),
+            Some(Planted::OverflowDropsSilently) => Some(Storage::OverflowDropsSilently),
+            Some(Planted::ResumeSkipsFirstTimestamp) => Some(Storage::ResumeSkipsFirstTimestamp),
             Some(Planted::RecoveryDropsLogTail) => Some(Storage::RecoveryDropsLogTail),
             Some(Planted::IngestIgnoresFence) => Some(Storage::IngestIgnoresFence),
             Some(Planted::IngestStopsClock) => Some(Storage::IngestStopsClock),

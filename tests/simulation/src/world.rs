@@ -15,7 +15,7 @@ use crate::machine::{Clock, Machine};
 use crate::pd::PdHost;
 use crate::random::Random;
 use crate::scheduler::{Scheduler, Shared};
-use crate::seed::is_idle;
+use crate::seed::keeps_history;
 use crate::store::StoreHost;
 use crate::tasks::Tasks;
 use crate::workload::ClientTask;
@@ -69,7 +69,7 @@ impl World {
             scheduler.clocks.insert(machine, clock);
         }
         let workers = scheduler.random.between(1, 3);
-        let gc_life = match is_idle(seed) {
+        let gc_life = match keeps_history(seed) {
             true => Duration::from_secs(600),
             false => GC_LIFE,
         };

@@ -158,7 +158,7 @@ impl Shared {
         let sent = self.router.send_all(&mut budget, others, make).await;
         let (mut locks, mut ended) = (Vec::new(), None);
         for (keys, answer) in sent.map_err(without_effect)? {
-            let response: CheckSecondaryLocksResponse = crate::raw::expect(&budget, answer)?;
+            let response: CheckSecondaryLocksResponse = crate::routing::expect(&budget, answer)?;
             if let Some(error) = response.error {
                 return Err(budget.refused(format!("cannot check the secondary locks: {error:?}")));
             }

@@ -35,6 +35,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::backuppb::{TaskFailure, TaskResponse};
 use yadkv_proto::codec;
 use yadkv_proto::errorpb;
+use yadkv_proto::feedpb::{PollRequest, PollResponse};
 use yadkv_proto::id::{ClusterId, RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
@@ -248,6 +249,10 @@ impl Dispatcher {
             self.registry.get(region),
             self.store,
             (responder.kind(), context),
+            context
+                .stale_read
+                .then(|| self.stale_ts(&request, responder.kind(), now.moment))
+                .flatten(),
         );
         let task = ReadTask {
             request,
@@ -261,6 +266,31 @@ impl Dispatcher {
                 task.responder.reject(error);
                 Next::Done
             }
+        }
+    }
+
+    /// Returns the timestamp that a replica must have closed to serve a stale read, if any suffices.
+    fn stale_ts(&self, request: &StoreRequest, kind: Kind, now: Moment) -> Option<u64> {
+        match kind {
+            Kind::KvGet | Kind::KvBatchGet | Kind::KvScan => txn_read::read_ts(request),
+            Kind::RawGet
+            | Kind::RawBatchGet
+            | Kind::RawScan
+            | Kind::RawBatchScan
+            | Kind::RawGetKeyTtl
+            | Kind::RawChecksum => self
+                .registry
+                .stamps()
+                .issued_within(self.config.stale_max, now),
+            _ => None,
+        }
+    }
+
+    /// Returns the reason why the feed must not serve a request, if any.
+    pub fn feed_refusal(&self, request: &PollRequest) -> Option<&'static str> {
+        match request.cluster_id == self.cluster.0 {
+            true => self.v1_owner.denies_reading(request.options?.kind()),
+            false => Some("this store belongs to another cluster: check the PD addresses"),
         }
     }
 
@@ -472,8 +502,18 @@ impl Dispatcher {
                     }),
                 })
             }
-            // No safe timestamp is tracked. 0 makes the client read from the leader.
-            _ => StoreResponse::GetStoreSafeTs(StoreSafeTsResponse { safe_ts: 0 }),
+            StoreRequest::GetStoreSafeTs(request) => {
+                let range = request.key_range.clone().unwrap_or_default();
+                let range = keys::stored_range(&range.start_key, &range.end_key);
+                StoreResponse::GetStoreSafeTs(StoreSafeTsResponse {
+                    safe_ts: self.registry.safe_ts(range),
+                })
+            }
+            // The server passes polls to the feed itself.
+            _ => StoreResponse::PollFeed(PollResponse {
+                refusal: "this store serves no watches".into(),
+                ..Default::default()
+            }),
         }
     }
 }

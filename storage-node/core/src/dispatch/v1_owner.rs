@@ -19,6 +19,7 @@ use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 use yadkv_proto::recoverypb::Metadata;
 use yadkv_proto::storagepb::{V1Owner, V1Record};
+use yadkv_proto::yadkvpb::DataKind;
 
 /// The owner as known to this store.
 #[derive(Debug)]
@@ -103,9 +104,25 @@ impl V1Ownership {
 
     /// Checks a request against the owner.
     pub fn access(&self, kind: Kind, request: &StoreRequest, context: &Context) -> Access {
-        let Some((wanted, writes)) = claim(kind, request, context) else {
-            return Access::Granted;
+        claim(kind, request, context).map_or(Access::Granted, |(wanted, writes)| {
+            self.access_as(wanted, writes)
+        })
+    }
+
+    /// Returns the reason why the cluster can have no data of this kind, if any.
+    pub fn denies_reading(&self, kind: DataKind) -> Option<&'static str> {
+        let wanted = match kind {
+            DataKind::RawV1Data => V1Owner::Raw,
+            DataKind::TxnV1Data => V1Owner::Transactions,
+            DataKind::RawV2Data | DataKind::TxnV2Data => return None,
         };
+        match self.access_as(wanted, false) {
+            Access::Denied(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    fn access_as(&self, wanted: V1Owner, writes: bool) -> Access {
         let owner = V1Owner::try_from(self.0.load(Ordering::Relaxed));
         match owner.unwrap_or(V1Owner::Nobody) {
             V1Owner::Nobody if writes => Access::Unknown(wanted),

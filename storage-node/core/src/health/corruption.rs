@@ -13,8 +13,8 @@
 //! is detected by the log engine.
 
 use crate::planted::{self, Planted};
-use crate::region::layout::META;
-use crate::region::records::{StoreError, load_regions};
+use crate::region::layout::{HISTORY, META};
+use crate::region::records::{StoreError, load_apply_state, load_regions};
 use crate::region::registry::RegionRegistry;
 use std::collections::BTreeSet;
 use yadkv_engine::{CorruptFile, Engine, Error};
@@ -42,13 +42,27 @@ pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
             reason: format!("the file holds store metadata. {BEFORE_ERASING_A_STORE}"),
         }));
     }
-    let here = load_regions(kv)?;
-    let here = here
+    let mut regions = BTreeSet::new();
+    for record in load_regions(kv)?
         .iter()
-        .filter(|record| record.state() != PeerState::Tombstone);
-    let touched = here.filter(|record| files.iter().any(|file| overlaps(file, record)));
-    let id = |record: &RegionRecord| RegionId(record.region.as_ref().map_or(0, |region| region.id));
-    let regions = touched.map(id).collect();
+        .filter(|record| record.state() != PeerState::Tombstone)
+    {
+        let id = RegionId(record.region.as_ref().map_or(0, |region| region.id));
+        let records = match record.arriving {
+            Some(applied) => applied.recording,
+            None => load_apply_state(kv, id)?.is_some_and(|state| state.history.recording),
+        };
+        // The history is sorted by time, so a file may have rows of any region that records.
+        if files.iter().any(|file| {
+            if file.family == HISTORY {
+                records
+            } else {
+                overlaps(file, record)
+            }
+        }) {
+            regions.insert(id);
+        }
+    }
     Ok(Corruption { files, regions })
 }
 
@@ -86,9 +100,14 @@ pub fn discard_files(
     Ok(stay)
 }
 
-/// Returns the key ranges of all corrupt files.
+/// Returns the key ranges of all corrupt data files.
 pub(crate) fn ranges(kv: &dyn Engine) -> Result<RangeSet, StoreError> {
-    Ok(kv.corrupt_files()?.iter().map(range_of).collect())
+    Ok(kv
+        .corrupt_files()?
+        .iter()
+        .filter(|file| file.family != HISTORY)
+        .map(range_of)
+        .collect())
 }
 
 fn range_of(file: &CorruptFile) -> KeyRange {

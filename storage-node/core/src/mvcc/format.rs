@@ -181,6 +181,15 @@ pub fn decode_lock(stored: Bytes) -> Result<LockRecord, RecordError> {
     }
 }
 
+/// Returns the commit timestamp of an encoded version.
+pub fn commit_ts(version: &[u8]) -> Option<u64> {
+    version
+        .get(1..)?
+        .first_chunk()
+        .copied()
+        .map(u64::from_be_bytes)
+}
+
 /// Returns whether an encoded version is a deletion.
 pub fn is_deletion(version: &[u8]) -> bool {
     version

@@ -4,6 +4,8 @@
 //! has at most 8 KiB, excluding the keyspace prefix. A range bound may have any length; an empty
 //! one is unbounded.
 
+use std::sync::LazyLock;
+
 use crate::config::KEY_BYTES_MAX;
 use crate::request::read_result::Invalid;
 use bytes::Bytes;
@@ -31,7 +33,8 @@ pub fn is_v1(context: Option<&Context>) -> bool {
 
 /// Returns whether a stored key lies in a transactional API V2 keyspace.
 pub fn is_in_keyspace(stored: &[u8]) -> bool {
-    codec::keyspaces(V2_MODE).contains(stored)
+    static KEYSPACES: LazyLock<KeyRange> = LazyLock::new(|| codec::keyspaces(V2_MODE));
+    KEYSPACES.contains(stored)
 }
 
 /// The stored form of a key.

@@ -6,6 +6,7 @@
 
 use super::apply::queue::ApplyTask;
 use super::apply::{Progress, SplitPeer};
+use super::closing::ClosingRound;
 use super::consistency_check::DigestTask;
 use super::consistency_check::compare::DigestReply;
 use super::consistency_check::report::Report;
@@ -228,8 +229,8 @@ pub enum Input {
     /// Validated settings for [`Config::update_online`].
     Configure(Box<Config>),
     Inspect(Inspection),
-    /// Wake a region, so that it acquires a lease.
-    Wake(RegionId),
+    /// Start a closing round.
+    Close(ClosingRound),
     /// The Raft logs are large: compact them as far as possible.
     CompactLogs,
     /// PD has a new leader: report every region that this store leads.

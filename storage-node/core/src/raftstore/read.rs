@@ -11,6 +11,9 @@
 //! data. If step 3 fails, the result is discarded and the read goes to the worker, which emits a
 //! [`ConfirmedRead`] once the read index is applied.
 //!
+//! A stale read takes the same steps on any replica, but relies on the closed timestamp instead of a
+//! lease.
+//!
 //! A fenced region serves only confirmed reads, so that a lagging replica never reports a fence that
 //! has been lifted. Exports always use ReadIndex.
 
@@ -38,7 +41,8 @@ use yadkv_proto::time::Moment;
 #[derive(Debug)]
 pub struct LeaseRead {
     view: Arc<RegionView>,
-    delegate: Arc<ReadDelegate>,
+    /// `None` for a stale read.
+    delegate: Option<Arc<ReadDelegate>>,
     clock_ms: u64,
     fence: Fence,
 }
@@ -52,11 +56,27 @@ impl LeaseRead {
         Some(Self {
             fence: view.fence(),
             view,
-            delegate,
+            delegate: Some(delegate),
             clock_ms,
         })
     }
     // ANCHOR_END: begin
+
+    /// Step 1 of a stale read. Returns `None` unless the replica has closed `ts`.
+    pub fn begin_stale(view: Arc<RegionView>, ts: u64) -> Option<Self> {
+        let is_closed = ts <= view.closed_ts().get() || planted::is(Planted::StaleReadUnchecked);
+        let (clock_ms, fence) = (view.clock_ms(), view.fence());
+        (is_closed && !fence.is_raised()).then_some(Self {
+            view,
+            delegate: None,
+            clock_ms,
+            fence,
+        })
+    }
+
+    pub fn is_stale(&self) -> bool {
+        self.delegate.is_none()
+    }
 
     /// Step 2, from the cache alone. Returns `None` on a miss.
     pub fn evaluate_cached(
@@ -109,12 +129,16 @@ impl LeaseRead {
     // ANCHOR: confirm
     /// Step 3; `now` must have been read after step 2.
     pub fn confirm(&self, now: Moment) -> bool {
-        let same = self
-            .view
-            .delegate()
-            .is_some_and(|delegate| Arc::ptr_eq(&delegate, &self.delegate));
-        let is_open = !self.view.is_closed() && self.view.fence() == self.fence;
-        same && self.delegate.covers(now) && is_open
+        let is_valid = match &self.delegate {
+            Some(own) => {
+                self.view
+                    .delegate()
+                    .is_some_and(|current| Arc::ptr_eq(&current, own))
+                    && own.covers(now)
+            }
+            None => self.view.successors().is_none(),
+        };
+        is_valid && !self.view.is_closed() && self.view.fence() == self.fence
     }
     // ANCHOR_END: confirm
 }
@@ -277,19 +301,28 @@ pub enum ReadPolicy {
     ReadIndex,
 }
 
-/// Chooses between a lease read and ReadIndex, or returns a region error.
+/// Chooses between a lease read and ReadIndex, or returns a region error. A stale read needs
+/// neither if the replica has closed `stale_ts`.
 pub fn policy(
     view: Option<Arc<RegionView>>,
     store: StoreId,
     (kind, context): (Kind, &Context),
+    stale_ts: Option<u64>,
 ) -> Result<ReadPolicy, yadkv_proto::errorpb::Error> {
     check_store(store, context)?;
     let view = view.ok_or_else(|| region_error::region_not_found(context.region_id))?;
     if context.stale_read {
-        return Err(region_error::data_is_not_ready(
-            context.region_id,
-            view.peer().id,
-        ));
+        view.check(store, context)?;
+        if let Some(read) = stale_ts.and_then(|ts| LeaseRead::begin_stale(view.clone(), ts)) {
+            return Ok(ReadPolicy::Lease(read));
+        }
+        if !view.is_leader() {
+            return Err(region_error::data_is_not_ready(
+                context.region_id,
+                view.peer().id,
+                view.closed_ts().get(),
+            ));
+        }
     }
     if context.replica_read || kind == Kind::Export || view.check(store, context).is_err() {
         // The worker checks leadership before the epoch, as clients expect.

@@ -145,6 +145,7 @@ pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
         | Operation::TruncateLog(_)
         | Operation::DestroyRange(_)
         | Operation::Fence(_)
+        | Operation::Track(_)
         | Operation::Check(_) => {}
     }
     let keys = mutations.iter().map(|mutation| &mutation.key);
@@ -181,6 +182,7 @@ pub fn bytes(operation: &Operation) -> usize {
         Operation::Split(split) => split.encoded_len(),
         Operation::TruncateLog(truncate) => truncate.encoded_len(),
         Operation::Check(check) => check.encoded_len(),
+        Operation::Track(track) => track.encoded_len(),
         Operation::ChangePeers(change) => change.encoded_len(),
         Operation::PrepareMerge(merge) => merge.encoded_len(),
         Operation::CommitMerge(merge) => merge.encoded_len(),

@@ -8,6 +8,7 @@
 use crate::planted::{self, Planted};
 use crate::raftstore::apply::offline::{Limit, Replay};
 use crate::raftstore::snapshot::install::{Engines, delete_data};
+use crate::region::history;
 use crate::region::layout::{self, FORMAT, META};
 use crate::region::records::{self, StoreError, write_recovery_record};
 use prost::Message;
@@ -109,6 +110,8 @@ fn replace_replicas(
             format: FORMAT,
             index: FIRST_INDEX.0,
             term: FIRST_TERM.0,
+            history_from: history::REBUILT,
+            recording: false,
             ..survivor.and_then(|(_, state)| *state).unwrap_or_default()
         };
         batch.put(

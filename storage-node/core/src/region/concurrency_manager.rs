@@ -104,7 +104,18 @@ impl ConcurrencyManager {
 
     /// Raises `max_ts` and returns whether no in-memory lock can commit at or below `ts`.
     pub fn is_clear(&self, ts: u64) -> bool {
-        !self.update_max_ts(ts) || self.table().values().all(|lock| lock.min_commit_ts > ts)
+        self.clear_up_to(ts) == ts
+    }
+
+    /// Raises `max_ts`, and returns the highest timestamp up to `ts` that [is clear](Self::is_clear).
+    pub fn clear_up_to(&self, ts: u64) -> u64 {
+        match self.update_max_ts(ts) {
+            true => self
+                .table()
+                .values()
+                .fold(ts, |ts, lock| ts.min(lock.min_commit_ts - 1)),
+            false => ts,
+        }
     }
 
     // ANCHOR: enter

@@ -62,12 +62,7 @@ fn bit(kind: DataKind) -> u32 {
 
 /// Returns the kind of data that a request addresses.
 pub fn data_kind(txn: bool, context: &Context) -> DataKind {
-    match (txn, context.api_version() == ApiVersion::V2) {
-        (false, false) => DataKind::RawV1Data,
-        (false, true) => DataKind::RawV2Data,
-        (true, false) => DataKind::TxnV1Data,
-        (true, true) => DataKind::TxnV2Data,
-    }
+    DataKind::of(txn, context.api_version() == ApiVersion::V2)
 }
 
 /// Returns the kind of data that a client's read or lock request needs unfenced.

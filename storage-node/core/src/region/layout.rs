@@ -10,6 +10,8 @@
 //! | `meta` | `02`, region id, `02` | `AppliedRecord` |
 //! | `meta` | `03` | `V1Record` |
 //! | `meta` | `04` | `RecoveryRecord` |
+//! | `meta` | `05` | `HistoryRecord` |
+//! | `history` | see [`super::history::rows`] | |
 //!
 //! A raw value is one flag byte, then (if the flag is 1) the expiry in Unix milliseconds as 8
 //! big-endian bytes, then the value.
@@ -18,12 +20,14 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use yadkv_engine::{Engine, Family, Value};
+use yadkv_engine::{Engine, Family, Snapshot, Value};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::recoverypb::RecoveryRecord;
-use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord, StoreRecord, V1Record};
-use yadkv_proto::yadkvpb::{Space, TransactFamily};
+use yadkv_proto::storagepb::{
+    AppliedRecord, HistoryRecord, PeerState, RegionRecord, StoreRecord, V1Record,
+};
+use yadkv_proto::yadkvpb::{DataKind, Space, TransactFamily};
 
 /// Raw V1 data.
 pub const RAW: Family = Family(0);
@@ -37,8 +41,10 @@ pub const LOCK: Family = Family(3);
 pub const WRITE: Family = Family(4);
 /// Store and region metadata.
 pub const META: Family = Family(5);
+/// The recent changes of watched raw keys.
+pub const HISTORY: Family = Family(6);
 /// Column family names, indexed by number.
-pub const FAMILIES: [&str; 6] = ["raw", "raw2", "default", "lock", "write", "meta"];
+pub const FAMILIES: [&str; 7] = ["raw", "raw2", "default", "lock", "write", "meta", "history"];
 
 /// The column families that hold region data.
 pub const DATA: [Family; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
@@ -57,6 +63,8 @@ pub const STORE_KEY: &[u8] = &[1];
 pub const V1_KEY: &[u8] = &[3];
 /// Key of the [`RecoveryRecord`].
 pub const RECOVERY_KEY: &[u8] = &[4];
+/// Key of the [`HistoryRecord`].
+pub const HISTORY_KEY: &[u8] = &[5];
 const REGION_PREFIX: u8 = 2;
 const REGION_RECORD: u8 = 1;
 const APPLIED_RECORD: u8 = 2;
@@ -86,6 +94,11 @@ pub fn family(space: Space) -> Family {
         Space::RawV1 => RAW,
         Space::RawV2 => RAW2,
     }
+}
+
+/// Returns the kind of data in one of the [`RAW_FAMILIES`].
+pub fn raw_kind(family: Family) -> DataKind {
+    DataKind::of(false, family == RAW2)
 }
 
 /// Returns the column family that a log entry names.
@@ -233,7 +246,8 @@ record!(
     RegionRecord,
     AppliedRecord,
     V1Record,
-    RecoveryRecord
+    RecoveryRecord,
+    HistoryRecord
 );
 
 /// Reads a record of the `meta` family; `None` if it is absent.
@@ -243,6 +257,12 @@ pub fn load<T: Record>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, Loa
         .map(|bytes| parse(key, bytes))
         .transpose()
         .map_err(LoadError::from)
+}
+
+/// Reads a record from an engine snapshot.
+pub fn load_at<T: Record>(snapshot: &dyn Snapshot, key: &[u8]) -> Result<Option<T>, LoadError> {
+    let found = snapshot.get(META, key)?;
+    Ok(found.map(|bytes| parse(key, bytes)).transpose()?)
 }
 
 /// Reads a record as it would be after a crash now.

@@ -4,6 +4,7 @@
 //! location.
 
 use super::fence::Fence;
+use super::history::HistoryState;
 use super::layout::{self, FORMAT, LoadError, META, REGION_KEYS};
 use bytes::Bytes;
 use prost::Message;
@@ -53,6 +54,7 @@ pub struct ApplyState {
     /// The number of rows that GC will delete, now or at a later safe point.
     pub garbage: u64,
     pub fence: Fence,
+    pub history: HistoryState,
 }
 
 impl ApplyState {
@@ -68,6 +70,10 @@ impl ApplyState {
             garbage: self.garbage,
             fence_token: self.fence.token,
             fenced_kinds: self.fence.kinds,
+            last_stamp: self.history.last_stamp,
+            changed_ts: self.history.changed_ts,
+            history_from: self.history.from,
+            recording: self.history.recording,
         }
         .encode_to_vec()
         .into()
@@ -136,6 +142,7 @@ pub fn load_apply_state(
             token: record.fence_token,
             kinds: record.fenced_kinds,
         },
+        history: HistoryState::of(&record),
     }))
 }
 

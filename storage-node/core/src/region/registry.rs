@@ -1,17 +1,28 @@
 //! The store-wide map from region id to [`RegionView`]. Workers publish views, and any thread reads
 //! them without locking.
 
+use super::changes::ChangeQueue;
 use super::contended::ContendedRegions;
+use super::demand::Demand;
+use super::stamp_clock::StampClock;
 use super::store_liveness::StoreLiveness;
 use super::view::RegionView;
 use arc_swap::ArcSwap;
 use imbl::GenericHashMap;
 use imbl::shared_ptr::DefaultSharedPtr;
 use rustc_hash::FxBuildHasher;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 use yadkv_proto::id::RegionId;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::time::ts_delta;
 
-/// The views of all replicas on a store, and the liveness of the other stores.
+/// The limits of the cache of [`RegionRegistry::safe_ts`].
+const SAFE_TS_RANGES: usize = 256;
+const SAFE_TS_KEY_BYTES: usize = 64;
+const SAFE_TS_LIFETIME: Duration = Duration::from_millis(500);
+
+/// The views of all replicas on a store, and the store-wide state that they share.
 #[derive(Debug, Default)]
 pub struct RegionRegistry {
     /// A hash map, because a tree search among hundreds of ids would miss the CPU cache on most
@@ -19,6 +30,11 @@ pub struct RegionRegistry {
     views: ArcSwap<GenericHashMap<RegionId, Arc<RegionView>, FxBuildHasher, DefaultSharedPtr>>,
     liveness: Arc<StoreLiveness>,
     contended: Arc<ContendedRegions>,
+    stamps: Arc<StampClock>,
+    changes: Arc<ChangeQueue>,
+    demand: Demand,
+    /// Recent results of [`Self::safe_ts`], and the floor at which they expire.
+    safe_ts: Mutex<(Vec<(KeyRange, u64)>, u64)>,
     /// The regions that still count on a peer which a recovery has retired here.
     retired: ArcSwap<imbl::OrdSet<RegionId>>,
 }
@@ -34,6 +50,18 @@ impl RegionRegistry {
 
     pub fn liveness(&self) -> &Arc<StoreLiveness> {
         &self.liveness
+    }
+
+    pub fn stamps(&self) -> &Arc<StampClock> {
+        &self.stamps
+    }
+
+    pub fn changes(&self) -> &Arc<ChangeQueue> {
+        &self.changes
+    }
+
+    pub fn demand(&self) -> &Demand {
+        &self.demand
     }
 
     pub fn contended_set(&self) -> &Arc<ContendedRegions> {
@@ -67,6 +95,44 @@ impl RegionRegistry {
         let mut views: Vec<_> = self.views.load().values().cloned().collect();
         views.sort_by_cached_key(|view| view.id());
         views
+    }
+
+    /// Returns the current views that overlap a range. This visits all views.
+    pub fn overlapping(&self, range: &KeyRange) -> Vec<Arc<RegionView>> {
+        let views = self.views.load();
+        views
+            .values()
+            .filter(|view| view.range().overlaps(range) && view.is_current())
+            .cloned()
+            .collect()
+    }
+
+    /// Returns the lowest closed timestamp in a range, among the replicas that have had their first round.
+    pub fn lowest_closed_ts(&self, range: &KeyRange) -> Option<u64> {
+        self.overlapping(range)
+            .iter()
+            .map(|view| view.closed_ts().get())
+            .filter(|ts| *ts != 0)
+            .min()
+    }
+
+    /// Returns a recent [`Self::lowest_closed_ts`], or 0. Every client-go instance polls this for its keyspace.
+    pub fn safe_ts(&self, range: KeyRange) -> u64 {
+        let floor = self.stamps.floor();
+        let (cached, expiry) = &mut *self.safe_ts.lock().unwrap_or_else(PoisonError::into_inner);
+        if *expiry <= floor {
+            (*cached, *expiry) = (Vec::new(), floor.saturating_add(ts_delta(SAFE_TS_LIFETIME)));
+        }
+        if let Some((_, ts)) = cached.iter().find(|(known, _)| *known == range) {
+            return *ts;
+        }
+        let ts = self.lowest_closed_ts(&range).unwrap_or(0);
+        if cached.len() < SAFE_TS_RANGES
+            && range.start.len().max(range.end.len()) <= SAFE_TS_KEY_BYTES
+        {
+            cached.push((range, ts));
+        }
+        ts
     }
 
     /// Returns the replicas that have stopped applying entries.

@@ -4,6 +4,7 @@
 //! changes, it first retires the old view, which fails all reads still in progress on it. Mutable
 //! state, such as the leader and the region clock, is shared between the views of a replica.
 
+use super::closed_ts::ClosedTs;
 use super::concurrency_manager::ConcurrencyManager;
 use super::contended::ContendedRegions;
 use super::delegate::ReadDelegate;
@@ -19,7 +20,6 @@ use crate::request::responder::WriteGuard;
 use arc_swap::ArcSwapOption;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 use yadkv_proto::errorpb;
 use yadkv_proto::id::{RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
@@ -56,6 +56,8 @@ impl Drop for RangeDeletionGuard {
 #[derive(Debug, Default)]
 struct SharedState {
     leader: AtomicU64,
+    /// The peer's Raft term.
+    term: AtomicU64,
     /// The term in which this peer is the leader, or 0.
     leader_term: AtomicU64,
     /// The same term once an entry of it is applied, or 0.
@@ -74,8 +76,6 @@ struct SharedState {
     halted: AtomicBool,
     /// The last time at which PD confirmed the local epoch version, or 0.
     confirmed_at: AtomicU64,
-    /// The time of the last GC lock scan.
-    lock_scan_at: AtomicU64,
     /// The time since which PD has reported the region gone and no leader has been heard from,
     /// or 0.
     gone_since: AtomicU64,
@@ -95,6 +95,7 @@ struct RangeState {
     resolver_queue: ResolverQueue,
     expirations: Mutex<Expirations>,
     export_snapshots: ExportSnapshots,
+    closed_ts: ClosedTs,
     /// The regions that have replaced this range.
     successors: OnceLock<Vec<Region>>,
 }
@@ -297,9 +298,24 @@ impl RegionView {
         self.shared.leader_term.load(Ordering::SeqCst) == term.0
     }
 
+    /// Returns whether this peer believes that it is the leader.
+    pub fn is_leader(&self) -> bool {
+        self.shared.leader_term.load(Ordering::SeqCst) != 0
+    }
+
+    /// Returns a Raft term above which this peer has not voted.
+    pub fn term(&self) -> Term {
+        Term(self.shared.term.load(Ordering::SeqCst))
+    }
+
+    /// Publishes the Raft term. Call this before building any message of that term.
+    pub fn set_term(&self, term: Term) {
+        self.shared.term.store(term.0, Ordering::SeqCst);
+    }
+
     /// Returns whether this peer is the leader and the region has other peers.
     pub fn can_transfer_leader(&self) -> bool {
-        self.shared.leader_term.load(Ordering::SeqCst) != 0 && self.region.peers.len() > 1
+        self.is_leader() && self.region.peers.len() > 1
     }
 
     /// Records the term in which this peer leads, or 0. Call this before submitting another
@@ -356,18 +372,8 @@ impl RegionView {
         &self.shared.read_load
     }
 
-    /// Records the time of a GC lock scan.
-    pub fn record_lock_scan(&self, now: Moment) {
-        self.shared.lock_scan_at.store(now.0, Ordering::Relaxed);
-    }
-
-    /// Returns whether this is a leader without a lease whose last GC lock scan is at least
-    /// `max_age` old.
-    pub fn needs_wake_for_gc(&self, now: Moment, max_age: Duration) -> bool {
-        let leads = self.shared.leader_term.load(Ordering::SeqCst) != 0;
-        let lacks_lease = self.delegate().is_none_or(|delegate| !delegate.covers(now));
-        let seen = Moment(self.shared.lock_scan_at.load(Ordering::Relaxed));
-        leads && lacks_lease && now.since(seen) >= max_age
+    pub fn closed_ts(&self) -> &ClosedTs {
+        &self.range_state.closed_ts
     }
 
     pub fn resolver_queue(&self) -> &ResolverQueue {
@@ -460,6 +466,11 @@ impl RegionView {
     /// Returns whether [`Self::close`] was called. Check it after reading the engine.
     pub fn is_closed(&self) -> bool {
         self.shared.closed.load(Ordering::SeqCst)
+    }
+
+    /// Returns whether the view is neither closed nor retired.
+    pub fn is_current(&self) -> bool {
+        !self.is_closed() && self.successors().is_none()
     }
 
     /// Marks a closed replica as a released merge source. Only the first call has an effect.

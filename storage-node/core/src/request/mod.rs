@@ -25,6 +25,7 @@ pub fn describe(request: &StoreRequest) -> Option<(Kind, &Context)> {
                 StoreRequest::UnsafeDestroyRange(_)
                 | StoreRequest::RunTask(_)
                 | StoreRequest::Recover(_)
+                | StoreRequest::PollFeed(_)
                 | StoreRequest::GetStoreSafeTs(_)
                 | StoreRequest::GetHealthFeedback(_) => return None,
             }

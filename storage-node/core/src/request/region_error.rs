@@ -235,14 +235,14 @@ pub fn read_index_not_ready(region: RegionId) -> Error {
     }
 }
 
-/// Stale reads are not supported. The client falls back to the leader.
-pub fn data_is_not_ready(region: u64, peer: u64) -> Error {
+/// A follower has not closed the timestamp of a stale read. The client falls back to the leader.
+pub fn data_is_not_ready(region: u64, peer: u64, safe_ts: u64) -> Error {
     Error {
-        message: format!("region {region}: stale reads are not supported; read from the leader"),
+        message: format!("region {region}: this replica is too far behind; read from the leader"),
         data_is_not_ready: Some(DataIsNotReady {
             region_id: region,
             peer_id: peer,
-            safe_ts: 0,
+            safe_ts,
         }),
         ..Default::default()
     }

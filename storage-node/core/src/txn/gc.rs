@@ -10,11 +10,8 @@
 //! All regions must be resolved first because a lock's primary may be in another region, and its
 //! commit record is needed until the transaction's last lock is gone.
 //!
-//! A resolved region stays resolved, because later commits get a higher timestamp. A 2PC client
-//! fetches `commit_ts` after its prewrite, and the scan raises `max_ts` for 1PC and async commit.
-//!
-//! A hibernating leader has no lease and cannot report. Some are therefore woken before each scan
-//! ([`regions_to_wake`]), each [`SCANS_PER_LIFE_TIME`] times per GC life time.
+//! A region is resolved only up to its [closed timestamp](crate::region::closed_ts), so it stays
+//! resolved, and a hibernating one need not wake.
 //!
 //! A scan passes at most [`LOCKS_MAX`] locks per region to the resolver. A region with
 //! [`SCANNED_LOCKS_MAX`] or more locks counts as unresolved.
@@ -22,7 +19,6 @@
 use crate::mvcc::format;
 use crate::mvcc::key_reader::corrupt;
 use crate::mvcc::unresolved::UnresolvedLock;
-use crate::raftstore::read::LeaseRead;
 use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::region::registry::RegionRegistry;
 use crate::region::view::RegionView;
@@ -30,11 +26,8 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 use yadkv_engine::{Direction, Engine, Error};
-use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
-use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{ResolvedRange, SweepRequest, SweepResponse};
 
 const LOCKS_MAX: usize = 64;
@@ -43,30 +36,6 @@ const SCANNED_LOCKS_MAX: usize = 100_000;
 /// larger value wastes I/O; a smaller one leaves more garbage for reads to skip.
 const BYTES_PER_ROW: u128 = 100 << 10;
 const LOGICAL_BITS: u32 = 18;
-
-/// Lock scans of a hibernating region per GC life time.
-const SCANS_PER_LIFE_TIME: u32 = 3;
-/// Lower bound on the number of regions that one scan may wake.
-const WOKEN_MIN: usize = 16;
-
-/// Returns the hibernating regions that need a lease for the next scan, due after `interval`. Only
-/// a share is returned, so that they do not all wake at once.
-pub fn regions_to_wake(
-    registry: &RegionRegistry,
-    now: Moment,
-    (life_time, interval): (Duration, Duration),
-) -> Vec<RegionId> {
-    let max_age = life_time / SCANS_PER_LIFE_TIME;
-    let mut views = registry.all();
-    let share = interval.as_secs_f64() / max_age.as_secs_f64().max(0.001);
-    let limit = WOKEN_MIN + (views.len() as f64 * share * 2.0) as usize;
-    views.retain(|view| view.needs_wake_for_gc(now, max_age));
-    views
-        .into_iter()
-        .take(limit)
-        .map(|view| view.id())
-        .collect()
-}
 
 /// The result of a region's lock scan.
 #[derive(Debug, PartialEq)]
@@ -77,24 +46,15 @@ pub struct Resolved {
     pub unresolved: Vec<UnresolvedLock>,
 }
 
-/// Computes a region's resolved timestamp, capped at `target`. Returns `None` without a lease, or
-/// while an in-memory lock is in the way.
-///
-/// The lease is checked after the scan, and also before it to avoid wasted work.
+/// Computes a region's resolved timestamp, capped at `target`. Returns `None` on a follower, and before
+/// the region's first closing round.
 pub fn resolved_ts(
-    view: &Arc<RegionView>,
+    view: &RegionView,
     engine: &dyn Engine,
     target: u64,
-    now: impl Fn() -> Moment,
 ) -> Result<Option<Resolved>, Error> {
-    let Some(lease) = LeaseRead::begin(view.clone()) else {
-        return Ok(None);
-    };
-    if !lease.confirm(now()) {
-        return Ok(None);
-    }
-    // Raise `max_ts` before reading the engine, so that later commits are above `target`.
-    if !view.concurrency_manager().is_clear(target) {
+    let target = target.min(view.closed_ts().get());
+    if target == 0 || !view.is_leader() {
         return Ok(None);
     }
     let (mut ts, mut unresolved, mut seen, mut scanned) = (target, Vec::new(), BTreeSet::new(), 0);
@@ -126,11 +86,9 @@ pub fn resolved_ts(
     if let Some(error) = failure {
         return Err(error);
     }
-    let now = now();
-    if !lease.confirm(now) {
+    if !view.is_current() {
         return Ok(None);
     }
-    view.record_lock_scan(now);
     let ts = match scanned >= SCANNED_LOCKS_MAX {
         true => 0,
         false => ts,
@@ -173,7 +131,7 @@ pub fn due_regions(
 ) -> Vec<Arc<RegionView>> {
     let is_due = |view: &Arc<RegionView>| {
         let (garbage, before) = (view.garbage(), view.safe_point());
-        if garbage == 0 || before >= safe_point || view.delegate().is_none() {
+        if garbage == 0 || before >= safe_point || !view.is_leader() {
             return false;
         }
         let waited_ms = (safe_point >> LOGICAL_BITS) - (before >> LOGICAL_BITS);

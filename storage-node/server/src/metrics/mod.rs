@@ -8,9 +8,11 @@ pub mod raft;
 pub mod regions;
 pub mod requests;
 pub mod transactions;
+pub mod watches;
 
 use std::sync::Arc;
 use yadkv_metrics::{Error, Meters};
+use yadkv_storage_core::raftstore::read::LeaseRead;
 
 pub const PREFIX: &str = "yadkv_store";
 
@@ -21,15 +23,25 @@ pub struct Metrics {
     pub raft: raft::RaftMetrics,
     pub apply: apply::ApplyMetrics,
     pub regions: regions::RegionMetrics,
+    pub watches: watches::WatchMetrics,
 }
 
 impl Metrics {
+    /// Counts a read that needed no other store.
+    pub fn count_local_read(&self, read: &LeaseRead) {
+        match read.is_stale() {
+            true => self.watches.stale_reads.inc(),
+            false => self.requests.lease_reads.inc(),
+        }
+    }
+
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         Ok(Self {
             requests: Arc::new(requests::RequestMetrics::new(meters)?),
             raft: raft::RaftMetrics::new(meters)?,
             apply: apply::ApplyMetrics::new(meters)?,
             regions: regions::RegionMetrics::new(meters)?,
+            watches: watches::WatchMetrics::new(meters)?,
         })
     }
 }

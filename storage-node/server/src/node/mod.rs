@@ -12,6 +12,7 @@ mod start;
 use crate::config::Config;
 use crate::data_dir::{DataDir, OpenError};
 use crate::disk::is_full;
+use crate::feed::FeedHandle;
 use crate::lifecycle::Lifecycle;
 use crate::lock_resolver;
 use crate::online_config::Settings;
@@ -186,6 +187,7 @@ struct Node {
     tls: Tls,
     router: Router,
     handler: RequestHandler,
+    feed: FeedHandle,
     meters: Meters,
     /// Keeps the sources of the scrape-time gauges alive.
     sources: Option<Arc<resources::Sources>>,
@@ -203,6 +205,7 @@ impl Node {
     /// Waits for the threads; the data directory is released afterwards.
     fn join(self) {
         self.router.wake_all();
+        self.feed.wake();
         self.data.rocks.cancel_range_compactions();
         for _ in 0..self.threads.len() {
             // Send at least one per read thread. They are still running, so a full queue drains.

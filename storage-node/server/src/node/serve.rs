@@ -8,6 +8,7 @@ use crate::corruption::CorruptionWatch;
 use crate::disk::DiskWatch;
 use crate::grpc::guarded::Guarded;
 use crate::grpc::messages::{LargeMessageGate, SMALL_BYTES};
+use crate::pd::closing::Rounds;
 use crate::pd::lookups::Lookups;
 use crate::pd::region_heartbeat::RegionHeartbeats;
 use crate::pd::register::RegisterError;
@@ -20,6 +21,7 @@ use crate::transport::raft::receive::RaftReceiver;
 use crate::transport::snapshot::receive::IncomingSnapshots;
 use crate::transport::snapshot::service::SnapshotService;
 use crate::transport::snapshot::slots::Slots;
+use crate::watch::WatchService;
 use crate::{clock, grpc, labels, lock_resolver, online_config, status};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -32,6 +34,7 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{NodeState, Store, StoreState};
 use yadkv_proto::release;
 use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
+use yadkv_proto::watchpb::watch_server::WatchServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
 use yadkv_tls::Protocol;
@@ -65,7 +68,7 @@ impl Node {
         }
     }
 
-    async fn service(&self, backups: Backups) -> Service {
+    async fn service(&self, config: &Config, backups: Backups) -> Service {
         let (health, health_service) = tonic_health::server::health_reporter();
         let serving = ServingStatus::Serving;
         health.set_service_status(SERVICE_NAME, serving).await;
@@ -76,8 +79,15 @@ impl Node {
             destroyer: Destroyer::new(self.handler.clone(), self.stores.clone(), self.tls.clone()),
             backups,
             recovery: self.recovery.clone(),
+            feed: self.feed.clone(),
             gate: LargeMessageGate::default(),
-            others: Routes::new(health_service).add_service(snapshots).prepare(),
+            others: Routes::new(health_service)
+                .add_service(snapshots)
+                .add_service(WatchServer::new(WatchService::new(
+                    config,
+                    self.failure.stop.clone(),
+                )))
+                .prepare(),
         }
     }
 
@@ -103,7 +113,7 @@ impl Node {
         let started = backup::start(config, self.settings.clone(), store_id, registry);
         let (_backup_threads, backups) =
             started.map_err(|error| NodeError::Serve(error.to_string()))?;
-        let service = self.service(backups).await;
+        let service = self.service(config, backups).await;
         let stop = self.failure.stop.clone();
         let connections = self.tls.incoming(listener, Protocol::Grpc).into_stream();
         let clients = self.raft_receiver().intercept(connections);
@@ -154,6 +164,8 @@ impl Node {
         status::StatusState {
             store: StoreId(self.record.store_id),
             meters: self.meters.clone(),
+            feed: self.feed.clone(),
+            kv: Arc::downgrade(&self.data.kv),
             router: self.router.clone(),
             snapshot_progress: self.snapshot_progress.clone(),
             lifecycle: self.lifecycle.clone(),
@@ -177,17 +189,31 @@ impl Node {
         }
     }
 
-    /// Runs deadlock reporting, GC and the lock resolver's polling.
+    /// Runs closing rounds, deadlock reporting, GC and the lock resolver's polling.
     pub(super) async fn run_txn_tasks(&self, lock_resolver: mpsc::Sender<UnresolvedLock>) {
         let (dispatcher, cluster) = (&self.handler.dispatcher, ClusterId(self.record.cluster_id));
         let settings = self.settings.watch();
-        futures::future::join3(
+        let (gc_sender, gc_state) = tokio::sync::watch::channel(Default::default());
+        let rounds = Rounds {
+            pd: &self.pd,
+            handler: &self.handler,
+            log: &self.data.log,
+            gc_state,
+        };
+        let rounds = async {
+            if let Err(error) = rounds.run().await {
+                self.failure.report("the timestamp floor", &error);
+            }
+        };
+        futures::future::join4(
+            rounds,
             deadlock::run(&self.pd, cluster, dispatcher.clone()),
             gc::run(
                 &self.pd,
                 cluster,
                 (&self.handler, settings),
                 lock_resolver.clone(),
+                gc_sender,
             ),
             lock_resolver::poll_queues(dispatcher.clone(), self.handler.kv.clone(), lock_resolver),
         )

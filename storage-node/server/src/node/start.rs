@@ -3,6 +3,7 @@
 use super::{Node, NodeError, PdChannels, metrics_error, spawn};
 use crate::config::Config;
 use crate::data_dir::DataDir;
+use crate::feed::{self, FeedThread, ScanThread};
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::pd::{Pd, StoreAddresses, lookups, region_heartbeat, splits};
@@ -35,9 +36,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use yadkv_metrics::Meters;
+use yadkv_metrics::gauge_value;
 use yadkv_proto::id::{ClusterId, StoreId};
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
+use yadkv_proto::time::ts_elapsed;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::disk_stall::StallDetector;
@@ -138,7 +142,9 @@ impl Node {
             ),
             stop: failure.stop.clone(),
         };
+        let (feed, feed_thread, scans) = feed::new(&handler.dispatcher, &data.kv, config);
         let mut node = Self {
+            feed,
             lifecycle: Lifecycle::new(handler.dispatcher.clone(), router.clone()),
             stores: Arc::new(StoreAddresses::new(pd.clone(), &record)),
             recovery: recovery.with_registry(handler.dispatcher.registry.clone()),
@@ -173,6 +179,7 @@ impl Node {
         node.start_background(size_tasks, flush_requests)?;
         node.start_digests(digest_tasks)?;
         node.start_reads(config, read_jobs)?;
+        node.start_feed(feed_thread, &scans)?;
         Ok(node)
     }
 
@@ -374,6 +381,34 @@ impl Node {
             stop: self.failure.stop.clone(),
         };
         self.threads.push(spawn("digests", move || thread.run())?);
+        Ok(())
+    }
+
+    fn start_feed(&mut self, thread: FeedThread, scans: &ScanThread) -> Result<(), NodeError> {
+        let (metrics, stop) = (
+            self.handler.metrics.watches.clone(),
+            self.failure.stop.clone(),
+        );
+        let (closed_lag, registry) = (
+            metrics.closed_lag.clone(),
+            Arc::downgrade(&self.handler.dispatcher.registry),
+        );
+        self.meters.on_scrape(move || {
+            let lag = registry.upgrade().and_then(|registry| {
+                Some(ts_elapsed(
+                    registry.lowest_closed_ts(&KeyRange::default())?,
+                    registry.stamps().stamp(clock::moment()),
+                ))
+            });
+            closed_lag.set(gauge_value(lag.unwrap_or_default().as_secs()));
+        });
+        self.threads
+            .push(spawn("feed", move || thread.run(&metrics, &stop))?);
+        for number in 0..feed::SCAN_THREADS {
+            let thread = scans.clone();
+            self.threads
+                .push(spawn(&format!("feed-scan-{number}"), move || thread.run())?);
+        }
         Ok(())
     }
 

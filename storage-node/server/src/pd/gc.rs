@@ -5,7 +5,6 @@
 //! is collected.
 
 use super::Pd;
-use crate::clock;
 use crate::config::Config;
 use crate::service::RequestHandler;
 use std::time::{Duration, Instant};
@@ -18,14 +17,12 @@ use yadkv_proto::yadkvpb::{
     ReportResolvedRequest, ReportResolvedResponse, ResolvedRange, SweepResponse,
 };
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::region::history;
 use yadkv_storage_core::txn::gc;
 
 /// Maximum ranges per report message.
 const RANGES_MAX: usize = 4096;
 const RETRY: Duration = Duration::from_secs(1);
-/// The time for a woken region to regain its lease by a heartbeat round.
-const WAKE_TIME: Duration = Duration::from_millis(500);
 /// The target duration of a GC pass. A longer one leaves garbage for scans to skip; a shorter one
 /// adds client latency.
 const PASS_DURATION: Duration = Duration::from_secs(260);
@@ -35,15 +32,17 @@ const RATE_MIN: u64 = 2000;
 /// The number of deletions in a region whose tombstones would slow scans.
 const FLUSH_AFTER_ROWS: u64 = 10_000;
 
-/// Runs until it is dropped. Abandoned locks go to `lock_resolver`.
+/// Runs until it is dropped. Abandoned locks go to `lock_resolver`, and PD's responses to `gc_state`.
 pub async fn run(
     pd: &Pd,
     cluster: ClusterId,
     (handler, settings): (&RequestHandler, watch::Receiver<Config>),
     lock_resolver: Sender<UnresolvedLock>,
+    gc_state: watch::Sender<ReportResolvedResponse>,
 ) {
-    let (gc_state, updates) = watch::channel(ReportResolvedResponse::default());
-    futures::future::join(
+    let updates = gc_state.subscribe();
+    futures::future::join3(
+        truncate_history(handler, updates.clone()),
         report(pd, cluster, (handler, settings), (lock_resolver, gc_state)),
         collect_garbage(handler, updates),
     )
@@ -60,14 +59,10 @@ async fn report(
     ),
 ) {
     let mut target = 0;
-    let mut pace = (Duration::ZERO, Duration::ZERO);
     loop {
         let ranges = match target {
             0 => Vec::new(),
-            target => {
-                wake_some(handler, pace).await;
-                scan_locks(handler, target, &lock_resolver).await
-            }
+            target => scan_locks(handler, target, &lock_resolver).await,
         };
         let garbage = gc::garbage_rows(&handler.dispatcher.registry);
         let (split_bytes, split_keys) = {
@@ -99,7 +94,6 @@ async fn report(
             Ok(response) => {
                 target = response.target;
                 let interval = Duration::from_millis(response.again_ms);
-                pace = (Duration::from_millis(response.life_ms), interval);
                 let _ = gc_state.send(response);
                 interval
             }
@@ -115,16 +109,19 @@ async fn report(
     }
 }
 
-/// Wakes some hibernating regions, because the lock scan needs a lease.
-async fn wake_some(handler: &RequestHandler, pace: (Duration, Duration)) {
-    let regions = gc::regions_to_wake(&handler.dispatcher.registry, clock::moment(), pace);
-    if regions.is_empty() {
-        return;
+/// Deletes the recorded changes of raw keys as the safe point passes them.
+async fn truncate_history(
+    handler: &RequestHandler,
+    mut updates: watch::Receiver<ReportResolvedResponse>,
+) {
+    while updates.changed().await.is_ok() {
+        let (kv, safe_point) = (handler.kv.clone(), updates.borrow_and_update().safe_point);
+        if let Ok(Err(error)) =
+            tokio::task::spawn_blocking(move || history::rows::truncate(&*kv, safe_point)).await
+        {
+            tracing::warn!(%error, "cannot delete old history");
+        }
     }
-    for region in regions {
-        handler.router.offer_to(region, Input::Wake(region));
-    }
-    sleep(WAKE_TIME).await;
 }
 
 /// Scans the locks of the led regions and returns their resolved timestamps.
@@ -137,7 +134,7 @@ async fn scan_locks(
     let scan = tokio::task::spawn_blocking(move || {
         let mut found = Vec::new();
         for view in views {
-            match gc::resolved_ts(&view, &*kv, target, clock::moment) {
+            match gc::resolved_ts(&view, &*kv, target) {
                 Ok(resolved) => found.extend(resolved),
                 Err(error) => tracing::warn!(%error, "GC lock scan failed"),
             }

@@ -3,13 +3,12 @@
 //! The results are cached, so few requests come here. They fail with `ServerIsBusy` if PD is
 //! unavailable.
 
-use super::{Pd, checked};
+use super::Pd;
 use crate::clock;
 use crate::service::RequestHandler;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 use yadkv_proto::id::ClusterId;
-use yadkv_proto::pdpb::{GetMinTsRequest, GetMinTsResponse};
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response};
@@ -18,8 +17,6 @@ use yadkv_storage_core::request::region_error;
 
 /// Maximum waiting requests.
 pub const QUEUE: usize = 1024;
-/// Width of the logical part of a timestamp.
-const LOGICAL_BITS: u32 = 18;
 
 /// The task that performs the lookups and resubmits their requests.
 pub struct Lookups<'a> {
@@ -126,20 +123,10 @@ impl Lookups<'_> {
     }
 
     async fn fresh_timestamp(&self) -> Result<u64, LookupError> {
-        let request = GetMinTsRequest {
-            header: self.pd.header(self.cluster, self.handler.dispatcher.store),
-        };
-        let asked = clock::moment();
-        let response = self.pd.call(|mut pd| {
-            let request = request.clone();
-            async move { pd.get_min_ts(request).await }
-        });
-        let response: GetMinTsResponse = response.await.map_err(unavailable)?;
-        let response = checked(response.header.clone().as_ref(), response).map_err(unavailable)?;
-        let now = response.timestamp.unwrap_or_default();
-        let now = (now.physical as u64) << LOGICAL_BITS | now.logical as u64;
-        self.handler.dispatcher.tso.update(now, asked);
-        Ok(now)
+        self.pd
+            .timestamp(&self.handler.dispatcher)
+            .await
+            .map_err(unavailable)
     }
 }
 

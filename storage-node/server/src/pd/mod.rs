@@ -4,6 +4,7 @@
 //! call tries the members in turn, each for up to [`CALL_TIMEOUT`]. PD followers forward it to
 //! their leader.
 
+pub mod closing;
 pub mod deadlock;
 pub mod gc;
 pub mod lookups;
@@ -13,6 +14,7 @@ pub mod register;
 pub mod splits;
 pub mod store_heartbeat;
 
+use crate::clock;
 use crate::transport::AddressResolver;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -28,12 +30,15 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{self, GetMembersResponse, GetStoreRequest, RequestHeader};
 use yadkv_proto::storagepb::StoreRecord;
+use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_tls::{Tls, host_and_port};
 
 /// Longest wait for one member.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The HTTP/2 ping interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Width of the logical part of a timestamp.
+const LOGICAL_BITS: u32 = 18;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A PD client that fails over between members.
@@ -194,6 +199,22 @@ impl Pd {
     /// Connects (lazily) to the member at `url`.
     pub fn member(&self, url: &str) -> Result<PdClient<Channel>, tonic::transport::Error> {
         member(url, &self.tls).map(PdClient::new)
+    }
+
+    /// Fetches a timestamp, and updates the dispatcher's estimate of PD's time.
+    pub async fn timestamp(&self, dispatcher: &Dispatcher) -> Result<u64, Status> {
+        let asked = clock::moment();
+        let response = self.call(|mut pd| async move {
+            pd.get_min_ts(pdpb::GetMinTsRequest {
+                header: self.header(dispatcher.cluster, dispatcher.store),
+            })
+            .await
+        });
+        let response = response.await?;
+        let now = checked(response.header.as_ref(), response.timestamp)?.unwrap_or_default();
+        let now = (now.physical as u64) << LOGICAL_BITS | now.logical as u64;
+        dispatcher.tso.update(now, asked);
+        Ok(now)
     }
 
     /// Fetches and updates the member list.

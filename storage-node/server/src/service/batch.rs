@@ -275,6 +275,7 @@ fn encode(response: StoreResponse) -> Option<ResponseCmd> {
         | StoreResponse::Ingest(_)
         | StoreResponse::RunTask(_)
         | StoreResponse::Recover(_)
+        | StoreResponse::PollFeed(_)
         | StoreResponse::MvccGetByKey(_)
         | StoreResponse::MvccGetByStartTs(_)
         | StoreResponse::UnsafeDestroyRange(_)

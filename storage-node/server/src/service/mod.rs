@@ -155,7 +155,7 @@ impl RequestHandler {
                 let cached = read.evaluate_cached(&*self.kv, &task.request);
                 match cached {
                     Some(response) if read.confirm(clock::moment()) => {
-                        self.metrics.requests.lease_reads.inc();
+                        self.metrics.count_local_read(&read);
                         task.responder.respond(response);
                     }
                     // After a cache miss or a failed lease check, the read pool retries and falls

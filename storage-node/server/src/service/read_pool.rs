@@ -93,7 +93,7 @@ impl ReadThread {
     fn lease(&self, read: LeaseRead, task: ReadTask) {
         let response = read.evaluate(&*self.kv, &task.responder, &task.request);
         if read.confirm(clock::moment()) {
-            self.metrics.requests.lease_reads.inc();
+            self.metrics.count_local_read(&read);
             return task.responder.respond(response);
         }
         if let Next::Send(region, input) = self.dispatcher.read_index(task, clock::moment()) {

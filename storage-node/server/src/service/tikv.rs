@@ -5,6 +5,7 @@ use super::destroy_range::Destroyer;
 use super::response_budget::tie;
 use super::{RequestHandler, batch, unsupported};
 use crate::backup::Backups;
+use crate::feed::FeedHandle;
 use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};
 use crate::recovery::Recovery;
@@ -13,6 +14,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::service::Routes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::feedpb;
 use yadkv_proto::{backuppb, kvrpcpb as kv, yadkvpb};
 
 const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
@@ -24,8 +26,9 @@ pub struct Service {
     pub destroyer: Destroyer,
     pub backups: Backups,
     pub recovery: Recovery,
+    pub feed: FeedHandle,
     pub gate: LargeMessageGate,
-    /// The health and snapshot services.
+    /// The health, snapshot and watch services.
     pub others: Routes,
 }
 
@@ -66,6 +69,9 @@ impl Service {
                 let done = self.backups.run_task(*request).await;
                 return Ok(encoded(StoreResponse::RunTask(done)).into());
             }
+            StoreRequest::PollFeed(request) => {
+                return Ok(encoded(Box::pin(self.feed.poll(request)).await?).into());
+            }
             request => (FromClientGo::of(&request), self.handler.execute(request)),
         };
         let (response, held) = pending.await?;
@@ -102,6 +108,9 @@ fn decode<T: Message + Default + Into<StoreRequest>>(
 /// Returns the request decoder of a supported unary call.
 fn decoder(path: &str) -> Option<Decode> {
     let Some(method) = path.strip_prefix("/tikvpb.Tikv/") else {
+        if path == "/feedpb.Feed/Poll" {
+            return Some(decode::<feedpb::PollRequest>);
+        }
         return Some(match path.strip_prefix("/yadkvpb.Operations/")? {
             "CheckRegion" => decode::<yadkvpb::CheckRegionRequest>,
             "Export" => decode::<yadkvpb::ExportRequest>,

@@ -7,12 +7,15 @@
 //! | `GET /ready` | `ok`, or 503 with the reason ([`crate::lifecycle`]) |
 //! | `GET /regions/ID` | the status of the local replica |
 //! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
+//! | `GET /watches` | the watches, and the key ranges that record their history |
 //! | `GET /config`, `PUT /config` | reads or changes the effective settings |
 
 mod live;
 mod regions;
 pub mod resources;
+mod watches;
 
+use crate::feed::FeedHandle;
 use crate::lifecycle::Lifecycle;
 use crate::online_config::Settings;
 use crate::router::Router as Workers;
@@ -22,6 +25,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use std::future::Future;
+use std::sync::Weak;
+use yadkv_engine::Engine;
 use yadkv_metrics::Meters;
 use yadkv_proto::id::StoreId;
 use yadkv_settings::cross_site::Guard;
@@ -35,6 +40,9 @@ use yadkv_tls::{Caller, Incoming};
 pub struct StatusState {
     pub store: StoreId,
     pub meters: Meters,
+    pub feed: FeedHandle,
+    /// Weak, so that an open connection cannot keep the data directory locked.
+    pub kv: Weak<dyn Engine>,
     pub router: Workers,
     pub snapshot_progress: SnapshotProgress,
     pub lifecycle: Lifecycle,
@@ -55,6 +63,7 @@ pub async fn serve(
     let app = Router::new()
         .route("/metrics", get(metrics))
         .route("/ready", get(ready))
+        .route("/watches", get(watches::list))
         .with_state(state.clone())
         .merge(live::routes(state.clone()))
         .merge(http::routes(state.settings.clone(), state.local_only))

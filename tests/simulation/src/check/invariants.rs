@@ -9,6 +9,7 @@
 //! - The region map of every PD member covers the key space without gaps or overlaps.
 
 use super::atomicity::AtomicityCheck;
+use super::changes::SharedModel;
 use super::replicas::placement_state;
 use crate::event_log::LoggedEvent;
 use crate::machine::Machine;
@@ -44,6 +45,8 @@ pub struct Invariants {
     /// The hash of PD's state at each applied index.
     states: BTreeMap<u64, u64>,
     pub atomicity: AtomicityCheck,
+    /// Present in runs with watches.
+    pub changes: Option<SharedModel>,
 }
 
 impl Invariants {

@@ -5,6 +5,8 @@
 //! | [`invariants`] | after every step | Leader and lease uniqueness, log matching, epochs and PD's state. |
 //! | [`durability`] | on every Raft message | Votes and acknowledgements are durable before they are sent. |
 //! | [`atomicity`] | on every applied batch | A transaction has one outcome on all of its keys. |
+//! | [`changes`] | on every applied batch | No change lands below a closed timestamp, and replicas agree on stamps. |
+//! | [`mirror`] | on every event | A watch delivers exactly the committed changes. |
 //! | [`replicas`] | on every report | Consistency checks pass, and region sizes are plausible. |
 //! | [`counters`] | on reads and at the end | Pessimistic increments are not lost. |
 //! | [`linearizable`] | at the end | The raw history of every key is linearizable. |
@@ -17,11 +19,13 @@
 //! convergence and hibernation need the whole cluster and are in [`crate::run`].
 
 pub mod atomicity;
+pub mod changes;
 pub mod counters;
 pub mod cycles;
 pub mod durability;
 pub mod invariants;
 pub mod linearizable;
+pub mod mirror;
 pub mod replicas;
 pub mod rules;
 pub mod snapshot_isolation;

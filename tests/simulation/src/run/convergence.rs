@@ -53,7 +53,10 @@ pub fn differences(world: &World) -> Vec<String> {
                 ));
                 continue;
             };
-            let content = (peer.applied(), content);
+            let mut applied = peer.applied();
+            // A Raft snapshot shortens the history of one replica.
+            applied.history.from = 0;
+            let content = (applied, content);
             found
                 .entry(peer.id().0)
                 .or_default()

@@ -126,7 +126,7 @@ fn check_restart(world: &mut World) -> Result<(), String> {
 
 /// Waits until every region's leader has hibernated once. The error lists the regions that have
 /// not.
-fn wait_for_hibernation(world: &mut World) -> Result<(), String> {
+pub(super) fn wait_for_hibernation(world: &mut World) -> Result<(), String> {
     let mut hibernated: BTreeSet<u64> = BTreeSet::new();
     let all = world.run_until(HIBERNATION_TIMEOUT, |world| {
         let regions = world.regions();

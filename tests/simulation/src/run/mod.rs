@@ -11,6 +11,7 @@
 
 pub mod convergence;
 pub mod hibernation;
+pub mod watches;
 
 use crate::check::linearizable::{self, Verdict};
 use crate::check::{cycles, snapshot_isolation, unique_insert};
@@ -22,7 +23,7 @@ use crate::history::Kind;
 use crate::machine::{EPOCH_MS, Machine};
 use crate::planted;
 use crate::random::Generators;
-use crate::seed::{PERIOD, TWO_PHASE, has_client_go, has_replica_reads, is_idle};
+use crate::seed::{PERIOD, TWO_PHASE, has_client_go, has_replica_reads, has_watches, is_idle};
 use crate::tasks::sleep;
 use crate::workload::{ClientTask, KEYS};
 use crate::world::World;
@@ -72,6 +73,8 @@ pub struct Report {
     pub copies: usize,
     /// Transactions that were committed.
     pub transactions: usize,
+    /// Changes that watches have delivered.
+    pub watched: usize,
     /// Timestamps issued.
     pub timestamps: u64,
     pub faults: u64,
@@ -118,6 +121,9 @@ impl fmt::Display for Report {
             self.compared,
             self.pd_snapshots,
         )?;
+        if self.watched > 0 {
+            write!(formatter, ", {} watched changes", self.watched)?;
+        }
         match self.trace {
             (_, 0) => Ok(()),
             (hash, _) => write!(formatter, ", trace {hash:016x}"),
@@ -182,6 +188,11 @@ impl FinishedRun {
             pd_snapshots: scheduler.pd_snapshots,
             copies: history.operations.iter().map(|one| one.copies.len()).sum(),
             transactions: history.bank.committed(),
+            watched: world
+                .invariants
+                .changes
+                .as_ref()
+                .map_or(0, |model| model.lock().delivered),
             timestamps: history.timestamps,
             faults: world.faults,
             undecided: self.undecided,
@@ -199,6 +210,7 @@ pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
 }
 
 fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
+    let model = has_watches(world.plan.seed).then(|| watches::prepare(world));
     start(world)?;
     for client in 0..CLIENTS {
         let (works, tso_client) = (world.client_task(client), world.client_task(client));
@@ -206,8 +218,12 @@ fn phases(world: &mut World, undecided: &mut usize) -> Result<(), String> {
         let mut other = world.client_task(client);
         other.reads_only = other.random.chance(300);
         if world.plan.clients.contains(&client) {
-            world.spawn(client, works.operations());
-            world.spawn(client, other.operations());
+            if let Some(model) = &model {
+                watches::spawn(world, client, model);
+            } else {
+                world.spawn(client, works.operations());
+                world.spawn(client, other.operations());
+            }
             world.spawn(client, tso_client.timestamps());
             if bank.v2 {
                 let other = world.client_task(client);
@@ -361,6 +377,9 @@ pub fn converge(world: &mut World) -> Result<(), String> {
                 ));
             }
             None => return Err("a quiet cluster does not answer".into()),
+        }
+        if has_watches(world.plan.seed) {
+            watches::advance_while_hibernating(world)?;
         }
         hibernation::quiet(world)?;
         hibernation::lock_wait_ends(world)?;

@@ -130,6 +130,10 @@ impl StoreHost {
             return self.wake_apply(scheduler);
         };
         running.check_entries(scheduler, invariants, &tasks);
+        // The model needs the changes even if no client watches this store.
+        if invariants.changes.is_some() {
+            running.registry.changes().set_active(true);
+        }
         let mut threads: Vec<_> = running.apply.iter_mut().collect();
         let own = threads.remove(number);
         (own.holds_all, own.continues) = (own.wants_all(), false);
@@ -142,6 +146,11 @@ impl StoreHost {
             Ok(mut prepared) => {
                 own.queue.requeue(std::mem::take(&mut prepared.remaining));
                 if let Err(violation) = invariants.atomicity.applying(&prepared.batch) {
+                    scheduler.lock().violated(violation);
+                }
+                if let Some(model) = &invariants.changes
+                    && let Err(violation) = model.lock().applying(&prepared, &running.registry)
+                {
                     scheduler.lock().violated(violation);
                 }
                 own.state = State::Writing(Box::new(prepared));
@@ -215,6 +224,7 @@ impl StoreHost {
         let own = &mut running.apply[number];
         (own.continues, own.holds_all) = (own.applier.on_batch_written(), false);
         let applied = prepared.finish();
+        self.on_changes(scheduler);
         note_changes(scheduler, &applied);
         self.applied(scheduler, applied);
         self.wake_apply(scheduler);

@@ -10,6 +10,7 @@
 
 pub mod apply;
 mod corruption;
+mod feed;
 pub mod pd_client;
 pub mod read;
 mod recovery;
@@ -87,6 +88,8 @@ pub struct StoreHost {
     pub powered: bool,
     /// A power loss that is armed for the next log write with a vote.
     pub trap: Option<Trap>,
+    /// The time before which the store starts no closing round, in nanoseconds.
+    pub closes_from: u64,
     /// The file with the copy of PD's metadata. Only runs that may lose PD have one.
     pub metadata: Option<Arc<Mutex<MetadataCopy>>>,
 }
@@ -122,6 +125,7 @@ pub struct Running {
     /// The data engine behind the row cache.
     rows: Arc<Rows>,
     apply: Vec<apply::ApplyHost>,
+    feed: feed::FeedHost,
     log: LogStore,
     lifecycle: snapshot::PeerLifecycle,
     /// The corruption that was last reported to the workers.
@@ -142,6 +146,7 @@ impl StoreHost {
             process: None,
             powered: true,
             trap: None,
+            closes_from: 0,
             metadata: None,
         }
     }
@@ -201,7 +206,10 @@ impl StoreHost {
         }
         match event {
             StoreEvent::Open => self.open(scheduler, invariants),
-            StoreEvent::Tick(number) => self.tick(scheduler, number),
+            StoreEvent::Tick(number) => {
+                self.note_closed(invariants);
+                self.tick(scheduler, number);
+            }
             StoreEvent::Loop(number) => self.make_round(scheduler, number),
             StoreEvent::LogWritten(number) => self.write_log(scheduler, number),
             StoreEvent::LogSynced(number) => self.log_synced(scheduler, number),
@@ -267,7 +275,9 @@ impl StoreHost {
             StoreEvent::RegionGone(region, owner) => {
                 self.input(scheduler, region, Input::RegionGone(region, *owner));
             }
-            StoreEvent::Wake(region) => self.input(scheduler, region, Input::Wake(region)),
+            StoreEvent::Close(round) => self.broadcast(scheduler, || Input::Close(round.clone())),
+            StoreEvent::FeedStep => self.step_feed(scheduler),
+            StoreEvent::FeedScan => self.step_scan(scheduler),
             StoreEvent::Merge(region, task) => {
                 self.input(scheduler, region, Input::Merge(region, *task));
             }
@@ -359,7 +369,12 @@ impl StoreHost {
             tso: present,
         };
         let seen = (self.kv.clone(), directory.clone());
-        let pd_task = pd_client::run(scheduler.clone(), machine, seen, record, received);
+        let rounds = pd_client::Rounds {
+            log: parts.log.clone(),
+            from: self.closes_from,
+            safe_point: 0.into(),
+        };
+        let pd_task = pd_client::run(scheduler.clone(), machine, seen, record, (received, rounds));
         process.running = Some(Running {
             store,
             workers,
@@ -369,6 +384,7 @@ impl StoreHost {
             rows,
             apply: apply::ApplyHost::pool(&parts, 1 + seed % 3),
             log: parts.log.clone(),
+            feed: feed::FeedHost::new(&parts),
             lifecycle: snapshot::PeerLifecycle::new(parts.engines()),
             corruption: Corruption::default(),
             jobs: BTreeMap::new(),
@@ -467,7 +483,10 @@ impl StoreHost {
                 scheduler.respond(machine, call, RpcResult::Store(Box::new(response)));
             }
         });
-        self.admit(scheduler, request, reply);
+        match request {
+            StoreRequest::PollFeed(poll) => self.poll_feed(scheduler, poll, reply),
+            request => self.admit(scheduler, request, reply),
+        }
         self.schedule_commands(scheduler);
     }
 

@@ -16,12 +16,14 @@ use crate::tasks::sleep;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
-use futures::future::{Either, join4, select};
+use futures::future::{Either, join5, select};
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use yadkv_client::{Client, Options};
+use yadkv_consensus::LogStore;
 use yadkv_engine::Engine;
 use yadkv_engine::memory::Memory;
 use yadkv_proto::api::{PdRequest, PdResponse, StoreResponse};
@@ -36,8 +38,10 @@ use yadkv_proto::yadkvpb::{
 use yadkv_storage_core::dispatch::PendingLookup as Asked;
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
+use yadkv_storage_core::raftstore::closing::{ClosingRound, Schedule};
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
 use yadkv_storage_core::raftstore::split::measure::Limits;
+use yadkv_storage_core::region::history;
 use yadkv_storage_core::region::layout::{FORMAT, LOCK};
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::region::registry::RegionRegistry;
@@ -46,8 +50,6 @@ use yadkv_storage_core::txn::{deadlock, gc};
 
 const RETRY: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time that a hibernating region needs to regain its lease.
-const WAKE_TIME: Duration = Duration::from_millis(500);
 const HEARTBEAT: Duration = Duration::from_secs(3);
 /// The number of 100 ms polls for which a waiter may wait on an unlocked key, because the unlocking
 /// command may not have completed.
@@ -119,6 +121,14 @@ impl Pd {
             RpcResult::Pd(response) => Some(*response),
             _ => None,
         }
+    }
+
+    async fn timestamp(&self, header: Option<RequestHeader>) -> Option<u64> {
+        let answer: pdpb::GetMinTsResponse =
+            self.call_any(pdpb::GetMinTsRequest { header }).await?;
+        answer
+            .timestamp
+            .map(|time| (time.physical as u64) << 18 | time.logical as u64)
     }
 
     async fn cluster(&self) -> u64 {
@@ -223,12 +233,10 @@ pub(super) async fn allocate_peer_id(
 /// Fetches a timestamp for a waiting request.
 pub(super) async fn fetch_timestamp(scheduler: Shared, machine: Machine, rpc_request: Box<Asked>) {
     let pd = Pd::new(scheduler, machine);
-    let request = pdpb::GetMinTsRequest {
-        header: header(pd.cluster().await, 0),
-    };
-    let answer: Option<pdpb::GetMinTsResponse> = pd.call_any(request).await;
-    let time = answer.and_then(|answer| answer.timestamp);
-    let ts = time.map_or(0, |time| (time.physical as u64) << 18 | time.logical as u64);
+    let ts = pd
+        .timestamp(header(pd.cluster().await, 0))
+        .await
+        .unwrap_or(0);
     pd.notify(StoreEvent::Timestamp(rpc_request, ts));
 }
 
@@ -247,7 +255,7 @@ pub async fn run(
     machine: Machine,
     (kv, directory): (Memory, Arc<RegionRegistry>),
     record: StoreRecord,
-    reports: mpsc::Receiver<RegionHeartbeatRequest>,
+    (reports, rounds): (mpsc::Receiver<RegionHeartbeatRequest>, Rounds),
 ) {
     let pd = Pd::new(scheduler, machine);
     let header = own_header(&kv, &record);
@@ -276,10 +284,11 @@ pub async fn run(
     if !record.regions_created {
         create_first_regions(&pd, &kv, &record, header.clone()).await;
     }
-    join4(
+    join5(
         heartbeats(&pd, (&kv, &directory), header.clone()),
         report_waits(&pd, (&kv, &directory), header.clone()),
-        run_gc(&pd, (&kv, &directory), header.clone()),
+        run_gc(&pd, (&kv, &directory), header.clone(), &rounds),
+        rounds.run(&pd, &directory, header.clone()),
         region_reports(&pd, header, reports),
     )
     .await;
@@ -435,19 +444,11 @@ async fn run_gc(
     pd: &Pd,
     (kv, directory): (&Memory, &RegionRegistry),
     header: Option<RequestHeader>,
+    rounds: &Rounds,
 ) {
     let limits = Limits::of(&super::config());
     let mut target = 0;
-    let mut pace = (Duration::ZERO, Duration::ZERO);
     loop {
-        let present = pd.scheduler.lock().moment(pd.machine);
-        let unseen = gc::regions_to_wake(directory, present, pace);
-        if target != 0 && !unseen.is_empty() {
-            unseen
-                .into_iter()
-                .for_each(|region| pd.notify(StoreEvent::Wake(region)));
-            sleep(&pd.scheduler, pd.machine, WAKE_TIME).await;
-        }
         let (mut ranges, mut left) = (Vec::new(), Vec::new());
         for view in &directory.all() {
             let now = || pd.scheduler.lock().moment(pd.machine);
@@ -457,7 +458,7 @@ async fn run_gc(
                 continue;
             }
             // Other checks report read errors.
-            if let Ok(Some(resolved)) = gc::resolved_ts(view, kv, target, now) {
+            if let Ok(Some(resolved)) = gc::resolved_ts(view, kv, target) {
                 ranges.push(resolved.range);
                 left.extend(resolved.unresolved);
             }
@@ -476,12 +477,62 @@ async fn run_gc(
             continue;
         };
         target = reported.target;
+        rounds
+            .safe_point
+            .store(reported.safe_point, Ordering::Relaxed);
+        history::rows::truncate(kv, reported.safe_point).expect("no fault corrupts the history");
         for view in gc::due_regions(directory, kv, (reported.safe_point, reported.life_ms)) {
             gc_region(pd, &view, reported.safe_point).await;
         }
         let again = Duration::from_millis(reported.again_ms);
-        pace = (Duration::from_millis(reported.life_ms), again);
-        sleep(&pd.scheduler, pd.machine, again).await;
+        // This loop is also the lock resolver, which must not wait for a long GC life time.
+        sleep(&pd.scheduler, pd.machine, again.min(Duration::from_secs(1))).await;
+    }
+}
+
+/// The task that starts closing rounds and keeps the floor durable.
+pub struct Rounds {
+    pub log: LogStore,
+    /// The time of the first round, in nanoseconds.
+    pub from: u64,
+    pub safe_point: AtomicU64,
+}
+
+impl Rounds {
+    async fn run(&self, pd: &Pd, registry: &RegionRegistry, header: Option<RequestHeader>) {
+        let (stamps, now) = (registry.stamps(), || pd.scheduler.lock().moment(pd.machine));
+        let persist = || {
+            stamps
+                .raise_bound(&self.log)
+                .expect("no engine error is injected")
+        };
+        let rounds = async {
+            let mut schedule = Schedule::default();
+            loop {
+                let asked = now();
+                let (scope, pause) = schedule.next(registry.demand(), asked);
+                let may_close = stamps.floor() != 0 || pd.scheduler.lock().now >= self.from;
+                if let Some(scope) = scope.filter(|_| may_close)
+                    && let Some(ts) = pd.timestamp(header.clone()).await
+                {
+                    stamps.observe(ts, (asked, now()), super::config().stale_max);
+                    persist();
+                    pd.notify(StoreEvent::Close(ClosingRound {
+                        ts,
+                        safe_point: self.safe_point.load(Ordering::Relaxed),
+                        scope,
+                    }));
+                }
+                sleep(&pd.scheduler, pd.machine, pause).await;
+            }
+        };
+        let floor = async {
+            loop {
+                sleep(&pd.scheduler, pd.machine, Duration::from_millis(500)).await;
+                persist();
+            }
+        };
+        futures::future::join(rounds, floor).await;
     }
 }
 

@@ -450,7 +450,7 @@ impl StoreHost {
             let message = envelope.message.as_ref();
             scheduler.missed_leaders += usize::from(message.is_some_and(is_pre_vote));
             let heartbeat = message.is_some_and(is_heartbeat);
-            if !heartbeat && envelope.beat.is_none() {
+            if !heartbeat && envelope.beat.is_none() && envelope.closing.is_none() {
                 crate::note!(
                     scheduler,
                     "{machine} -> {to} {}",

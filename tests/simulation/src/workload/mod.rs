@@ -15,9 +15,12 @@ pub mod replica_read;
 mod rpc;
 pub mod self_conflict;
 pub mod session;
+pub mod stale_read;
 pub mod stale_route;
 pub mod two_phase;
 pub mod unique_insert;
+pub mod watch;
+pub mod watched_writes;
 
 use crate::history::History;
 use crate::machine::{Machine, PD_MEMBERS};
@@ -54,7 +57,7 @@ impl ClientTask {
         Machine::Client(self.client)
     }
 
-    fn runtime(&self) -> SimulatedRuntime {
+    pub(crate) fn runtime(&self) -> SimulatedRuntime {
         SimulatedRuntime {
             scheduler: self.scheduler.clone(),
             machine: self.machine(),
@@ -62,7 +65,7 @@ impl ClientTask {
         }
     }
 
-    async fn connect(&self, runtime: impl Fn() -> SimulatedRuntime) -> Client {
+    pub(crate) async fn connect(&self, runtime: impl Fn() -> SimulatedRuntime) -> Client {
         let options = Options {
             api: if self.v2 { Api::default() } else { Api::V1 },
             timeout: Duration::from_secs(6),

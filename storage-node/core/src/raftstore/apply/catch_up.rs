@@ -5,6 +5,7 @@
 
 use super::replica::Replica;
 use super::{Applier, ApplyError, Step, Work, merge};
+use crate::planted::{self, Planted};
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::metapb::RegionEpoch;
 use yadkv_proto::yadkvpb::{CommitMerge, LogEntry};
@@ -34,7 +35,13 @@ impl Applier {
             return Ok(Step::NextBatch);
         }
         let source = RegionId(merge.source.as_ref().map_or(0, |source| source.id));
+        let before = work.staged.savepoint();
         let step = self.catch_up_source(source, merge.prepared.as_ref(), work)?;
+        if planted::is(Planted::MergeDropsChanges)
+            && let Some(changes) = work.staged.changes()
+        {
+            changes.truncate(before.changes);
+        }
         if let Step::Done = step {
             let mut caught_up = self.owner(source, work).take(source)?;
             if merge::commit(&mut work.staged, replica, &mut caught_up).is_ok() {

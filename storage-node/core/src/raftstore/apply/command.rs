@@ -4,6 +4,7 @@
 //! replica. A command that was proposed under another epoch version changes nothing.
 
 use super::error::{ApplyError, Rejection};
+use super::history;
 use super::replica::Replica;
 use super::rows::{self, delete};
 use super::staged::Staged;
@@ -12,12 +13,13 @@ use crate::mvcc::format::is_garbage;
 use crate::planted::{self, Planted};
 use crate::region::layout::{self, RawValue};
 use crate::request::responder::Outcome;
-use bytes::Bytes;
 use yadkv_engine::{Error, Family};
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Command, CompareAndSwap, Space, SweepEnd, Transact};
+use yadkv_proto::yadkvpb::{
+    Command, CompareAndSwap, DataKind, Mutation, Space, SweepEnd, Transact,
+};
 
 /// Applies a command. The outer error stops apply; the inner one rejects only this command.
 pub(super) fn apply(
@@ -50,33 +52,16 @@ pub(super) fn apply(
         None => Err(unknown("the operation")),
         Some(Operation::Write(write)) => {
             let family = layout::family(space(write.space)?);
-            for mutation in write.mutations {
-                match mutation.value {
-                    Some(value) => {
-                        put(staged, replica, family, mutation.key, value, mutation.ttl_s)
-                    }
-                    None => delete(staged, replica, family, mutation.key),
-                }
-            }
+            mutate_all(staged, replica, family, write.mutations);
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::CompareAndSwap(cas)) => {
-            let family = layout::family(space(cas.space)?);
-            match compare_and_swap(staged, replica, family, cas) {
-                Err(error @ ApplyError::Engine(Error::Corrupt { .. })) if staged.is_replay => {
-                    Ok(Err(Rejection::Invalid(error.to_string())))
-                }
-                outcome => outcome.map(Ok),
-            }
+            swap_unless_corrupt(staged, replica, layout::family(space(cas.space)?), cas)
         }
         Some(Operation::DeleteRange(delete)) => {
             let family = layout::family(space(delete.space)?);
-            let KeyRange { start, end } =
-                KeyRange::new(delete.start, delete.end).intersect(&replica.range());
-            if end.is_empty() || start < end {
-                staged.delete_range(family, start, end);
-                replica.deleted.ranges += 1;
-            }
+            let range = KeyRange::new(delete.start, delete.end);
+            delete_range(staged, replica, family, &range);
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::Transact(rows)) => {
@@ -86,6 +71,7 @@ pub(super) fn apply(
         Some(Operation::DestroyRange(destroy)) => {
             let range = KeyRange::new(destroy.start, destroy.end).intersect(&replica.range());
             rows::destroy_txn_range(staged, replica, destroy.v2, &range);
+            history::gap(staged, replica, DataKind::of(true, destroy.v2), range);
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::Fence(change)) => {
@@ -107,13 +93,17 @@ pub(super) fn apply(
     }
 }
 
-/// Applies an admin command that changes the descriptor.
+/// Applies an admin command that changes the region's record.
 fn change_region(
     staged: &mut Staged,
     replica: &mut Replica,
     change: Operation,
 ) -> Result<Result<Outcome, Rejection>, ApplyError> {
     Ok(match change {
+        Operation::Track(track) => {
+            history::track(staged, replica, track.record);
+            Ok(Outcome::Done)
+        }
         Operation::ChangePeers(change) => {
             let done = conf_change::apply(staged, replica, &change)?;
             done.map(|()| Outcome::Done)
@@ -140,17 +130,45 @@ fn change_region(
     })
 }
 
-fn put(
+fn mutate_all(staged: &mut Staged, replica: &mut Replica, family: Family, all: Vec<Mutation>) {
+    let before = staged.savepoint();
+    for mutation in all {
+        mutate(staged, replica, family, mutation);
+    }
+    history::keep_last_writes(staged, before);
+}
+
+/// Puts or deletes a raw key.
+fn mutate(
     staged: &mut Staged,
     replica: &mut Replica,
     family: Family,
-    key: Bytes,
-    value: Bytes,
-    ttl_s: u64,
+    Mutation { key, value, ttl_s }: Mutation,
 ) {
     let clock_ms = replica.applied.clock_ms;
-    let expires_ms = (ttl_s != 0).then(|| clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
-    rows::put_raw(staged, replica, family, key, value, expires_ms);
+    let expires_ms = (ttl_s != 0 && value.is_some())
+        .then(|| clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
+    history::raw_write(
+        staged,
+        replica,
+        layout::raw_kind(family),
+        &key,
+        value.as_ref(),
+        expires_ms,
+    );
+    match value {
+        Some(value) => rows::put_raw(staged, replica, family, key, value, expires_ms),
+        None => delete(staged, replica, family, key),
+    }
+}
+
+fn delete_range(staged: &mut Staged, replica: &mut Replica, family: Family, range: &KeyRange) {
+    let range = range.intersect(&replica.range());
+    if !range.is_empty() {
+        staged.delete_range(family, range.start.clone(), range.end.clone());
+        replica.deleted.ranges += 1;
+        history::delete_range(staged, replica, layout::raw_kind(family), range);
+    }
 }
 
 /// Writes the rows that the leader has evaluated. Returns `None` for an unknown column family.
@@ -163,6 +181,7 @@ fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> O
     }
     let garbage = transact.rows.iter().filter(|row| is_garbage(row));
     state.garbage += garbage.count() as u64;
+    history::transact(staged, replica, &transact.rows);
     for row in transact.rows {
         let family = layout::transact_family(row.family)?;
         match row.value {
@@ -171,6 +190,32 @@ fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> O
         }
     }
     Some(())
+}
+
+/// Skips a corrupt key during a [replay](super::replay), which must not halt the replica.
+fn swap_unless_corrupt(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: Family,
+    cas: CompareAndSwap,
+) -> Result<Result<Outcome, Rejection>, ApplyError> {
+    if planted::is(Planted::FailedSwapIsChange) {
+        history::raw_write(
+            staged,
+            replica,
+            layout::raw_kind(family),
+            &cas.key,
+            cas.value.as_ref(),
+            None,
+        );
+    }
+    match compare_and_swap(staged, replica, family, cas) {
+        Err(error @ ApplyError::Engine(Error::Corrupt { .. })) if staged.is_replay => {
+            history::gap(staged, replica, layout::raw_kind(family), replica.range());
+            Ok(Err(Rejection::Invalid(error.to_string())))
+        }
+        outcome => outcome.map(Ok),
+    }
 }
 
 // ANCHOR: compare-and-swap
@@ -189,10 +234,10 @@ fn compare_and_swap(
         .map(|value| value.value);
     let succeeded = previous == cas.previous;
     if succeeded {
-        match cas.value {
-            Some(value) => put(staged, replica, family, cas.key, value, cas.ttl_s),
-            None => delete(staged, replica, family, cas.key),
-        }
+        let CompareAndSwap {
+            key, value, ttl_s, ..
+        } = cas;
+        mutate(staged, replica, family, Mutation { key, value, ttl_s });
     }
     Ok(Outcome::Swapped {
         succeeded,

@@ -5,6 +5,7 @@
 //! timestamps, so a repeated batch writes the same bytes.
 
 use super::error::Rejection;
+use super::history;
 use super::replica::Replica;
 use super::rows::{delete, destroy_txn_range, put, put_raw};
 use super::staged::Staged;
@@ -49,10 +50,17 @@ pub(super) fn change(
         return Err(Rejection::Fenced(replica.applied.region));
     }
     fence.token = change.token;
+    let before = *fence;
     match change.action() {
         FenceAction::Raise => fence.raise(change.kind()),
         FenceAction::Clear => clear(staged, replica),
         FenceAction::Lift => fence.kinds = 0,
+    }
+    // A restore commits below the closed timestamp, so watches cannot follow it.
+    for kind in DataKind::ALL {
+        if before.covers(kind) != replica.applied.fence.covers(kind) {
+            history::gap(staged, replica, kind, replica.range());
+        }
     }
     Ok(())
 }

@@ -20,6 +20,7 @@
 //! See "Epochs" in `proto/README.md`.
 
 use super::error::{ApplyError, Rejection};
+use super::history;
 use super::replica::{Change, MergeResult, Replica};
 use super::staged::Staged;
 use crate::region::layout;
@@ -125,6 +126,7 @@ pub(super) fn commit(
     if (expected.id, expected.region_epoch) != (replica.region.id, replica.region.region_epoch) {
         return Err(Rejection::EpochChanged(replica.region.clone()));
     }
+    history::merge(replica, source);
     let joined = join(&replica.region, &source.region);
     replica.region = joined.clone();
     replica.merged.extend(source.merged.iter());

@@ -22,6 +22,7 @@ mod command;
 mod conf_change;
 mod error;
 mod fence;
+mod history;
 pub(crate) mod merge;
 pub(crate) mod offline;
 mod parked;
@@ -38,6 +39,7 @@ pub use replica::{Change, ConfChangeResult, MergeResult, Progress, SplitPeer, Sp
 use super::consistency_check::CheckSnapshot;
 use super::shard::Shard;
 use crate::planted::{self, Planted};
+use crate::region::changes::{Collector, KeyChange};
 use crate::region::layout::{self, FORMAT};
 use crate::region::registry::RegionRegistry;
 use crate::region::view::RegionView;
@@ -93,6 +95,7 @@ pub struct ApplyBatch {
     checks: Vec<(usize, Region, (Index, PeerId))>,
     engine: Arc<dyn Engine>,
     responses: Responses,
+    collector: Collector,
 }
 
 type Responses = Vec<(Responder, Result<Outcome, Rejection>)>;
@@ -211,7 +214,7 @@ impl Applier {
         // Expect one write per entry, plus each region's apply state.
         let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
         let callers = tasks.iter().flat_map(|task| &task.responders);
-        let mut work = Work::new(Staged::new(self.engine.clone(), changes), others);
+        let mut work = Work::new(self.stage(changes), others);
         work.responses
             .reserve(callers.map(|(_, callers)| callers.len()).sum());
         for task in self.parked.take_ready().into_iter().chain(tasks) {
@@ -220,6 +223,15 @@ impl Applier {
             }
         }
         Ok(self.seal(work))
+    }
+
+    /// Begins a batch with capacity for `changes` operations.
+    fn stage(&self, changes: usize) -> Staged {
+        Staged::new(
+            self.engine.clone(),
+            changes,
+            self.registry.changes().collector(),
+        )
     }
 
     /// Returns the shard that owns a region, among those that the driver holds.
@@ -268,8 +280,10 @@ impl Applier {
                 .replicas
                 .insert(region, Some(replica));
         }
+        let (batch, collector) = work.staged.into_parts();
         ApplyBatch {
-            batch: work.staged.into_batch(),
+            batch,
+            collector,
             remaining: work.remaining,
             entries: work.entries,
             progress,
@@ -456,6 +470,7 @@ impl Applier {
                         reason,
                     });
                 }
+                history::stamp(replica, packed.ts);
                 let outcome = command::apply(&mut work.staged, replica, command)?;
                 if let Some(responder) = responders.next() {
                     work.responses.push((responder, outcome));
@@ -504,6 +519,11 @@ fn unpack(region: RegionId, entry: &LogEntry) -> Result<(RegionEntry, bool), App
 }
 
 impl ApplyBatch {
+    /// Returns the changes that [`Self::finish`] will publish, for inspection.
+    pub fn changes(&self) -> &[KeyChange] {
+        self.collector.changes.as_deref().unwrap_or_default()
+    }
+
     // ANCHOR: finish
     /// Advances the region clocks, responds to clients and returns the progress. Call this after
     /// writing the batch.
@@ -520,6 +540,7 @@ impl ApplyBatch {
             view.advance_clock(progress.applied.clock_ms);
             done.push(progress);
         }
+        self.collector.publish();
         for (responder, outcome) in self.responses {
             match outcome {
                 Ok(outcome) => responder.done(outcome),

@@ -3,7 +3,6 @@
 //! A merge target goes before its source, whose own log may end in a deposed leader's entry instead
 //! of the `PrepareMerge`. A region stops at a gap in its log, and at a merge whose source is missing.
 
-use super::staged::Staged;
 use super::{Applier, ApplyError, Change, Step, Work, unpack};
 use crate::raftstore::shard::Shard;
 use crate::region::layout::META;
@@ -152,10 +151,10 @@ impl Replay<'_> {
         trace: &mut Trace,
     ) -> Result<(), ApplyError> {
         let (kv, log) = (self.kv.clone(), self.log.clone());
-        let mut work = Work::new(Staged::new(kv.clone(), entries.len()), Vec::new());
+        let mut applier = Applier::new(Shard::ONLY, kv, log, Arc::default(), BATCH_BYTES);
+        let mut work = Work::new(applier.stage(entries.len()), Vec::new());
         work.staged.is_replay = true;
         work.touched.push(id);
-        let mut applier = Applier::new(Shard::ONLY, kv, log, Arc::default(), BATCH_BYTES);
         let mut replica = applier.take(id)?;
         for mut entry in entries {
             if self.limit == Limit::WholeLog && removes(id, &entry, replica.peer.id) {

@@ -12,7 +12,6 @@
 //! Corruption must not halt the parent before the split, so a compare-and-swap on a corrupt key is
 //! skipped. That key remains unreadable, and PD replaces the replica that contains it.
 
-use super::staged::Staged;
 use super::{Applier, ApplyError, Step, Work};
 use crate::planted::{self, Planted};
 use crate::raftstore::shard::Shard;
@@ -76,7 +75,7 @@ impl Applier {
                 reason,
             });
         }
-        let mut work = Work::new(Staged::new(self.engine.clone(), 0), Vec::new());
+        let mut work = Work::new(self.stage(0), Vec::new());
         work.staged.is_replay = true;
         work.touched.push(parent);
         for entry in self.read(parent, replica.applied.index.next(), index)? {

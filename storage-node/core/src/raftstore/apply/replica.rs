@@ -8,6 +8,7 @@ use crate::raftstore::consistency_check::CheckSnapshot;
 use crate::raftstore::split::measure::Amount;
 use crate::raftstore::split::size_tracker::{Deleted, SizeTracker};
 use crate::region::expirations::Expirations;
+use crate::region::history::Marks;
 use crate::region::layout::{self, FORMAT};
 use crate::region::records;
 use crate::region::records::ApplyState;
@@ -159,6 +160,7 @@ pub(super) struct Replica {
     pub(super) merging: Option<Merging>,
     /// The most recently merged sources, oldest first.
     pub(super) merged: Vec<u64>,
+    pub(super) marks: Marks,
     /// Set once an entry has needed corrupt data. No further entry is applied.
     pub(super) halted: bool,
     /// Set once the region has been merged into another one.
@@ -188,6 +190,7 @@ impl Replica {
             peer: record.peer.unwrap_or_default(),
             merging: record.merging,
             merged: record.merged,
+            marks: Marks(record.marks),
             halted: record.halted,
             absorbed: false,
             written: Amount::default(),
@@ -220,6 +223,7 @@ impl Replica {
             state: state as i32,
             merging: self.merging.clone(),
             merged: self.merged.clone(),
+            marks: self.marks.0.clone(),
             halted: self.halted,
             ..RegionRecord::default()
         }

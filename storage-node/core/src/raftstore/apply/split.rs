@@ -23,6 +23,7 @@ use bytes::Bytes;
 use prost::Message;
 use yadkv_consensus::{FIRST_INDEX, FIRST_TERM};
 use yadkv_proto::id::RegionId;
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::storagepb::RegionRecord;
 use yadkv_proto::yadkvpb::{Split, SplitPart};
@@ -60,6 +61,7 @@ pub(super) fn apply(
             region: Some(part.clone()),
             peer: own.copied(),
             merged: replica.merged.clone(),
+            marks: replica.marks.within(&KeyRange::of(part)).0,
             ..RegionRecord::default()
         };
         staged.put_meta(layout::region_key(id), record.encode_to_vec().into());
@@ -73,6 +75,7 @@ pub(super) fn apply(
         created.push(id);
     }
     replica.region = region.clone();
+    replica.marks = replica.marks.within(&replica.range());
     staged.put_meta(layout::region_key(RegionId(region.id)), replica.record());
     let done = SplitResult {
         index: replica.applied.index.next(),

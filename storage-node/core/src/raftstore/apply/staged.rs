@@ -2,6 +2,7 @@
 //!
 //! The lookup index is built on the first read, so batches of plain writes do not pay for it.
 
+use crate::region::changes::{Collector, KeyChange};
 use crate::region::layout::META;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -13,8 +14,15 @@ pub(super) struct Staged {
     engine: Arc<dyn Engine>,
     batch: WriteBatch,
     index: Option<Index>,
+    collector: Collector,
     /// True if startup is replaying the entries before a split.
     pub(super) is_replay: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Savepoint {
+    operations: usize,
+    pub(super) changes: usize,
 }
 
 /// The newest staged change of each key.
@@ -30,9 +38,10 @@ struct Index {
 
 impl Staged {
     /// Creates a batch with capacity for `changes` operations.
-    pub(super) fn new(engine: Arc<dyn Engine>, changes: usize) -> Self {
+    pub(super) fn new(engine: Arc<dyn Engine>, changes: usize, collector: Collector) -> Self {
         Self {
             engine,
+            collector,
             batch: WriteBatch::with_capacity(changes),
             index: None,
             is_replay: false,
@@ -55,18 +64,29 @@ impl Staged {
         self.batch.put(META, key, record);
     }
 
-    pub(super) fn into_batch(self) -> WriteBatch {
-        self.batch
+    /// Returns the changes for watches, or `None` if the store has no watch.
+    pub(super) fn changes(&mut self) -> Option<&mut Vec<KeyChange>> {
+        self.collector.changes.as_mut()
+    }
+
+    pub(super) fn into_parts(self) -> (WriteBatch, Collector) {
+        (self.batch, self.collector)
     }
 
     /// Returns the current position, for [`Self::rollback_to`].
-    pub(super) fn savepoint(&self) -> usize {
-        self.batch.operations().len()
+    pub(super) fn savepoint(&self) -> Savepoint {
+        Savepoint {
+            operations: self.batch.operations().len(),
+            changes: self.collector.changes.as_ref().map_or(0, Vec::len),
+        }
     }
 
     /// Discards all changes after a savepoint.
-    pub(super) fn rollback_to(&mut self, savepoint: usize) {
-        self.batch.truncate(savepoint);
+    pub(super) fn rollback_to(&mut self, savepoint: Savepoint) {
+        self.batch.truncate(savepoint.operations);
+        if let Some(changes) = self.changes() {
+            changes.truncate(savepoint.changes);
+        }
         self.index = None;
     }
 

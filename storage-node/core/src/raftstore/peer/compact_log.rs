@@ -13,14 +13,13 @@ use super::Peer;
 use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::{Effects, FlushRequest};
-use crate::region::layout::FORMAT;
 use prost::Message;
 use std::time::Duration;
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::Index;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Command, RegionEntry, TruncateLog};
+use yadkv_proto::yadkvpb::{Command, TruncateLog};
 
 /// A log below both of these is neither compacted by age nor keeps its region awake.
 const ENTRIES_MIN: u64 = 64;
@@ -77,11 +76,7 @@ impl Peer {
             version: self.view.version(),
             operation: Some(Operation::TruncateLog(TruncateLog { index: end.0 })),
         };
-        let entry = RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            commands: vec![command],
-        };
+        let entry = self.entry(vec![command], now);
         // A later tick retries on failure.
         let proposed = self.node.propose(entry.encode_to_vec().into(), now.moment);
         if proposed.is_ok() {

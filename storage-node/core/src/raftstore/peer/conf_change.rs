@@ -10,7 +10,6 @@ use super::Peer;
 use crate::raftstore::apply::ConfChangeResult;
 use crate::raftstore::conf_change::{self, InvalidChange};
 use crate::raftstore::message::{ConfChangeTask, Effects};
-use crate::region::layout::FORMAT;
 use prost::Message;
 use yadkv_consensus::{ConfChange, MemberChange};
 use yadkv_proto::id::PeerId;
@@ -18,7 +17,7 @@ use yadkv_proto::metapb::{PeerRole, Region};
 use yadkv_proto::pdpb::ChangePeer;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{ChangePeers, Command, RegionEntry};
+use yadkv_proto::yadkvpb::{ChangePeers, Command};
 
 impl Peer {
     /// Handles a membership change from PD.
@@ -49,11 +48,7 @@ impl Peer {
                 changes: changes.to_vec(),
             })),
         };
-        let entry = RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            commands: vec![command],
-        };
+        let entry = self.entry(vec![command], now);
         let context = entry.encode_to_vec().into();
         let proposed = self.node.propose_conf_change(&change, context, now.moment);
         match proposed {

@@ -12,7 +12,6 @@ use crate::raftstore::consistency_check::report::Report;
 use crate::raftstore::consistency_check::{CheckSnapshot, DigestTask};
 use crate::raftstore::message::Effects;
 use crate::raftstore::task::CheckTask;
-use crate::region::layout::FORMAT;
 use crate::request::region_error;
 use crate::request::responder::Responder;
 use prost::Message;
@@ -22,7 +21,7 @@ use yadkv_proto::metapb;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::check_message::What;
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Check, CheckMessage, Command, Digests, Envelope, RegionEntry};
+use yadkv_proto::yadkvpb::{Check, CheckMessage, Command, Digests, Envelope};
 
 /// The time for which a replica keeps its snapshot for the second stage.
 const HOLD_MAX: Duration = Duration::from_secs(120);
@@ -116,11 +115,7 @@ impl Peer {
             version: self.view.version(),
             operation: Some(Operation::Check(Check { asked_by: own.0 })),
         };
-        let entry = RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            commands: vec![command],
-        };
+        let entry = self.entry(vec![command], now);
         match self.node.propose(entry.encode_to_vec().into(), now.moment) {
             Ok(proposal) => {
                 let comparison = Comparison::new(proposal.index, own, caller, now.moment);

@@ -18,7 +18,6 @@ use crate::raftstore::apply::merge::merge_obstacle;
 use crate::raftstore::apply::{Change, MergeResult};
 use crate::raftstore::message::{CommitMergeRequest, Effects, MergeTask};
 use crate::raftstore::split::size_tracker::SizeTracker;
-use crate::region::layout::FORMAT;
 use crate::request::region_error;
 use prost::Message;
 use std::time::Duration;
@@ -29,9 +28,7 @@ use yadkv_proto::metapb::Region;
 use yadkv_proto::storagepb::Merging;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{
-    Command, CommitMerge, Envelope, PrepareMerge, RegionEntry, RollbackMerge,
-};
+use yadkv_proto::yadkvpb::{Command, CommitMerge, Envelope, PrepareMerge, RollbackMerge};
 
 /// The time for which writes are held back before the request is dropped. PD then sends it again.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -132,11 +129,7 @@ impl Peer {
             version: self.view.version(),
             operation: Some(operation),
         };
-        let entry = RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            commands: vec![command],
-        };
+        let entry = self.entry(vec![command], now);
         match self.node.propose(entry.encode_to_vec().into(), now.moment) {
             Ok(proposal) => self.merge.proposed = Some((proposal.index, prepares)),
             Err(error) => {

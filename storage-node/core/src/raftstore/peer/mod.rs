@@ -7,6 +7,7 @@
 //! Every pending request is in exactly one place: the write queue, the proposals, the reads or the
 //! parked requests. A full queue returns `ServerIsBusy`.
 
+mod closing;
 mod compact_log;
 mod conf_change;
 mod consistency_check;
@@ -27,11 +28,14 @@ mod stale;
 
 pub use stale::LEADER_MISSING_TIMEOUT;
 
+use super::closing::floor_for;
 use super::message::Effects;
 use super::split::size_tracker::SizeTracker;
 use super::stats::RaftStats;
 use crate::config::Config;
 use crate::region::records::ApplyState;
+use crate::region::registry::RegionRegistry;
+use crate::region::stamp_clock::StampClock;
 use crate::region::store_liveness::StoreLiveness;
 use crate::region::view::RegionView;
 use crate::request::region_error;
@@ -74,6 +78,8 @@ pub struct Peer {
     clock_proposed: Moment,
     contacts: stale::Contacts,
     liveness: Arc<StoreLiveness>,
+    stamps: Arc<StampClock>,
+    closing: closing::ClosingState,
     hibernation: hibernate::Hibernation,
     /// The start time of each snapshot in flight.
     snapshots_in_flight: BTreeMap<PeerId, Moment>,
@@ -86,8 +92,10 @@ impl Peer {
         node: Node,
         applied: ApplyState,
         merging: Option<Merging>,
-        (liveness, now): (Arc<StoreLiveness>, Moment),
+        (registry, now): (&RegionRegistry, Moment),
     ) -> Self {
+        view.closed_ts()
+            .on_applied(applied.index, applied.history.last_stamp);
         Self {
             view,
             node,
@@ -110,7 +118,9 @@ impl Peer {
             eviction: evict_leader::LeaderEviction::default(),
             clock_proposed: Moment(0),
             contacts: stale::Contacts::new(now),
-            liveness,
+            liveness: registry.liveness().clone(),
+            stamps: registry.stamps().clone(),
+            closing: closing::ClosingState::default(),
             hibernation: hibernate::Hibernation::default(),
             snapshots_in_flight: BTreeMap::new(),
             stats: RaftStats::default(),
@@ -284,6 +294,7 @@ impl Peer {
                     true => self.reads.read_ts,
                     false => 0,
                 },
+                floor: floor_for(&message, &self.stamps),
                 message: Some(message),
                 region: may_be_missing.then(|| Box::new(region.clone())),
                 merged: match may_be_missing {

@@ -242,6 +242,16 @@ impl Peer {
         });
     }
 
+    /// Builds an entry, which must be proposed before the worker handles its next input.
+    pub(super) fn entry(&self, commands: Vec<Command>, now: Now) -> RegionEntry {
+        RegionEntry {
+            format: FORMAT,
+            now_ms: now.wall_ms,
+            ts: self.stamps.stamp(now.moment),
+            commands,
+        }
+    }
+
     /// Proposes queued commands until Raft pushes back.
     pub(super) fn propose_queued(&mut self, now: Now, config: &Config) {
         if !self.is_leader() {
@@ -252,11 +262,7 @@ impl Peer {
             if packed.commands.is_empty() {
                 continue;
             }
-            let entry = RegionEntry {
-                format: FORMAT,
-                now_ms: now.wall_ms,
-                commands: std::mem::take(&mut packed.commands),
-            };
+            let entry = self.entry(std::mem::take(&mut packed.commands), now);
             let data = entry.encode_to_vec().into();
             match self.node.propose(data, now.moment) {
                 Ok(proposal) => {
@@ -327,11 +333,7 @@ impl Peer {
             return;
         }
         self.clock_proposed = now.moment;
-        let entry = RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            commands: Vec::new(),
-        };
+        let entry = self.entry(Vec::new(), now);
         // A later tick retries on failure.
         let _ = self.node.propose(entry.encode_to_vec().into(), now.moment);
     }

@@ -24,6 +24,7 @@ impl Peer {
     /// Adds this peer's work to a round, and returns whether it needs another one. The peer must
     /// get no input until the batch is written.
     pub fn round(&mut self, now: Now, store: StoreId, config: &Config, round: &mut Round) -> bool {
+        self.publish_term();
         self.prepare_merge(now);
         if !self.queue.is_empty() {
             self.propose_queued(now, config);
@@ -104,6 +105,10 @@ impl Peer {
         if self.is_removed() {
             return;
         }
+        self.view
+            .closed_ts()
+            .on_applied(applied.index, applied.history.last_stamp);
+        self.announce_commit_to_watches(now);
         // This lets Raft accept the next membership change. A merge target may have applied this
         // region's log beyond the local commit index.
         self.node.applied(applied.index.min(self.node.commit()));

@@ -21,7 +21,6 @@ use crate::raftstore::apply::SplitResult;
 use crate::raftstore::message::{Effects, SplitReport};
 use crate::raftstore::split::split_key;
 use crate::raftstore::task::{AllocatedSplit, SplitIdRequest, SplitTask};
-use crate::region::layout::FORMAT;
 use crate::request::region_error;
 use crate::request::responder::{Outcome, Responder};
 use prost::Message;
@@ -31,7 +30,7 @@ use yadkv_proto::id::{Index, StoreId};
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Command, RegionEntry, Split, SplitPart};
+use yadkv_proto::yadkvpb::{Command, Split, SplitPart};
 
 /// The longest that responses wait for the report to PD. Some clients query PD immediately and
 /// would get the old boundaries again.
@@ -181,11 +180,7 @@ impl Peer {
                 parts,
             })),
         };
-        let entry = RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            commands: vec![command],
-        };
+        let entry = self.entry(vec![command], now);
         let proposed = self.node.propose(entry.encode_to_vec().into(), now.moment);
         let proposal = proposed.map_err(|error| {
             region_error::busy(&format!("the split cannot be proposed: {error}"))

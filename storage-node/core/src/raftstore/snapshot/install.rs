@@ -23,6 +23,7 @@
 
 use super::receive::{Header, StagedSnapshot};
 use crate::planted::{self, Planted};
+use crate::region::history::Marks;
 use crate::region::layout::{self, FORMAT, META};
 use crate::region::records;
 use crate::region::records::{StoreError, inconsistent};
@@ -126,6 +127,7 @@ struct Installation {
     set: String,
     /// The regions that have been merged into this one.
     merged: Vec<u64>,
+    marks: Marks,
     /// The local replicas of those regions, which the installation destroys.
     replaced: Vec<RegionId>,
 }
@@ -148,6 +150,7 @@ impl LifecycleTask {
                     region: descriptor,
                     applied,
                     merged,
+                    marks,
                     ..
                 } = received.header.clone();
                 let installation = Installation {
@@ -156,6 +159,7 @@ impl LifecycleTask {
                     applied,
                     set: received.header.staging_name(),
                     merged,
+                    marks,
                     replaced: received.replaced.clone(),
                 };
                 LifecycleJob {
@@ -189,6 +193,7 @@ impl LifecycleJob {
             applied: record.arriving?,
             set: record.staged.clone(),
             merged: record.merged.clone(),
+            marks: Marks(record.marks.clone()),
             replaced: Vec::new(),
         };
         Some(Self {
@@ -288,6 +293,7 @@ impl Installation {
             arriving: Some(self.applied),
             staged: self.set.clone(),
             merged: self.merged.clone(),
+            marks: self.marks.0.clone(),
             ..RegionRecord::default()
         };
         let key = layout::region_key(self.id());
@@ -336,6 +342,7 @@ impl Installation {
             region: Some(self.region.clone()),
             peer: Some(self.peer),
             merged: self.merged.clone(),
+            marks: self.marks.0.clone(),
             ..RegionRecord::default()
         };
         let key = layout::region_key(self.id());

@@ -4,6 +4,7 @@
 //! checksum or a key outside the region aborts the transfer and discards the staged files.
 
 use super::FORMAT;
+use crate::region::history::{Marks, rows};
 use crate::region::layout;
 use crate::region::registry::RegionRegistry;
 use yadkv_consensus::{ChunkDecoder, ChunkError};
@@ -49,6 +50,7 @@ pub struct Header {
     pub applied: AppliedRecord,
     /// The regions that have been merged into this one.
     pub merged: Vec<u64>,
+    pub marks: Marks,
 }
 
 impl Header {
@@ -86,6 +88,7 @@ impl Header {
             region,
             applied,
             merged: head.merged,
+            marks: Marks(head.marks),
         })
     }
 
@@ -137,6 +140,7 @@ impl<'a> SnapshotReceiver<'a> {
         };
         let family = layout::DATA
             .into_iter()
+            .chain([layout::HISTORY])
             .find(|family| u32::from(family.0) == pairs.family);
         let family = family.ok_or_else(|| malformed("unknown column family"))?;
         self.put(family, &pairs)?;
@@ -145,7 +149,13 @@ impl<'a> SnapshotReceiver<'a> {
 
     fn put(&mut self, family: Family, pairs: &SnapshotPairs) -> Result<(), ReceiveError> {
         for pair in &pairs.pairs {
-            if !self.range.contains(&pair.key) {
+            let is_inside = match family {
+                layout::HISTORY => {
+                    rows::parse(&pair.key).is_some_and(|(key, _)| self.range.contains(&key))
+                }
+                _ => self.range.contains(&pair.key),
+            };
+            if !is_inside {
                 return Err(malformed("a key is outside the region"));
             }
             self.stage.put(family, &pair.key, &pair.value)?;

@@ -6,15 +6,15 @@
 
 use super::FORMAT;
 use crate::planted::{self, Planted};
+use crate::region::history::rows;
 use crate::region::layout::{self, LoadError};
-use bytes::Bytes;
 use yadkv_consensus::{ChunkEncoder, chunk};
 use yadkv_engine::Snapshot;
 use yadkv_proto::id::{ClusterId, Index, RegionId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
-use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead};
+use yadkv_proto::yadkvpb::{DataKind, SnapshotChunk, SnapshotHead};
 
 /// A snapshot to send. Completes with `Input::SnapshotSent`.
 #[derive(Clone, Debug)]
@@ -64,17 +64,9 @@ impl<'a> SnapshotSender<'a> {
         cluster: ClusterId,
         task: &SendTask,
     ) -> Result<Self, SendError> {
-        let load = |key: Bytes| Ok::<_, LoadError>((view.get(layout::META, &key)?, key));
-        let (record, key) = load(layout::region_key(task.region))?;
-        let record: Option<RegionRecord> = record
-            .map(|bytes| layout::parse(&key, bytes))
-            .transpose()
-            .map_err(LoadError::from)?;
-        let (applied, key) = load(layout::applied_key(task.region))?;
-        let applied: Option<AppliedRecord> = applied
-            .map(|bytes| layout::parse(&key, bytes))
-            .transpose()
-            .map_err(LoadError::from)?;
+        let record: Option<RegionRecord> = layout::load_at(view, &layout::region_key(task.region))?;
+        let applied: Option<AppliedRecord> =
+            layout::load_at(view, &layout::applied_key(task.region))?;
         let (Some(record), Some(mut applied)) = (record, applied) else {
             return Err(SendError::Outdated("the replica is gone"));
         };
@@ -98,6 +90,11 @@ impl<'a> SnapshotSender<'a> {
         if planted::is(Planted::SnapshotAheadOfData) {
             applied.index += 1;
         }
+        let range = KeyRange::of(&region);
+        let mut chunker = ChunkEncoder::new(&layout::DATA, range.clone(), CHUNK_BYTES);
+        if applied.recording && !planted::is(Planted::HistoryNotSent) {
+            add_history(&mut chunker, view, &range, &mut applied)?;
+        }
         let head = SnapshotHead {
             format: FORMAT,
             cluster_id: cluster.0,
@@ -107,13 +104,13 @@ impl<'a> SnapshotSender<'a> {
             region: Some(region),
             applied: Some(applied),
             merged: record.merged,
+            marks: record.marks,
         };
-        let range = KeyRange::of(head.region.as_ref().unwrap_or(&Default::default()));
         Ok(Self {
             view,
             head,
             header_sent: false,
-            chunker: ChunkEncoder::new(&layout::DATA, range, CHUNK_BYTES),
+            chunker,
         })
     }
 
@@ -128,4 +125,25 @@ impl<'a> SnapshotSender<'a> {
         }
         Ok(self.chunker.next(self.view)?)
     }
+}
+
+/// Adds a region's rows in each bucket of the history.
+fn add_history(
+    chunker: &mut ChunkEncoder,
+    view: &dyn Snapshot,
+    range: &KeyRange,
+    applied: &mut AppliedRecord,
+) -> Result<(), LoadError> {
+    // GC on the receiver may be behind, and would then vouch for rows that it never got.
+    applied.history_from = applied.history_from.max(rows::truncated_ts(view)?);
+    let mut sent = applied.history_from;
+    while sent < applied.changed_ts
+        && let Some(bucket) = rows::bucket_after(view, sent)?
+    {
+        for kind in DataKind::RAW {
+            chunker.push(layout::HISTORY, rows::bounds(bucket, kind, range));
+        }
+        sent = bucket;
+    }
+    Ok(())
 }

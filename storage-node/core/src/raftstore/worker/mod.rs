@@ -12,6 +12,7 @@
 //! The driver may also run further rounds during the sync ([`unsynced`]). An engine error is fatal.
 //! An invalid message is dropped and counted.
 
+mod closing;
 mod configure;
 mod hibernate;
 mod inspect;
@@ -90,6 +91,7 @@ pub struct Worker {
     effects: Effects,
     pending_votes: split::PendingVotes,
     shut_out: shut_out::ShutOut,
+    closing: closing::OpenRounds,
     hibernation: hibernate::HibernationTracker,
     /// The time of the last PD lookup for released merge sources.
     released_lookup_at: Moment,
@@ -104,8 +106,10 @@ pub struct Worker {
 impl Worker {
     /// Recovers the regions of this shard from the engines.
     pub fn open(shared: Shared, shard: Shard, now: Now) -> Result<Self, StoreError> {
+        shared.registry.stamps().restore(&shared.log)?;
         let mut worker = Self {
             shut_out: shut_out::ShutOut::load(&*shared.kv)?,
+            closing: closing::OpenRounds::default(),
             shared,
             shard,
             peers: IndexMap::default(),
@@ -202,7 +206,7 @@ impl Worker {
                 .values_mut()
                 .for_each(|peer| peer.heartbeat_pd(&mut self.effects)),
             Input::Corrupt(regions) => self.on_corruption(&regions, now),
-            Input::Wake(region) => self.wake(region, now),
+            Input::Close(round) => self.start_closing(&round, now),
             Input::DiskSpace(space) => self.disk_space = space,
             Input::DiskStalled(stalled) => self.disk_stalled = stalled,
             Input::EvictLeaders => self.shutting_down = true,

@@ -36,6 +36,17 @@ impl Worker {
             liveness.record_heartbeat(store, beat.boot_id, now.moment);
             return Ok(());
         }
+        if let Some(closing) = envelope.closing {
+            self.on_closing(
+                StoreId(envelope.from.unwrap_or_default().store_id),
+                *closing,
+                now.moment,
+            );
+            return Ok(());
+        }
+        if envelope.floor != 0 {
+            self.shared.registry.stamps().raise_floor(envelope.floor);
+        }
         let region = RegionId(envelope.region_id);
         let dropped = if self.in_transition.contains(&region) {
             Err("the replica moves")

@@ -8,10 +8,12 @@
 //! index. A new log starts at index 5, so an empty peer always needs a snapshot.
 
 use super::{Shared, Worker};
+use crate::planted::{self, Planted};
 use crate::raftstore::conf_change;
 use crate::raftstore::peer;
 use crate::raftstore::snapshot::install::{self, LifecycleJob, advance};
 use crate::region::fence::Fence;
+use crate::region::history::HistoryState;
 use crate::region::layout::{self, FORMAT, META};
 use crate::region::records::{
     ApplyState, StoreError, inconsistent, load_apply_state, load_regions,
@@ -83,6 +85,15 @@ impl Worker {
             let own = record.peer.unwrap_or_default();
             self.write_first_log(&[(id, PeerId(own.id))])?;
         }
+        // A snapshot may have replaced the data without passing through apply.
+        if let Some(region) = &record.region
+            && !planted::is(Planted::SnapshotKeepsSpans)
+        {
+            self.shared
+                .registry
+                .changes()
+                .interrupt(&KeyRange::of(region));
+        }
         self.start(&record, applied, Start::Restart, now)
     }
 
@@ -123,6 +134,7 @@ impl Worker {
                 safe_point: 0,
                 garbage: 0,
                 fence: Fence::default(),
+                history: HistoryState::default(),
             };
             let record = RegionRecord {
                 format: FORMAT,
@@ -195,9 +207,14 @@ impl Worker {
         }
         let view = Arc::new(view);
         self.shared.registry.publish(view.clone());
-        let liveness = self.shared.registry.liveness().clone();
         let merging = record.merging.clone();
-        let peer = peer::Peer::new(view, node, applied, merging, (liveness, now.moment));
+        let peer = peer::Peer::new(
+            view,
+            node,
+            applied,
+            merging,
+            (&self.shared.registry, now.moment),
+        );
         self.peers.insert_sorted(id, Box::new(peer));
         self.hibernation.wake(id);
         Ok(())

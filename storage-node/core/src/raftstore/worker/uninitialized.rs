@@ -10,6 +10,7 @@
 
 use super::Worker;
 use super::receive::DropReason;
+use crate::raftstore::closing::floor_for;
 use crate::region::layout;
 use crate::region::records::{StoreError, inconsistent};
 use crate::region::view::RegionView;
@@ -56,6 +57,7 @@ impl Worker {
             from: Some(to),
             to: Some(from),
             epoch: envelope.epoch,
+            floor: floor_for(&response, self.shared.registry.stamps()),
             message: Some(response),
             ..Envelope::default()
         });

@@ -193,6 +193,7 @@ impl Rows {
             family: family as i32,
             key,
             value,
+            commits: false,
         });
     }
 
@@ -207,6 +208,16 @@ impl Rows {
 
     fn put_version(&mut self, key: Bytes, version: &Version) {
         self.change(TransactFamily::States, key, Some(version.encode()));
+    }
+
+    /// Writes a version that watches see as a change.
+    fn put_new_version(&mut self, key: Bytes, version: &Version) {
+        self.0.push(TransactRow {
+            family: TransactFamily::States as i32,
+            key,
+            value: Some(version.encode()),
+            commits: true,
+        });
     }
 
     fn put_txn_record(&mut self, key: &Bytes, start_ts: u64, txn_record: &TxnRecord) {
@@ -276,13 +287,13 @@ impl Rows {
         };
         match latest {
             Some(latest) if latest.commit.commit_ts > commit_ts => {
-                self.put_version(versioned(key, commit_ts), &version);
+                self.put_new_version(versioned(key, commit_ts), &version);
             }
             Some(latest) => {
                 self.put_version(versioned(key, latest.commit.commit_ts), &latest);
-                self.put_version(key.clone(), &version);
+                self.put_new_version(key.clone(), &version);
             }
-            None => self.put_version(key.clone(), &version),
+            None => self.put_new_version(key.clone(), &version),
         }
         Ok(())
     }

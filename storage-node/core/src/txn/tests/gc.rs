@@ -140,6 +140,7 @@ proptest! {
         let counted = fixture.run_gc(0).1;
         let garbage = |family, stored: Vec<(Bytes, Bytes)>| {
             let rows = stored.into_iter().map(move |(key, value)| TransactRow {
+                commits: false,
                 family: family as i32,
                 key,
                 value: Some(value),

@@ -5,9 +5,11 @@
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod watches;
+
 use yadkv_simulation::fault::plan::Plan;
 use yadkv_simulation::planted::{Planted, set};
-use yadkv_simulation::run::{run, run_plan};
+use yadkv_simulation::run::{run, run_plan, run_untraced};
 use yadkv_simulation::seed::has_rules;
 use yadkv_simulation::seed::{PERIOD, REPLICA_READS, has_client_go, is_idle};
 use yadkv_simulation::shrink::{shrink, signature};
@@ -29,7 +31,9 @@ fn found_by_replica_reads(bug: Planted, symptoms: &[&str]) {
 
 fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, symptoms: &[&str]) {
     set(Some(bug));
-    let failed = seeds.map(run).find(|report| report.failure.is_some());
+    let failed = seeds
+        .map(run_untraced)
+        .find(|report| report.failure.is_some());
     set(None);
     let report = failed.unwrap_or_else(|| panic!("no seed finds {}", bug.name()));
     let failure = report.failure.unwrap();
@@ -39,7 +43,7 @@ fn found_by(seeds: impl Iterator<Item = u64>, bug: Planted, symptoms: &[&str]) {
         "found in an unexpected way: {failure}"
     );
     assert_eq!(
-        run(report.seed).failure,
+        run_untraced(report.seed).failure,
         None,
         "the seed fails without the bug as well"
     );

@@ -1,0 +1,157 @@
+//! A key range of a session, and the local replicas that hold it.
+
+use super::locks::LockTable;
+use crate::region::registry::RegionRegistry;
+use crate::region::view::RegionView;
+use crate::request::region_error;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_proto::feedpb::{Origin, Subscription};
+use yadkv_proto::id::RegionId;
+use yadkv_proto::key::{KeyRange, RangeSet};
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::DataKind;
+use yadkv_proto::{codec, errorpb};
+
+/// A span on a follower ends after this time without progress, so that the client finds the leader.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A span ends if some of its keys have no replica for longer than a split or merge takes.
+const UNCOVERED_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The reason why a span does not advance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delay {
+    NotClosed,
+    Fenced,
+    /// The start timestamp of a transaction.
+    Locked(u64),
+}
+
+impl fmt::Display for Delay {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotClosed => formatter.write_str("the closed timestamp is not advancing: it needs PD, a quorum, and this release on every store"),
+            Self::Fenced => formatter.write_str("the keys are being restored"),
+            Self::Locked(start_ts) => write!(formatter, "transaction {start_ts} holds a lock: see `yadkv ctl locks`"),
+        }
+    }
+}
+
+/// The state from which a span follows live changes.
+pub(super) struct Live {
+    /// The client wants only the changes after this timestamp.
+    pub(super) after: u64,
+    /// The scan has covered the commands up to this stamp.
+    pub(super) scanned_stamp: u64,
+    pub(super) locks: LockTable,
+}
+
+pub(super) struct Span {
+    pub(super) range: KeyRange,
+    pub(super) origin: (Origin, u64),
+    pub(super) views: Vec<Arc<RegionView>>,
+    /// `None` until the scan has finished.
+    pub(super) live: Option<Live>,
+    pub(super) resolved: u64,
+    pub(super) delay: Option<Delay>,
+    closed: u64,
+    advanced_at: Moment,
+    uncovered_since: Option<Moment>,
+}
+
+/// Returns a region's range as the clients of one kind of data see it.
+pub(super) fn rounded(kind: DataKind, range: &KeyRange) -> KeyRange {
+    match kind {
+        DataKind::RawV1Data => range.clone(),
+        _ => KeyRange::new(codec::ceil(&range.start), codec::ceil(&range.end)),
+    }
+}
+
+impl Span {
+    /// Accepts a subscription on its region's leader, which is the first replica to apply changes.
+    pub(super) fn new(
+        wanted: &Subscription,
+        kind: DataKind,
+        registry: &RegionRegistry,
+        now: Moment,
+    ) -> Result<Self, errorpb::Error> {
+        let range = KeyRange::new(wanted.start.to_vec(), wanted.end.to_vec());
+        let view = registry
+            .get(RegionId(wanted.region_id))
+            .ok_or_else(|| region_error::region_not_found(wanted.region_id))?;
+        if !view.is_leader() {
+            return Err(region_error::not_leader(view.id(), view.leader()));
+        }
+        if !rounded(kind, view.range()).covers(&range) {
+            return Err(region_error::epoch_not_match(view.current_regions()));
+        }
+        Ok(Self {
+            range,
+            origin: (wanted.origin(), wanted.ts),
+            views: vec![view],
+            live: None,
+            resolved: 0,
+            delay: None,
+            closed: 0,
+            advanced_at: now,
+            uncovered_since: None,
+        })
+    }
+
+    /// Loads the closed timestamp, following the keys through splits and merges.
+    pub(super) fn load_closed(&mut self, kind: DataKind, registry: &RegionRegistry, now: Moment) {
+        if !self.views.iter().all(|view| view.is_current()) {
+            let views = registry.overlapping(&self.range);
+            let covered: RangeSet = views
+                .iter()
+                .map(|view| rounded(kind, view.range()))
+                .collect();
+            if !covered.gaps(&self.range).is_empty() {
+                self.uncovered_since.get_or_insert(now);
+                return;
+            }
+            (self.views, self.uncovered_since) = (views, None);
+        }
+        let closed = self.views.iter().map(|view| match kind.is_txn() {
+            true => view.closed_ts().get(),
+            false => view.closed_ts().for_raw_writes(),
+        });
+        if let Some(closed) = closed.min().filter(|closed| *closed > self.closed) {
+            (self.closed, self.advanced_at) = (closed, now);
+        }
+    }
+
+    /// Returns whether the client should look for another replica.
+    pub(super) fn has_moved(&self, now: Moment) -> bool {
+        self.uncovered_since
+            .is_some_and(|since| now.since(since) >= UNCOVERED_TIMEOUT)
+            || (self.is_stalled(now) && !self.views.iter().all(|view| view.is_leader()))
+    }
+
+    fn is_stalled(&self, now: Moment) -> bool {
+        now.since(self.advanced_at) >= FOLLOWER_TIMEOUT
+    }
+
+    /// Returns the resolved timestamp if it has advanced. The span must have got all changes that were
+    /// published before [`Self::load_closed`].
+    pub(super) fn resolve(&mut self, now: Moment) -> Option<u64> {
+        let locks = &self.live.as_ref()?.locks;
+        let blocker = locks.report_overdue(self.closed, &self.views);
+        self.delay = if self.is_stalled(now) {
+            Some(Delay::NotClosed)
+        } else {
+            blocker.map(Delay::Locked)
+        };
+        let resolved = locks.resolved(self.closed);
+        (resolved > self.resolved).then(|| {
+            self.resolved = resolved;
+            resolved
+        })
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let locks = self.live.as_ref().map_or(0, |live| live.locks.bytes());
+        size_of::<Self>() + self.range.start.len() + self.range.end.len() + locks
+    }
+}

@@ -1,0 +1,96 @@
+//! Closing rounds, which advance the [closed timestamps](crate::region::closed_ts) of all regions that
+//! a store leads. A round writes no Raft entry and wakes no hibernating region.
+//!
+//! 1. The store gets a timestamp T from PD and raises its [floor](crate::region::stamp_clock) to it.
+//! 2. Each leader raises `max_ts` to T, and takes its last log index I.
+//! 3. The other stores raise their floors, and confirm the regions whose term is unchanged.
+//! 4. With a quorum, the leader promises all replicas that T is closed at I.
+//!
+//! The leader itself stamps and commits above T from step 2 on. Any later leader needs the vote of a
+//! confirming store. That vote carries the floor, and follows the issue of T, so the new leader also
+//! syncs `max_ts` above T. Later splits, merges and membership changes have stamps above T, which
+//! the resulting regions inherit.
+
+use crate::planted::{self, Planted};
+use crate::region::demand::{Demand, Server, Wanted};
+use crate::region::stamp_clock::StampClock;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_consensus::message::grants_vote;
+use yadkv_proto::id::RegionId;
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::RaftMessage;
+
+/// The log entry level that every store must have before the first round.
+pub const ENTRY_LEVEL: u32 = 4;
+/// The time between the rounds for the regions that are awake.
+const AWAKE_INTERVAL: Duration = Duration::from_secs(1);
+/// One of this many includes the hibernating regions. Those rounds are the main cost of an idle store, and
+/// with fewer of them a replica would fall behind the default `region.stale_max`.
+const HIBERNATING_PERIOD: u64 = 3;
+
+/// The start of a round, which every Raft worker gets.
+#[derive(Clone, Debug)]
+pub struct ClosingRound {
+    /// A fresh timestamp from PD.
+    pub ts: u64,
+    /// The GC safe point, as far as the store knows it.
+    pub safe_point: u64,
+    pub scope: Scope,
+}
+
+/// The regions of a round.
+#[derive(Clone, Debug)]
+pub struct Scope {
+    pub(super) watched: Arc<BTreeMap<RegionId, Wanted>>,
+    pub(super) unwatched: Unwatched,
+}
+
+/// The regions that a round includes besides the watched ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unwatched {
+    None,
+    Awake,
+    All,
+}
+
+/// Decides when a store starts rounds.
+#[derive(Default)]
+pub struct Schedule {
+    next_awake: Moment,
+    awake_rounds: u64,
+}
+
+impl Schedule {
+    /// Returns the round that is due, if any, and the time until the next call.
+    pub fn next(&mut self, demand: &Demand, now: Moment) -> (Option<Scope>, Duration) {
+        let (watched, mut unwatched) = (demand.regions(now), Unwatched::None);
+        if self.next_awake <= now {
+            (self.next_awake, self.awake_rounds) =
+                (now.after(AWAKE_INTERVAL), self.awake_rounds + 1);
+            unwatched = match self.awake_rounds % HIBERNATING_PERIOD {
+                0 => Unwatched::All,
+                _ => Unwatched::Awake,
+            };
+        }
+        let scope = (unwatched != Unwatched::None || !watched.is_empty()).then(|| Scope {
+            watched: watched.into(),
+            unwatched,
+        });
+        (
+            scope,
+            demand
+                .interval(Server::Local, now)
+                .min(demand.interval(Server::Follower, now)),
+        )
+    }
+}
+
+/// Returns the floor that a message must carry, or 0.
+pub(super) fn floor_for(message: &RaftMessage, stamps: &StampClock) -> u64 {
+    match grants_vote(message) && !planted::is(Planted::VoteWithoutFloor) {
+        true => stamps.floor(),
+        false => 0,
+    }
+}

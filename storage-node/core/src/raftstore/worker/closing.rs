@@ -1,0 +1,293 @@
+//! Runs the [closing rounds](crate::raftstore::closing) of a worker's leaders, with one message per step
+//! and store.
+//!
+//! Stores shard their regions differently, so any worker answers for all of its store's replicas,
+//! from their views. Nothing is resent, because the next round replaces a lost one.
+
+use super::Worker;
+use crate::planted::{self, Planted};
+use crate::raftstore::closing::{ClosingRound, Scope, Unwatched};
+use crate::region::closed_ts::Promise;
+use crate::region::demand::Server;
+use crate::region::view::RegionView;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_proto::id::{Index, RegionId, StoreId};
+use yadkv_proto::metapb::{self, PeerRole};
+use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::{Closing, ClosingRegion, ClosingStep, Envelope};
+
+/// The time after which a round stops waiting for confirmations.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of `Track` proposals per round, so that a wide watch wakes its regions gradually.
+const TRACKS_MAX: usize = 64;
+
+/// The rounds that wait for confirmations, by timestamp.
+pub(super) type OpenRounds = BTreeMap<u64, OpenRound>;
+/// The contents of one step's messages.
+type ByStore = BTreeMap<StoreId, Vec<ClosingRegion>>;
+
+pub(super) struct OpenRound {
+    began: Moment,
+    /// Sorted by region id.
+    candidates: Vec<Candidate>,
+    /// The stores that have answered. The network may duplicate a message.
+    answered: BTreeSet<StoreId>,
+}
+
+/// A promise that needs a quorum.
+struct Candidate {
+    id: u64,
+    view: Arc<RegionView>,
+    promise: Promise,
+    /// The number of confirmations that it still needs.
+    missing: usize,
+}
+
+fn other_peers(view: &RegionView) -> impl Iterator<Item = &metapb::Peer> {
+    view.region()
+        .peers
+        .iter()
+        .filter(|peer| peer.id != view.peer().id)
+}
+
+impl Candidate {
+    /// Adds the requests for confirmation to `asks`.
+    fn new(view: Arc<RegionView>, term: u64, promise: Promise, asks: &mut ByStore) -> Self {
+        let (id, mut voters) = (view.id().0, 1);
+        for peer in other_peers(&view).filter(|peer| peer.role() != PeerRole::Learner) {
+            asks.entry(StoreId(peer.store_id))
+                .or_default()
+                .push(ClosingRegion {
+                    id,
+                    term,
+                    ..ClosingRegion::default()
+                });
+            voters += 1;
+        }
+        let missing = if planted::is(Planted::ClosedWithoutQuorum) {
+            0
+        } else {
+            voters / 2
+        };
+        Self {
+            id,
+            view,
+            promise,
+            missing,
+        }
+    }
+}
+
+impl Worker {
+    pub(super) fn start_closing(&mut self, round: &ClosingRound, now: Now) {
+        self.closing
+            .retain(|_, open| now.moment.since(open.began) < ROUND_TIMEOUT);
+        self.forward_demand(round, now.moment);
+        if !self.shared.registry.stamps().join_round(round.ts) {
+            return;
+        }
+        let watched = &round.scope.watched;
+        let (mut candidates, mut asks, mut tracks) = (Vec::new(), ByStore::new(), 0);
+        for position in self.positions_in(&round.scope) {
+            let peer = &mut self.peers[position];
+            let Some(promise) = peer
+                .is_leader()
+                .then(|| peer.prepare_promise(round.ts))
+                .flatten()
+            else {
+                continue;
+            };
+            candidates.push(Candidate::new(
+                peer.view().clone(),
+                peer.node().term().0,
+                promise,
+                &mut asks,
+            ));
+            let region = peer.id();
+            if let Some(track) = peer.on_demand(round, watched.get(&region), now.moment)
+                && tracks < TRACKS_MAX
+            {
+                tracks += 1;
+                self.wake(region, now);
+                self.peers[position].propose_track(track, now);
+                self.touched.push(region);
+            }
+        }
+        self.send_closing(ClosingStep::Ask, round.ts, asks, now.moment);
+        let open = OpenRound {
+            began: now.moment,
+            candidates,
+            answered: BTreeSet::new(),
+        };
+        self.publish_confirmed(round.ts, open, now.moment);
+    }
+
+    /// Returns the positions of a round's peers, in the order of their region ids.
+    fn positions_in(&self, scope: &Scope) -> Vec<usize> {
+        let watched = scope.watched.keys().copied();
+        let regions: BTreeSet<_> = match scope.unwatched {
+            Unwatched::None => watched.collect(),
+            Unwatched::Awake => watched.chain(self.awake().map(|peer| peer.id())).collect(),
+            Unwatched::All => return (0..self.peers.len()).collect(),
+        };
+        regions
+            .iter()
+            .filter_map(|region| self.peers.get_index_of(region))
+            .collect()
+    }
+
+    /// Tells the leaders about the watches that their followers serve here.
+    fn forward_demand(&mut self, round: &ClosingRound, now: Moment) {
+        let mut demands = ByStore::new();
+        for (region, wanted) in round
+            .scope
+            .watched
+            .iter()
+            .filter(|(_, wanted)| now < wanted.local)
+        {
+            let follower = self.peer(*region).filter(|peer| !peer.is_leader());
+            if let Some(leader) = follower.and_then(|peer| peer.view().leader()) {
+                let demand = ClosingRegion {
+                    id: region.0,
+                    record: now < wanted.history,
+                    ..ClosingRegion::default()
+                };
+                demands
+                    .entry(StoreId(leader.store_id))
+                    .or_default()
+                    .push(demand);
+            }
+        }
+        self.send_closing(ClosingStep::Demand, round.ts, demands, now);
+    }
+
+    pub(super) fn on_closing(&mut self, from: StoreId, mut message: Closing, now: Moment) {
+        let (registry, ts) = (&self.shared.registry, message.ts);
+        let view = |region: &ClosingRegion| registry.get(RegionId(region.id));
+        match message.step() {
+            // A voter publishes its term and then reads the floor, so this does the opposite.
+            ClosingStep::Ask if registry.stamps().join_round(ts) => {
+                message.regions.retain(|region| {
+                    view(region)
+                        .is_some_and(|view| view.term().0 == region.term && !view.is_closed())
+                });
+                self.send_closing(
+                    ClosingStep::Confirm,
+                    ts,
+                    [(from, message.regions)].into(),
+                    now,
+                );
+            }
+            ClosingStep::Ask => {}
+            ClosingStep::Confirm => {
+                if let Some(mut open) = self.closing.remove(&ts) {
+                    open.count(from, &message.regions);
+                    self.publish_confirmed(ts, open, now);
+                }
+            }
+            ClosingStep::Publish => {
+                for region in &message.regions {
+                    if let Some(view) = view(region).filter(|view| view.version() == region.version)
+                    {
+                        view.closed_ts().promise(Promise {
+                            ts: ts.saturating_sub(region.behind),
+                            index: Index(region.index),
+                        });
+                    }
+                }
+            }
+            ClosingStep::Demand => {
+                let regions = message
+                    .regions
+                    .iter()
+                    .map(|region| (RegionId(region.id), region.record));
+                registry.demand().renew(
+                    Server::Follower,
+                    regions,
+                    Duration::from_millis(message.interval_ms.into()),
+                    now,
+                );
+            }
+        }
+    }
+
+    /// Publishes the promises that have a quorum, and keeps the round open for the others.
+    fn publish_confirmed(&mut self, ts: u64, mut open: OpenRound, now: Moment) {
+        let mut published = ByStore::new();
+        for Candidate {
+            id, view, promise, ..
+        } in open.candidates.extract_if(.., |one| one.missing == 0)
+        {
+            view.closed_ts().promise(promise);
+            let region = ClosingRegion {
+                id,
+                version: view.version(),
+                index: promise.index.0,
+                behind: ts - promise.ts,
+                ..ClosingRegion::default()
+            };
+            for peer in other_peers(&view) {
+                published
+                    .entry(StoreId(peer.store_id))
+                    .or_default()
+                    .push(region);
+            }
+        }
+        self.send_closing(ClosingStep::Publish, ts, published, now);
+        if !open.candidates.is_empty() {
+            self.closing.insert(ts, open);
+        }
+    }
+
+    fn send_closing(&mut self, step: ClosingStep, ts: u64, messages: ByStore, now: Moment) {
+        let at = |store: StoreId| {
+            Some(metapb::Peer {
+                store_id: store.0,
+                ..metapb::Peer::default()
+            })
+        };
+        let interval_ms = self
+            .shared
+            .registry
+            .demand()
+            .interval(Server::Local, now)
+            .as_millis() as u32;
+        for (store, regions) in messages
+            .into_iter()
+            .filter(|(_, regions)| !regions.is_empty())
+        {
+            self.effects.send.push(Envelope {
+                // This routes a confirmation to the worker that has asked for it.
+                region_id: regions[0].id,
+                from: at(self.shared.store),
+                to: at(store),
+                closing: Some(Box::new(Closing {
+                    step: step.into(),
+                    ts,
+                    regions,
+                    interval_ms,
+                })),
+                ..Envelope::default()
+            });
+        }
+    }
+}
+
+impl OpenRound {
+    fn count(&mut self, from: StoreId, confirmed: &[ClosingRegion]) {
+        if !self.answered.insert(from) {
+            return;
+        }
+        for region in confirmed {
+            if let Ok(position) = self
+                .candidates
+                .binary_search_by_key(&region.id, |one| one.id)
+            {
+                let missing = &mut self.candidates[position].missing;
+                *missing = missing.saturating_sub(1);
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The closed timestamp of a replica.
+//!
+//! A timestamp T is **closed** on a replica once the replica holds:
+//!
+//! - every write that was acknowledged before PD issued T;
+//! - every raw write with a stamp up to T;
+//! - a version or a lock of every transaction that can commit at or below T.
+//!
+//! Leaders publish [`Promise`]s in [rounds](crate::raftstore::closing). A promise concerns one key
+//! range, so a split or merge starts again at 0.
+
+use crate::planted::{self, Planted};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use yadkv_proto::id::Index;
+
+/// States that `ts` is closed on every replica that has applied `index`.
+#[derive(Clone, Copy, Debug)]
+pub struct Promise {
+    pub ts: u64,
+    pub index: Index,
+}
+
+#[derive(Debug, Default)]
+pub struct ClosedTs {
+    closed: AtomicU64,
+    last_stamp: AtomicU64,
+    pending: Mutex<Pending>,
+}
+
+#[derive(Debug, Default)]
+struct Pending {
+    applied: Index,
+    /// The oldest and the newest promise beyond the applied index. With only the newest, a replica
+    /// that always lags would never advance.
+    promises: [Option<Promise>; 2],
+}
+
+impl ClosedTs {
+    /// Returns the closed timestamp. Load it before reading the engine.
+    pub fn get(&self) -> u64 {
+        self.closed.load(Ordering::SeqCst)
+    }
+
+    /// Returns a timestamp up to which all raw writes are applied. Stamps rise along the log, so it
+    /// advances with every command, even without PD.
+    pub fn for_raw_writes(&self) -> u64 {
+        self.get().max(self.last_stamp.load(Ordering::Acquire))
+    }
+
+    pub fn promise(&self, promise: Promise) {
+        self.update(|pending| {
+            let slot = usize::from(pending.promises[0].is_some());
+            pending.promises[slot] = Some(promise);
+        });
+    }
+
+    /// Records the progress of apply, whose changes must already be published.
+    pub fn on_applied(&self, index: Index, last_stamp: u64) {
+        self.last_stamp.store(last_stamp, Ordering::Release);
+        self.update(|pending| pending.applied = index);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Pending)) {
+        let pending = &mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        change(pending);
+        for slot in &mut pending.promises {
+            let is_due = |one: &mut Promise| {
+                one.index <= pending.applied || planted::is(Planted::ClosedBeforeApplied)
+            };
+            if let Some(due) = slot.take_if(is_due) {
+                self.closed.fetch_max(due.ts, Ordering::SeqCst);
+            }
+        }
+        if pending.promises[0].is_none() {
+            pending.promises.swap(0, 1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_always_lags_still_advances() {
+        let closed = ClosedTs::default();
+        for index in 10..100 {
+            closed.promise(Promise {
+                ts: index,
+                index: Index(index),
+            });
+            closed.on_applied(Index(index - 5), 0);
+            assert!(closed.get() <= index - 5);
+        }
+        assert!(closed.get() >= 89, "{}", closed.get());
+    }
+}

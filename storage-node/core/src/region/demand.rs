@@ -1,0 +1,89 @@
+//! The regions that are being watched, on this store or on a follower of one of its leaders.
+//!
+//! They get frequent closing rounds and, if a watch needs it, record their history. Watches repeat
+//! their demand, and it lapses after [`LIFETIME`].
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use yadkv_proto::id::RegionId;
+use yadkv_proto::time::Moment;
+
+pub const LIFETIME: Duration = Duration::from_secs(2);
+/// The usual time between the rounds of watched regions.
+pub const INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time that a watch can ask for.
+pub const INTERVAL_MIN: Duration = Duration::from_millis(10);
+
+/// The replica that serves a watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Server {
+    Local,
+    Follower,
+}
+
+/// The times at which the parts of a region's demand lapse.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Wanted {
+    pub local: Moment,
+    pub follower: Moment,
+    pub history: Moment,
+}
+
+#[derive(Debug, Default)]
+pub struct Demand(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    regions: BTreeMap<RegionId, Wanted>,
+    /// The shortest interval of each kind of [`Server`], and the time at which it lapses.
+    intervals: [(Duration, Moment); 2],
+}
+
+impl Demand {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Renews the demand for regions, each with whether it must record its history.
+    pub fn renew(
+        &self,
+        server: Server,
+        regions: impl Iterator<Item = (RegionId, bool)>,
+        interval: Duration,
+        now: Moment,
+    ) {
+        let (mut state, until) = (self.state(), now.after(LIFETIME));
+        let shortest = &mut state.intervals[server as usize];
+        if interval <= shortest.0 || shortest.1 <= now {
+            *shortest = (interval, until);
+        }
+        for (region, record) in regions {
+            let wanted = state.regions.entry(region).or_default();
+            match server {
+                Server::Local => wanted.local = until,
+                Server::Follower => wanted.follower = until,
+            }
+            if record {
+                wanted.history = until;
+            }
+        }
+    }
+
+    /// Returns the time between rounds that one kind of server needs.
+    pub fn interval(&self, server: Server, now: Moment) -> Duration {
+        match self.state().intervals[server as usize] {
+            (interval, until) if now < until => interval.clamp(INTERVAL_MIN, INTERVAL),
+            _ => INTERVAL,
+        }
+    }
+
+    /// Returns the watched regions.
+    pub fn regions(&self, now: Moment) -> BTreeMap<RegionId, Wanted> {
+        let mut state = self.state();
+        state
+            .regions
+            .retain(|_, wanted| now < wanted.local.max(wanted.follower));
+        state.regions.clone()
+    }
+}

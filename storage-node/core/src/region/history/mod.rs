@@ -1,0 +1,153 @@
+//! What a region knows about its past changes, from which watches catch up.
+//!
+//! Transactional keys have their MVCC versions. Raw keys have no versions, so a watched region
+//! **records** their changes as [`rows`]. [`Marks`] add what concerns whole ranges: raw range
+//! deletions, and **gaps**, before which the history is incomplete.
+
+pub mod rows;
+
+use bytes::Bytes;
+use prost::Message;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::{AppliedRecord, RangeMark};
+use yadkv_proto::yadkvpb::DataKind;
+
+/// The limits of a region's marks. Beyond them, its history starts after the oldest.
+const MARKS_MAX: usize = 256;
+const MARK_BYTES_MAX: usize = 64 << 10;
+/// The value of [`HistoryState::from`] in a region that a disaster recovery has rebuilt. Cursors may
+/// cover writes that it has lost, so its history starts at its next `Track` command.
+pub const REBUILT: u64 = u64::MAX;
+
+/// The part of the apply state that watches need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HistoryState {
+    /// The stamp of the last command, or 0 if none had one. Otherwise it is at least `changed_ts`.
+    pub last_stamp: u64,
+    /// No change has a higher timestamp, provided that there is a stamp.
+    pub changed_ts: u64,
+    /// Changes up to this timestamp may be missing. A Raft snapshot can raise it on one replica.
+    pub from: u64,
+    pub recording: bool,
+}
+
+impl HistoryState {
+    pub fn of(record: &AppliedRecord) -> Self {
+        Self {
+            last_stamp: record.last_stamp,
+            changed_ts: record.changed_ts,
+            from: record.history_from,
+            recording: record.recording,
+        }
+    }
+
+    /// Returns whether the state describes the region's changes. Otherwise it needs a `Track` command.
+    pub fn is_tracked(&self) -> bool {
+        self.last_stamp != 0 && self.from != REBUILT
+    }
+
+    /// Gives the next command of an entry its stamp.
+    pub fn stamp(&mut self, entry_ts: u64) {
+        if self.last_stamp != 0 {
+            self.last_stamp = entry_ts.max(self.last_stamp.saturating_add(1));
+        } else if entry_ts != 0 {
+            // Earlier releases did not count their changes, but all of those precede the first stamp.
+            self.last_stamp = entry_ts;
+            self.changed(entry_ts);
+        }
+    }
+
+    /// Records a change with this stamp or commit timestamp.
+    pub fn changed(&mut self, ts: u64) {
+        self.changed_ts = self.changed_ts.max(ts);
+        if self.last_stamp != 0 {
+            self.last_stamp = self.last_stamp.max(self.changed_ts);
+        }
+    }
+
+    /// Includes the state of a merge source.
+    pub fn absorb(&mut self, source: &Self) {
+        self.last_stamp = self.last_stamp.max(source.last_stamp);
+        self.from = self.from.max(source.from);
+        self.changed(source.changed_ts);
+    }
+}
+
+/// The range deletions and gaps of a region, oldest first.
+#[derive(Clone, Debug, Default)]
+pub struct Marks(pub Vec<RangeMark>);
+
+/// Returns the keys that a mark concerns.
+pub fn range_of(mark: &RangeMark) -> KeyRange {
+    KeyRange::new(mark.start.clone(), mark.end.clone())
+}
+
+impl Marks {
+    /// Adds a gap or a raw range deletion. [`Self::trim`] must follow.
+    pub fn add(&mut self, kind: DataKind, range: &KeyRange, ts: u64, is_gap: bool) {
+        let kind = kind.into();
+        if is_gap {
+            self.0
+                .retain(|mark| mark.kind != kind || mark.ts > ts || !range.covers(&range_of(mark)));
+        }
+        // Copy the keys, which may be slices of a large network buffer.
+        let [start, end] = [&range.start, &range.end].map(|key| Bytes::copy_from_slice(key));
+        self.0.push(RangeMark {
+            kind,
+            start,
+            end,
+            ts,
+            is_gap,
+        });
+    }
+
+    /// Restores the order and the limits.
+    pub fn trim(&mut self, state: &mut HistoryState) {
+        self.0.sort_by_key(|mark| mark.ts);
+        let mut bytes = 0;
+        let fitting = self.0.iter().rev().take(MARKS_MAX).take_while(|mark| {
+            bytes += mark.encoded_len();
+            bytes <= MARK_BYTES_MAX
+        });
+        let excess = self.0.len() - fitting.count();
+        state.from = self
+            .0
+            .drain(..excess)
+            .fold(state.from, |from, mark| from.max(mark.ts));
+    }
+
+    /// Returns the parts of the marks that lie in a range.
+    pub fn within(&self, range: &KeyRange) -> Self {
+        let clip = |mark: &RangeMark| {
+            let part = range_of(mark).intersect(range);
+            (!part.is_empty()).then_some(RangeMark {
+                start: part.start,
+                end: part.end,
+                ..*mark
+            })
+        };
+        Self(self.0.iter().filter_map(clip).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_starts_after_a_forgotten_mark() {
+        for (key_bytes, forgotten) in [(1, 300 - MARKS_MAX as u64), (20 << 10, 297)] {
+            let (mut marks, mut state) = (Marks::default(), HistoryState::default());
+            for ts in 1..=300 {
+                marks.add(
+                    DataKind::RawV1Data,
+                    &KeyRange::new(vec![0; key_bytes], ""),
+                    ts,
+                    false,
+                );
+                marks.trim(&mut state);
+            }
+            assert_eq!((state.from, marks.0[0].ts), (forgotten, forgotten + 1));
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The clock from which a store's leaders stamp their commands, without waiting for PD.
+//!
+//! The **floor** is the highest timestamp that the store has been asked to close or has received
+//! with a vote. Every stamp is above it, which is all that safety needs. Beyond that, stamps follow
+//! an estimate of PD's time, so that they order the writes of different regions approximately.
+//!
+//! The floor must survive a restart. The store therefore keeps a durable bound ahead of it, and
+//! takes part in a round only below that bound.
+
+use crate::planted::{self, Planted};
+use arc_swap::ArcSwap;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use yadkv_consensus::{LogStore, OpenError};
+use yadkv_engine::Durability;
+use yadkv_proto::time::{Moment, ts_delta};
+
+/// The distance by which a new bound leads PD's time. Stamps can lead by as much after a restart,
+/// and a smaller distance needs more syncs.
+pub const LEAD_MAX: u64 = ts_delta(Duration::from_secs(3));
+/// The number of PD timestamps that are remembered per `region.stale_max`.
+const SAMPLES: u32 = 16;
+
+#[derive(Debug, Default)]
+pub struct StampClock {
+    floor: AtomicU64,
+    /// The previous process's bound, which counts as the floor until PD has issued a timestamp.
+    restored: AtomicU64,
+    /// The highest timestamp of any round. The bound follows this instead of the floor, or the leads
+    /// of restarted stores would add up.
+    latest_round: AtomicU64,
+    bound: AtomicU64,
+    writing: Mutex<()>,
+    /// PD's time less the monotonic clock, or 0.
+    offset: AtomicU64,
+    /// Recent timestamps, oldest first, each with the time at which it was requested.
+    samples: ArcSwap<Vec<(Moment, u64)>>,
+}
+
+fn as_ts(moment: Moment) -> u64 {
+    ts_delta(Duration::from_nanos(moment.0))
+}
+
+impl StampClock {
+    /// Loads the bound, before any peer can vote.
+    pub fn restore(&self, log: &LogStore) -> Result<(), OpenError> {
+        let bound = log.floor()?;
+        self.bound.store(bound, SeqCst);
+        self.restored.store(bound, SeqCst);
+        Ok(())
+    }
+
+    /// Returns the floor, which is 0 until every store of the cluster understands stamps.
+    pub fn floor(&self) -> u64 {
+        self.restored.load(SeqCst).max(self.floor.load(SeqCst))
+    }
+
+    pub fn raise_floor(&self, ts: u64) {
+        self.floor.fetch_max(ts, SeqCst);
+    }
+
+    /// Returns the stamp for a new entry, or 0 while there is no floor.
+    pub fn stamp(&self, now: Moment) -> u64 {
+        match self.floor() {
+            0 => 0,
+            floor => floor
+                .saturating_add(1)
+                .max(self.offset.load(SeqCst).saturating_add(as_ts(now))),
+        }
+    }
+
+    /// Raises the floor to a round's timestamp, and returns whether it would survive a restart.
+    pub fn join_round(&self, ts: u64) -> bool {
+        self.raise_floor(ts);
+        self.latest_round.fetch_max(ts, SeqCst);
+        ts <= self.bound.load(SeqCst)
+    }
+
+    /// Records a timestamp that PD has issued between two local times.
+    pub fn observe(&self, ts: u64, (asked, received): (Moment, Moment), stale_max: Duration) {
+        self.join_round(ts);
+        self.restored.store(0, SeqCst);
+        self.offset
+            .store(ts.saturating_sub(as_ts(received)), SeqCst);
+        let samples = self.samples.load();
+        if samples
+            .last()
+            .is_none_or(|(at, _)| asked.since(*at) >= stale_max / SAMPLES)
+        {
+            let recent = samples
+                .iter()
+                .copied()
+                .filter(|(at, _)| asked.since(*at) <= stale_max);
+            self.samples
+                .store(recent.chain([(asked, ts)]).collect::<Vec<_>>().into());
+        }
+    }
+
+    /// Returns the lowest timestamp that is known to have been issued within the last `age`. This does
+    /// not depend on PD's clock.
+    pub fn issued_within(&self, age: Duration, now: Moment) -> Option<u64> {
+        let samples = self.samples.load();
+        samples
+            .iter()
+            .find(|(asked, _)| now.since(*asked) <= age)
+            .map(|(_, ts)| *ts)
+    }
+
+    /// Returns whether the rounds are approaching the bound.
+    pub fn needs_bound(&self) -> bool {
+        let latest = self.latest_round.load(SeqCst);
+        latest != 0 && self.bound.load(SeqCst) < latest.saturating_add(LEAD_MAX / 2)
+    }
+
+    /// Syncs a new bound if one is needed.
+    pub fn raise_bound(&self, log: &LogStore) -> yadkv_engine::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.needs_bound() {
+            let bound = self.latest_round.load(SeqCst).saturating_add(LEAD_MAX);
+            let durability = match planted::is(Planted::FloorNotSynced) {
+                true => Durability::Buffered,
+                false => Durability::Synced,
+            };
+            log.set_floor(bound, durability)?;
+            self.bound.store(bound, SeqCst);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! `GET /watches`. Keys are routing keys in escaped ASCII.
+
+use super::StatusState;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use serde_json::{Value, json};
+use yadkv_engine::Engine;
+use yadkv_proto::id::RegionId;
+use yadkv_storage_core::feed::SessionStatus;
+use yadkv_storage_core::region::records::{self, StoreError};
+
+pub(super) async fn list(
+    State(state): State<StatusState>,
+) -> Result<Json<Value>, (StatusCode, String)> {
+    let busy = || {
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the store is busy or stopping\n".to_owned(),
+        )
+    };
+    let (sessions, kv) = state
+        .feed
+        .status()
+        .await
+        .zip(state.kv.upgrade())
+        .ok_or_else(busy)?;
+    let recorded = tokio::task::spawn_blocking(move || recorded(&*kv))
+        .await
+        .map_err(|_| busy())?;
+    let recorded =
+        recorded.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let watches: Vec<_> = sessions.iter().map(describe).collect();
+    Ok(Json(
+        json!({ "store_id": state.store.0, "watches": watches, "recorded": recorded }),
+    ))
+}
+
+fn describe(session: &SessionStatus) -> Value {
+    json!({
+        "id": format!("{:016x}", session.id),
+        "transactional": session.options.kind().is_txn(),
+        "start": escape(&session.range.start),
+        "end": escape(&session.range.end),
+        "ranges": session.spans,
+        "catching_up": session.catching_up,
+        "queued_bytes": session.bytes,
+        "lag_s": session.lag.as_secs_f64(),
+        "blocked_by": session.delay,
+    })
+}
+
+fn recorded(kv: &dyn Engine) -> Result<Vec<Value>, StoreError> {
+    let mut found = Vec::new();
+    for (region, _) in records::active_regions(kv)? {
+        if records::load_apply_state(kv, RegionId(region.id))?
+            .is_some_and(|state| state.history.recording)
+        {
+            let (start, end) = (escape(&region.start_key), escape(&region.end_key));
+            found.push(json!({ "region_id": region.id, "start": start, "end": end }));
+        }
+    }
+    Ok(found)
+}
+
+/// Escapes a key as the command line does, which leaves quotes alone.
+fn escape(key: &[u8]) -> String {
+    let one = |byte: &u8| match byte {
+        b'"' | b'\'' => char::from(*byte).to_string(),
+        _ => byte.escape_ascii().to_string(),
+    };
+    key.iter().map(one).collect()
+}
