@@ -9,6 +9,7 @@ pub(crate) mod offline;
 pub(crate) mod raw;
 mod transfer;
 pub(crate) mod txn;
+mod watch;
 
 use clap::{Args, ValueEnum};
 use yadkv_client::{Api, DEFAULT_KEYSPACE};

@@ -22,6 +22,7 @@ mod rule;
 mod servers;
 mod store;
 mod transactions;
+mod watch;
 mod why;
 
 use super::ApiVersion;
@@ -132,6 +133,8 @@ enum CtlCommand {
         #[command(subcommand)]
         action: Option<GcAction>,
     },
+    /// List the watches on each store with their lag and its cause, and the ranges that record history.
+    Watch,
     /// Rebuild the regions that have permanently lost their quorum. Without --apply, only show which
     /// keys survive and which may lose writes.
     Recover(LossArgs),
@@ -336,6 +339,7 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
         CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
         CtlCommand::Gc { action } => gc::run(pd, action.as_ref()).await,
+        CtlCommand::Watch => watch::show(pd).await,
         CtlCommand::Recover(loss) => recover::run(pd, loss, args.json).await,
         CtlCommand::Profile(args) => profile::run(pd, args).await.map(Output::rows),
         CtlCommand::Log { server, filter } => {

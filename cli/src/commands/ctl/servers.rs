@@ -90,7 +90,7 @@ async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
     Ok(members)
 }
 
-async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
+pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
     let shown = pd_api::stores(pd).await?;
     let here = shown
         .iter()

@@ -9,6 +9,7 @@ pub(crate) mod value;
 use super::KeyspaceArgs;
 use super::transfer::tsv::line;
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
+use super::watch::{self, WatchArgs};
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::{ignore_broken_pipe, print_line};
@@ -51,6 +52,9 @@ enum RawCommand {
         /// Print the exact bytes, without escapes or a trailing newline.
         #[arg(long)]
         raw: bool,
+        /// Read from the nearest replica, which may lack the writes of the last few seconds.
+        #[arg(long)]
+        stale: bool,
     },
     /// Set a key. The value is stored verbatim.
     Put {
@@ -91,6 +95,9 @@ enum RawCommand {
         /// Print only the keys.
         #[arg(long)]
         keys_only: bool,
+        /// Read from the nearest replica, which may lack the writes of the last few seconds.
+        #[arg(long)]
+        stale: bool,
     },
     /// Compare and swap: set a key to NEW if its value is OLD or, with --absent, if it does not
     /// exist.
@@ -124,6 +131,14 @@ enum RawCommand {
     },
     /// Print the checksum, count and total size in bytes of all pairs.
     Checksum,
+    /// Print the changes of the keys with START <= key < END as they happen, until Ctrl-C.
+    Watch {
+        #[command(flatten)]
+        args: WatchArgs,
+        /// Record no history. Writes are then cheaper, but the watch may be unable to resume.
+        #[arg(long)]
+        live_only: bool,
+    },
     /// Import a file with one escaped, tab-separated key and value per line. Run the same command
     /// again to resume after an interruption.
     Import {
@@ -149,10 +164,15 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
     let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
     let client = pd.connect(args.space.api()?).await?;
     let raw = client.raw();
+    let reader = |stale| if stale { raw.stale() } else { raw.clone() };
     let keys = |ttl| Keys::new(&client, &args.space.name(), KeyKind::raw(ttl));
     match args.command {
-        RawCommand::Get { key, raw: verbatim } => {
-            let value = raw.get(unescape(&key)?).await.context(&key)?;
+        RawCommand::Get {
+            key,
+            raw: verbatim,
+            stale,
+        } => {
+            let value = reader(stale).get(unescape(&key)?).await.context(&key)?;
             value::print(&value.ok_or_else(|| not_found(&key))?, verbatim)?;
         }
         RawCommand::Put {
@@ -174,13 +194,14 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
             limit,
             reverse,
             keys_only,
+            stale,
         } => {
             let options = ScanOptions {
                 limit,
                 reverse,
                 keys_only,
             };
-            scan(&raw, unescape(&start)?, unescape(&end)?, options).await?;
+            scan(&reader(stale), unescape(&start)?, unescape(&end)?, options).await?;
         }
         RawCommand::Cas {
             key,
@@ -197,17 +218,20 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
                 .await
                 .context("delete-range")?;
         }
+        RawCommand::Watch { args, live_only } => watch::raw(&raw, &args, live_only).await?,
         RawCommand::Import { args, ttl } => transfer::import(keys(ttl), args).await?,
         RawCommand::Export { args, ttl } => transfer::export(keys(ttl), args).await?,
-        RawCommand::Checksum => {
-            let sum = raw.checksum("", "").await.context("checksum")?;
-            print_line(format_args!(
-                "{:016x}\t{}\t{}",
-                sum.checksum, sum.total_kvs, sum.total_bytes
-            ))?;
-        }
+        RawCommand::Checksum => checksum(&raw).await?,
     }
     Ok(())
+}
+
+async fn checksum(raw: &RawClient) -> CliResult {
+    let sum = raw.checksum("", "").await.context("checksum")?;
+    print_line(format_args!(
+        "{:016x}\t{}\t{}",
+        sum.checksum, sum.total_kvs, sum.total_bytes
+    ))
 }
 
 async fn cas(

@@ -10,6 +10,7 @@ mod statement;
 use super::KeyspaceArgs;
 use super::raw::value::{self, EscapeArgs};
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
+use super::watch::{self, WatchArgs};
 use crate::connection::{Endpoints, wait_notice};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
@@ -28,6 +29,8 @@ use yadkv_client::{Pair, TransactionClient, TransactionResult};
 /// The longest wait for background commits and rollbacks. The SDK gives up on each of them after 20
 /// s.
 const BACKGROUND_WAIT_MAX: Duration = Duration::from_secs(25);
+/// The age of the snapshot for `--stale`.
+const STALE_AGE: Duration = Duration::from_secs(5);
 
 /// Flags shared by all `txn` commands.
 #[derive(Args, Debug)]
@@ -56,6 +59,9 @@ enum TxnCommand {
         /// Print the exact bytes, without escapes or a trailing newline.
         #[arg(long)]
         raw: bool,
+        /// Read the data of 5 seconds ago, from the nearest replica.
+        #[arg(long)]
+        stale: bool,
     },
     /// Set a key. The value is stored verbatim.
     Put {
@@ -93,6 +99,17 @@ enum TxnCommand {
         /// Print only the keys.
         #[arg(long)]
         keys_only: bool,
+        /// Read the data of 5 seconds ago, from the nearest replica.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Print the changes of the keys with START <= key < END as they happen, until Ctrl-C.
+    Watch {
+        #[command(flatten)]
+        args: WatchArgs,
+        /// Print the value that each change has replaced.
+        #[arg(long)]
+        previous: bool,
     },
     /// Import a file with one escaped, tab-separated key and value per line, in one transaction per
     /// batch. Run the same command again to resume after an interruption.
@@ -126,9 +143,17 @@ pub(crate) async fn run(args: TxnArgs) -> CliResult {
 
 async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) -> CliResult {
     let begin = async || client.begin().await.context("begin");
+    let snapshot = async |stale| match stale {
+        true => client.stale_snapshot(STALE_AGE).await.context("begin"),
+        false => Ok(client.snapshot(begin().await?.start().await.context("begin")?)),
+    };
     match command {
-        TxnCommand::Get { key, raw } => {
-            let value = begin().await?.get(unescape(&key)?).await.context(&key)?;
+        TxnCommand::Get { key, raw, stale } => {
+            let value = snapshot(stale)
+                .await?
+                .get(unescape(&key)?)
+                .await
+                .context(&key)?;
             let value = value.ok_or_else(|| CliError(format!("{key}: not found")))?;
             value::print(&value, raw)?;
         }
@@ -154,17 +179,19 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
             limit,
             reverse,
             keys_only,
+            stale,
         } => {
             let options = ScanOptions {
                 limit,
                 reverse,
                 keys_only,
             };
-            let pairs = begin()
+            let pairs = snapshot(stale)
                 .await?
                 .scan(unescape(&start)?, unescape(&end)?, options);
             print(pairs, keys_only).await?;
         }
+        TxnCommand::Watch { args, previous } => watch::txn(client, &args, previous).await?,
         TxnCommand::Import(args) => transfer::import(keys, args).await?,
         TxnCommand::Export(args) => transfer::export(keys, args).await?,
         TxnCommand::Shell => shell::run(client).await?,
