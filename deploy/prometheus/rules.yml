@@ -295,3 +295,14 @@ groups:
         A Raft worker's inbox or the send queue to another store is full. Raft
         retransmits the messages, but replicas lag.
       runbook_url: operate/runbooks/dropped-messages.html
+  - alert: YadkvWatchLag
+    expr: yadkv_store_watch_lag_seconds > 60
+    for: 2m
+    labels:
+      severity: warning
+    annotations:
+      summary: a watch on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind
+      description: >-
+        A slow consumer, a lock or an outage holds back its checkpoints. It cannot
+        resume once GC passes its cursor.
+      runbook_url: operate/runbooks/watch-lag.html

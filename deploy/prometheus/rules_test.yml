@@ -557,3 +557,19 @@ tests:
             value: 1
           - labels: '{instance="jumped"}'
             value: 1
+  - name: a watch that stays behind, and one that catches up
+    interval: 1m
+    input_series:
+      - series: 'yadkv_store_watch_lag_seconds{job="yadkv-store", instance="stuck"}'
+        values: "0+60x10"
+      - series: 'yadkv_store_watch_lag_seconds{job="yadkv-store", instance="fine"}'
+        values: "0 0 0 0 300 100 0x4"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvWatchLag", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvWatchLag", alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - labels: '{instance="stuck"}'
+            value: 1

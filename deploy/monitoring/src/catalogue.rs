@@ -29,6 +29,7 @@ const STORE: &[TopicPrefixes] = &[
         &["request_", "lease_reads", "index_reads"],
     ),
     ("Transactions", &["transaction_", "swept_"]),
+    ("Watches and stale reads", &["watch", "closed_", "stale_"]),
     ("Raft and its log", &["raft_", "worker_", "queue_"]),
     ("Apply", &["apply_"]),
     (

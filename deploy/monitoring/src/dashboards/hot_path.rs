@@ -10,6 +10,7 @@ pub fn dashboard() -> Dashboard {
     let mut panels = seen_from_outside();
     panels.extend(writes());
     panels.extend(threads());
+    panels.extend(watches());
     Dashboard::new(
         "yadkv-hot-path",
         "yadkv: where does request latency come from?",
@@ -152,5 +153,25 @@ fn threads() -> Vec<Panel> {
             "{{instance}}: connections",
             rate("yadkv_store_runtime_busy_seconds_total", "instance"),
         ),
+    ]
+}
+
+fn watches() -> Vec<Panel> {
+    vec![
+        Panel::series(
+            "Do watches keep up?",
+            "The age of the oldest checkpoint and of the oldest closed timestamp. If only the first grows, a consumer or a lock is the cause.",
+            Unit::Seconds,
+        )
+        .query("{{instance}}: checkpoint", selected("yadkv_store_watch_lag_seconds"))
+        .query("{{instance}}: closed timestamp", selected("yadkv_store_closed_timestamp_lag_seconds")),
+        Panel::series(
+            "What do watches and stale reads cost?",
+            "Events sent, stale reads served, and queue overflows, after which a watch reads its changes from disk.",
+            Unit::PerSecond,
+        )
+        .query("{{instance}}: events", rate("yadkv_store_watch_events_total", "instance"))
+        .query("{{instance}}: overflows", rate("yadkv_store_watch_overflows_total", "instance"))
+        .query("{{instance}}: stale reads", rate("yadkv_store_stale_reads_total", "instance")),
     ]
 }

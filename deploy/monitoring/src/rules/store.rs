@@ -2,7 +2,7 @@
 
 use super::{Alert, Severity};
 
-pub const ALERTS: [Alert; 10] = [
+pub const ALERTS: [Alert; 11] = [
     Alert {
         name: "Damage",
         expr: "yadkv_store_damaged_files > 0 or yadkv_store_peers{role=\"halted\"} > 0",
@@ -82,5 +82,13 @@ pub const ALERTS: [Alert; 10] = [
         severity: Severity::Warning,
         summary: "{{ $labels.instance }} drops {{ $value | humanize }} Raft messages per second",
         description: "A Raft worker's inbox or the send queue to another store is full. Raft retransmits the messages, but replicas lag.",
+    },
+    Alert {
+        name: "WatchLag",
+        expr: "yadkv_store_watch_lag_seconds > 60",
+        hold: "2m",
+        severity: Severity::Warning,
+        summary: "a watch on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind",
+        description: "A slow consumer, a lock or an outage holds back its checkpoints. It cannot resume once GC passes its cursor.",
     },
 ];
