@@ -37,9 +37,9 @@ test-long: setup-test
 	$(MAKE) planted-bugs
 
 lint: rocksdb
-	@xtask/scripts/test-tools go ruff
+	@xtask/scripts/test-tools go protoc ruff
 	@files=$$(gofmt -l tests/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
-	cd tests/clients/go && go vet ./...
+	cd tests/clients/go && go generate ./... && go vet ./...
 	cd tests/clients/python && ruff check --no-cache --exclude walk.py
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps

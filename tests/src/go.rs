@@ -8,14 +8,12 @@ use std::path::{Path, PathBuf};
 /// Panics if `go` is not installed or the package does not compile.
 pub fn build(package: &str, folder: &Path) -> PathBuf {
     let program = folder.join(format!("go-{package}"));
-    let output = tools::command("go")
-        .args(["build", "-o"])
-        .arg(&program)
-        .arg(format!("./{package}"))
-        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/go"))
-        .output()
-        .expect("go starts");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "go build ./{package}: {errors}");
+    tools::run(
+        tools::command("go")
+            .args(["build", "-o"])
+            .arg(&program)
+            .arg(format!("./{package}"))
+            .current_dir(tools::client_sources("go")),
+    );
     program
 }

@@ -26,6 +26,7 @@ pub mod scatter;
 pub mod shared_cluster;
 pub mod stall;
 pub mod tools;
+pub mod watch;
 
 use certificates::Certificates;
 use clocks::Clocks;

@@ -81,13 +81,14 @@ pub async fn merge_at(cluster: &Cluster, admin: &AdminClient, key: &str) {
 /// Waits until every replica of the key's region hibernates.
 pub async fn wait_for_hibernation(cluster: &Cluster, admin: &AdminClient, key: &str) {
     wait_for(&format!("the region of {key} hibernates"), async || {
-        let path = format!("/regions/{}", locate(admin, key).await.0.id);
-        let hibernates = |status: &String| {
+        let (region, _) = locate(admin, key).await;
+        let path = format!("/regions/{}", region.id);
+        let hibernates = |status: &&String| {
             let page = http::page(status, &path).ok();
             let replica = page.and_then(|(_, body)| serde_json::from_str::<Value>(&body).ok());
             replica.is_some_and(|replica| replica["rests"] == true)
         };
-        cluster.status.iter().all(hibernates).then_some(())
+        (cluster.status.iter().filter(hibernates).count() >= region.peers.len()).then_some(())
     })
     .await;
 }

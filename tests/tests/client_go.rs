@@ -15,6 +15,7 @@ use tokio::process::Command;
 use yadkv_client::{AdminClient, Client};
 use yadkv_proto::yadkvpb::{DataKind, Fence, FenceAction};
 use yadkv_tests::shared_cluster::SharedCluster;
+use yadkv_tests::watch::{assert_too_old, first_cursor};
 use yadkv_tests::{Cluster, Process, go, regions};
 
 /// A scenario that takes longer than this hangs.
@@ -60,6 +61,7 @@ async fn run_on(cluster: &Cluster, scenario: &str) {
 /// Performs one action for a scenario, and returns its result, if it has one.
 async fn perform(cluster: &Cluster, sdk: &Client, request: &str) -> String {
     let admin = sdk.admin();
+    let watch = |prefix: &str| sdk.transactions().watch_prefix(prefix.to_owned());
     match request.split(' ').collect::<Vec<_>>()[..] {
         ["split", ref keys @ ..] => {
             for key in keys {
@@ -101,6 +103,10 @@ async fn perform(cluster: &Cluster, sdk: &Client, request: &str) -> String {
         ["raise-fence", start, end] => change_fence(sdk, FenceAction::Raise, start, end).await,
         ["lift-fence", start, end] => change_fence(sdk, FenceAction::Lift, start, end).await,
         ["rust-reads-are-fenced", start, end] => rust_reads_are_fenced(cluster, start, end).await,
+        ["first-cursor", prefix] => return first_cursor(watch(prefix)).await.to_string(),
+        ["cursor-is-too-old", prefix, cursor] => {
+            assert_too_old(watch(prefix).after(cursor.parse().ok())).await
+        }
         _ => panic!("unknown request: {request}"),
     }
     String::new()
@@ -247,4 +253,14 @@ async fn a_commit_in_flight_when_the_leader_steps_down_is_not_reported_as_failed
     let cluster = Cluster::start_with_proxies(&[NO_BALANCING]);
     run_on(&cluster, "leader-steps-down-2pc").await;
     run_on(&cluster, "leader-steps-down-1pc").await;
+}
+
+#[tokio::test]
+async fn every_replica_serves_stale_reads() {
+    run("stale-reads").await;
+}
+
+#[tokio::test]
+async fn a_watch_does_not_resume_across_a_destroyed_range() {
+    run("destroyed-range").await;
 }

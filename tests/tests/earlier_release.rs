@@ -15,6 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tempfile::TempDir;
+use yadkv_tests::watch::assert_watches_work;
 use yadkv_tests::{Cluster, Process, binary, eventually};
 
 const PD: &str = "127.0.0.1:27379,127.0.0.1:27381,127.0.0.1:27383";
@@ -167,6 +168,9 @@ fn the_killed_cluster_moves_to_new_addresses_with_or_without_its_pd() {
             contents(&cluster.pd(), if has_pd { "shop" } else { "recovered-1" }),
             FORMAT_2
         );
+        tokio::runtime::Runtime::new()
+            .unwrap()
+            .block_on(assert_watches_work(&cluster));
     }
 }
 

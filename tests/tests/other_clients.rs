@@ -13,6 +13,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
+use yadkv_tests::tools::{client_sources, run};
 use yadkv_tests::{Cluster, eventually, tools};
 
 const APIS: [&str; 2] = ["v1", "v2"];
@@ -53,24 +54,11 @@ impl Drop for ClientProcess {
     }
 }
 
-fn sources(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("clients")
-        .join(name)
-}
-
 /// Returns a build directory that persists across test runs.
 fn built(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     std::fs::create_dir_all(&folder).unwrap();
     folder
-}
-
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    let error_text = String::from_utf8_lossy(&output.stderr);
-    let more = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{command:?}: {error_text}{more}");
 }
 
 fn regions(cluster: &Cluster) -> usize {
@@ -144,7 +132,7 @@ fn go() {
     let program = built("go").join("walk");
     let mut build = tools::command("go");
     let build = build.args(["build", "-o"]).arg(&program).arg(".");
-    run(build.current_dir(sources("go")));
+    run(build.current_dir(client_sources("go")));
     let start = |kind| {
         let program = program.clone();
         move |pd: &str, api: &str| {
@@ -221,17 +209,7 @@ fn check_learner_reads(cluster: &mut Cluster, client: impl Fn() -> ClientProcess
 
 #[test]
 fn java() {
-    let out = built("java");
-    let classpath = out.join("classpath");
-    let mut build = tools::command("mvn");
-    build
-        .args(["--quiet", "--batch-mode", "compile"])
-        .arg("org.apache.maven.plugins:maven-dependency-plugin:build-classpath")
-        .arg(format!("-Dout={}", out.display()))
-        .arg(format!("-Dmdep.outputFile={}", classpath.display()));
-    run(build.current_dir(sources("java")));
-    let libraries = std::fs::read_to_string(classpath).unwrap();
-    let classes = format!("{}:{libraries}", out.join("classes").display());
+    let classes = tools::build_java("java", &built("java"));
     check_example(
         tools::command("java").args(["-cp", &classes, "Example"]),
         "v2",
@@ -259,7 +237,7 @@ fn java() {
 
 #[test]
 fn python() {
-    let (packages, sources) = (built("python"), sources("python"));
+    let (packages, sources) = (built("python"), client_sources("python"));
     let mut install = tools::command("python3");
     install.args("-m pip install --quiet --upgrade -r requirements.txt --target".split(' '));
     run(install.arg(&packages).current_dir(&sources));

@@ -8,6 +8,8 @@ use tikv_client::{Config, RawClient};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use yadkv_client::{Client, Options, TlsFiles};
+use yadkv_proto::watchpb::WatchRequest;
+use yadkv_proto::watchpb::watch_client::WatchClient;
 use yadkv_tests::certificates::{Certificates, authority};
 use yadkv_tests::load::Load;
 use yadkv_tests::{Cluster, Setup, binary, eventually};
@@ -55,6 +57,30 @@ async fn all_clients_work_over_tls() {
     let raw = client.unwrap().raw();
     raw.put("a", "1").await.unwrap();
     let (cert, key) = files.identity.clone().unwrap();
+    let tls = Tls::client(&Settings {
+        ca: files.ca.clone(),
+        cert: cert.clone(),
+        key: key.clone(),
+        ..Settings::default()
+    })
+    .unwrap();
+    let store = tls
+        .endpoint(cluster.stores[0].address())
+        .unwrap()
+        .connect_with_connector_lazy(tls.connector());
+    let mut watch = WatchClient::new(store)
+        .watch(WatchRequest::default())
+        .await
+        .unwrap()
+        .into_inner();
+    assert_ne!(watch.message().await.unwrap().unwrap().cursor, "");
+    assert!(
+        cluster
+            .ctl(&["watch"])
+            .iter()
+            .any(|store| store["watches"][0].is_object())
+    );
+
     let config = Config::default().with_default_keyspace();
     let config = config.with_security(files.ca, cert, key);
     let upstream = RawClient::new_with_config(cluster.endpoints.clone(), config).await;

@@ -4,12 +4,14 @@ use super::{MIB, TIMEOUT, assert_present, assert_replicas_agree, connect, fill, 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt;
 use yadkv_client::Client;
+use yadkv_client::watch::Watch;
 use yadkv_monitoring::dashboards;
 use yadkv_monitoring::expression::{selectors, without_variables};
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{GetAllStoresRequest, GetMembersRequest, RequestHeader};
 use yadkv_tests::load::Load;
 use yadkv_tests::stall::{FLUSH, Stall};
+use yadkv_tests::watch::changes;
 use yadkv_tests::{Cluster, NODES, eventually, presplit_setting};
 
 /// A cluster, and the series that have had a value other than zero on any of its servers.
@@ -95,6 +97,26 @@ impl Observed {
         }
         self.wait_for(&["yadkv_pd_garbage_rows"]);
         self.cluster.ctl(&["config", "set", "gc.life=2s"]);
+    }
+
+    /// Returns a watch that has stopped reading, so that the next large writes overflow its queue.
+    async fn watches(&mut self, client: &Client) -> Watch {
+        self.provoke(&["yadkv_store_stale_reads_total"], |cluster| {
+            cluster.run(&["raw", "--pd", &cluster.pd(), "get", "--stale", "ready"]);
+        });
+        let mut watch = client
+            .raw()
+            .watch("", "")
+            .live_only()
+            .with_snapshot()
+            .await
+            .unwrap();
+        changes(&mut watch, 1).await;
+        self.wait_for(&[
+            "yadkv_store_watch_lag_seconds",
+            "yadkv_store_closed_timestamp_lag_seconds",
+        ]);
+        watch
     }
 
     /// Blocks the flushes of a follower until its memtables are full, and then its Raft log.
@@ -229,6 +251,7 @@ async fn every_dashboard_metric_moves() {
     };
     observed.indirect_requests(&client).await;
     observed.transactions(&client).await;
+    let _watch = observed.watches(&client).await;
     observed.stalled_disk(&client).await;
     assert_present(&client.raw(), 0..MIB).await;
     assert_replicas_agree(&observed.cluster);

@@ -19,8 +19,13 @@ pub(crate) enum Event {
     LocksCleanedUp,
     Split,
     Merge,
+    Move,
     StoreKilled,
+    PdKilled,
     Hibernation,
+    WatchSnapshot,
+    WatchResumed,
+    CheckpointVerified,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -42,8 +47,13 @@ impl Coverage {
             Event::LocksCleanedUp,
             Event::Split,
             Event::Merge,
+            Event::Move,
             Event::StoreKilled,
+            Event::PdKilled,
             Event::Hibernation,
+            Event::WatchSnapshot,
+            Event::WatchResumed,
+            Event::CheckpointVerified,
         ];
         for client in ClientKind::ALL {
             for locking in Locking::ALL {

@@ -1,8 +1,8 @@
 //! A fault test in which the unmodified client-go, the upstream Rust client and our SDK share the same keys.
 //!
 //! Sessions run bank transfers, list appends, batch gets and scans in every commit mode. They cancel calls, let lock waits time
-//! out and kill their clients, while the nemesis splits and merges regions, kills stores and lets regions hibernate. Every call
-//! has a time limit. At the end the checker tests the history for atomicity and snapshot isolation.
+//! out and kill their clients, while the nemesis splits, merges and moves regions, kills servers and lets regions hibernate. Every
+//! call has a time limit. A watch mirrors the keys, and at the end the checker tests the history for atomicity and snapshot isolation.
 //!
 //! `SEED=n` repeats the random choices of a run, though not its timing.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
@@ -16,6 +16,7 @@ mod nemesis;
 mod run;
 mod session;
 mod transaction;
+mod watcher;
 mod workload;
 
 use clients::{Client, GoClient, PADDING_PREFIX, RustClient, SdkClient, Target};
@@ -58,6 +59,7 @@ fn run_for(duration: Duration) {
     println!("SEED={}", seed());
     let go_worker = go::build("worker", Path::new(env!("CARGO_TARGET_TMPDIR")));
     let mut cluster = Cluster::start(&["region.rest_after=300ms", "schedule.interval=200ms"]);
+    cluster.add_store();
     block_on(async {
         let admin = regions::connect(&cluster).await.admin();
         regions::split_at(&admin, PADDING_PREFIX).await;
@@ -84,11 +86,16 @@ fn run_for(duration: Duration) {
         let start =
             |(number, session): (u64, fn(&Run, u64))| scope.spawn(move || session(run, number));
         let sessions: Vec<_> = (1..).zip(SESSIONS).map(start).collect();
+        let watcher = scope.spawn(move || {
+            let _stop = StopOnExit(run);
+            watcher::mirror_groups(run);
+        });
         block_on(inject_faults(run, &mut cluster, duration));
         run.enter(Phase::Stopped);
         for session in sessions {
             session.join().expect("a session panicked");
         }
+        watcher.join().expect("the watcher panicked");
         block_on(read_final_values(run))
     });
     cluster.assert_no_crashes();

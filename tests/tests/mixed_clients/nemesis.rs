@@ -1,4 +1,4 @@
-//! Injects the faults of the cluster: splits and merges among the keys in use, killed stores, and idle pauses.
+//! Injects the faults of the cluster: splits, merges and moves among the keys in use, killed servers, and idle pauses.
 //!
 //! [`yadkv_tests::random_faults::FaultInjector`] does not fit, because it splits raw keys and does not confirm that a fault took effect.
 
@@ -29,6 +29,7 @@ pub(crate) struct Nemesis<'a> {
     /// The keys at which this nemesis has split regions, oldest first.
     boundaries: VecDeque<String>,
     next_kill: Instant,
+    next_pd_kill: Instant,
     next_pause: Instant,
 }
 
@@ -41,6 +42,7 @@ impl<'a> Nemesis<'a> {
             random: Random::new(run.seed),
             boundaries: VecDeque::new(),
             next_kill: run.began + Duration::from_secs(8),
+            next_pd_kill: run.began + Duration::from_secs(30),
             next_pause: run.began + Duration::from_secs(16),
         }
     }
@@ -53,6 +55,11 @@ impl<'a> Nemesis<'a> {
         } else if Instant::now() >= self.next_pause {
             self.pause().await;
             self.next_pause = Instant::now() + self.random.millis(20_000, 30_000);
+        } else if Instant::now() >= self.next_pd_kill {
+            self.kill_pd().await;
+            self.next_pd_kill = Instant::now() + self.random.millis(30_000, 60_000);
+        } else if self.random.chance(100) {
+            self.move_leader().await;
         } else if self.boundaries.len() >= BOUNDARIES_MAX {
             self.merge(0).await;
         } else if self.boundaries.len() > 2 && self.random.chance(400) {
@@ -88,11 +95,59 @@ impl<'a> Nemesis<'a> {
         self.run.count(Event::Merge);
     }
 
+    fn key_in_use(&mut self) -> String {
+        let mut keys = self.run.current_group().keys();
+        keys.swap_remove(self.random.below(keys.len() as u64) as usize)
+    }
+
+    /// Moves the leader's replica of a region in use to the store that has none.
+    async fn move_leader(&mut self) {
+        let key = self.key_in_use();
+        let from = regions::locate(&self.admin, &key).await.1.store_id;
+        self.log(&format!("move {key} off store {from}"));
+        regions::wait_for("the replica moves", async || {
+            let (region, _) = regions::locate(&self.admin, &key).await;
+            let is_free = |store: u64| region.peers.iter().all(|peer| peer.store_id != store);
+            if is_free(from) {
+                return Some(());
+            }
+            let to = self
+                .admin
+                .stores(false)
+                .await
+                .ok()?
+                .into_iter()
+                .find(|store| is_free(store.id))?;
+            let [region, from, to] = [region.id, from, to.id].map(|id| id.to_string());
+            self.cluster
+                .rows(&["region", "move-peer", &region, &from, &to]);
+            None
+        })
+        .await;
+        self.run.count(Event::Move);
+    }
+
+    /// Kills PD's leader, and restarts it.
+    async fn kill_pd(&mut self) {
+        let leader = regions::wait_for("PD has a leader", async || {
+            self.admin.members().await.ok()?.leader
+        })
+        .await;
+        self.log(&format!("kill PD member {}", leader.name));
+        let mut processes = self.cluster.pds.iter_mut();
+        let process = processes
+            .find(|process| leader.client_urls[0].ends_with(process.address()))
+            .unwrap();
+        process.kill();
+        sleep(self.random.millis(200, 2500)).await;
+        process.start();
+        self.run.count(Event::PdKilled);
+    }
+
     /// Kills the store that leads a region in use, and restarts it.
     async fn kill_store(&mut self) {
-        let keys = self.run.current_group().keys();
-        let key = &keys[self.random.below(keys.len() as u64) as usize];
-        let (_, leader) = regions::locate(&self.admin, key).await;
+        let key = self.key_in_use();
+        let (_, leader) = regions::locate(&self.admin, &key).await;
         let (store, _) = self.admin.store(leader.store_id).await.unwrap().unwrap();
         self.log(&format!("kill store {}", store.id));
         let mut processes = self.cluster.stores.iter_mut();

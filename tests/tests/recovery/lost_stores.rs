@@ -5,6 +5,7 @@ use crate::fixture::*;
 use serde_json::Value;
 use std::process::Command;
 use yadkv_tests::regions::connect;
+use yadkv_tests::watch::{assert_too_old, assert_watches_work, first_cursor};
 use yadkv_tests::{Cluster, binary, eventually, http};
 
 fn commands(cluster: &Cluster, lost: &str, plan_id: &str) -> [Vec<String>; 2] {
@@ -38,6 +39,12 @@ async fn a_stale_survivor_loses_only_what_the_dry_run_reports() {
     fails(&cluster, &show, &[], "is not lost");
     cluster.stores[0].kill();
     bank.wait_for_transfers();
+    let client = connect(&cluster).await;
+    let watches = [
+        client.raw().watch("", ""),
+        client.transactions().watch("", ""),
+    ];
+    let cursors = futures::future::join_all(watches.clone().map(first_cursor)).await;
     cluster.stores[1..]
         .iter_mut()
         .for_each(|store| store.kill());
@@ -73,6 +80,10 @@ async fn a_stale_survivor_loses_only_what_the_dry_run_reports() {
     cluster.add_store();
     wait_for_replicas(&cluster);
     assert!(bank.losses_within(&cluster, &ranges).await > 0);
+    for (watch, cursor) in watches.into_iter().zip(cursors) {
+        assert_too_old(watch.after(cursor)).await;
+    }
+    assert_watches_work(&cluster).await;
     cluster.assert_no_crashes();
 }
 

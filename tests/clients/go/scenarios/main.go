@@ -31,6 +31,8 @@ var scenarios = map[string]func(){
 	"leader-steps-down-1pc":      func() { leaderStepsDown(onePhase) },
 	"reverse-scan-during-merge":  reverseScanDuringMerge,
 	"fenced-range":               fencedRange,
+	"stale-reads":                staleReads,
+	"destroyed-range":            destroyedRange,
 	"pipelined":                  pipelined,
 	"commit-ts-of-locked-key":    commitTSOfLockedKey,
 	"read-committed-with-checks": readCommittedWithChecks,
