@@ -11,10 +11,10 @@ use yadkv_client::{Client, Options};
 use yadkv_tests::Cluster;
 use yadkv_tests::scatter::{boundary, key, leaders, split_and_scatter, wait_until_balanced};
 
-const REGIONS: usize = 10_000;
-const BATCH: usize = 1000;
+pub(crate) const REGIONS: usize = 10_000;
+pub(crate) const BATCH: usize = 1000;
 /// The time allowed for all regions to finish their size checks and hibernate.
-const SETTLE: Duration = Duration::from_secs(45);
+pub(crate) const SETTLE: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -12,6 +12,7 @@ mod backup;
 mod balance;
 mod bench;
 mod clients;
+mod closing;
 mod console;
 mod disks;
 mod expiry;
@@ -43,6 +44,7 @@ mod startup;
 mod store_kill;
 mod tls;
 mod transactions;
+mod watch;
 mod writers;
 
 use std::process::ExitCode;
@@ -83,7 +85,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 35] = [
+const BENCHMARKS: [(&str, Measure); 38] = [
     ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -108,6 +110,9 @@ const BENCHMARKS: [(&str, Measure); 35] = [
     ("import", import::measure),
     ("backup", backup::measure),
     ("recovery", recovery::measure),
+    ("watch", watch::measure),
+    ("closing-puts", closing::puts),
+    ("closing-idle", closing::idle),
     ("metrics", metrics::measure),
     ("tls", tls::measure),
     ("speed", speed::measure),

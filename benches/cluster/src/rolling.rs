@@ -5,14 +5,16 @@
 //! read back at the end.
 //!
 //! The upgrade also checks that replicas move between stores of both releases, and that a cluster
-//! without transactions gains them only when all servers are upgraded.
+//! without transactions gains them only when all servers are upgraded. Watches must work afterwards.
 
 use super::writers::Writers;
 use crate::Measurement;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
 use yadkv_tests::http::page;
+use yadkv_tests::watch::assert_watches_work;
 use yadkv_tests::{Cluster, NODES, Process, Setup, eventually, presplit_setting};
 
 const REGIONS: u32 = 32;
@@ -29,15 +31,23 @@ pub(crate) fn measure() -> Vec<Measurement> {
     restart_all(&mut cluster, "restarted", |_, _| {})
 }
 
+/// Returns the binary of an earlier release, or says how to give one.
+pub(crate) fn older_release() -> Option<PathBuf> {
+    let older = std::env::var_os(OLDER).filter(|older| !older.is_empty());
+    if older.is_none() {
+        eprintln!("  skipped: set {OLDER} to the binary of an earlier release");
+    }
+    older.map(PathBuf::from)
+}
+
 /// Measures a rolling upgrade to this release.
 pub(crate) fn upgrade() -> Vec<Measurement> {
-    let Some(older) = std::env::var_os(OLDER).filter(|older| !older.is_empty()) else {
-        eprintln!("  skipped: run `make rolling-upgrade {OLDER}=BINARY` with an earlier release");
+    let Some(older) = older_release() else {
         return Vec::new();
     };
     let mut cluster = Cluster::start_with(Setup {
         settings: &[&presplit_setting(REGIONS)],
-        program: Some(PathBuf::from(older)),
+        program: Some(older),
         ..Setup::default()
     });
     cluster.wait_for_leader_balance();
@@ -54,6 +64,9 @@ pub(crate) fn upgrade() -> Vec<Measurement> {
     eventually("transactions are served", TIMEOUT, || {
         transact(&cluster).then_some(())
     });
+    Runtime::new()
+        .expect("a runtime")
+        .block_on(assert_watches_work(&cluster));
     cluster.assert_no_crashes();
     results
 }

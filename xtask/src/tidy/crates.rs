@@ -142,6 +142,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "benches/cluster",
         "yadkv-cluster-benches",
         &[
+            "yadkv-benches",
             "yadkv-client",
             "yadkv-metrics",
             "yadkv-proto",
