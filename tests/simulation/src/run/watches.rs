@@ -83,7 +83,8 @@ pub fn write_without_pd(seed: u64, power_loss: bool) -> Result<(), String> {
     start(world)?;
     pause(world, 2)?;
     world.kill(Machine::Store(0), false);
-    pause(world, 12)?;
+    // A periodic consistency check syncs the log, so the time since the last one must vary.
+    pause(world, 6 + seed % 10)?;
     for number in 0..3 {
         world.kill(Machine::Pd(number), false);
         if power_loss && number != 0 {
