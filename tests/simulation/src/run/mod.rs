@@ -11,6 +11,7 @@
 
 pub mod convergence;
 pub mod hibernation;
+pub mod late_commit;
 pub mod watches;
 
 use crate::check::linearizable::{self, Verdict};

@@ -9,7 +9,7 @@ mod watches;
 
 use yadkv_simulation::fault::plan::Plan;
 use yadkv_simulation::planted::{Planted, set};
-use yadkv_simulation::run::{run, run_plan, run_untraced};
+use yadkv_simulation::run::{late_commit, run, run_plan, run_untraced};
 use yadkv_simulation::seed::has_rules;
 use yadkv_simulation::seed::{PERIOD, REPLICA_READS, has_client_go, is_idle};
 use yadkv_simulation::shrink::{shrink, signature};
@@ -499,7 +499,7 @@ fn finds_waiter_not_woken() {
 
 #[test]
 fn finds_old_start_accepted() {
-    found(Planted::OldStartAccepted, &PARTIAL_COMMIT);
+    found_by_scenario(late_commit::run, Planted::OldStartAccepted, "lost update");
 }
 
 #[test]
