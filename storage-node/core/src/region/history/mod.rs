@@ -1,4 +1,4 @@
-//! What a region knows about its past changes, from which watches catch up.
+//! A region's change history, from which watches catch up.
 //!
 //! Transactional keys have their MVCC versions. Raw keys have no versions, so a watched region
 //! **records** their changes as [`rows`]. [`Marks`] add what concerns whole ranges: raw range
