@@ -85,14 +85,13 @@ pub(super) fn delete_range(
         replica.marks.add(kind, &range, stamp, false);
         save_marks(staged, replica);
     }
-    if let Some(changes) = staged.changes() {
-        changes.push(KeyChange {
-            kind,
-            key: range.start,
-            stamp,
-            effect: Effect::DeleteRange { end: range.end },
-        });
-    }
+    publish(
+        staged,
+        kind,
+        range.start,
+        stamp,
+        Effect::DeleteRange { end: range.end },
+    );
 }
 
 /// Records a change that no watch can follow.
@@ -104,12 +103,22 @@ pub(super) fn gap(staged: &mut Staged, replica: &mut Replica, kind: DataKind, ra
     let stamp = changed(replica);
     replica.marks.add(kind, &range, stamp, true);
     save_marks(staged, replica);
+    publish(
+        staged,
+        kind,
+        range.start,
+        stamp,
+        Effect::Gap { end: range.end },
+    );
+}
+
+fn publish(staged: &mut Staged, kind: DataKind, key: Bytes, stamp: u64, effect: Effect) {
     if let Some(changes) = staged.changes() {
         changes.push(KeyChange {
             kind,
-            key: range.start,
+            key,
             stamp,
-            effect: Effect::Gap { end: range.end },
+            effect,
         });
     }
 }
