@@ -68,6 +68,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .generate_default_stubs(true)
         .codec_path("crate::grpc::SizedCodec")
         .bytes(".")
+        .type_attribute(".backuppb.Space", "#[derive(PartialOrd, Ord)]")
         .compile_fds(descriptors)?;
     Ok(())
 }

@@ -115,6 +115,29 @@ groups:
         newest backup is more than two days old. A restore would lose everything that was
         written since.
       runbook_url: operate/runbooks/backup-overdue.html
+  - alert: YadkvBackupStalled
+    expr: max by (job) (yadkv_pd_backup_lag_seconds) > 120
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: A continuous backup is {{ $value | humanizeDuration }} behind
+      description: >-
+        The writes since then cannot be restored yet. The stores keep them for a day
+        unless a disk becomes nearly full, and the backup catches up once the cause is gone.
+      runbook_url: operate/runbooks/backup-stalled.html
+  - alert: YadkvBackupGap
+    expr: max by (job) (yadkv_pd_backup_recent_gaps) > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: A continuous backup has a new gap
+      description: >-
+        Some keys cannot be restored to the times within the gap, because their changes
+        were gone before the backup had read them. The times before and after it are not
+        affected.
+      runbook_url: operate/runbooks/backup-gap.html
   - alert: YadkvRangeFenced
     expr: max by (job) (yadkv_pd_stalled_fences) > 0
     for: 5m

@@ -226,6 +226,38 @@ tests:
         exp_samples:
           - labels: '{job="broken"}'
             value: 1
+  - name: a stalled continuous backup, and one whose coordinator is replaced
+    interval: 1m
+    input_series:
+      - series: 'yadkv_pd_backup_lag_seconds{job="broken", instance="0"}'
+        values: "10x9 70+60x50"
+      - series: 'yadkv_pd_backup_lag_seconds{job="fine", instance="0"}'
+        values: "10x11 70 10x40"
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="YadkvBackupStalled", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (job) (ALERTS{alertname="YadkvBackupStalled", alertstate="firing"})
+        eval_time: 13m
+        exp_samples:
+          - labels: '{job="broken"}'
+            value: 1
+  - name: a gap of a continuous backup
+    interval: 1m
+    input_series:
+      - series: 'yadkv_pd_backup_recent_gaps{job="broken", instance="0"}'
+        values: "0x9 1x50"
+      - series: 'yadkv_pd_backup_recent_gaps{job="fine", instance="0"}'
+        values: "0x60"
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="YadkvBackupGap", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (job) (ALERTS{alertname="YadkvBackupGap", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{job="broken"}'
+            value: 1
   - name: a fence of a stopped job, and of one that is resumed
     interval: 1m
     input_series:

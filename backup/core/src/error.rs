@@ -1,6 +1,7 @@
 //! The errors of jobs and tasks, divided by what the coordinator does next.
 
 use yadkv_client::TransactionError;
+use yadkv_client::watch::WatchError;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -41,6 +42,15 @@ impl From<yadkv_client::Error> for Error {
         match error {
             Unavailable { .. } | OutcomeUnknown { .. } => Self::Unavailable(error.to_string()),
             error => Self::Refused(error.to_string()),
+        }
+    }
+}
+
+impl From<WatchError> for Error {
+    fn from(error: WatchError) -> Self {
+        match error {
+            WatchError::Client(error) => error.into(),
+            WatchError::TooOld { .. } => Self::Unavailable(error.to_string()),
         }
     }
 }

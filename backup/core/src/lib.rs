@@ -12,7 +12,7 @@
 //! | [`job`] | coordinators, which claim a job in PD and divide it into tasks; start reading here |
 //! | [`task`] | the work on one key range, and its distribution over the stores |
 //! | [`verify`], [`prune`], [`sort`] | operations on a repository that need no cluster |
-//! | [`repository`] | the objects in a destination, its catalog, and the coverage of key ranges |
+//! | [`repository`] | the objects in a destination, its catalog, and the keys and times that it can restore |
 //! | [`mod@format`] | the bytes of data files and records |
 //! | [`storage`] | the interfaces to an object store and to encryption |
 //!

@@ -18,6 +18,22 @@ pub enum Planted {
     ClusterUnchecked,
     /// A backup does not hold back GC.
     BarrierOmitted,
+    /// Coverage takes two intervals for one, although there is a hole between them.
+    HoleIgnored,
+    /// An interval ends when PD's time has passed it, without waiting for a checkpoint.
+    IntervalUnresolved,
+    /// A task claims its whole interval although the history is gone.
+    TooOldIgnored,
+    /// A raw base gets the timestamp of its task instead of that of its snapshot.
+    BaseBackdated,
+    /// A restore skips the range deletions.
+    RangeDeleteSkipped,
+    /// A merge keeps only the newest change of each key.
+    MergeDropsVersions,
+    /// Pruning removes a backup that a retained one continues.
+    ParentPruned,
+    /// Pruning deletes the files that a merge has replaced although their backup is pinned.
+    GarbageIgnoresPins,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -162,14 +162,13 @@ impl Cursor {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::repository::coverage::{Coverage, range_of};
+    use crate::repository::coverage::range_of;
     use crate::storage::memory::Memory;
     use futures::executor::block_on;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
-    use yadkv_proto::key::KeyRange;
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
@@ -190,8 +189,7 @@ mod tests {
             }
             let pieces = block_on(sorter.finish()).unwrap();
             prop_assert_eq!(storage.0.lock().len(), pieces.len(), "the runs are deleted");
-            let whole = KeyRange::new(range_of(&pieces[0]).start, range_of(pieces.last().unwrap()).end);
-            prop_assert!(Coverage::new(pieces.clone()).tiling(options.space, &whole).is_ok());
+            prop_assert!(pieces.windows(2).all(|pair| range_of(&pair[0]).end == range_of(&pair[1]).start));
             let mut cursor = Cursor::new(pieces);
             let sorted = std::iter::from_fn(|| block_on(cursor.next(&repository)).unwrap());
             prop_assert_eq!(sorted.collect::<Vec<_>>(), expected.into_values().collect::<Vec<_>>());

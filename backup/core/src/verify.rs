@@ -3,15 +3,19 @@
 
 use crate::error::{Error, Result};
 use crate::repository::Repository;
-use crate::repository::catalog::manifest_name;
+use crate::repository::catalog::{chain, manifest_name};
 use crate::repository::coverage::{Coverage, spaces};
+use crate::repository::timeline;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use std::collections::BTreeMap;
 use yadkv_proto::backuppb::{Backup, Manifest, Piece, VerifySpec};
 use yadkv_proto::key::KeyRange;
 
 /// The number of problems that a report lists. It counts the others.
 const PROBLEMS_MAX: usize = 100;
+/// The number of earlier manifests that are read. A continuous backup writes thousands in a day.
+const MANIFESTS_READ: u64 = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
@@ -85,7 +89,10 @@ impl Verifier<'_> {
         self.check_manifests(&catalog, &mut report).await?;
         let is_wanted =
             |backup: &&Backup| backup.complete && [0, backup.id].contains(&spec.backup_id);
-        let backups: Vec<_> = catalog.backups.iter().filter(is_wanted).collect();
+        let mut backups: Vec<_> = catalog.backups.iter().filter(is_wanted).collect();
+        if let ([only], 1..) = (&backups[..], spec.backup_id) {
+            backups = chain(&catalog.backups, only).unwrap_or(backups);
+        }
         if backups.is_empty() && report.problems.is_empty() {
             return Err(Error::Refused(match spec.backup_id {
                 0 => "the destination has no complete backup".into(),
@@ -95,8 +102,22 @@ impl Verifier<'_> {
         report.total_bytes = backups
             .iter()
             .fold(0, |sum, one| one.bytes.saturating_add(sum));
+        // The coverage of each backup, until an incremental one has continued it.
+        let mut coverages = BTreeMap::new();
         for backup in backups {
-            self.check_backup(backup, spec.quick, &mut report).await?;
+            if let Some(index) = report.check(self.repository.index(&[backup]).await)? {
+                let inherited = match coverages.remove(&backup.parent) {
+                    Some(coverage) => Ok(coverage),
+                    None => self.inherited(&catalog, backup).await,
+                };
+                if let Some(mut coverage) = report.check(inherited)? {
+                    coverage.add(&index);
+                    report.check(self.check_windows(backup, &coverage).await)?;
+                    coverages.insert(backup.id, coverage);
+                }
+                let pieces = Vec::from_iter(index.all_pieces());
+                self.check_pieces(pieces, spec.quick, &mut report).await?;
+            }
             report.backups += 1;
         }
         Ok(report)
@@ -110,28 +131,61 @@ impl Verifier<'_> {
                 if sequence > expected {
                     report.check::<()>(Err(Error::missing(&manifest_name(expected))))?;
                 }
-                report.check(self.repository.read_manifest(sequence).await)?;
+                if catalog.sequence - sequence <= MANIFESTS_READ {
+                    report.check(self.repository.read_manifest(sequence).await)?;
+                }
                 expected = sequence + 1;
             }
         }
         Ok(())
     }
 
-    async fn check_backup(&self, backup: &Backup, quick: bool, report: &mut Report) -> Result<()> {
-        let metadata = report.check(self.repository.metadata(backup).await)?;
-        let Some(pieces) = report.check(self.repository.pieces(backup).await)? else {
-            return Ok(());
-        };
-        let coverage = Coverage::new(pieces.clone());
-        for space in metadata.iter().flat_map(spaces) {
-            report.check(coverage.tiling(space, &KeyRange::default()))?;
+    /// Returns the coverage of a backup's ancestors.
+    async fn inherited(&self, catalog: &Manifest, backup: &Backup) -> Result<Coverage> {
+        let mut ancestors = chain(&catalog.backups, backup)?;
+        ancestors.pop();
+        Ok(Coverage::of(&self.repository.index(&ancestors).await?))
+    }
+
+    /// Checks that the indexes can restore every timestamp that the manifest lists.
+    async fn check_windows(&self, backup: &Backup, coverage: &Coverage) -> Result<()> {
+        let metadata = self.repository.metadata(backup).await?;
+        if backup.windows.is_empty() {
+            let check = |space| {
+                coverage
+                    .bases(space, &KeyRange::default(), backup.ts)
+                    .map(drop)
+            };
+            return spaces(&metadata).into_iter().try_for_each(check);
         }
+        let covered = timeline::compute(coverage, &metadata, (0, u64::MAX));
+        let listed = timeline::decode(&backup.windows);
+        match listed.iter().all(|(name, set)| {
+            covered
+                .get(name)
+                .is_some_and(|has| has.intersect(set) == *set)
+        }) {
+            true => Ok(()),
+            false => Err(Error::Corrupt(format!(
+                "backup {} lists a window that its indexes do not cover",
+                backup.id
+            ))),
+        }
+    }
+
+    async fn check_pieces(
+        &self,
+        pieces: Vec<&Piece>,
+        quick: bool,
+        report: &mut Report,
+    ) -> Result<()> {
         if quick {
-            for error in self.repository.check_sizes(backup.id, &pieces).await? {
+            for error in self.repository.check_sizes(&pieces).await? {
                 report.check::<()>(Err(error))?;
             }
             return Ok(());
         }
+        let pieces = Vec::from_iter(pieces.into_iter().cloned());
         let checks = stream::iter(pieces).map(|piece| async {
             let (rows, bytes) = (piece.rows, piece.bytes);
             ((self.check_piece)(piece).await, rows, bytes)

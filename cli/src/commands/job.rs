@@ -25,6 +25,7 @@ pub(super) fn local_tasks(client: &Client, repository: Repository, rate: u64) ->
         client: client.clone(),
         repository,
         rate_limit: Arc::new(RateLimit::new(rate)),
+        streams: Arc::default(),
         limits: Limits::default(),
     };
     Dispatcher::local(worker, LOCAL_TASKS)
@@ -120,6 +121,8 @@ pub(super) fn to_json(job: &Job, now_ms: u64) -> Value {
         "rows": job.rows,
         "bytes": job.bytes,
         "total_bytes": optional(job.total_bytes),
+        "restored_ts": optional(job.read_ts).filter(|_| matches!(job.kind(), Some(Kind::Restore(_)))),
+        "restorable_at": optional(job.restorable_ms / 1000),
         "fenced": !job.fenced.is_empty(),
         "error": (!job.error.is_empty()).then_some(&job.error),
         "notes": job.notes,
@@ -155,8 +158,13 @@ pub(super) fn report(job: &Job, json: bool) -> CliResult {
 
 fn summary(job: &Job, row: &Value) -> Option<String> {
     let amount = format!(
-        "{} keys ({}) in {}",
+        "{} {} ({}) in {}",
         job.rows,
+        if matches!(job.kind(), Some(Kind::Backup(spec)) if spec.incremental) {
+            "keys and changes"
+        } else {
+            "keys"
+        },
         bytes(&row["bytes"]),
         duration(&row["seconds"])
     );

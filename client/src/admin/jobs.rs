@@ -53,7 +53,8 @@ impl AdminClient {
     /// Asks a job to stop, and returns it. A job that has already ended is unchanged, unless it still
     /// fences a key range.
     ///
-    /// A cancelled backup is deleted. A cancelled restore deletes what it has written and lifts its
+    /// A cancelled backup is deleted, unless it is a continuous one that has become restorable.
+    /// A cancelled restore deletes what it has written and lifts its
     /// fence, but cannot bring back keys that it has replaced.
     ///
     /// ```no_run

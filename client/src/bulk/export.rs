@@ -41,6 +41,8 @@ pub struct Page {
     pub restarts_region: bool,
     /// If this is a region's last page, the key at which the region or the range ends.
     pub region_end: Option<Bytes>,
+    /// The stamp of the snapshot's last command, with [`ExportOptions::exact_per_region`].
+    pub stamp: Option<u64>,
 }
 
 /// An export in progress.
@@ -96,6 +98,7 @@ impl Export {
             },
             restarts_region: response.snapshot_lost,
             region_end: None,
+            stamp: response.stamp,
         };
         for row in &mut page.rows {
             let key = router.keyspace.user_key(std::mem::take(&mut row.key));

@@ -16,6 +16,7 @@ use crate::keyspace::Keyspace;
 use crate::routing::Router;
 use crate::runtime::Runtime;
 use crate::txn::TransactionClient;
+use crate::watch::WatchBuilder;
 use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_proto::backuppb::Space;
@@ -85,6 +86,11 @@ impl SpaceClient {
             ..self.space
         });
         TransactionClient::new(router, self.client.tso.clone())
+    }
+
+    /// Returns the options of a watch of the space.
+    pub fn watch(&self, range: KeyRange) -> WatchBuilder {
+        WatchBuilder::new(self.router.clone(), self.client.tso.clone(), range)
     }
 
     /// Converts a range to routing keys.

@@ -140,6 +140,11 @@ impl ClusterClock {
         millis(self.wall.time)
     }
 
+    /// Returns the median of the members' wall clocks at the last reading, in milliseconds since the Unix epoch.
+    pub fn median_wall_ms(&self) -> u64 {
+        millis(self.median_wall())
+    }
+
     /// Returns the cluster clock at the last reading, in milliseconds since the Unix epoch.
     pub fn cluster_ms(&self) -> u64 {
         millis(self.cluster.time)

@@ -6,8 +6,10 @@ mod harness;
 use harness::Harness;
 use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
+use yadkv_proto::job::HISTORY_BARRIER;
 use yadkv_proto::pdpb::{
-    SetGcBarrierRequest, UpdateGcSafePointRequest, UpdateServiceGcSafePointRequest,
+    SetGcBarrierRequest, StoreHeartbeatRequest, StoreStats, UpdateGcSafePointRequest,
+    UpdateServiceGcSafePointRequest,
 };
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ResolvedRange};
 
@@ -146,4 +148,48 @@ fn a_future_request_does_not_spoil_later_ones() {
     );
     assert_eq!(update(&mut harness, now - MINUTE), now);
     assert_eq!(safe_point(&harness), 0);
+}
+
+#[test]
+fn a_nearly_full_disk_ends_only_the_history_barriers_that_hold_back_gc() {
+    let mut harness = started();
+    let store_id = harness.register_stores(&["a"])[0];
+    let now = harness.timestamp();
+    let (old, recent) = (
+        format!("{HISTORY_BARRIER}old"),
+        format!("{HISTORY_BARRIER}recent"),
+    );
+    for (name, safe_point) in [
+        (&old[..], now - 30 * MINUTE),
+        ("reader", now - 30 * MINUTE),
+        (&recent, now),
+    ] {
+        let request = UpdateServiceGcSafePointRequest {
+            header: harness.header(),
+            service_id: name.to_owned().into(),
+            ttl: 3600,
+            safe_point,
+        };
+        harness.call(1, request).unwrap();
+    }
+    report(&mut harness, Some(now));
+    let mut barriers_with = |available| {
+        let stats = StoreStats {
+            store_id,
+            capacity: 100,
+            available,
+            ..Default::default()
+        };
+        let request = StoreHeartbeatRequest {
+            header: harness.header(),
+            stats: Some(stats),
+            store_report: None,
+        };
+        harness.call(1, request).unwrap();
+        harness.run(500);
+        let barriers = harness.member(1).unwrap().cluster().barriers();
+        Vec::from_iter(barriers.iter().map(|barrier| barrier.name.clone()))
+    };
+    assert_eq!(barriers_with(11), [&old, "reader", &recent]);
+    assert_eq!(barriers_with(9), ["reader", &recent]);
 }

@@ -70,8 +70,16 @@
 //! | `timestamp-before-fence` | A restore takes its timestamp before it fences. | a snapshot changes |
 //! | `cluster-unchecked` | A backup writes to another cluster's repository. | two clusters share a repository |
 //! | `barrier-omitted` | A backup sets no GC barrier. | GC removes its snapshot |
+//! | `hole-ignored` | Coverage overlooks a hole between two intervals. | a wrong restore |
+//! | `interval-unresolved` | An interval of changes ends without a checkpoint. | a wrong restore |
+//! | `too-old-ignored` | A backup continues although its history is gone. | a wrong restore |
+//! | `base-backdated` | A raw base claims a timestamp before its snapshot. | a wrong restore |
+//! | `range-delete-skipped` | A restore skips range deletions. | a wrong restore |
+//! | `merge-drops-versions` | A merge keeps only the newest changes. | a wrong restore |
+//! | `parent-pruned` | Pruning removes a backup that a retained one continues. | a backup is unreadable |
+//! | `garbage-ignores-pins` | Pruning deletes merged files that a restore is reading. | the restore fails |
 //! | `reads-ignore-fence` | Clients can read a fenced region. | a read sees a partial restore |
-//! | `export-rereads-engine` | Each page of a raw backup reads a new snapshot. | a region is inconsistent |
+//! | `export-rereads-engine` | Each page of a raw backup reads a new snapshot. | a wrong restore |
 //! | `recovery-drops-log-tail` | A survivor applies only its committed entries. | a write that it holds is lost |
 //! | `survivor-not-clipped` | A stale survivor keeps its whole range. | regions overlap |
 //! | `lost-store-accepted` | Stores accept messages from lost stores. | a lost store serves |
@@ -200,6 +208,14 @@ pub enum Planted {
     TimestampBeforeFence,
     ClusterUnchecked,
     BarrierOmitted,
+    HoleIgnored,
+    IntervalUnresolved,
+    TooOldIgnored,
+    BaseBackdated,
+    RangeDeleteSkipped,
+    MergeDropsVersions,
+    ParentPruned,
+    GarbageIgnoresPins,
     ReadsIgnoreFence,
     ExportRereadsEngine,
     RecoveryDropsLogTail,
@@ -230,7 +246,7 @@ pub enum Planted {
 }
 
 impl Planted {
-    pub const ALL: [Self; 102] = [
+    pub const ALL: [Self; 110] = [
         Self::FsyncSkipped,
         Self::ClockBeforeEngine,
         Self::EngineBeforeDelegate,
@@ -306,6 +322,14 @@ impl Planted {
         Self::TimestampBeforeFence,
         Self::ClusterUnchecked,
         Self::BarrierOmitted,
+        Self::HoleIgnored,
+        Self::IntervalUnresolved,
+        Self::TooOldIgnored,
+        Self::BaseBackdated,
+        Self::RangeDeleteSkipped,
+        Self::MergeDropsVersions,
+        Self::ParentPruned,
+        Self::GarbageIgnoresPins,
         Self::ReadsIgnoreFence,
         Self::ExportRereadsEngine,
         Self::RecoveryDropsLogTail,
@@ -413,6 +437,14 @@ impl Planted {
             Self::TimestampBeforeFence => "timestamp-before-fence",
             Self::ClusterUnchecked => "cluster-unchecked",
             Self::BarrierOmitted => "barrier-omitted",
+            Self::HoleIgnored => "hole-ignored",
+            Self::IntervalUnresolved => "interval-unresolved",
+            Self::TooOldIgnored => "too-old-ignored",
+            Self::BaseBackdated => "base-backdated",
+            Self::RangeDeleteSkipped => "range-delete-skipped",
+            Self::MergeDropsVersions => "merge-drops-versions",
+            Self::ParentPruned => "parent-pruned",
+            Self::GarbageIgnoresPins => "garbage-ignores-pins",
             Self::ReadsIgnoreFence => "reads-ignore-fence",
             Self::ExportRereadsEngine => "export-rereads-engine",
             Self::RecoveryDropsLogTail => "recovery-drops-log-tail",
@@ -481,6 +513,14 @@ mod switch {
             Some(Planted::TimestampBeforeFence) => Some(Backup::TimestampBeforeFence),
             Some(Planted::ClusterUnchecked) => Some(Backup::ClusterUnchecked),
             Some(Planted::BarrierOmitted) => Some(Backup::BarrierOmitted),
+            Some(Planted::HoleIgnored) => Some(Backup::HoleIgnored),
+            Some(Planted::IntervalUnresolved) => Some(Backup::IntervalUnresolved),
+            Some(Planted::TooOldIgnored) => Some(Backup::TooOldIgnored),
+            Some(Planted::BaseBackdated) => Some(Backup::BaseBackdated),
+            Some(Planted::RangeDeleteSkipped) => Some(Backup::RangeDeleteSkipped),
+            Some(Planted::MergeDropsVersions) => Some(Backup::MergeDropsVersions),
+            Some(Planted::ParentPruned) => Some(Backup::ParentPruned),
+            Some(Planted::GarbageIgnoresPins) => Some(Backup::GarbageIgnoresPins),
             _ => None,
         });
         storage::set(match bug {

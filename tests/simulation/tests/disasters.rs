@@ -44,6 +44,13 @@ fn backups_restore_exactly_under_faults() {
 }
 
 #[test]
+fn every_advertised_time_restores_exactly_under_faults() {
+    let reports = run_seeds(backup::run_point_in_time, 4);
+    let points: usize = reports.iter().map(|report| report.points).sum();
+    assert!(points >= 50 * reports.len(), "few times were advertised");
+}
+
+#[test]
 fn recoveries_lose_only_what_they_report() {
     let reports = run_seeds(recovery::run, 30);
     let lossy = reports

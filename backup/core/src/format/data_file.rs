@@ -1,29 +1,39 @@
-//! A data file: rows in key order, in compressed blocks with a checksum each.
+//! A data file: rows in the order of key and timestamp, in compressed blocks with a checksum each.
 //!
 //! ```text
 //! file    "YADKVDAT"  format: u32  block …  end block
 //! block   kind: u8  stored size: u32  plain size: u32  CRC-32C: u32  payload
-//! row     flags: u8  key size: varint  value size: varint  [expiry: varint]  key  value
+//! row     flags: u8  key size: varint  value size: varint  [expiry: varint]  [timestamp: varint]  key  value
 //! ```
 //!
-//! Integers are little-endian. The CRC covers the block's first nine bytes and its payload. A block of
-//! rows (kind 1) is a zstd frame. The end block (kind 0) holds the uncompressed row count as a `u64`,
-//! so that a truncated file cannot pass for a shorter one. Flag 1 marks a row with an expiry, in Unix
-//! milliseconds.
+//! Integers are little-endian. The CRC covers the block's first nine bytes and its payload, and starts
+//! from the format less one, so that it covers that number too. A block of rows (kind 1) is a zstd frame.
+//! The end block (kind 0) holds the uncompressed row count as a `u64`, so that a truncated file cannot
+//! pass for a shorter one. There is no index, because a file is small enough to be read whole.
 //!
-//! The other block kinds and flags are reserved for deletes and timestamps. There is no index, because
-//! a file is small enough to be read whole.
+//! | flags | row |
+//! |---|---|
+//! | 0 | a key and its value in a base |
+//! | 2 | a put, with its timestamp |
+//! | 6 | a delete, with its timestamp and an empty value |
+//! | 10 | a range deletion, with its timestamp and its end key as the value |
+//!
+//! Flag 1 is added to the first two if the row has an expiry, in Unix milliseconds.
 
 use super::FormatError::{self, Malformed};
 use super::{FORMAT, check_format};
 use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use yadkv_proto::backuppb::Row;
+use yadkv_proto::key::KeyRange;
 
 const MAGIC: &[u8] = b"YADKVDAT";
 const END: u8 = 0;
 const ROWS: u8 = 1;
 const EXPIRES: u8 = 1;
+const TIMED: u8 = 2;
+const DELETE: u8 = TIMED | 4;
+const DELETE_RANGE: u8 = TIMED | 8;
 /// The bytes of a block's header that precede its checksum.
 const HEADER_BYTES: usize = 9;
 /// A block ends with the row that takes it beyond this size.
@@ -36,6 +46,69 @@ pub const ROW_BYTES_MAX: usize = 64 << 20;
 const BLOCK_BYTES_MAX: usize = ROW_BYTES_MAX + 2 * BLOCK_BYTES;
 /// The largest stored file. It holds a full file of rows, plus one of the largest size.
 pub const FILE_BYTES_MAX: u64 = 128 << 20;
+
+/// A row of a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub key: Bytes,
+    /// The timestamp, which is 0 in a base.
+    pub ts: u64,
+    pub effect: Effect,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// `expires_ms` is 0 for a value that never expires.
+    Put {
+        value: Bytes,
+        expires_ms: u64,
+    },
+    Delete,
+    /// Deletes the keys from the change's key up to `end`, which is unbounded if it is empty.
+    DeleteRange {
+        end: Bytes,
+    },
+}
+
+impl Change {
+    /// Returns the place of the change in a file.
+    pub fn position(&self) -> (&Bytes, u64) {
+        (&self.key, self.ts)
+    }
+
+    /// Returns the keys that the change affects.
+    pub fn keys(&self) -> KeyRange {
+        match &self.effect {
+            Effect::DeleteRange { end } => KeyRange::new(self.key.clone(), end.clone()),
+            _ => KeyRange::new(self.key.clone(), [&self.key[..], &[0]].concat()),
+        }
+    }
+
+    /// Returns the size of the key and the value.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.payload().len()
+    }
+
+    /// Returns the row that a put leaves behind.
+    pub fn into_row(self) -> Option<Row> {
+        match self.effect {
+            Effect::Put { value, expires_ms } => Some(Row {
+                key: self.key,
+                value: Some(value),
+                expires_ms,
+            }),
+            _ => None,
+        }
+    }
+
+    fn payload(&self) -> &[u8] {
+        match &self.effect {
+            Effect::Put { value, .. } => value,
+            Effect::Delete => &[],
+            Effect::DeleteRange { end } => end,
+        }
+    }
+}
 
 /// Builds a file in memory.
 #[derive(Default)]
@@ -52,26 +125,54 @@ impl Writer {
         (self.rows, self.bytes)
     }
 
-    /// Appends a row, whose key must be above the previous one.
+    /// Appends a row of a base, whose key must be above the previous one.
     pub fn add(&mut self, row: &Row) -> Result<(), String> {
-        if row.bytes() > ROW_BYTES_MAX {
-            let (key, mib) = (row.key.escape_ascii(), ROW_BYTES_MAX >> 20);
+        let value = row.value.as_deref().unwrap_or_default();
+        self.put_row(0, (&row.key, value), row.expires_ms, 0)
+    }
+
+    /// Appends a change, whose position must be above the previous one.
+    pub fn add_change(&mut self, change: &Change) -> Result<(), String> {
+        let (flags, expires_ms) = match change.effect {
+            Effect::Put { expires_ms, .. } => (TIMED, expires_ms),
+            Effect::Delete => (DELETE, 0),
+            Effect::DeleteRange { .. } => (DELETE_RANGE, 0),
+        };
+        self.put_row(
+            flags,
+            (&change.key, change.payload()),
+            expires_ms,
+            change.ts,
+        )
+    }
+
+    fn put_row(
+        &mut self,
+        flags: u8,
+        (key, value): (&[u8], &[u8]),
+        expires_ms: u64,
+        ts: u64,
+    ) -> Result<(), String> {
+        if key.len() + value.len() > ROW_BYTES_MAX {
+            let (key, mib) = (key.escape_ascii(), ROW_BYTES_MAX >> 20);
             return Err(format!(
                 "key {key} and its value exceed the limit of {mib} MiB"
             ));
         }
-        let value = row.value.as_deref().unwrap_or_default();
         self.block
-            .put_u8(if row.expires_ms == 0 { 0 } else { EXPIRES });
-        encode_varint(row.key.len() as u64, &mut self.block);
+            .put_u8(flags | if expires_ms == 0 { 0 } else { EXPIRES });
+        encode_varint(key.len() as u64, &mut self.block);
         encode_varint(value.len() as u64, &mut self.block);
-        if row.expires_ms != 0 {
-            encode_varint(row.expires_ms, &mut self.block);
+        if expires_ms != 0 {
+            encode_varint(expires_ms, &mut self.block);
         }
-        self.block.put_slice(&row.key);
+        if flags & TIMED != 0 {
+            encode_varint(ts, &mut self.block);
+        }
+        self.block.put_slice(key);
         self.block.put_slice(value);
         self.rows += 1;
-        self.bytes += row.bytes() as u64;
+        self.bytes += (key.len() + value.len()) as u64;
         match self.block.len() >= BLOCK_BYTES {
             true => self.end_block(),
             false => Ok(()),
@@ -103,20 +204,22 @@ impl Writer {
         self.file.put_u8(kind);
         self.file.put_u32_le(payload.len() as u32);
         self.file.put_u32_le(plain_bytes as u32);
-        self.file.put_u32_le(checksum(&self.file[start..], payload));
+        self.file
+            .put_u32_le(checksum(FORMAT, &self.file[start..], payload));
         self.file.put_slice(payload);
     }
 }
 
-fn checksum(header: &[u8], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(header), payload)
+fn checksum(format: u32, header: &[u8], payload: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c_append(format - 1, header), payload)
 }
 
 /// Reads a file's rows, with one block decompressed at a time.
 pub struct Reader {
+    format: u32,
     file: Bytes,
     block: Bytes,
-    previous: Option<Bytes>,
+    previous: Option<(Bytes, u64)>,
     rows: u64,
     has_ended: bool,
 }
@@ -126,8 +229,10 @@ impl Reader {
         if take(&mut file, MAGIC.len() as u64)? != MAGIC {
             return Err(Malformed("it is not a data file"));
         }
-        check_format(take(&mut file, 4)?.get_u32_le())?;
+        let format = take(&mut file, 4)?.get_u32_le();
+        check_format(format)?;
         Ok(Self {
+            format,
             file,
             block: Bytes::new(),
             previous: None,
@@ -137,7 +242,7 @@ impl Reader {
     }
 
     /// Returns the next row, or `None` once the whole file has been checked.
-    pub fn next_row(&mut self) -> Result<Option<Row>, FormatError> {
+    pub fn next_row(&mut self) -> Result<Option<Change>, FormatError> {
         while self.block.is_empty() {
             if self.has_ended {
                 return Ok(None);
@@ -147,25 +252,27 @@ impl Reader {
         let block = &mut self.block;
         let flags = block.get_u8();
         let (key_bytes, value_bytes) = (varint(block)?, varint(block)?);
-        let expires_ms = match flags {
-            0 => 0,
-            EXPIRES => varint(block)?,
+        let mut optional = |flag| match flags & flag {
+            0 => Ok(0),
+            _ => varint(block),
+        };
+        let (expires_ms, ts) = (optional(EXPIRES)?, optional(TIMED)?);
+        let (key, value) = (take(block, key_bytes)?, take(block, value_bytes)?);
+        let effect = match flags {
+            _ if flags & TIMED != 0 && ts == 0 => {
+                return Err(Malformed("a change has no timestamp"));
+            }
+            DELETE if value.is_empty() => Effect::Delete,
+            DELETE_RANGE => Effect::DeleteRange { end: value },
+            _ if flags & !(EXPIRES | TIMED) == 0 => Effect::Put { value, expires_ms },
             _ => return Err(Malformed("a row has unknown flags")),
         };
-        let (key, value) = (take(block, key_bytes)?, take(block, value_bytes)?);
-        if self
-            .previous
-            .replace(key.clone())
-            .is_some_and(|previous| previous >= key)
-        {
+        let previous = self.previous.replace((key.clone(), ts));
+        if previous.is_some_and(|previous| (&previous.0, previous.1) >= (&key, ts)) {
             return Err(Malformed("its keys are out of order"));
         }
         self.rows += 1;
-        Ok(Some(Row {
-            key,
-            value: Some(value),
-            expires_ms,
-        }))
+        Ok(Some(Change { key, ts, effect }))
     }
 
     fn read_block(&mut self) -> Result<(), FormatError> {
@@ -175,7 +282,7 @@ impl Reader {
         let plain_bytes = fields.get_u32_le() as usize;
         let expected = take(&mut self.file, 4)?.get_u32_le();
         let payload = take(&mut self.file, stored_bytes.into())?;
-        if checksum(&header, &payload) != expected {
+        if checksum(self.format, &header, &payload) != expected {
             return Err(Malformed("a block does not match its checksum"));
         }
         match kind {
@@ -223,6 +330,11 @@ mod tests {
     }
 
     fn read(file: &[u8]) -> Result<Vec<Row>, FormatError> {
+        let changes = read_changes(file)?.into_iter();
+        Ok(changes.map(|change| change.into_row().unwrap()).collect())
+    }
+
+    fn read_changes(file: &[u8]) -> Result<Vec<Change>, FormatError> {
         let mut reader = Reader::new(Bytes::copy_from_slice(file))?;
         std::iter::from_fn(|| reader.next_row().transpose()).collect()
     }
@@ -255,6 +367,22 @@ mod tests {
         }
 
         #[test]
+        fn changes_round_trip(rows in btree_map((vec(0..3_u8, 0..3), 1..u64::MAX), any::<(u8, Vec<u8>, u64)>(), 0..12)) {
+            let change = |(key, ts): (Vec<u8>, u64), (kind, value, expires_ms): (u8, Vec<u8>, u64)| {
+                let effect = match kind % 4 {
+                    0 => Effect::Delete,
+                    1 => Effect::DeleteRange { end: value.into() },
+                    2 => Effect::Put { value: value.into(), expires_ms },
+                    _ => Effect::Put { value: value.into(), expires_ms: 0 },
+                };
+                Change { key: key.into(), ts, effect }
+            };
+            let (changes, mut writer) = (Vec::from_iter(rows.into_iter().map(|(position, effect)| change(position, effect))), Writer::default());
+            changes.iter().for_each(|change| writer.add_change(change).unwrap());
+            prop_assert_eq!(read_changes(&writer.finish().unwrap()), Ok(changes));
+        }
+
+        #[test]
         fn every_changed_byte_and_every_truncation_is_detected(rows in rows(20), mask in 1..=255_u8) {
             let file = write(&rows);
             for position in 0..file.len() {
@@ -267,11 +395,21 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_blocks_with_valid_checksums_are_refused(block in vec(0..4_u8, 1..64)) {
+        fn arbitrary_blocks_with_valid_checksums_are_refused(block in vec(0..12_u8, 1..64)) {
             let payload = zstd::bulk::compress(&block, 1).unwrap();
             prop_assert!(read(&forge(&payload, block.len())).is_err(), "the row count is 0");
             prop_assert!(read(&forge(&block, block.len())).is_err());
         }
+    }
+
+    #[test]
+    fn a_file_cannot_pass_for_one_of_an_earlier_format() {
+        let mut file = write(&[]);
+        file[MAGIC.len()] = 1;
+        assert_eq!(
+            read(&file),
+            Err(Malformed("a block does not match its checksum"))
+        );
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The bytes of a repository's objects. The golden repository in `tests/data` pins them.
+//! The bytes of a repository's objects. The golden repositories in `tests/data` pin them.
 //!
 //! Rows are stored in [`data_file`]s, and everything else in [`record`]s. Both parsers take untrusted
 //! input: they check every length against a limit before they allocate.
@@ -7,7 +7,12 @@ pub mod data_file;
 pub mod record;
 
 /// The format that this release writes. A reader refuses a higher one.
-pub const FORMAT: u32 = 1;
+///
+/// | format | adds |
+/// |---|---|
+/// | 1 | full backups |
+/// | 2 | change files, exact raw bases, and incremental and continuous backups |
+pub const FORMAT: u32 = 2;
 
 /// The reason why bytes cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +35,7 @@ impl FormatError {
 
 fn check_format(format: u32) -> Result<(), FormatError> {
     match format {
-        FORMAT => Ok(()),
+        1..=FORMAT => Ok(()),
         0 => Err(FormatError::Malformed("it has no format number")),
         newer => Err(FormatError::TooNew(newer)),
     }

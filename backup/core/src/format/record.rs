@@ -12,7 +12,7 @@ use super::{FORMAT, check_format};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use yadkv_proto::backuppb::{ClusterMetadata, Index, Manifest};
+use yadkv_proto::backuppb::{ClusterMetadata, Index, Manifest, ObjectList};
 
 const MAGIC: &[u8] = b"YADKVREC";
 
@@ -26,8 +26,8 @@ const ENTRIES_MAX: usize = 200_000;
 pub struct Nested(&'static [(u32, Nested)]);
 
 const FLAT: Nested = Nested(&[]);
-/// A backup's selection.
-const BACKUP: Nested = Nested(&[(6, FLAT)]);
+/// A backup's selection, and those of its windows.
+const BACKUP: Nested = Nested(&[(6, FLAT), (16, Nested(&[(1, FLAT)]))]);
 
 /// A message that is stored as a record.
 pub trait Record: Message + Default {
@@ -40,6 +40,10 @@ impl Record for Manifest {
 }
 
 impl Record for Index {
+    const NESTED: Nested = FLAT;
+}
+
+impl Record for ObjectList {
     const NESTED: Nested = FLAT;
 }
 
@@ -121,7 +125,7 @@ mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use yadkv_proto::backuppb::{Backup, Object, Selection};
+    use yadkv_proto::backuppb::{Backup, Object, Selection, Window};
     use yadkv_proto::storagepb::{Place, Rule};
 
     fn manifest(backup: Backup) -> Manifest {
@@ -171,6 +175,16 @@ mod tests {
             }),
             ..Backup::default()
         })));
+        assert!(is_refused(manifest(Backup {
+            windows: vec![Window {
+                selection: Some(Selection {
+                    keyspaces: names.clone(),
+                    v1: false
+                }),
+                ..Window::default()
+            }],
+            ..Backup::default()
+        })));
         let lists: [fn(&mut Rule) -> &mut Vec<Place>; 3] = [
             |rule| &mut rule.stores,
             |rule| &mut rule.leaders,
@@ -191,8 +205,8 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_told_apart_from_corruption() {
-        let body = 2_u32.to_le_bytes();
+        let body = 3_u32.to_le_bytes();
         let bytes = [MAGIC, &crc32c::crc32c(&body).to_le_bytes(), &body].concat();
-        assert_eq!(decode::<Index>(bytes.into()), Err(FormatError::TooNew(2)));
+        assert_eq!(decode::<Index>(bytes.into()), Err(FormatError::TooNew(3)));
     }
 }

@@ -83,9 +83,13 @@ impl Claim {
     }
 
     pub(super) fn fail(&self, error: &Error) {
-        let mut job = self.job.lock();
-        job.set_state(JobState::Failed);
-        job.error = shortened(error.to_string());
+        self.set_problem(Some(error));
+        self.update(|job| job.set_state(JobState::Failed));
+    }
+
+    /// Records the reason why the job is not advancing, or that there is none.
+    pub(super) fn set_problem(&self, error: Option<&Error>) {
+        self.update(|job| job.error = shortened(error.map(Error::to_string).unwrap_or_default()));
     }
 
     /// Saves the record. Success proves that the job had no successor when the call began.

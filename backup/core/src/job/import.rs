@@ -5,7 +5,8 @@ use super::load::{self, Part, Target};
 use crate::error::Result;
 use crate::repository::coverage::range_of;
 use crate::task::Dispatcher;
-use yadkv_proto::backuppb::{LoadSpec, Piece};
+use std::sync::Arc;
+use yadkv_proto::backuppb::{LoadSpec, Piece, Slice, State};
 use yadkv_proto::key::KeyRange;
 
 pub(super) async fn run(
@@ -23,9 +24,17 @@ pub(super) async fn run(
         spec.space.unwrap_or_default(),
         &range,
     );
+    let slice = |piece: &Piece| Slice {
+        range: piece.range.clone(),
+        piece: Some(piece.clone()),
+    };
+    let state = Arc::new(State {
+        bases: pieces.iter().map(slice).collect(),
+        ..State::default()
+    });
     let parts: Vec<Part> = targets
         .iter()
-        .flat_map(|target| target.parts(pieces))
+        .flat_map(|target| target.parts(&state))
         .collect();
     load::precheck(claim, &targets, spec.replace).await?;
     let token = load::begin(claim, &targets, spec.replace).await?;

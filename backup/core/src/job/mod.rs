@@ -10,6 +10,7 @@ mod barrier;
 mod claim;
 mod import;
 mod load;
+mod metadata;
 mod migrate;
 mod restore;
 
@@ -20,7 +21,7 @@ pub use migrate::Source;
 
 use crate::error::{Error, Result};
 use crate::limits::Limits;
-use crate::repository::Repository;
+use crate::repository::{Repository, timeline};
 use crate::task::Dispatcher;
 use crate::{prune, verify};
 use futures::future::{Either, select};
@@ -68,6 +69,7 @@ pub async fn run(claim: &Claim, input: &Input) -> Result<Job> {
         Err(error) => until(clean_up(claim, input, error), claim.renew(false)).await,
         done => done,
     };
+    claim.set_problem(None);
     match outcome {
         Ok(state) => claim.update(|job| job.set_state(state)),
         Err(Error::Superseded) => return Err(Error::Superseded),
@@ -92,12 +94,17 @@ async fn until<T>(
     }
 }
 
-/// Repeats the job for as long as it gets further each time.
+/// Repeats the job for as long as it gets further each time. A continuous backup outlasts any outage.
 async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
     let progress = |job: Job| (job.phase, job.pieces_done);
     let (mut furthest, mut failures) = (progress(claim.job()), 1);
     loop {
         match attempt(claim, input).await {
+            Err(error @ (Error::Unavailable(_) | Error::Storage(_)))
+                if claim.job().has_streamed() =>
+            {
+                claim.set_problem(Some(&error));
+            }
             Err(Error::Unavailable(_)) if progress(claim.job()) > furthest => {
                 (furthest, failures) = (progress(claim.job()), 1);
             }
@@ -123,6 +130,7 @@ async fn attempt(claim: &Claim, input: &Input) -> Result<JobState> {
             let now_ms = claim.now_ms().await?;
             let report = prune::run(&tasks.worker.repository, *spec, None, now_ms).await?;
             claim.note(report.summary(spec.dry_run));
+            claim.update(|job| job.windows = timeline::summary(&report.backups));
             Ok(())
         }
         .boxed(),

@@ -11,7 +11,7 @@ use crate::format::{FORMAT, FormatError};
 use crate::planted::{self, Planted};
 use bytes::Bytes;
 use serde::Deserialize;
-use yadkv_proto::backuppb::Manifest;
+use yadkv_proto::backuppb::{Backup, Manifest};
 
 const HEADER: &str = "repository.json";
 const HEAD: &str = "head";
@@ -28,8 +28,8 @@ struct Header {
     cluster_id: String,
 }
 
-fn header(cluster_id: u64) -> Bytes {
-    format!("{{\"format\":{FORMAT},\"cluster_id\":\"{cluster_id}\"}}\n").into()
+fn header(format: u32, cluster_id: u64) -> Bytes {
+    format!("{{\"format\":{format},\"cluster_id\":\"{cluster_id}\"}}\n").into()
 }
 
 pub(crate) fn manifest_name(sequence: u64) -> String {
@@ -39,7 +39,7 @@ pub(crate) fn manifest_name(sequence: u64) -> String {
 impl Repository {
     /// Creates the repository unless it exists, and checks that this cluster can commit to it.
     pub(crate) async fn initialize(&self, cluster_id: u64) -> Result<()> {
-        let create = || self.storage.create(HEADER, header(cluster_id));
+        let create = || self.storage.create(HEADER, header(FORMAT, cluster_id));
         if self.storage.get(HEADER, SMALL_BYTES_MAX).await?.is_none() {
             create().await?;
         }
@@ -92,30 +92,59 @@ impl Repository {
             let current = self.newest(head.unwrap_or(0)).await?;
             check_owner(current.cluster_id, cluster_id)?;
             if head != Some(current.sequence) {
-                let head = record::frame(&current.sequence.to_le_bytes());
-                self.storage.put(HEAD, head).await?;
+                self.write_head(current.sequence).await?;
             }
             let mut next = current.clone();
             change(&mut next)?;
             if next == current {
                 return Ok(current);
             }
-            next.sequence += 1;
-            let bytes = record::encode(&next).map_err(|error| {
-                Error::Refused(format!(
-                    "the catalog is full, because {error}: prune old backups"
-                ))
-            })?;
-            let name = manifest_name(next.sequence);
-            if planted::is(Planted::ManifestOverwritten) {
-                self.storage.put(&name, bytes).await?;
-            } else {
-                self.storage.create(&name, bytes).await?;
-            }
+            self.create_after(&mut next).await?;
         }
         Err(Error::Unavailable(
             "other jobs keep changing the catalog".into(),
         ))
+    }
+
+    /// As [`Self::commit`], but first tries to follow `known`, which saves listing the manifests. That one
+    /// must have been the newest much less than a day ago, so that pruning cannot have deleted its successor.
+    pub(crate) async fn commit_after(
+        &self,
+        mut known: Manifest,
+        mut change: impl FnMut(&mut Manifest) -> Result<()>,
+    ) -> Result<Manifest> {
+        // A write alone would also succeed on the mount point of a file system that has gone.
+        let name = manifest_name(known.sequence);
+        if self.storage.get(&name, RECORD_BYTES_MAX).await?.is_none() {
+            return Err(Error::Storage(format!(
+                "{name} has disappeared from the destination"
+            )));
+        }
+        if change(&mut known).is_ok() && self.create_after(&mut known).await? {
+            self.write_head(known.sequence).await?;
+            return Ok(known);
+        }
+        self.commit(known.cluster_id, change).await
+    }
+
+    /// Gives a changed manifest the next sequence number. Returns whether it is the first with that number.
+    async fn create_after(&self, next: &mut Manifest) -> Result<bool> {
+        next.sequence += 1;
+        let bytes = record::encode(next).map_err(|error| {
+            Error::Refused(format!(
+                "the catalog is full, because {error}: prune old backups"
+            ))
+        })?;
+        let name = manifest_name(next.sequence);
+        match planted::is(Planted::ManifestOverwritten) {
+            true => self.storage.put(&name, bytes).await.map(|()| true),
+            false => self.storage.create(&name, bytes).await,
+        }
+    }
+
+    async fn write_head(&self, sequence: u64) -> Result<()> {
+        let head = record::frame(&sequence.to_le_bytes());
+        self.storage.put(HEAD, head).await
     }
 
     /// Returns the newest manifest, which must have at least the sequence number `head`.
@@ -183,9 +212,27 @@ impl Repository {
             .cluster_id
             .parse()
             .ok()
-            .filter(|id| header(*id) == bytes);
+            .filter(|id| header(parsed.format.max(1), *id) == bytes);
         cluster_id.ok_or_else(|| Error::corrupt(HEADER, "it has been changed"))
     }
+}
+
+/// Returns a backup and its ancestors, oldest first.
+pub fn chain<'a>(backups: &'a [Backup], mut last: &'a Backup) -> Result<Vec<&'a Backup>> {
+    let mut chain = vec![last];
+    while last.parent != 0 {
+        // Timestamps fall along the chain, so even a forged catalog has no cycle.
+        let is_parent = |one: &&Backup| one.id == last.parent && one.complete && one.ts < last.ts;
+        last = backups.iter().find(is_parent).ok_or_else(|| {
+            let (id, parent) = (last.id, last.parent);
+            Error::Corrupt(format!(
+                "backup {id} continues backup {parent}, which is not in the catalog"
+            ))
+        })?;
+        chain.push(last);
+    }
+    chain.reverse();
+    Ok(chain)
 }
 
 fn check_owner(owner: u64, cluster_id: u64) -> Result<()> {

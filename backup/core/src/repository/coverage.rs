@@ -1,16 +1,57 @@
-//! Decides whether pieces cover a key range. Backups, restores and verification all ask this module.
+//! Decides which timestamps some indexes can restore. Backups, restores and verification all ask this module.
 //!
-//! Pieces name key ranges rather than regions, so the answer does not depend on the splits and merges
-//! during a backup. The pieces of a backup never overlap.
+//! A key is **restorable** at T if it has a base at T, or an exact base before T and unbroken intervals of
+//! changes from there to T. Bases and intervals name key ranges rather than regions. They may overlap and
+//! come in any order, so the answer does not depend on splits, merges, leader changes or repeated tasks.
 
+use super::range_map::RangeMap;
+use super::time_set::TimeSet;
 use crate::error::{Error, Result};
-use std::collections::BTreeMap;
-use yadkv_proto::backuppb::{ClusterMetadata, Piece, Space};
-use yadkv_proto::key::{KeyRange, RangeSet};
+use crate::planted::{self, Planted};
+use std::collections::{BTreeMap, BTreeSet};
+use yadkv_proto::backuppb::{ClusterMetadata, Index, Interval, Piece, Space};
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::V1Owner;
 
-/// The pieces of one backup, by space and in key order.
-pub struct Coverage(BTreeMap<(Option<u32>, bool), Vec<Piece>>);
+#[derive(Clone, Debug, Default)]
+pub struct Coverage(BTreeMap<Space, RangeMap<History>>);
+
+/// The bases and intervals of one key.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct History {
+    /// The timestamp of each base, and whether it is exact.
+    bases: BTreeSet<(u64, bool)>,
+    changes: TimeSet,
+}
+
+impl History {
+    /// Returns the timestamps that a base can restore.
+    fn window(&self, (ts, is_exact): (u64, bool)) -> (u64, u64) {
+        let changes = match planted::is(Planted::HoleIgnored) {
+            true => self.changes.intervals().last().copied(),
+            false => self.changes.around(ts),
+        };
+        (
+            ts,
+            changes
+                .filter(|_| is_exact)
+                .map_or(ts, |(_, to)| to.max(ts)),
+        )
+    }
+
+    /// Returns the timestamp of the newest base from which `ts` can be restored.
+    fn base_for(&self, ts: u64) -> Option<u64> {
+        let earlier = self.bases.range(..=(ts, true)).rev();
+        let mut windows = earlier.map(|base| self.window(*base));
+        windows.find(|(_, to)| ts <= *to).map(|(from, _)| from)
+    }
+
+    /// Returns the timestamp after which changes can be added, or 0 if the key needs a base first.
+    fn position(&self) -> u64 {
+        let newest = self.bases.iter().rfind(|(_, is_exact)| *is_exact);
+        newest.map_or(0, |base| self.window(*base).1)
+    }
+}
 
 /// Returns the key range of a piece.
 pub fn range_of(piece: &Piece) -> KeyRange {
@@ -36,94 +77,184 @@ pub fn v1_space(owner: V1Owner) -> Option<Space> {
 }
 
 impl Coverage {
-    pub fn new(pieces: Vec<Piece>) -> Self {
-        let mut spaces: BTreeMap<_, Vec<Piece>> = BTreeMap::new();
-        for piece in pieces {
-            let Space { keyspace, txn } = piece.space.unwrap_or_default();
-            spaces.entry((keyspace, txn)).or_default().push(piece);
-        }
-        for pieces in spaces.values_mut() {
-            pieces.sort_by_key(|piece| range_of(piece).start);
-        }
-        Self(spaces)
+    pub fn of(index: &Index) -> Self {
+        let mut coverage = Self::default();
+        coverage.add(index);
+        coverage
     }
 
-    /// Returns the pieces that overlap a range.
-    fn within(&self, space: Space, range: &KeyRange) -> Vec<&Piece> {
-        let pieces = self
-            .0
-            .get(&(space.keyspace, space.txn))
-            .into_iter()
-            .flatten();
-        pieces
-            .filter(|piece| range_of(piece).overlaps(range))
+    pub fn add(&mut self, index: &Index) {
+        // An interval is cheaper to add before the bases have divided its range.
+        for interval in &index.intervals {
+            let keys = self.0.entry(interval.space.unwrap_or_default());
+            let range = interval.range.clone().unwrap_or_default().into();
+            keys.or_default().update(&range, |history| {
+                history.changes.insert((interval.from_ts, interval.to_ts));
+            });
+        }
+        for base in &index.pieces {
+            let keys = self.0.entry(base.space.unwrap_or_default());
+            keys.or_default().update(&range_of(base), |history| {
+                history.bases.insert((base.ts, base.exact));
+            });
+        }
+    }
+
+    /// Divides a range into the largest parts in which a property of the keys is the same.
+    fn parts<T: PartialEq>(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        property: impl Fn(&History) -> T,
+    ) -> Vec<(KeyRange, T)> {
+        let empty = RangeMap::default();
+        let parts = self.0.get(&space).unwrap_or(&empty).parts(range);
+        let parts = parts.into_iter().map(|(part, one)| (part, property(one)));
+        let mut parts = Vec::from_iter(parts);
+        parts.dedup_by(|(next, value), (joined, known)| {
+            if value == known {
+                joined.end = next.end.clone();
+            }
+            value == known
+        });
+        parts
+    }
+
+    /// Returns the timestamps at which all keys of a space are restorable.
+    pub fn windows(&self, space: Space) -> TimeSet {
+        let windows =
+            |one: &History| TimeSet::from_iter(one.bases.iter().map(|base| one.window(*base)));
+        let parts = self.parts(space, &KeyRange::default(), windows).into_iter();
+        let sets = parts.map(|(_, set)| set);
+        sets.reduce(|all, set| all.intersect(&set))
+            .unwrap_or_default()
+    }
+
+    /// Returns the parts of a range that are not restorable at `ts`, each with its **position**: the
+    /// timestamp after which changes can be added, or 0 if it needs a base.
+    pub fn lacking(&self, space: Space, range: &KeyRange, ts: u64) -> Vec<(KeyRange, u64)> {
+        let position = |one: &History| one.base_for(ts).is_none().then(|| one.position());
+        let parts = self.parts(space, range, position).into_iter();
+        parts
+            .filter_map(|(part, position)| Some((part, position?)))
             .collect()
     }
 
-    /// Returns the parts of a range that no piece covers.
-    pub fn gaps(&self, space: Space, range: &KeyRange) -> Vec<KeyRange> {
-        RangeSet::from_iter(self.within(space, range).into_iter().map(range_of)).gaps(range)
+    /// Returns all parts of a range with their positions.
+    pub fn positions(&self, space: Space, range: &KeyRange) -> Vec<(KeyRange, u64)> {
+        self.parts(space, range, History::position)
     }
 
-    /// Returns the pieces that hold a range, if each of its keys lies in exactly one of them.
-    pub fn tiling(&self, space: Space, range: &KeyRange) -> Result<Vec<&Piece>> {
-        let pieces = self.within(space, range);
-        let mut pairs = pieces
-            .windows(2)
-            .map(|pair| (range_of(pair[0]), range_of(pair[1])));
-        let overlap = pairs.find(|(left, right)| left.overlaps(right));
-        let (what, key) = match (self.gaps(space, range).first(), overlap) {
-            (Some(gap), _) => ("no piece", gap.start.clone()),
-            (None, Some((_, right))) => ("two pieces", right.start),
-            (None, None) => return Ok(pieces),
+    /// Returns the parts of a range, each with the timestamp of the bases from which to restore `ts`.
+    pub fn bases(&self, space: Space, range: &KeyRange, ts: u64) -> Result<Vec<(KeyRange, u64)>> {
+        let parts = self.parts(space, range, |one| one.base_for(ts)).into_iter();
+        let base = |(part, base): (KeyRange, Option<u64>)| match base {
+            Some(base) => Ok((part, base)),
+            None => Err(uncovered(space, &part.start, ts)),
         };
-        let kind = if space.txn { "transactional" } else { "raw" };
-        let keyspace = space
-            .keyspace
-            .map_or("API V1".into(), |id| format!("keyspace {id}"));
-        Err(Error::Corrupt(format!(
-            "the backup has {what} for the {kind} key \"{}\" of {keyspace}",
-            key.escape_ascii()
-        )))
+        parts.map(base).collect()
+    }
+
+    /// Returns the fewest intervals that state the same as those that were added.
+    pub fn intervals(&self) -> Vec<Interval> {
+        let mut intervals = Vec::new();
+        for space in self.0.keys() {
+            for (part, changes) in
+                self.parts(*space, &KeyRange::default(), |one| one.changes.clone())
+            {
+                intervals.extend(changes.intervals().iter().map(|(from_ts, to_ts)| Interval {
+                    space: Some(*space),
+                    range: Some(part.clone().into()),
+                    from_ts: *from_ts,
+                    to_ts: *to_ts,
+                }));
+            }
+        }
+        intervals
     }
 }
 
+fn uncovered(space: Space, key: &[u8], ts: u64) -> Error {
+    let kind = if space.txn { "transactional" } else { "raw" };
+    let keyspace = space
+        .keyspace
+        .map_or("API V1".into(), |id| format!("keyspace {id}"));
+    Error::Corrupt(format!(
+        "the backup has no piece for the {kind} key \"{}\" of {keyspace} at timestamp {ts}",
+        key.escape_ascii()
+    ))
+}
+
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+    use proptest::collection::vec;
     use proptest::prelude::*;
 
-    /// Generates ranges over the keys `a` to `f`, where 0 stands for an open end.
-    fn range() -> impl Strategy<Value = KeyRange> {
-        let key = |number: u8| {
-            if number == 0 {
-                vec![]
-            } else {
-                vec![b'a' + number - 1]
-            }
+    pub(in crate::repository) const KEYS: [&str; 7] = ["", "a", "b", "c", "d", "e", "f"];
+
+    /// Generates ranges whose bounds are [`KEYS`].
+    pub(in crate::repository) fn range() -> impl Strategy<Value = KeyRange> {
+        let key = || prop::sample::select(&KEYS[..]);
+        let any = (key(), key()).prop_map(|(start, end)| KeyRange::new(start, end));
+        let any = any.prop_filter("a range has keys", |range| !range.is_empty());
+        prop_oneof![1 => Just(KeyRange::default()), 2 => any]
+    }
+
+    fn index() -> impl Strategy<Value = Index> {
+        let base =
+            (range(), 1..10_u64, prop::bool::weighted(0.8)).prop_map(|(range, ts, exact)| Piece {
+                range: Some(range.into()),
+                ts,
+                exact,
+                ..Piece::default()
+            });
+        let interval =
+            (range(), 1..10_u64, 1..5_u64).prop_map(|(range, from_ts, length)| Interval {
+                range: Some(range.into()),
+                from_ts,
+                to_ts: from_ts + length,
+                ..Interval::default()
+            });
+        (vec(base, 0..5), vec(interval, 0..8)).prop_map(|(pieces, intervals)| Index {
+            pieces,
+            intervals,
+            ..Index::default()
+        })
+    }
+
+    /// The definition, for one key and one timestamp at a time.
+    fn is_restorable(index: &Index, key: &str, ts: u64) -> bool {
+        let has_change = |at: u64| {
+            index.intervals.iter().any(|one| {
+                let range = KeyRange::from(one.range.clone().unwrap_or_default());
+                range.contains(key.as_bytes()) && one.from_ts < at && at <= one.to_ts
+            })
         };
-        let any =
-            (0..=6_u8, 0..=6_u8).prop_map(move |(start, end)| KeyRange::new(key(start), key(end)));
-        any.prop_filter("a range has keys", |range| !range.is_empty())
+        let bases = index.pieces.iter();
+        bases
+            .filter(|base| range_of(base).contains(key.as_bytes()))
+            .any(|base| {
+                base.ts == ts || (base.exact && base.ts < ts && (base.ts + 1..=ts).all(has_change))
+            })
     }
 
     proptest! {
         #[test]
-        fn gaps_and_tiling_agree_with_counting_each_key(
-            ranges in proptest::collection::vec(range(), 0..4),
-            wanted in range(),
-        ) {
-            let piece = |range: &KeyRange| Piece { range: Some(range.clone().into()), ..Piece::default() };
-            let coverage = Coverage::new(ranges.iter().map(piece).collect());
-            let gaps = coverage.gaps(Space::default(), &wanted);
-            let mut is_exact = true;
-            for key in ["", "a", "b", "c", "d", "e", "f"].map(str::as_bytes) {
-                let count = ranges.iter().filter(|range| range.contains(key)).count();
-                let is_gap = gaps.iter().any(|gap| gap.contains(key));
-                prop_assert_eq!(is_gap, wanted.contains(key) && count == 0);
-                is_exact &= !wanted.contains(key) || count == 1;
+        fn the_answers_agree_with_checking_each_key_and_timestamp(index in index(), wanted in range()) {
+            let (coverage, space) = (Coverage::of(&index), Space::default());
+            let compacted = Coverage::of(&Index { intervals: coverage.intervals(), ..index.clone() });
+            prop_assert_eq!(compacted.windows(space), coverage.windows(space));
+            for ts in 0..16 {
+                let lacking = coverage.lacking(space, &wanted, ts);
+                for key in KEYS {
+                    let is_lacking = lacking.iter().any(|(part, _)| part.contains(key.as_bytes()));
+                    prop_assert_eq!(is_lacking, wanted.contains(key.as_bytes()) && !is_restorable(&index, key, ts));
+                }
+                prop_assert_eq!(coverage.bases(space, &wanted, ts).is_ok(), lacking.is_empty());
+                let is_whole = KEYS.iter().all(|key| is_restorable(&index, key, ts));
+                prop_assert_eq!(coverage.windows(space).around(ts).is_some(), is_whole);
             }
-            prop_assert_eq!(coverage.tiling(Space::default(), &wanted).is_ok(), is_exact);
         }
     }
 }

@@ -7,9 +7,6 @@ use yadkv_proto::backuppb::{Backup, ClusterMetadata, Index, Piece};
 use yadkv_proto::job::physical_ms;
 use yadkv_proto::key::KeyRange;
 
-/// An index of this many pieces fits into a record even with the longest keys.
-const INDEX_PIECES: usize = 512;
-
 impl Repository {
     /// The backup id of a dump, which is the only backup in its repository.
     pub const DUMP_ID: u64 = 1;
@@ -32,11 +29,15 @@ impl Repository {
         pieces: &[Piece],
         random: impl Fn() -> u64,
     ) -> Result<Backup> {
-        let coverage = Coverage::new(pieces.to_vec());
-        for space in spaces(metadata) {
-            coverage.tiling(space, &KeyRange::default())?;
-        }
         let (id, ts) = (Self::DUMP_ID, pieces.first().map_or(0, |piece| piece.ts));
+        let index = Index {
+            pieces: pieces.to_vec(),
+            ..Index::default()
+        };
+        let coverage = Coverage::of(&index);
+        for space in spaces(metadata) {
+            coverage.bases(space, &KeyRange::default(), ts)?;
+        }
         let mut backup = Backup {
             id,
             ts,
@@ -46,16 +47,7 @@ impl Repository {
             encrypted: self.encrypt.is_some(),
             ..Backup::default()
         };
-        for pieces in pieces.chunks(INDEX_PIECES) {
-            self.add_index(
-                &mut backup,
-                random(),
-                &Index {
-                    pieces: pieces.to_vec(),
-                },
-            )
-            .await?;
-        }
+        backup.indexes = self.add_index(&mut backup, index, &random).await?;
         let cluster_id = self.catalog().await?.cluster_id;
         self.commit(cluster_id, |catalog| {
             if catalog.backups.is_empty() {

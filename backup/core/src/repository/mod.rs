@@ -8,24 +8,37 @@
 //! | `data/BACKUP/ID` | a backup's data files, indexes and cluster metadata |
 //! | `pins/BACKUP-EXPIRY-ID` | an empty object that protects a backup during a restore ([`pins`]) |
 //!
-//! A **piece** is the content of one key range, and has at most one data file. A manifest names each
-//! backup's indexes, and those name its pieces. Every reference has the object's size and hash, and is
+//! A **piece** has at most one data file. It is a **base**, which is the content of a key range at a
+//! timestamp, or a file of [`changes`]. A manifest names each backup's indexes, and those name its pieces
+//! and the intervals for which it has all changes. Every reference has the object's size and hash, and is
 //! written only after the object is durable.
+//!
+//! [`coverage`] derives the restorable timestamps from the indexes, and [`state`] reads the keys at one
+//! of them. Manifests repeat the result as windows, which the [`timeline`] lists with their wall times.
 
 pub mod catalog;
+pub mod changes;
+pub mod clock;
 pub mod coverage;
 mod dump;
+mod index;
+pub mod partition;
 pub mod pieces;
 pub mod pins;
+mod range_map;
+pub mod state;
+pub mod time_set;
+pub mod timeline;
 
 use crate::error::{Error, Result};
 use crate::format::record::{self, RECORD_BYTES_MAX, Record};
 use crate::storage::{Decrypt, Encrypt, Storage};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
-use yadkv_proto::backuppb::{Backup, ClusterMetadata, Index, Object, Piece};
+use yadkv_proto::backuppb::{Backup, ClusterMetadata, Object, Piece};
 
 /// The folder of all backups' objects.
 pub(crate) const DATA: &str = "data";
@@ -97,23 +110,6 @@ impl Repository {
         self.put_object(backup_id, id, bytes).await
     }
 
-    /// Writes an index under a random `id`, and adds it and its sizes to a backup's entry.
-    pub(crate) async fn add_index(
-        &self,
-        backup: &mut Backup,
-        id: u64,
-        index: &Index,
-    ) -> Result<()> {
-        let sum = |of: fn(&Piece) -> u64| index.pieces.iter().map(of).sum::<u64>();
-        backup
-            .indexes
-            .push(self.put_record(backup.id, id, index).await?);
-        backup.rows += sum(|piece| piece.rows);
-        backup.bytes += sum(|piece| piece.bytes);
-        backup.stored_bytes += sum(|piece| piece.file.map_or(0, |file| file.size));
-        Ok(())
-    }
-
     pub(crate) async fn get_record<R: Record>(&self, object: &Object) -> Result<R> {
         let bytes = self.get_object(object, RECORD_BYTES_MAX).await?;
         record::decode(bytes).map_err(|error| error.at(&object_name(object)))
@@ -124,40 +120,23 @@ impl Repository {
         self.get_record(&backup.metadata.unwrap_or_default()).await
     }
 
-    /// Reads all indexes of a backup.
-    pub async fn pieces(&self, backup: &Backup) -> Result<Vec<Piece>> {
-        let (mut pieces, mut seen) = (Vec::new(), BTreeSet::new());
-        for object in &backup.indexes {
-            let index: Index = self.get_record(object).await?;
-            // These checks keep the memory in proportion to the size of the repository.
-            let is_whole =
-                |piece: &Piece| piece.space.is_some() && piece.range.is_some() && piece.ts != 0;
-            if !seen.insert(object.id) || !index.pieces.iter().all(is_whole) {
-                let reason = "it is listed twice, or has an incomplete piece";
-                return Err(Error::corrupt(&object_name(object), reason));
-            }
-            pieces.extend(index.pieces);
-        }
-        Ok(pieces)
-    }
-
     /// Returns an error for each data file that is missing or has the wrong size.
-    pub(crate) async fn check_sizes<'a>(
-        &self,
-        backup_id: u64,
-        pieces: impl IntoIterator<Item = &'a Piece>,
-    ) -> Result<Vec<Error>> {
-        let folder = folder(backup_id);
-        let listed = self.storage.list(&folder).await?.objects.into_iter();
-        let sizes: BTreeMap<_, _> = listed
-            .map(|one| (format!("{folder}/{}", one.name), one.size))
-            .collect();
-        let files = pieces.into_iter().filter_map(|piece| piece.file);
-        let errors = files.filter_map(|file| match sizes.get(&object_name(&file)) {
-            Some(size) => check_size(&file, *size).err(),
-            None => Some(Error::missing(&object_name(&file))),
-        });
-        Ok(errors.collect())
+    pub(crate) async fn check_sizes(&self, pieces: &[&Piece]) -> Result<Vec<Error>> {
+        let (mut folders, mut errors) = (BTreeMap::new(), Vec::new());
+        for file in pieces.iter().filter_map(|piece| piece.file) {
+            if let Entry::Vacant(entry) = folders.entry(file.backup_id) {
+                let folder = folder(file.backup_id);
+                let listed = self.storage.list(&folder).await?.objects.into_iter();
+                let sizes = listed.map(|one| (format!("{folder}/{}", one.name), one.size));
+                entry.insert(BTreeMap::from_iter(sizes));
+            }
+            let name = object_name(&file);
+            errors.extend(match folders[&file.backup_id].get(&name) {
+                Some(size) => check_size(&file, *size).err(),
+                None => Some(Error::missing(&name)),
+            });
+        }
+        Ok(errors)
     }
 
     /// Deletes all objects of a backup, and returns their total size.

@@ -1,22 +1,24 @@
-//! Writes sorted rows as pieces, and reads them back.
+//! Writes sorted rows as bases, and reads any piece back.
 
 use super::coverage::range_of;
 use super::{Repository, object_name, reference};
 use crate::error::{Error, Result};
-use crate::format::data_file::{FILE_BYTES_MAX, Reader, Writer};
+use crate::format::data_file::{Change, FILE_BYTES_MAX, Reader, Writer};
 use crate::planted::{self, Planted};
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 use yadkv_proto::backuppb::{Object, Piece, Row, Space};
 use yadkv_proto::key::KeyRange;
 
 /// The size that a row adds to a file besides its key and value, at most.
 const ROW_OVERHEAD_MAX: u64 = 20;
 
-/// The properties that all pieces of a [`PieceWriter`] share.
+/// The properties that all pieces of a writer share.
 #[derive(Clone, Copy)]
 pub struct PieceOptions<'a> {
     pub backup_id: u64,
     pub space: Space,
+    /// The timestamp of a base.
     pub ts: u64,
     /// The size at which a piece ends.
     pub file_bytes: u64,
@@ -82,7 +84,7 @@ impl<'a> PieceWriter<'a> {
         let (rows, bytes) = file.size();
         let file = match rows {
             0 => None,
-            _ => Some(self.upload(file).await?),
+            _ => Some(self.repository.upload(&self.options, file).await?),
         };
         let start = std::mem::replace(&mut self.start, end.clone());
         self.pieces.push(Piece {
@@ -93,27 +95,9 @@ impl<'a> PieceWriter<'a> {
             file,
             rows,
             bytes,
-            missing: false,
+            ..Piece::default()
         });
         Ok(())
-    }
-
-    async fn upload(&self, file: Writer) -> Result<Object> {
-        let mut bytes = file.finish().map_err(Error::Refused)?;
-        if let Some(encrypt) = &self.repository.encrypt {
-            bytes = encrypt.encrypt(&bytes).map_err(Error::Refused)?;
-        }
-        let (backup_id, id) = (self.options.backup_id, (self.options.random)());
-        match self
-            .repository
-            .put_object(backup_id, id, bytes.clone())
-            .await
-        {
-            Err(_) if planted::is(Planted::UploadUnconfirmed) => {
-                Ok(reference(backup_id, id, &bytes))
-            }
-            uploaded => uploaded,
-        }
     }
 }
 
@@ -122,16 +106,37 @@ pub struct PieceReader {
     /// The file's name and content, unless the piece is empty.
     file: Option<(String, Reader)>,
     range: KeyRange,
+    /// The timestamps that the rows may have.
+    times: RangeInclusive<u64>,
     /// The number of rows that the index promises and that have not been read yet.
     rows_left: u64,
 }
 
 impl Repository {
+    /// Encrypts and writes a data file.
+    pub(super) async fn upload(&self, options: &PieceOptions<'_>, file: Writer) -> Result<Object> {
+        let mut bytes = file.finish().map_err(Error::Refused)?;
+        if let Some(encrypt) = &self.encrypt {
+            bytes = encrypt.encrypt(&bytes).map_err(Error::Refused)?;
+        }
+        let (backup_id, id) = (options.backup_id, (options.random)());
+        match self.put_object(backup_id, id, bytes.clone()).await {
+            Err(_) if planted::is(Planted::UploadUnconfirmed) => {
+                Ok(reference(backup_id, id, &bytes))
+            }
+            uploaded => uploaded,
+        }
+    }
+
     /// Downloads a piece's file, checks its hash and decrypts it.
     pub async fn open_piece(&self, piece: &Piece) -> Result<PieceReader> {
         let mut reader = PieceReader {
             file: None,
             range: range_of(piece),
+            times: match piece.first_ts {
+                0 => 0..=0,
+                first_ts => first_ts..=piece.ts,
+            },
             rows_left: piece.rows,
         };
         let Some(object) = &piece.file else {
@@ -159,21 +164,30 @@ impl Repository {
             return self.get_object(&object, FILE_BYTES_MAX).await.map(drop);
         }
         let mut rows = self.open_piece(piece).await?;
-        while rows.next_row()?.is_some() {}
+        while rows.next_change()?.is_some() {}
         Ok(())
     }
 }
 
 impl PieceReader {
-    /// Returns the next row, or `None` once the piece has been found to match its index entry.
+    /// Returns the next row of a base.
     pub fn next_row(&mut self) -> Result<Option<Row>> {
+        Ok(self.next_change()?.and_then(Change::into_row))
+    }
+
+    /// Returns the next row, or `None` once the piece has been found to match its index entry.
+    pub fn next_change(&mut self) -> Result<Option<Change>> {
         let (name, row) = match &mut self.file {
             Some((name, file)) => (&name[..], file.next_row().map_err(|error| error.at(name))?),
             None => ("an empty piece", None),
         };
         match row {
             None if self.rows_left == 0 => Ok(None),
-            Some(row) if self.rows_left > 0 && self.range.contains(&row.key) => {
+            Some(row)
+                if self.rows_left > 0
+                    && self.range.contains(&row.key)
+                    && self.times.contains(&row.ts) =>
+            {
                 self.rows_left -= 1;
                 Ok(Some(row))
             }

@@ -1,16 +1,18 @@
-//! Writes the pieces of one key range.
+//! Writes the bases of one key range.
 //!
 //! Transactional keys are scanned at the backup's timestamp, which resolves locks like any other read.
-//! Raw keys have no versions, so each region is read from one engine snapshot instead.
+//! Raw keys have no versions, so each region is read from one engine snapshot instead. That has every write
+//! up to the task's checkpoint and up to its own last stamp, and no later one.
 
 use super::Worker;
 use crate::error::{Error, Result};
+use crate::planted::{self, Planted};
 use crate::repository::object_name;
 use crate::repository::pieces::{PieceOptions, PieceWriter};
 use futures::TryStreamExt;
 use yadkv_client::bulk::ExportOptions;
 use yadkv_client::{ScanOptions, Timestamp};
-use yadkv_proto::backuppb::{BackupTask, Piece, Row};
+use yadkv_proto::backuppb::{BackupTask, Object, Piece, Row};
 use yadkv_proto::key::KeyRange;
 
 /// The number of lost snapshots after which a task fails, so that the coordinator plans it again.
@@ -18,18 +20,7 @@ const RESTARTS_MAX: u32 = 8;
 
 pub(super) async fn run(worker: &Worker, task: BackupTask) -> Result<Vec<Piece>> {
     let metadata = task.metadata.unwrap_or_default();
-    let name = object_name(&metadata);
-    if worker
-        .repository
-        .storage
-        .get(&name, metadata.size)
-        .await?
-        .is_none()
-    {
-        return Err(Error::Refused(format!(
-            "cannot find {name}, which the coordinator has written: all stores must share the destination"
-        )));
-    }
+    check_shared(worker, &metadata).await?;
     let options = PieceOptions {
         backup_id: metadata.backup_id,
         space: task.space.unwrap_or_default(),
@@ -38,9 +29,22 @@ pub(super) async fn run(worker: &Worker, task: BackupTask) -> Result<Vec<Piece>>
         random: &|| worker.client.runtime().random(),
     };
     let range = task.range.unwrap_or_default().into();
-    match options.space.txn {
-        true => scan_versions(worker, options, range).await,
-        false => export_raw(worker, options, range).await,
+    let mut pieces = match options.space.txn {
+        true => scan_versions(worker, options, range).await?,
+        false => export_raw(worker, options, range).await?,
+    };
+    pieces.iter_mut().for_each(|piece| piece.exact = true);
+    Ok(pieces)
+}
+
+/// Checks that this process finds an object that the coordinator has written.
+pub(super) async fn check_shared(worker: &Worker, object: &Object) -> Result<()> {
+    let name = object_name(object);
+    match worker.repository.storage.get(&name, object.size).await? {
+        Some(_) => Ok(()),
+        None => Err(Error::Refused(format!(
+            "cannot find {name}, which the coordinator has written: all stores must share the destination"
+        ))),
     }
 }
 
@@ -65,10 +69,7 @@ async fn scan_versions(
             expires_ms: 0,
         };
         writer.add(&row).await?;
-        unpaid += row.bytes() as u64;
-        if unpaid >= worker.limits.page_bytes.into() {
-            worker.throttle(std::mem::take(&mut unpaid)).await;
-        }
+        worker.pay(&mut unpaid, row.bytes()).await;
     }
     worker.throttle(unpaid).await;
     writer.finish(range.end).await
@@ -107,7 +108,15 @@ async fn export_raw(
         if let Some(end) = page.region_end {
             region_start = end.clone();
             let full = std::mem::replace(&mut writer, new_writer(end.clone()));
-            pieces.extend(full.finish(end).await?);
+            let outdated = || {
+                Error::Refused("a store cannot tell the time of its raw keys: upgrade it".into())
+            };
+            let ts = match planted::is(Planted::BaseBackdated) {
+                true => options.ts,
+                false => options.ts.max(page.stamp.ok_or_else(outdated)?),
+            };
+            let bases = full.finish(end).await?.into_iter();
+            pieces.extend(bases.map(|base| Piece { ts, ..base }));
         }
         worker
             .throttle(page.rows.iter().map(|row| row.bytes() as u64).sum())

@@ -50,6 +50,15 @@ impl Dispatcher {
         self.destination.is_none()
     }
 
+    /// Returns the number of processes that run tasks, as of the last [`Self::prepare`].
+    pub(crate) fn store_count(&self) -> usize {
+        self.stores.lock().len().max(1)
+    }
+
+    pub(crate) fn tasks_per_store(&self) -> usize {
+        self.tasks
+    }
+
     /// Looks up the stores, and returns the number of tasks to keep in flight.
     pub(crate) async fn prepare(&self) -> Result<usize> {
         if self.is_local() {
@@ -57,9 +66,8 @@ impl Dispatcher {
         }
         let mut stores = self.worker.client.admin().stores(false).await?;
         stores.retain(|store| store.state() == StoreState::Up);
-        let count = stores.len().max(1);
         *self.stores.lock() = stores;
-        Ok(count * self.tasks)
+        Ok(self.store_count() * self.tasks)
     }
 
     /// Runs a task, first on the preferred store and then on the others in turn.

@@ -5,20 +5,25 @@
 //! repeated.
 
 mod backup;
+mod changes;
 mod dispatcher;
+mod merge;
 mod rate_limit;
 pub(crate) mod restore;
+mod streams;
 
 pub use dispatcher::Dispatcher;
 pub use rate_limit::RateLimit;
+pub use streams::Streams;
 
 use crate::error::{Error, Result};
 use crate::limits::Limits;
 use crate::repository::Repository;
+use crate::repository::pieces::PieceOptions;
 use std::sync::Arc;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
-use yadkv_proto::backuppb::{TaskFailure, TaskResponse};
+use yadkv_proto::backuppb::{Space, TaskFailure, TaskResponse};
 
 /// Runs tasks on one repository. It is cheap to clone.
 #[derive(Clone)]
@@ -27,6 +32,8 @@ pub struct Worker {
     pub repository: Repository,
     /// The limit that all tasks of this process share.
     pub rate_limit: Arc<RateLimit>,
+    /// The watches that the tasks of this process keep open.
+    pub streams: Arc<Streams>,
     pub limits: Limits,
 }
 
@@ -36,12 +43,13 @@ impl Worker {
         match task {
             Task::List(_) => {
                 response.backups = self.repository.catalog().await?.backups;
-                response
-                    .backups
-                    .iter_mut()
-                    .for_each(|backup| backup.indexes.clear());
+                for backup in &mut response.backups {
+                    (backup.indexes, backup.merged, backup.recent) = Default::default();
+                }
             }
             Task::Backup(task) => response.pieces = backup::run(self, task).await?,
+            Task::Changes(task) => response = changes::run(self, task).await?,
+            Task::Merge(task) => response.pieces = merge::run(self, task).await?,
             Task::Restore(task) => {
                 (response.rows, response.bytes) = restore::run(self, task).await?
             }
@@ -55,6 +63,29 @@ impl Worker {
 
     async fn throttle(&self, bytes: u64) {
         self.rate_limit.wait(&**self.client.runtime(), bytes).await;
+    }
+
+    /// Adds a row's size to `unpaid`, and throttles once that is a page.
+    async fn pay(&self, unpaid: &mut u64, bytes: usize) {
+        *unpaid += bytes as u64;
+        if *unpaid >= self.limits.page_bytes.into() {
+            self.throttle(std::mem::take(unpaid)).await;
+        }
+    }
+
+    fn change_options<'a>(
+        &self,
+        backup_id: u64,
+        space: Space,
+        random: &'a (dyn Fn() -> u64 + Send + Sync),
+    ) -> PieceOptions<'a> {
+        PieceOptions {
+            backup_id,
+            space,
+            ts: 0,
+            file_bytes: self.limits.change_file_bytes,
+            random,
+        }
     }
 }
 
@@ -77,10 +108,15 @@ pub fn encode_result(result: Result<TaskResponse>) -> TaskResponse {
     })
 }
 
-/// Reverses [`encode_result`], and adds the store to an error.
+/// Reverses [`encode_result`], and adds the store.
 fn decode_result(response: TaskResponse, store_id: u64) -> Result<TaskResponse> {
     let error = match TaskFailure::try_from(response.failure) {
-        Ok(TaskFailure::NoFailure) => return Ok(response),
+        Ok(TaskFailure::NoFailure) => {
+            return Ok(TaskResponse {
+                store_id,
+                ..response
+            });
+        }
         Ok(TaskFailure::Unavailable) => Error::Unavailable,
         Ok(TaskFailure::Storage) => Error::Storage,
         Ok(TaskFailure::Corrupt) => Error::Corrupt,

@@ -1,8 +1,8 @@
-//! Ingests a part of a piece into a fenced range, and verifies it by reading it back.
+//! Ingests the keys of a fenced range, and verifies them by reading them back.
 
 use super::Worker;
 use crate::error::{Error, Result};
-use crate::repository::pieces::PieceReader;
+use crate::repository::state::StateReader;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 use yadkv_client::bulk::{ExportOptions, SpaceClient};
@@ -76,19 +76,20 @@ impl Expected {
 /// Returns the number of rows that were written, and the size of their keys and values.
 pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)> {
     let space = worker.client.space(task.space.unwrap_or_default());
+    let (state, range) = (
+        task.state.unwrap_or_default(),
+        KeyRange::from(task.range.unwrap_or_default()),
+    );
+    let file_bytes = worker.limits.change_file_bytes;
     let mut batches = Batches {
-        reader: worker
-            .repository
-            .open_piece(&task.piece.unwrap_or_default())
-            .await?,
-        range: task.range.unwrap_or_default().into(),
+        reader: StateReader::new(&worker.repository, &state, range.clone(), file_bytes),
         now_ms: worker.client.timestamp().await?.physical_ms,
         extend_ms: task.extend_ms,
         batch_bytes: worker.limits.page_bytes as usize,
     };
     let mut expected = Expected::new(batches.now_ms);
     let (mut in_flight, mut rows, mut bytes) = (FuturesUnordered::new(), 0, 0);
-    while let Some(batch) = batches.next()? {
+    while let Some(batch) = batches.next().await? {
         batch.iter().for_each(|row| expected.add(row));
         let batch_bytes: u64 = batch.iter().map(|row| row.bytes() as u64).sum();
         (rows, bytes) = (rows + batch.len() as u64, bytes + batch_bytes);
@@ -102,29 +103,28 @@ pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)
         }
     }
     while in_flight.try_next().await?.is_some() {}
-    expected.verify(&space, batches.range, task.token).await?;
+    expected.verify(&space, range, task.token).await?;
     Ok((rows, bytes))
 }
 
-/// The rows of a piece that lie in a range and have not expired.
-struct Batches {
-    reader: PieceReader,
-    range: KeyRange,
+/// The rows that have not expired.
+struct Batches<'a> {
+    reader: StateReader<'a>,
     now_ms: u64,
     extend_ms: u64,
     batch_bytes: usize,
 }
 
-impl Batches {
-    fn next(&mut self) -> Result<Option<Vec<Row>>> {
+impl Batches<'_> {
+    async fn next(&mut self) -> Result<Option<Vec<Row>>> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while bytes < self.batch_bytes
-            && let Some(mut row) = self.reader.next_row()?
+            && let Some(mut row) = self.reader.next_row().await?
         {
             if row.expires_ms != 0 {
                 row.expires_ms = row.expires_ms.saturating_add(self.extend_ms);
             }
-            if self.range.contains(&row.key) && !(1..=self.now_ms).contains(&row.expires_ms) {
+            if !(1..=self.now_ms).contains(&row.expires_ms) {
                 bytes += size_of::<Row>() + row.bytes();
                 batch.push(row);
             }

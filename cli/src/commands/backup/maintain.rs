@@ -9,7 +9,7 @@ use clap::Args;
 use futures::FutureExt;
 use serde_json::json;
 use std::time::{Duration, SystemTime};
-use yadkv_backup::repository::Repository;
+use yadkv_backup::repository::{Repository, timeline};
 use yadkv_backup::task::RateLimit;
 use yadkv_backup::verify::Verifier;
 use yadkv_backup::{Error, prune};
@@ -66,7 +66,7 @@ impl SourceArgs {
     }
 }
 
-pub(super) async fn list(common: &CommonArgs, source: SourceArgs) -> CliResult {
+pub(super) async fn list(common: &CommonArgs, source: SourceArgs, only_windows: bool) -> CliResult {
     let backups = match source.open()? {
         Some(repository) => repository.catalog().await.context(&source.from)?.backups,
         None => common
@@ -77,7 +77,15 @@ pub(super) async fn list(common: &CommonArgs, source: SourceArgs) -> CliResult {
             .await
             .context(&source.from)?,
     };
-    show::backups(&backups, common.json)
+    let windows = timeline::list(&backups);
+    if !only_windows {
+        show::backups(&backups, common.json)?;
+        if common.json || windows.is_empty() {
+            return Ok(());
+        }
+        print_line("")?;
+    }
+    show::windows(&windows, common.json)
 }
 
 pub(super) async fn verify(common: &CommonArgs, args: VerifyArgs) -> CliResult {

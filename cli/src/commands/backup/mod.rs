@@ -9,6 +9,7 @@ mod maintain;
 pub(crate) mod restore;
 mod schedule;
 mod show;
+mod time;
 
 use super::job;
 use crate::connection::Endpoints;
@@ -60,20 +61,34 @@ enum BackupCommand {
         to: String,
         #[command(flatten)]
         selection: SelectionArgs,
+        /// Write only the changes since the last backup of the same key spaces. Regions whose changes
+        /// the cluster has not kept are copied whole.
+        #[arg(long)]
+        incremental: bool,
+        /// Keep the cluster's changes for the next incremental backup for this long, such as 26h. That
+        /// holds back GC, and takes disk space on the stores.
+        #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+        keep_history: Option<Duration>,
         /// Return once the job is submitted, instead of waiting for it.
         #[arg(long, conflicts_with = "local")]
         detach: bool,
         #[command(flatten)]
         local: LocalArgs,
     },
-    /// List the backups in a destination, oldest first.
-    List(maintain::SourceArgs),
+    /// List the backups in a destination, oldest first, and the times that they can restore.
+    List {
+        /// List only the restorable windows and the gaps between them.
+        #[arg(long)]
+        windows: bool,
+        #[command(flatten)]
+        source: maintain::SourceArgs,
+    },
     /// Show the running and recent backups, restores, imports and migrations.
     Status {
         /// Show only this job, with its notes.
         id: Option<u64>,
     },
-    /// Cancel a job. A backup is deleted. A restore, import or migration deletes what it has written
+    /// Cancel a job. An incomplete backup is deleted. A restore, import or migration deletes what it has written
     /// and lifts its fence.
     Cancel {
         /// Specify the job.
@@ -81,7 +96,8 @@ enum BackupCommand {
     },
     /// Read the backups in a destination, and name every object that is corrupt or missing.
     Verify(maintain::VerifyArgs),
-    /// Remove old backups. The newest backup of each keyspace is always kept.
+    /// Remove old backups. The newest backup of each keyspace is always kept, and so is every backup that a
+    /// kept one continues.
     Prune(maintain::PruneArgs),
     /// List the backup schedules, or set or remove one.
     Schedule(schedule::ScheduleArgs),
@@ -92,13 +108,17 @@ pub(crate) async fn run(BackupArgs { common, command }: BackupArgs) -> CliResult
         BackupCommand::Create {
             to,
             selection,
+            incremental,
+            keep_history,
             detach,
             local,
         } => {
             let client = common.connect().await?;
             let spec = BackupSpec {
                 selection: selection.selection(),
-                keep_ms: 0,
+                incremental,
+                keep_history_ms: keep_history.map_or(0, milliseconds),
+                ..BackupSpec::default()
             };
             let job = match local.local {
                 true => local.run(&client, &to, Kind::Backup(spec)).await?,
@@ -108,7 +128,7 @@ pub(crate) async fn run(BackupArgs { common, command }: BackupArgs) -> CliResult
             };
             job::report(&job, common.json)
         }
-        BackupCommand::List(source) => maintain::list(&common, source).await,
+        BackupCommand::List { windows, source } => maintain::list(&common, source, windows).await,
         BackupCommand::Status { id } => {
             let table = common.connect().await?.admin().job_table(false).await;
             show::jobs(table.context("status")?, id, common.json)

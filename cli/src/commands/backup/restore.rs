@@ -1,12 +1,13 @@
 //! `yadkv restore`.
 
+use super::CommonArgs;
 use super::destination::{LocalArgs, SelectionArgs, follow_unless};
-use super::{CommonArgs, milliseconds};
+use super::time::{self, Time};
 use crate::commands::job;
 use crate::error::CliResult;
 use crate::text::unescape;
 use clap::{Args, ValueEnum};
-use std::time::SystemTime;
+use yadkv_backup::repository::clock::utc;
 use yadkv_proto::backuppb::RestoreSpec;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::key::KeyRange;
@@ -25,9 +26,10 @@ pub(crate) struct RestoreArgs {
     /// Restore this backup instead of the newest one.
     #[arg(long, value_name = "ID")]
     backup: Option<u64>,
-    /// Restore the newest backup that was taken by this UTC time, such as "2026-05-01 03:00:00".
-    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = parse_time)]
-    at: Option<u64>,
+    /// Restore the data as of this time: "2026-05-01T17:00:00Z", "2026-05-01 17:00 Europe/Berlin",
+    /// "10m ago" or a timestamp. Outside the windows of `backup list`, that is the previous backup.
+    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = parse_time, allow_hyphen_values = true)]
+    at: Option<Time>,
     #[command(flatten)]
     selection: SelectionArgs,
     /// Restore the single selected keyspace under this name.
@@ -64,15 +66,8 @@ enum TtlMode {
     Remaining,
 }
 
-/// Returns Unix milliseconds. A whole second includes its end, so that the time which `backup list`
-/// shows selects that backup.
-fn parse_time(text: &str) -> Result<u64, String> {
-    let time = humantime::parse_rfc3339_weak(text)
-        .map_err(|error| format!("{error}: use YYYY-MM-DD HH:MM:SS in UTC"))?;
-    let since = time
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
-    Ok((milliseconds(since) + if text.contains('.') { 0 } else { 999 }).max(1))
+fn parse_time(text: &str) -> Result<Time, String> {
+    time::parse(text, jiff::Timestamp::now())
 }
 
 pub(crate) async fn run(args: RestoreArgs) -> CliResult {
@@ -80,9 +75,24 @@ pub(crate) async fn run(args: RestoreArgs) -> CliResult {
         [start, end] => Some(KeyRange::new(unescape(start)?, unescape(end)?).into()),
         _ => None,
     };
+    let (at_ts, at_ms, at_precision_ms) = match args.at {
+        None => (0, 0, 0),
+        Some(Time::Timestamp(ts)) => (ts, 0, 0),
+        Some(Time::Wall { ms, precision_ms }) => (0, ms, precision_ms),
+        Some(Time::Relative { ms }) => {
+            // The same words would mean another time when the command is repeated.
+            eprintln!(
+                "yadkv: restoring as of {0}; to resume after an interruption, pass --at {0}",
+                utc(ms)
+            );
+            (0, ms, 1)
+        }
+    };
     let spec = RestoreSpec {
         backup_id: args.backup.unwrap_or(0),
-        at_ms: args.at.unwrap_or(0),
+        at_ts,
+        at_ms,
+        at_precision_ms,
         selection: args.selection.selection(),
         into: args.into.unwrap_or_default(),
         range,

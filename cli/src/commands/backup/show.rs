@@ -1,12 +1,12 @@
-//! Prints backups, jobs and schedules, as tables or as JSON.
+//! Prints backups, windows, jobs and schedules, as tables or as JSON.
 
 use crate::commands::job::{self, printable};
 use crate::error::{CliError, CliResult};
 use crate::output::print_line;
 use crate::table::{bytes, columns, date_time, duration, text};
 use serde_json::{Value, json};
-use yadkv_proto::backuppb::{Backup, Selection};
-use yadkv_proto::job::physical_ms;
+use yadkv_backup::repository::clock::Clock;
+use yadkv_proto::backuppb::{Backup, Selection, Window};
 use yadkv_proto::yadkvpb::GetJobsResponse;
 
 /// A table's column: its header, and the JSON field that it shows in some format.
@@ -54,12 +54,15 @@ fn key_spaces(selection: &Value) -> String {
 }
 
 pub(super) fn backups(backups: &[Backup], json: bool) -> CliResult {
+    let clock = Clock::of(backups);
     let rows = backups.iter().map(|backup| {
         json!({
             "id": backup.id,
             "state": if backup.complete { "complete" } else { "incomplete" },
-            "taken_at": physical_ms(backup.ts) / 1000,
+            "taken_at": clock.wall_ms(backup.ts) / 1000,
             "ts": backup.ts,
+            "kind": backup.kind_name(),
+            "parent": (backup.parent != 0).then_some(backup.parent),
             "selection": selection(backup.selection.as_ref()),
             "schedule": (!backup.schedule.is_empty()).then_some(&backup.schedule),
             "rows": backup.rows,
@@ -68,9 +71,10 @@ pub(super) fn backups(backups: &[Backup], json: bool) -> CliResult {
             "encrypted": backup.encrypted,
         })
     });
-    let table: [Column; 9] = [
+    let table: [Column; 10] = [
         ("ID", "id", text),
         ("TAKEN", "taken_at", date_time),
+        ("KIND", "kind", text),
         ("STATE", "state", text),
         ("KEY SPACES", "selection", key_spaces),
         ("KEYS", "rows", text),
@@ -78,6 +82,28 @@ pub(super) fn backups(backups: &[Backup], json: bool) -> CliResult {
         ("STORED", "stored_bytes", bytes),
         ("ENCRYPTED", "encrypted", yes_or_no),
         ("SCHEDULE", "schedule", text),
+    ];
+    print(&rows.collect::<Vec<_>>(), &table, json)
+}
+
+pub(super) fn windows(windows: &[Window], json: bool) -> CliResult {
+    let rows = windows.iter().map(|window| {
+        json!({
+            "state": if window.gap { "gap" } else { "restorable" },
+            "from": window.from_ms / 1000,
+            "to": window.to_ms / 1000,
+            "seconds": window.to_ms.saturating_sub(window.from_ms) as f64 / 1000.0,
+            "from_ts": window.from_ts,
+            "to_ts": window.to_ts,
+            "selection": selection(window.selection.as_ref()),
+        })
+    });
+    let table: [Column; 5] = [
+        ("WINDOW", "state", text),
+        ("FROM", "from", date_time),
+        ("TO", "to", date_time),
+        ("LENGTH", "seconds", duration),
+        ("KEY SPACES", "selection", key_spaces),
     ];
     print(&rows.collect::<Vec<_>>(), &table, json)
 }
@@ -124,18 +150,23 @@ pub(super) fn schedules(response: &GetJobsResponse, json: bool) -> CliResult {
             "name": schedule.name,
             "destination": schedule.destination,
             "selection": selection(backup.selection.as_ref()),
-            "full_every_s": seconds(schedule.every_ms),
+            "full_every_s": seconds(if backup.incremental { backup.full_every_ms } else { schedule.every_ms }),
+            "incremental_every_s": seconds(schedule.every_ms).filter(|_| backup.incremental),
+            "continuous": backup.continuous,
+            "restorable_at": seconds(schedule.restorable_ms),
             "keep_s": seconds(backup.keep_ms),
             "last_backup_at": seconds(schedule.last_backup_ms),
             "next_backup_at": seconds(schedule.next_ms),
             "overdue": schedule.is_overdue(response.now_ms),
         })
     });
-    let table: [Column; 8] = [
+    let table: [Column; 10] = [
         ("NAME", "name", text),
         ("DESTINATION", "destination", text),
         ("KEY SPACES", "selection", key_spaces),
-        ("EVERY", "full_every_s", duration),
+        ("FULL EVERY", "full_every_s", duration),
+        ("INCREMENTAL EVERY", "incremental_every_s", duration),
+        ("CONTINUOUS", "continuous", yes_or_no),
         ("KEEP", "keep_s", duration),
         ("LAST", "last_backup_at", date_time),
         ("NEXT", "next_backup_at", date_time),

@@ -71,10 +71,14 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
 }
 
 fn warnings(row: &Value, balance: &Value, backup: &Value) -> Vec<String> {
+    let lagging = (backup["lagging"] == true).then(|| {
+        let lag = duration(&backup["lag_s"]);
+        format!("a continuous backup is {lag} behind: see `yadkv backup status`")
+    });
     let stalled = backup["stalled_jobs"].as_array().into_iter().flatten();
     let stalled = stalled
         .map(|id| format!("job {id} has left a key range fenced: see `yadkv backup status`"));
-    let mut human_lines: Vec<String> = stalled.collect();
+    let mut human_lines: Vec<String> = stalled.chain(lagging).collect();
     let stuck = balance["stuck"].as_array().into_iter().flatten();
     let slow = row["slow_stores"].as_array().into_iter().flatten();
     human_lines.extend(slow.map(|id| {

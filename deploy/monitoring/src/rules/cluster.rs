@@ -3,7 +3,7 @@
 
 use super::{Alert, Severity};
 
-pub const ALERTS: [Alert; 11] = [
+pub const ALERTS: [Alert; 13] = [
     Alert {
         name: "PdLeader",
         expr: "sum by (job) (yadkv_pd_leads) != 1",
@@ -59,6 +59,22 @@ pub const ALERTS: [Alert; 11] = [
         severity: Severity::Warning,
         summary: "The newest backup is too old",
         description: "A schedule has produced no backup for two intervals or, without schedules, the newest backup is more than two days old. A restore would lose everything that was written since.",
+    },
+    Alert {
+        name: "BackupStalled",
+        expr: "max by (job) (yadkv_pd_backup_lag_seconds) > 120",
+        hold: "1m",
+        severity: Severity::Warning,
+        summary: "A continuous backup is {{ $value | humanizeDuration }} behind",
+        description: "The writes since then cannot be restored yet. The stores keep them for a day unless a disk becomes nearly full, and the backup catches up once the cause is gone.",
+    },
+    Alert {
+        name: "BackupGap",
+        expr: "max by (job) (yadkv_pd_backup_recent_gaps) > 0",
+        hold: "1m",
+        severity: Severity::Warning,
+        summary: "A continuous backup has a new gap",
+        description: "Some keys cannot be restored to the times within the gap, because their changes were gone before the backup had read them. The times before and after it are not affected.",
     },
     Alert {
         name: "RangeFenced",

@@ -2,7 +2,7 @@
 //!
 //! PD runs no job. It gives coordinators a compare-and-swap on each job's record, with which they
 //! claim the job, renew their lease and save their progress. Apply also enforces the rules that span
-//! several records: fences never overlap, and a schedule starts one job at a time.
+//! several records: fences never overlap, and a schedule starts a job only when it is due.
 
 use super::record::{self, FORMAT, META};
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ const OPEN_JOBS_MAX: usize = 32;
 const SCHEDULES_MAX: usize = 16;
 /// The longest wait before a schedule retries a failed backup.
 const RETRY_MS: u64 = 3_600_000;
+/// The same for a continuous backup, whatever has ended it.
+const CONTINUOUS_RETRY_MS: u64 = 60_000;
 
 /// The reason why a change of the table was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,11 +87,14 @@ impl Jobs {
         if revision == 0 {
             self.admit(&job, batch)?;
         }
-        if (revision == 0 || !job.is_active())
-            && let Some(mut schedule) = self.schedules.get(&job.schedule).cloned()
-        {
-            advance(&mut schedule, &job);
-            self.store_schedule(schedule, batch);
+        if let Some(known) = self.schedules.get(&job.schedule) {
+            let is_sibling = |other: &Job| {
+                other.id != job.id && other.schedule == job.schedule && other.is_active()
+            };
+            let schedule = advance(known.clone(), &job, self.all().any(is_sibling));
+            if schedule != *known {
+                self.store_schedule(schedule, batch);
+            }
         }
         let record = JobRecord {
             format: FORMAT,
@@ -121,13 +126,11 @@ impl Jobs {
 
     fn is_due(&self, name: &str, now_ms: u64) -> bool {
         let schedule = self.schedules.get(name);
-        schedule.is_some_and(|schedule| schedule.next_ms <= now_ms)
-            && !self
-                .all()
-                .any(|job| job.schedule == name && job.is_active())
+        schedule.is_some_and(|schedule| schedule.is_due(self.all(), now_ms))
     }
 
-    /// Sets a schedule. A new one is due at once, and a changed one keeps its history.
+    /// Sets a schedule. A changed one keeps its history. A new one is due at once, and so is one that
+    /// needs another continuous backup.
     pub(super) fn set_schedule(
         &mut self,
         mut schedule: Schedule,
@@ -135,7 +138,16 @@ impl Jobs {
     ) -> Result<(), JobError> {
         match self.schedules.get(&schedule.name) {
             Some(known) => {
-                let latest_ms = schedule.created_ms.saturating_add(schedule.every_ms);
+                let source = |one: &Schedule| {
+                    let spec = one.backup.clone().unwrap_or_default();
+                    (spec.continuous, one.destination.clone(), spec.selection)
+                };
+                let is_same = source(known) == source(&schedule);
+                let latest_ms = match schedule.is_continuous() && !is_same {
+                    true => schedule.created_ms,
+                    false => schedule.created_ms.saturating_add(schedule.every_ms),
+                };
+                schedule.restorable_ms = if is_same { known.restorable_ms } else { 0 };
                 schedule.next_ms = known.next_ms.min(latest_ms);
                 schedule.last_backup_ms = known.last_backup_ms;
                 schedule.created_ms = known.created_ms;
@@ -143,7 +155,10 @@ impl Jobs {
             None if self.schedules.len() >= SCHEDULES_MAX => {
                 return Err(JobError::TooManySchedules);
             }
-            None => (schedule.next_ms, schedule.last_backup_ms) = (schedule.created_ms, 0),
+            None => {
+                schedule.next_ms = schedule.created_ms;
+                (schedule.last_backup_ms, schedule.restorable_ms) = (0, 0);
+            }
         }
         self.store_schedule(schedule, batch);
         Ok(())
@@ -172,21 +187,34 @@ impl Jobs {
     }
 }
 
-/// Updates a schedule for its job, which has just started or ended.
-fn advance(schedule: &mut Schedule, job: &Job) {
+/// Updates a schedule for a save of its job. `has_sibling` says whether it has another active one.
+fn advance(mut schedule: Schedule, job: &Job, has_sibling: bool) -> Schedule {
     if job.revision == 1 {
         // Skip the intervals that were missed, but keep the time of day.
         let late_ms = job.created_ms - schedule.next_ms;
         let left_ms = schedule.every_ms - late_ms % schedule.every_ms;
         schedule.next_ms = job.created_ms.saturating_add(left_ms);
     }
-    if let Some(taken_ms) = job.backup_ms() {
-        schedule.last_backup_ms = schedule.last_backup_ms.max(taken_ms);
-    } else if job.state() == JobState::Failed {
-        schedule.next_ms = schedule
-            .next_ms
-            .min(job.updated_ms.saturating_add(RETRY_MS));
+    schedule.last_backup_ms = schedule.last_backup_ms.max(job.backup_ms().unwrap_or(0));
+    let has_destination = job
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.destination == schedule.destination);
+    if schedule.is_continuous() && has_destination {
+        schedule.restorable_ms = schedule.restorable_ms.max(job.restorable_ms);
     }
+    let has_failed = job.state() == JobState::Failed && !job.has_streamed();
+    let retry_ms = if schedule.is_continuous() && !job.is_active() && !has_sibling {
+        CONTINUOUS_RETRY_MS
+    } else if has_failed {
+        RETRY_MS
+    } else {
+        u64::MAX
+    };
+    schedule.next_ms = schedule
+        .next_ms
+        .min(job.updated_ms.saturating_add(retry_ms));
+    schedule
 }
 
 fn overlap(ranges: &[Range], others: &[Range]) -> bool {
@@ -199,7 +227,7 @@ fn overlap(ranges: &[Range], others: &[Range]) -> bool {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use yadkv_proto::backuppb::{JobSpec, job_spec::Kind};
+    use yadkv_proto::backuppb::{BackupSpec, JobSpec, job_spec::Kind};
 
     const DAY_MS: u64 = 86_400_000;
 
@@ -253,6 +281,42 @@ mod tests {
         (200..231).for_each(|id| save(jobs, job(id, 1, JobState::Queued)).unwrap());
         let refused = save(jobs, job(300, 1, JobState::Queued));
         assert_eq!(refused, Err(JobError::TooManyJobs));
+    }
+
+    #[test]
+    fn a_continuous_backup_overlaps_its_successor_and_is_restarted_if_it_has_none() {
+        let jobs = &mut Jobs::default();
+        let schedule = Schedule {
+            name: "always".into(),
+            every_ms: DAY_MS,
+            backup: Some(BackupSpec {
+                continuous: true,
+                ..BackupSpec::default()
+            }),
+            ..Schedule::default()
+        };
+        jobs.set_schedule(schedule, &mut WriteBatch::new()).unwrap();
+        let run = |id, revision, state, (at_ms, restorable_ms)| Job {
+            schedule: "always".into(),
+            created_ms: at_ms,
+            updated_ms: at_ms,
+            restorable_ms,
+            ..job(id, revision, state)
+        };
+        let times = |jobs: &Jobs| {
+            let schedule = jobs.schedules().next().unwrap();
+            (schedule.restorable_ms, schedule.next_ms)
+        };
+        save(jobs, run(1, 1, JobState::Queued, (0, 0))).unwrap();
+        assert!(save(jobs, run(2, 1, JobState::Queued, (DAY_MS, 0))).is_err());
+        save(jobs, run(1, 2, JobState::Running, (DAY_MS, 900))).unwrap();
+        save(jobs, run(2, 1, JobState::Queued, (DAY_MS, 0))).unwrap();
+        save(jobs, run(2, 2, JobState::Running, (DAY_MS, 950))).unwrap();
+        assert!(save(jobs, run(3, 1, JobState::Queued, (2 * DAY_MS, 0))).is_err());
+        save(jobs, run(1, 3, JobState::Succeeded, (DAY_MS, 920))).unwrap();
+        assert_eq!(times(jobs), (950, 2 * DAY_MS));
+        save(jobs, run(2, 3, JobState::Cancelled, (DAY_MS, 950))).unwrap();
+        assert_eq!(times(jobs), (950, DAY_MS + CONTINUOUS_RETRY_MS));
     }
 
     #[test]

@@ -61,7 +61,11 @@ impl Cluster {
         for rule in metadata.rules {
             cluster.set_rule(rule, &mut batch)?;
         }
-        for schedule in metadata.schedules {
+        for mut schedule in metadata.schedules {
+            if schedule.is_continuous() {
+                // Its job is lost with the old state, so the next one is due.
+                schedule.next_ms = schedule.last_backup_ms.max(schedule.created_ms);
+            }
             let key = record::schedule_key(&schedule.name);
             let value = ScheduleRecord {
                 format: record::FORMAT,

@@ -504,7 +504,7 @@ impl Cluster {
     }
 
     fn save_job(&mut self, job: Job, batch: &mut WriteBatch) -> ApplyResult {
-        let taken_ms = job.backup_ms().unwrap_or(0);
+        let taken_ms = job.backup_ms().unwrap_or(0).max(job.restorable_ms);
         self.jobs.save(job, batch)?;
         self.meta.last_backup_ms = self.meta.last_backup_ms.max(taken_ms);
         Ok(())

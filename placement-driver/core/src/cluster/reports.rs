@@ -196,6 +196,11 @@ impl Reports {
         self.stores.get(&store)
     }
 
+    /// Returns the last heartbeat of each store that has sent one.
+    pub fn stores(&self) -> impl Iterator<Item = &StoreReport> {
+        self.stores.values()
+    }
+
     /// Returns whether a store's disk is much slower than the others.
     pub fn is_slow(&self, store: StoreId) -> bool {
         self.slow_stores.is_slow(store)

@@ -40,6 +40,7 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
     Some(match call {
         Call::Pd(PdRequest::GetMetadata(_), _) => {
             let mut response = backups::metadata(&ctx.query());
+            response.wall_ms = ctx.replica.clock().median_wall_ms();
             if let Some(size) = scheduler.smallest_split_size() {
                 (response.split_bytes, response.split_keys) = (size.bytes, size.keys);
             }

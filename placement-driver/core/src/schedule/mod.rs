@@ -120,7 +120,7 @@ const RESERVED_BYTES: u64 = 2 << 30;
 /// A disk is nearly full below this many free bytes or a tenth of its capacity, whichever is less.
 const NEARLY_FULL_BYTES: u64 = 32 << 30;
 
-fn is_nearly_full(stats: &StoreStats) -> bool {
+pub(crate) fn is_nearly_full(stats: &StoreStats) -> bool {
     stats.available < NEARLY_FULL_BYTES.min(stats.capacity / 10)
 }
 

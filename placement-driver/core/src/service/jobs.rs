@@ -12,7 +12,8 @@ use crate::cluster::{ApplyResult, CommandError};
 use crate::error::RequestError;
 use prost::Message;
 use yadkv_proto::api::PdResponse;
-use yadkv_proto::backuppb::{Job, Schedule};
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::backuppb::{BackupSpec, Job, Schedule};
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{RemoveSchedule, SaveJob, SetSchedule};
 use yadkv_proto::yadkvpb::{SaveJobResponse, SetScheduleRequest, SetScheduleResponse};
@@ -24,6 +25,7 @@ const RECORD_BYTES_MAX: usize = 128 << 10;
 const FENCED_RANGES_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 64;
 const INTERVAL_MIN_MS: u64 = 1000;
+const CONTRADICTORY: &str = "a backup is either incremental or continuous";
 
 /// Handles `SaveJob`.
 pub(crate) fn save(ctx: &mut Context<'_>, mut job: Box<Job>, reply: Reply) {
@@ -91,9 +93,15 @@ fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
     }
 }
 
+fn is_contradictory(spec: &BackupSpec) -> bool {
+    spec.incremental && spec.continuous
+}
+
 fn check_job(job: &Job) -> Result<(), RequestError> {
     let reason = if job.id == 0 || job.kind().is_none() {
         "a job needs an id and a kind that this release knows".into()
+    } else if matches!(job.kind(), Some(Kind::Backup(spec)) if is_contradictory(spec)) {
+        CONTRADICTORY.into()
     } else if job.encoded_len() > RECORD_BYTES_MAX || job.fenced.len() > FENCED_RANGES_MAX {
         format!("a job has at most {RECORD_BYTES_MAX} bytes and {FENCED_RANGES_MAX} fenced ranges")
     } else {
@@ -111,6 +119,8 @@ fn check_schedule(schedule: &Schedule, is_removal: bool) -> Result<(), RequestEr
         return Ok(());
     } else if schedule.every_ms < INTERVAL_MIN_MS || schedule.destination.is_empty() {
         "a schedule needs a destination and an interval of at least one second".into()
+    } else if schedule.backup.as_ref().is_some_and(is_contradictory) {
+        CONTRADICTORY.into()
     } else if schedule.encoded_len() > RECORD_BYTES_MAX / 2 {
         "the schedule names too many keyspaces: back up the whole cluster instead".into()
     } else {

@@ -13,9 +13,55 @@ pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri)
 
 pub(super) fn to_json(overview: &Overview) -> Value {
     let backup = &overview.backup;
+    let windows = backup.windows.iter().flat_map(|(destination, windows)| {
+        windows.iter().map(move |window| {
+            let selection = window.selection.clone().unwrap_or_default();
+            json!({
+                "destination": destination,
+                "state": if window.gap { "gap" } else { "restorable" },
+                "from": window.from_ms / 1000,
+                "to": window.to_ms / 1000,
+                "keyspaces": selection.keyspaces,
+                "more_keyspaces": window.omitted,
+                "v1": selection.v1,
+            })
+        })
+    });
     json!({
         "age_s": backup.age.map(|age| age.as_secs()),
         "overdue": backup.is_overdue,
         "stalled_jobs": backup.stalled,
+        "lag_s": backup.lag.map(|lag| lag.as_secs()),
+        "lagging": backup.is_lagging(),
+        "recent_gaps": backup.recent_gaps,
+        "windows": Vec::from_iter(windows),
     })
+}
+
+/// Returns the problems of the backups, each with the name of its runbook.
+pub(super) fn problems(overview: &Overview) -> impl Iterator<Item = (String, &'static str)> {
+    let backup = &overview.backup;
+    let fenced = |id| {
+        (
+            format!("job {id} has left a key range fenced"),
+            "range-fenced",
+        )
+    };
+    let others = [
+        (
+            backup.is_lagging(),
+            "a continuous backup has stalled",
+            "backup-stalled",
+        ),
+        (
+            backup.recent_gaps > 0,
+            "a continuous backup has a new gap",
+            "backup-gap",
+        ),
+        (backup.is_overdue, "a backup is overdue", "backup-overdue"),
+    ];
+    let others = others
+        .into_iter()
+        .filter_map(|(holds, what, page)| holds.then(|| (what.to_owned(), page)));
+    backup.stalled.iter().map(fenced).chain(others)
 }

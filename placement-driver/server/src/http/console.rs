@@ -67,8 +67,10 @@ macro_rules! handbook {
 }
 
 /// The runbooks by name.
-const RUNBOOKS: [(&str, &str); 12] = handbook![
+const RUNBOOKS: [(&str, &str); 14] = handbook![
+    "backup-gap",
     "backup-overdue",
+    "backup-stalled",
     "damage",
     "disk-fills-up",
     "disk-hangs",

@@ -144,14 +144,8 @@ fn problems(overview: &Overview) -> Vec<Value> {
             "old-states-kept",
         );
     }
-    for id in &overview.backup.stalled {
-        report(
-            format!("job {id} has left a key range fenced"),
-            "range-fenced",
-        );
-    }
-    if overview.backup.is_overdue {
-        report("a backup is overdue".into(), "backup-overdue");
+    for (what, page) in backup::problems(overview) {
+        report(what, page);
     }
     problems
 }

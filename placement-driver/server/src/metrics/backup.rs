@@ -8,6 +8,8 @@ use yadkv_placement_core::Overview;
 pub(super) struct Backup {
     age: IntGauge,
     overdue: IntGauge,
+    lag: IntGauge,
+    gaps: IntGauge,
     stalled: IntGauge,
 }
 
@@ -25,6 +27,16 @@ impl Backup {
                  is more than two days old.",
                 "Have backups stopped?",
             ))?,
+            lag: meters.gauge(about(
+                "backup_lag_seconds",
+                "Largest age of the newest restorable time among the continuous backups, or 0 without any.",
+                "Is the continuous backup keeping up?",
+            ))?,
+            gaps: meters.gauge(about(
+                "backup_recent_gaps",
+                "Gaps of continuous backups that have ended within the last hour.",
+                "Is there a period that cannot be restored?",
+            ))?,
             stalled: meters.gauge(about(
                 "stalled_fences",
                 "Failed or interrupted restores, imports and migrations that still fence a key range.",
@@ -39,6 +51,9 @@ impl Backup {
         let age = backup.age.unwrap_or_default().as_secs();
         self.age.set(i64::try_from(age).unwrap_or(i64::MAX));
         self.overdue.set(backup.is_overdue.into());
+        let lag = backup.lag.unwrap_or_default().as_secs();
+        self.lag.set(i64::try_from(lag).unwrap_or(i64::MAX));
+        self.gaps.set(gauge_value(backup.recent_gaps));
         self.stalled.set(gauge_value(backup.stalled.len()));
     }
 }

@@ -1,7 +1,7 @@
 //! `Export`: reads one page of a region's rows, with their absolute expiry times.
 //!
-//! A backup reads all pages of a region from one engine snapshot, so that its raw keys are exact per
-//! region. A restore reads through its own fence, to check that the range is empty and to verify what
+//! A backup reads all pages of a region from one engine snapshot, so that its raw keys are exact at
+//! that snapshot's last stamp. A restore reads through its own fence, to check that the range is empty and to verify what
 //! it has written. Transactional data is read only that way, because this scan ignores locks.
 //!
 //! Unlike a client's scan, a page ends after a number of bytes and names the next key.
@@ -12,7 +12,7 @@ use crate::mvcc::keys;
 use crate::planted::{self, Planted};
 use crate::raw::keys::KeySpace;
 use crate::region::export_snapshots::ExportSnapshot;
-use crate::region::layout::{self, RawValue, WRITE};
+use crate::region::layout::{self, LoadError, RawValue, WRITE};
 use crate::region::view::RegionView;
 use crate::request::NO_CONTEXT;
 use crate::request::read_result::{Invalid, Packer, ReadError};
@@ -23,6 +23,7 @@ use yadkv_engine::{Direction, Engine, Error, Family, Snapshot};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::{AppliedRecord, RegionRecord};
 use yadkv_proto::yadkvpb::{ExportRequest, ExportResponse};
 
 /// The largest page. A request for more gets this much, and a page may exceed it by one row.
@@ -51,11 +52,19 @@ pub fn page(
             clock_ms,
         }),
     };
+    let lost = || ExportResponse {
+        snapshot_lost: true,
+        ..ExportResponse::default()
+    };
     let Some(snapshot) = snapshot else {
-        return Ok(ExportResponse {
-            snapshot_lost: true,
-            ..ExportResponse::default()
-        });
+        return Ok(lost());
+    };
+    let stamp = match id {
+        0 => None,
+        _ => match last_stamp(&*snapshot.engine, region)? {
+            None => return Ok(lost()),
+            stamp => stamp,
+        },
     };
     let mut page = Page::new(request, keys::is_v1(Some(context)));
     match request.txn {
@@ -71,8 +80,31 @@ pub fn page(
         snapshot_id: id,
         checksum_rows: page.checksum.rows,
         checksum: page.checksum.sum,
+        stamp,
         ..ExportResponse::default()
     })
+}
+
+/// Returns the stamp of the region's last command in a snapshot. It is `None` if the snapshot has a split
+/// that the view lacks, because the other regions then have stamps of their own.
+fn last_stamp(snapshot: &dyn Snapshot, region: &RegionView) -> Result<Option<u64>, Error> {
+    let unreadable = |error| match error {
+        LoadError::Engine(error) => error,
+        LoadError::Record(error) => Error::Corrupt {
+            place: format!("the records of region {}", region.id().0),
+            reason: error.to_string(),
+        },
+    };
+    let record: Option<RegionRecord> =
+        layout::load_at(snapshot, &layout::region_key(region.id())).map_err(unreadable)?;
+    let applied: Option<AppliedRecord> =
+        layout::load_at(snapshot, &layout::applied_key(region.id())).map_err(unreadable)?;
+    let has_range = record
+        .and_then(|record| record.region)
+        .is_some_and(|stored| KeyRange::of(&stored).covers(region.range()));
+    Ok(applied
+        .filter(|_| has_range)
+        .map(|applied| applied.last_stamp))
 }
 
 struct Page<'a> {

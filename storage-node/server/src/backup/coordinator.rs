@@ -11,7 +11,7 @@ use yadkv_backup::{Error, Result};
 use yadkv_backup_storage::Access;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::job_spec::Kind;
-use yadkv_proto::backuppb::{Job, JobSpec, JobState};
+use yadkv_proto::backuppb::{Job, JobState};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -29,17 +29,14 @@ async fn poll(shared: &Arc<Shared>) -> Result<()> {
     let client = shared.client().await?;
     let mut table = client.admin().job_table(true).await?;
     for schedule in table.schedules {
-        if schedule.next_ms > table.now_ms
-            || table.jobs.iter().any(|job| job.schedule == schedule.name)
-        {
+        if !schedule.is_due(&table.jobs, table.now_ms) {
             continue;
         }
-        let spec = JobSpec {
-            destination: schedule.destination,
-            local: false,
-            kind: Some(Kind::Backup(schedule.backup.unwrap_or_default())),
-        };
-        match client.admin().submit_job(spec, &schedule.name).await {
+        match client
+            .admin()
+            .submit_job(schedule.job_spec(), &schedule.name)
+            .await
+        {
             Ok(job) => table.jobs.push(job),
             Err(error) => {
                 tracing::debug!(schedule = schedule.name, %error, "scheduled backup not started")

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
-use yadkv_backup::task::{RateLimit, Worker, encode_result};
+use yadkv_backup::task::{RateLimit, Streams, Worker, encode_result};
 use yadkv_backup::{Error, Limits, Result};
 use yadkv_backup_storage::Access;
 use yadkv_client::{Client, Options};
@@ -25,6 +25,8 @@ use yadkv_storage_core::region::registry::RegionRegistry;
 const NICENESS: i32 = 10;
 /// The number of tasks that may wait or run. Further ones are rejected, and retried on another store.
 const QUEUE: usize = 256;
+/// The number of key ranges that the store follows for continuous backups. Each buffers up to one change file.
+const FOLLOWED_MAX: usize = 256;
 /// A snapshot whose reader has gone is dropped after one to two of these intervals.
 const SNAPSHOT_IDLE: Duration = Duration::from_secs(150);
 
@@ -43,6 +45,8 @@ struct Shared {
     settings: Settings,
     client: OnceCell<Client>,
     rate_limit: Arc<RateLimit>,
+    streams: Arc<Streams>,
+    followed: Semaphore,
     queue: Semaphore,
     running: Semaphore,
 }
@@ -68,6 +72,8 @@ pub fn start(
         settings,
         client: OnceCell::new(),
         rate_limit: Arc::default(),
+        streams: Arc::default(),
+        followed: Semaphore::new(FOLLOWED_MAX),
         queue: Semaphore::new(QUEUE),
         running: Semaphore::new(config.backup.tasks),
     });
@@ -111,12 +117,19 @@ impl Shared {
         let task = request
             .task
             .ok_or_else(|| Error::Refused("unknown task: upgrade this store".into()))?;
-        let busy = |_| Error::Unavailable("too many backup tasks are waiting".into());
-        let _queued = self.queue.try_acquire().map_err(busy)?;
+        // A continuous backup's task mostly waits for changes, so it does not count as running.
+        let follows = matches!(&task, Task::Changes(task) if task.follows);
+        let admitted = match follows {
+            true => self.followed.try_acquire().map_err(|_| {
+                format!("a store follows at most {FOLLOWED_MAX} key ranges: back up fewer keyspaces continuously, or add stores")
+            }),
+            false => self.queue.try_acquire().map_err(|_| "too many backup tasks are waiting".into()),
+        };
+        let _admitted = admitted.map_err(Error::Unavailable)?;
         // An operator's listing does not wait for the running jobs.
-        let _running = match task {
-            Task::List(_) => None,
-            _ => self.running.acquire().await.ok(),
+        let _running = match follows || matches!(task, Task::List(_)) {
+            true => None,
+            false => self.running.acquire().await.ok(),
         };
         self.worker(&request.destination, Access::Existing)
             .await?
@@ -140,6 +153,7 @@ impl Shared {
             repository: opened.map_err(|error| Error::Unavailable(error.to_string()))??,
             client: self.client().await?,
             rate_limit: self.rate_limit.clone(),
+            streams: self.streams.clone(),
             limits: Limits::default(),
         })
     }

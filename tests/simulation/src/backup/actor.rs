@@ -25,19 +25,31 @@ use yadkv_proto::backuppb::{Job, JobSpec, PruneSpec};
 /// Files of about ten raw rows and pages of two or three, so that a region has several of each.
 const LIMITS: Limits = Limits {
     file_bytes: 300,
+    change_file_bytes: 3000,
     page_bytes: 200,
     checkpoint_interval: Duration::from_millis(300),
+    stream_interval: Duration::from_secs(1),
+    merge_fan_in: 3,
     barrier_ttl: Duration::from_secs(600),
     balance_wait: Duration::from_secs(1),
 };
-/// Bytes per second, which make a backup last longer than the GC life time.
-const RATE: u64 = 600;
 
 /// The state that outlives the first cluster.
-#[derive(Default)]
 pub(super) struct Shared {
     pub(super) objects: Arc<Memory>,
     pub(super) takeovers: Mutex<u64>,
+    /// The bytes per second of each job.
+    rate: u64,
+}
+
+impl Shared {
+    pub(super) fn new(rate: u64) -> Self {
+        Self {
+            objects: Arc::default(),
+            takeovers: Mutex::default(),
+            rate,
+        }
+    }
 }
 
 /// A client process.
@@ -121,12 +133,20 @@ impl Actor {
         self.retry(|| admin.wait_for_job(job.id, |_| ())).await
     }
 
-    /// Claims every queued job, and now and then one that is still running. Never returns.
+    /// Starts the scheduled jobs, and claims every queued one and now and then a running one. Never returns.
     pub(super) async fn coordinate(self) {
         let admin = self.client.admin();
         loop {
             self.sleep_up_to(1000).await;
             let table = self.retry(|| admin.job_table(true)).await;
+            for schedule in table
+                .schedules
+                .iter()
+                .filter(|one| one.is_due(&table.jobs, table.now_ms))
+            {
+                // Another coordinator may be first.
+                let _ = admin.submit_job(schedule.job_spec(), &schedule.name).await;
+            }
             for job in table.jobs.into_iter().filter(Job::is_active) {
                 let is_impatient = self.client.runtime().random().is_multiple_of(10);
                 if is_impatient || !job.has_coordinator(table.now_ms) {
@@ -147,7 +167,8 @@ impl Actor {
         let worker = Worker {
             client: self.client.clone(),
             repository: self.faulty_repository(),
-            rate_limit: Arc::new(RateLimit::new(RATE)),
+            rate_limit: Arc::new(RateLimit::new(self.shared.rate)),
+            streams: Arc::default(),
             limits: LIMITS,
         };
         let input = Input::Repository(Dispatcher::local(worker, 2));

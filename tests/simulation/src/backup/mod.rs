@@ -1,10 +1,11 @@
-//! Simulates a backup of one cluster and its restore into another, both under the usual faults.
+//! Simulates a backup of one cluster and its restore into another, and [restores to a point in
+//! time](point_in_time), all under the usual faults.
 //!
 //! The object store fails, delays and loses responses. Coordinators crash, and are replaced while they
 //! still run. The invariants are:
 //!
-//! 1. A restore yields the model's state: transactional keys at the backup's timestamp, raw keys exact
-//!    per region, and the same expiry times.
+//! 1. A restore yields the model's state: transactional keys at the restored timestamp, raw keys at their
+//!    stamps, and the same expiry times. That holds for every time that a backup advertises.
 //! 2. Pruning never damages a backup that is retained or being restored.
 //! 3. No client sees a partial restore, no snapshot changes, and no request of a restore has any effect
 //!    after its fence is lifted.
@@ -12,16 +13,23 @@
 mod actor;
 mod model;
 mod object_store;
+mod point_in_time;
 mod source;
 mod stragglers;
 mod target;
+mod windows;
 
+use crate::check::changes::SharedModel;
 use crate::machine::EPOCH_MS;
 use crate::run::{self, panic_message};
 use crate::world::World;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 use yadkv_proto::job::physical_ms;
+
+/// Bytes per second, which make a backup last longer than the GC life time.
+const RATE: u64 = 600;
 
 /// The statistics of one seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,18 +38,29 @@ pub struct Report {
     /// The number of times that a coordinator claimed a job which another had begun.
     pub takeovers: u64,
     pub events: u64,
+    /// The number of timestamps that were compared with the model.
+    pub points: usize,
 }
 
 /// Runs a seed, and returns the violation if it fails.
 pub fn run(seed: u64) -> Result<Report, String> {
-    let ended = catch_unwind(AssertUnwindSafe(|| phases(seed)));
+    catching_panics(|| phases(seed))
+}
+
+/// As [`run`], but with incremental and continuous backups.
+pub fn run_point_in_time(seed: u64) -> Result<Report, String> {
+    catching_panics(|| point_in_time::run(seed))
+}
+
+fn catching_panics(run: impl FnOnce() -> Result<Report, String>) -> Result<Report, String> {
+    let ended = catch_unwind(AssertUnwindSafe(run));
     ended.unwrap_or_else(|panic| Err(format!("panic: {}", panic_message(&*panic))))
 }
 
 fn phases(seed: u64) -> Result<Report, String> {
-    let shared = Arc::new(actor::Shared::default());
-    let mut first = boot(seed, 0)?;
-    let taken = source::back_up(&mut first, &shared)?;
+    let shared = Arc::new(actor::Shared::new(RATE));
+    let (mut first, model) = boot_with_model(seed)?;
+    let taken = source::back_up(&mut first, &shared, &model)?;
     // The second cluster starts after the first one's timestamps, with another number of stores.
     let latest_ms = taken
         .backups
@@ -49,17 +68,28 @@ fn phases(seed: u64) -> Result<Report, String> {
         .map(|backup| physical_ms(backup.ts))
         .max();
     let latest = latest_ms.unwrap_or(0).saturating_sub(EPOCH_MS) * 1_000_000;
-    let mut second = boot(seed + 1, first.now().max(latest) + 10_000_000_000)?;
+    let mut second = boot(seed + 1, first.now().max(latest) + 10_000_000_000, None)?;
     target::restore(&mut second, &shared, &taken)?;
     Ok(Report {
         backups: taken.backups.len(),
         takeovers: *shared.takeovers.lock(),
         events: first.events + second.events,
+        points: 1,
     })
 }
 
-fn boot(seed: u64, now: u64) -> Result<World, String> {
+/// Starts a cluster with a model of all its changes.
+fn boot_with_model(seed: u64) -> Result<(World, SharedModel), String> {
+    let model = SharedModel::default();
+    let mut world = boot(seed, 0, Some(model.clone()))?;
+    // The model knows no order among the writes before the first closing round.
+    run::unless_violated(&mut world, |world| world.run_for(Duration::from_secs(4)))?;
+    Ok((world, model))
+}
+
+fn boot(seed: u64, now: u64, model: Option<SharedModel>) -> Result<World, String> {
     let mut world = World::new(seed, 3 + (seed % 3) as usize);
+    world.invariants.changes = model;
     {
         let mut scheduler = world.scheduler.lock();
         (scheduler.now, scheduler.trace.is_on) = (now, false);

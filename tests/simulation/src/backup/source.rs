@@ -1,23 +1,23 @@
 //! The first cluster, which is backed up by concurrent jobs while clients write.
 
 use super::actor::{Actor, Shared};
-use super::model::{self, EXPIRING_KEY, KEYS, STEP_KEY};
+use super::model::{self, EXPIRING_KEY, KEYS, STEP_KEY, State};
+use crate::check::changes::SharedModel;
 use crate::run::{finish, start_faults, unless_violated};
 use crate::world::World;
 use futures::FutureExt;
 use futures::executor::block_on;
 use parking_lot::Mutex;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_backup::repository::Repository;
-use yadkv_backup::repository::coverage::range_of;
 use yadkv_backup::verify::Verifier;
 use yadkv_client::bulk::ExportOptions;
 use yadkv_client::{DEFAULT_KEYSPACE, TransactionResult};
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{BackupSpec, JobState, Selection, VerifySpec};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::yadkvpb::DataKind;
 
 const FAULTS: Duration = Duration::from_secs(20);
 /// The TTL outlasts the backups and usually the restore.
@@ -30,10 +30,10 @@ const BACKUPS_MIN: usize = 2;
 pub(super) struct TakenBackup {
     pub(super) id: u64,
     pub(super) ts: u64,
-    /// The raw steps from the last one before the job to the first one after it.
-    pub(super) raw_steps: RangeInclusive<u64>,
-    /// The key ranges of its raw pieces.
-    pub(super) raw_pieces: Vec<KeyRange>,
+    /// The last raw step before the job.
+    raw_step: u64,
+    /// The model's raw keys at the timestamp, except [`EXPIRING_KEY`].
+    pub(super) raw: State,
 }
 
 /// The observations of the first cluster's clients.
@@ -50,18 +50,25 @@ pub(super) struct Taken {
 
 type Observed = Arc<Mutex<Taken>>;
 
+pub(super) fn default_keyspace() -> Selection {
+    Selection {
+        keyspaces: vec![DEFAULT_KEYSPACE.into()],
+        v1: false,
+    }
+}
+
 pub(super) fn backup_spec() -> Kind {
-    let keyspaces = vec![DEFAULT_KEYSPACE.into()];
     Kind::Backup(BackupSpec {
-        selection: Some(Selection {
-            keyspaces,
-            v1: false,
-        }),
-        keep_ms: 0,
+        selection: Some(default_keyspace()),
+        ..BackupSpec::default()
     })
 }
 
-pub(super) fn back_up(world: &mut World, shared: &Arc<Shared>) -> Result<Taken, String> {
+pub(super) fn back_up(
+    world: &mut World,
+    shared: &Arc<Shared>,
+    model: &SharedModel,
+) -> Result<Taken, String> {
     let actors: Vec<Actor> = (0..3)
         .map(|number| Actor::connect(world, number, shared))
         .collect::<Result<_, _>>()?;
@@ -89,8 +96,11 @@ pub(super) fn back_up(world: &mut World, shared: &Arc<Shared>) -> Result<Taken, 
     let mut taken = observed.lock().clone();
     block_on(check_repository(
         &Repository::new(shared.objects.clone()),
-        &mut taken,
+        &taken,
     ))?;
+    for backup in &mut taken.backups {
+        backup.raw = raw_keys(model, backup)?;
+    }
     Ok(taken)
 }
 
@@ -135,7 +145,7 @@ async fn write_raw(actor: Actor, observed: Observed) {
     }
 }
 
-async fn write_transactions(actor: Actor, observed: Observed) {
+pub(super) async fn write_transactions(actor: Actor, observed: Observed) {
     loop {
         let commit = actor.retry(|| commit_step(&actor)).await;
         observed.lock().commits.push(commit);
@@ -163,16 +173,14 @@ async fn commit_step(actor: &Actor) -> TransactionResult<(u64, u64)> {
 
 async fn take_backups(actor: Actor, observed: Observed) {
     loop {
-        let first_step = observed.lock().raw_step;
+        let raw_step = observed.lock().raw_step;
         let job = actor.run_job(backup_spec()).await;
         if job.state() == JobState::Succeeded {
-            let mut observed = observed.lock();
-            let raw_steps = first_step..=observed.raw_step + 1;
-            observed.backups.push(TakenBackup {
+            observed.lock().backups.push(TakenBackup {
                 id: job.backup_id,
                 ts: job.ts,
-                raw_steps,
-                raw_pieces: Vec::new(),
+                raw_step,
+                raw: State::new(),
             });
         } else if [
             "too old",
@@ -191,22 +199,41 @@ async fn take_backups(actor: Actor, observed: Observed) {
     }
 }
 
-/// Checks that every successful backup is listed and intact, and records its raw pieces.
-async fn check_repository(repository: &Repository, taken: &mut Taken) -> Result<(), String> {
+/// Returns the raw keys at a backup's timestamp, which must follow every write from before its job.
+fn raw_keys(model: &SharedModel, backup: &TakenBackup) -> Result<State, String> {
+    let keys = model
+        .lock()
+        .state_at(DataKind::RawV2Data, backup.ts)
+        .into_iter();
+    let mut state = State::from_iter(keys.map(|(key, (value, _))| (key, value)));
+    state.remove(EXPIRING_KEY.as_bytes());
+    let is_included = |(key, value): (_, bytes::Bytes)| {
+        state.get(&key).and_then(|found| model::parse(found)) >= model::parse(&value)
+    };
+    match model::raw_state(backup.raw_step)
+        .into_iter()
+        .all(is_included)
+    {
+        true => Ok(state),
+        false => Err(format!(
+            "backup {} lacks a write from before its job",
+            backup.id
+        )),
+    }
+}
+
+/// Checks that every successful backup is listed and intact.
+async fn check_repository(repository: &Repository, taken: &Taken) -> Result<(), String> {
     let failed = |error: yadkv_backup::Error| format!("the repository is not intact: {error}");
     let catalog = repository.catalog().await.map_err(failed)?;
-    for taken in &mut taken.backups {
-        let listed = catalog
+    for TakenBackup { id, .. } in &taken.backups {
+        if !catalog
             .backups
             .iter()
-            .find(|backup| backup.id == taken.id && backup.complete);
-        let listed = listed
-            .ok_or_else(|| format!("the successful backup {} is not in the catalog", taken.id))?;
-        let pieces = repository.pieces(listed).await.map_err(failed)?;
-        let raw = pieces
-            .iter()
-            .filter(|piece| piece.space.is_some_and(|space| !space.txn));
-        taken.raw_pieces = raw.map(range_of).collect();
+            .any(|backup| backup.id == *id && backup.complete)
+        {
+            return Err(format!("the successful backup {id} is not in the catalog"));
+        }
     }
     let verifier = Verifier {
         repository,

@@ -252,25 +252,11 @@ async fn check_raw(actor: &Actor, backup: &TakenBackup, taken: &Taken) -> Result
             .try_collect::<State>()
     };
     let state = actor.retry(scan).await;
-    for range in &backup.raw_pieces {
-        let within = |state: &State| -> State {
-            state
-                .clone()
-                .into_iter()
-                .filter(|(key, _)| range.contains(key))
-                .collect()
-        };
-        let found = within(&state);
-        if !backup
-            .raw_steps
-            .clone()
-            .any(|step| within(&model::raw_state(step)) == found)
-        {
-            return Err(format!(
-                "during steps {:?}, the raw keys never had these values together: {found:?}",
-                backup.raw_steps
-            ));
-        }
+    if state != backup.raw {
+        return Err(format!(
+            "the raw keys are {state:?}, but were {:?} at the backup's timestamp",
+            backup.raw
+        ));
     }
     let space = client.space(client.own_space(false));
     let export = || async {

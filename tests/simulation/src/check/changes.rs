@@ -30,6 +30,8 @@ pub const WATCHED_KEYS: [&str; 8] = ["a1", "d", "e", "g1", "j1", "l", "n", "q1"]
 pub type SharedModel = Arc<Mutex<Model>>;
 /// A value with its expiry, or `None` for an absent key.
 pub type State = Option<(Bytes, Option<u64>)>;
+/// The value and the expiry of each key that exists.
+pub type Keys = BTreeMap<Bytes, (Bytes, Option<u64>)>;
 /// A key's changes by timestamp. Those from before the first stamp are all at 0, in no known order.
 pub type Timeline = BTreeMap<u64, State>;
 
@@ -53,6 +55,11 @@ fn space(kind: DataKind) -> Space {
         keyspace: (kind != DataKind::RawV1Data).then_some(0),
         txn: kind.is_txn(),
     }
+}
+
+/// Returns whether a stored raw key of API V2 lies outside keyspace DEFAULT.
+fn is_elsewhere(key: &[u8]) -> bool {
+    !key.starts_with(b"r\0\0\0")
 }
 
 fn contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
@@ -104,6 +111,15 @@ impl Model {
             .map(|((_, key), timeline)| (key, timeline))
     }
 
+    /// Returns the keys at a timestamp, including those that have expired.
+    pub fn state_at(&self, kind: DataKind, ts: u64) -> Keys {
+        let all = KeyRange::default();
+        let states = self.timelines(kind, &all).filter_map(|(key, timeline)| {
+            Some((key.clone(), timeline.range(..=ts).next_back()?.1.clone()?))
+        });
+        states.collect()
+    }
+
     pub fn timeline(&self, kind: DataKind, key: impl Into<Bytes>) -> &Timeline {
         static EMPTY: Timeline = Timeline::new();
         self.timelines.get(&(kind, key.into())).unwrap_or(&EMPTY)
@@ -118,6 +134,8 @@ impl Model {
         let mut raw_rows = Vec::new();
         for operation in batch.batch.operations() {
             match operation {
+                Operation::Put(RAW2, key, _) | Operation::Delete(RAW2, key)
+                    if is_elsewhere(key) => {}
                 Operation::Put(RAW | RAW2, key, stored) => raw_rows.push((
                     key,
                     RawValue::decode(stored.joined()).ok().map(|raw| raw.value),
@@ -144,6 +162,12 @@ impl Model {
             .filter(|change| !change.kind.is_txn())
         {
             let (kind, stamp) = (change.kind, change.stamp);
+            if kind == DataKind::RawV2Data
+                && matches!(change.effect, Effect::Raw { .. })
+                && is_elsewhere(&change.key)
+            {
+                continue;
+            }
             let (keys, state): (Vec<_>, _) = match &change.effect {
                 Effect::Raw { value, expires_ms } => {
                     published.push((&change.key, value.clone()));

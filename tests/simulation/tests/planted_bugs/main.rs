@@ -5,6 +5,7 @@
 #![cfg(feature = "planted-bugs")]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod point_in_time;
 mod watches;
 
 use yadkv_simulation::fault::plan::Plan;
@@ -636,10 +637,7 @@ fn backups_find_reads_ignore_fence() {
 
 #[test]
 fn backups_find_export_rereads_engine() {
-    found_by_backups(
-        Planted::ExportRereadsEngine,
-        "never had these values together",
-    );
+    found_by_backups(Planted::ExportRereadsEngine, "at the backup's timestamp");
 }
 
 #[test]

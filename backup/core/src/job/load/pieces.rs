@@ -6,6 +6,7 @@ use crate::error::Result;
 use crate::job::claim::Claim;
 use crate::task::Dispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{RestoreTask, Space};
 use yadkv_proto::key::KeyRange;
@@ -22,29 +23,31 @@ pub(in crate::job) async fn ingest(
     parts: &[Part],
     (token, extend_ms): (u64, u64),
 ) -> Result<()> {
+    // A merge of change files between two attempts divides the keys differently.
+    let plan_hash = hash(parts);
+    claim.update(|job| {
+        if std::mem::replace(&mut job.plan_hash, plan_hash) != plan_hash {
+            (job.pieces_done, job.rows, job.bytes) = (0, 0, 0);
+        }
+    });
     let job = claim.job();
     if job.pieces_done == 0 {
         presplit::run(&claim.client, parts, tasks.worker.limits.balance_wait).await?;
     }
-    let total_bytes = parts
-        .iter()
-        .fold(0, |sum, part| part.piece.bytes.saturating_add(sum));
+    let pieces = parts.iter().flat_map(Part::beginnings);
+    let total_bytes = pieces.fold(0, |sum, (_, piece)| piece.bytes.saturating_add(sum));
     claim.update(|job| job.total_bytes = total_bytes);
     let remaining = interleaved(parts.len()).skip(job.pieces_done as usize);
     let results = stream::iter(remaining).map(|position| async move {
-        let Part {
-            piece,
-            space,
-            range,
-        } = parts[position].clone();
+        let part = &parts[position];
         let store = match tasks.is_local() {
             true => 0,
-            false => leader_store(claim, space, &range).await?,
+            false => leader_store(claim, part.space, &part.range).await?,
         };
         let task = RestoreTask {
-            piece: Some(piece),
-            space: Some(space),
-            range: Some(range.into()),
+            state: Some(part.state()),
+            space: Some(part.space),
+            range: Some(part.range.clone().into()),
             token,
             ts: job.ts,
             extend_ms,
@@ -60,6 +63,12 @@ pub(in crate::job) async fn ingest(
         });
     }
     Ok(())
+}
+
+/// Identifies the parts by their first keys.
+fn hash(parts: &[Part]) -> u64 {
+    let starts = parts.iter().map(|part| &part.range.start);
+    starts.fold(0, |seed, start| xxh3_64_with_seed(start, seed))
 }
 
 async fn leader_store(claim: &Claim, space: Space, range: &KeyRange) -> Result<u64> {

@@ -3,11 +3,12 @@
 
 use super::target::Part;
 use crate::error::Result;
-use crate::job::backup::cluster_metadata;
+use crate::job::metadata::cluster_metadata;
 use bytes::Bytes;
 use std::time::Duration;
 use yadkv_client::Client;
 use yadkv_proto::codec;
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Region, StoreState};
 use yadkv_proto::pdpb::{SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse};
 
@@ -54,15 +55,16 @@ fn split_keys(client: &Client, parts: &[Part], (bytes_max, rows_max): (u64, u64)
     for parts in parts.chunk_by(|left, right| left.space == right.space) {
         let space = client.space(parts[0].space);
         let (mut bytes, mut rows) = (0_u64, 0_u64);
-        for part in parts {
+        for (start, piece) in parts.iter().flat_map(Part::beginnings) {
             if bytes >= bytes_max || rows >= rows_max {
-                keys.push(space.routing_range(&part.range).start);
+                keys.push(space.routing_range(&KeyRange::new(start, "")).start);
                 (bytes, rows) = (0, 0);
             }
-            bytes = bytes.saturating_add(part.piece.bytes);
-            rows = rows.saturating_add(part.piece.rows);
+            bytes = bytes.saturating_add(piece.bytes);
+            rows = rows.saturating_add(piece.rows);
         }
     }
+    keys.dedup();
     keys.retain(|key| !key.is_empty() && codec::is_legal_border(key));
     keys
 }

@@ -2,8 +2,12 @@
 
 use crate::error::{Error, Result};
 use crate::repository::coverage::range_of;
+use crate::repository::partition::partition;
+use crate::repository::state::slice_range;
+use bytes::Bytes;
+use std::sync::Arc;
 use yadkv_client::Client;
-use yadkv_proto::backuppb::{Piece, Space};
+use yadkv_proto::backuppb::{Piece, Space, State};
 use yadkv_proto::key::KeyRange;
 
 /// The stores' limit on the length of a key.
@@ -20,12 +24,62 @@ pub(in crate::job) struct Target {
     pub(in crate::job) range: KeyRange,
 }
 
-/// A piece, or the part of it that lies in a target.
+/// The keys of a target that one task loads.
 #[derive(Clone, Debug)]
 pub(in crate::job) struct Part {
-    pub(in crate::job) piece: Piece,
-    pub(in crate::job) space: Space,
-    pub(in crate::job) range: KeyRange,
+    pub(super) space: Space,
+    pub(super) range: KeyRange,
+    /// The pieces of the whole space, which the parts share, and the positions of this part's among them.
+    source: Arc<State>,
+    pieces: Vec<usize>,
+}
+
+/// Returns the keys for which a state uses its bases and then its change files, by position.
+fn extent(state: &State, position: usize) -> Option<(KeyRange, &Piece)> {
+    match position.checked_sub(state.bases.len()) {
+        None => Some((
+            slice_range(&state.bases[position]),
+            state.bases[position].piece.as_ref()?,
+        )),
+        Some(number) => state
+            .change_files
+            .get(number)
+            .map(|file| (range_of(file), file)),
+    }
+}
+
+impl Part {
+    /// Returns the pieces that the task reads.
+    pub(super) fn state(&self) -> State {
+        let State {
+            bases,
+            change_files,
+            ts,
+        } = &*self.source;
+        let (first, second) = self
+            .pieces
+            .split_at(self.pieces.partition_point(|one| *one < bases.len()));
+        State {
+            bases: first.iter().map(|one| bases[*one].clone()).collect(),
+            change_files: second
+                .iter()
+                .map(|one| change_files[one - bases.len()].clone())
+                .collect(),
+            ts: *ts,
+        }
+    }
+
+    /// Returns the pieces that begin in the part, in key order and with their first keys.
+    pub(super) fn beginnings(&self) -> Vec<(Bytes, &Piece)> {
+        let extents = self
+            .pieces
+            .iter()
+            .filter_map(|one| extent(&self.source, *one));
+        let own = extents.filter(|(range, _)| range.start >= self.range.start);
+        let mut beginnings = Vec::from_iter(own.map(|(range, piece)| (range.start, piece)));
+        beginnings.sort_by(|left, right| left.0.cmp(&right.0));
+        beginnings
+    }
 }
 
 impl Target {
@@ -49,17 +103,19 @@ impl Target {
             .collect()
     }
 
-    /// Returns the parts of the pieces that lie in the target.
-    pub(in crate::job) fn parts<'a>(
-        &self,
-        pieces: impl IntoIterator<Item = &'a Piece>,
-    ) -> Vec<Part> {
-        let parts = pieces.into_iter().map(|piece| Part {
-            piece: piece.clone(),
-            space: self.space,
-            range: range_of(piece).intersect(&self.range),
-        });
-        parts.filter(|part| !part.range.is_empty()).collect()
+    /// Divides the target among tasks.
+    pub(in crate::job) fn parts(&self, state: &Arc<State>) -> Vec<Part> {
+        let extents = (0..).map_while(|position| extent(state, position));
+        let sizes = Vec::from_iter(extents.map(|(range, piece)| (range, piece.bytes)));
+        let parts = partition(&self.range, &sizes)
+            .into_iter()
+            .map(|share| Part {
+                space: self.space,
+                range: share.range,
+                source: state.clone(),
+                pieces: share.pieces,
+            });
+        parts.collect()
     }
 
     pub(super) fn routing_range(&self, client: &Client) -> KeyRange {

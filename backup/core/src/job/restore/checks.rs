@@ -5,11 +5,12 @@ use crate::error::{Error, Result};
 use crate::job::claim::Claim;
 use crate::job::load::{self, Target};
 use crate::repository::pieces::identity_required;
+use crate::repository::state::slice_range;
 use crate::task::Dispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
-use yadkv_proto::backuppb::{Piece, RestoreSpec};
+use yadkv_proto::backuppb::{Piece, RestoreSpec, Slice};
 use yadkv_proto::job::physical_ms;
 use yadkv_proto::metapb::StoreState;
 
@@ -24,14 +25,12 @@ pub(super) async fn run(
         return Err(identity_required());
     }
     check_missing(claim, spec, plan)?;
-    let errors = repository
-        .check_sizes(plan.backup.id, pieces.clone())
-        .await?;
+    let errors = repository.check_sizes(&pieces).await?;
     errors.into_iter().next().map_or(Ok(()), Err)?;
     // Applications store timestamps, and expiries refer to the old cluster's clock.
     let now = claim.client.timestamp().await?;
-    if now.version() < plan.backup.ts {
-        let seconds = (physical_ms(plan.backup.ts) - now.physical_ms).div_ceil(1000);
+    if now.version() < plan.ts {
+        let seconds = (physical_ms(plan.ts) - now.physical_ms).div_ceil(1000);
         return Err(Error::Refused(format!(
             "the cluster's clock is {seconds} s behind the backup's timestamp: correct it, or wait"
         )));
@@ -61,15 +60,17 @@ pub(super) async fn run(
 
 /// Reports the ranges that a store's dump lacks, and refuses to replace existing keys with nothing.
 fn check_missing(claim: &Claim, spec: &RestoreSpec, plan: &Plan) -> Result<()> {
-    let mut missing = plan.targets().flat_map(|(target, pieces)| {
-        let parts = target.parts(pieces.iter().filter(|piece| piece.missing));
-        parts.into_iter().map(move |part| {
-            format!(
-                "{} from \"{}\"",
-                target.name,
-                part.range.start.escape_ascii()
-            )
-        })
+    let mut missing = plan.targets().flat_map(|(target, state)| {
+        let is_missing = |slice: &&Slice| slice.piece.as_ref().is_some_and(|piece| piece.missing);
+        state
+            .bases
+            .iter()
+            .filter(is_missing)
+            .filter_map(move |slice| {
+                let range = slice_range(slice).intersect(&target.range);
+                (!range.is_empty())
+                    .then(|| format!("{} from \"{}\"", target.name, range.start.escape_ascii()))
+            })
     });
     let Some(first) = missing.next() else {
         return Ok(());
@@ -95,7 +96,9 @@ async fn check_disk_space(client: &Client, pieces: &[&Piece]) -> Result<()> {
         .await?
         .and_then(|found| found.region);
     let replicas = replicas.map_or(1, |region| region.peers.len() as u64);
-    let files = pieces.iter().filter_map(|piece| piece.file);
+    // Changes may only overwrite each other.
+    let bases = pieces.iter().filter(|piece| piece.first_ts == 0);
+    let files = bases.filter_map(|piece| piece.file);
     let needed = files.fold(0, |sum, file| {
         file.size.saturating_mul(replicas).saturating_add(sum)
     });

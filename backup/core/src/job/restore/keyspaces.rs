@@ -2,7 +2,7 @@
 
 use super::plan::Plan;
 use crate::error::{Error, Result};
-use crate::job::backup::cluster_metadata;
+use crate::job::metadata::cluster_metadata;
 use yadkv_client::Client;
 use yadkv_proto::keyspacepb::{
     KeyspaceState, UpdateKeyspaceStateRequest, UpdateKeyspaceStateResponse, keyspace_meta,

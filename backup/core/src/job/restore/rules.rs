@@ -5,8 +5,8 @@
 
 use super::plan::Plan;
 use crate::error::{Error, Result};
-use crate::job::backup::cluster_metadata;
 use crate::job::claim::Claim;
+use crate::job::metadata::cluster_metadata;
 use bytes::Bytes;
 use yadkv_proto::backuppb::RestoreSpec;
 use yadkv_proto::codec;

@@ -5,12 +5,15 @@ use super::all_members_support_gc;
 use crate::cluster::{ApplyResult, CommandError};
 use crate::error::RequestError;
 use crate::replica::write::Callback;
+use crate::schedule::is_nearly_full;
 use crate::service::call::Reply;
 use crate::service::completion::{BarrierReply, Completion};
 use crate::service::context::Context;
 use crate::service::query::gc::info;
 use crate::service::query::{error, header};
+use std::time::Duration;
 use yadkv_proto::api::PdResponse;
+use yadkv_proto::job::HISTORY_BARRIER;
 use yadkv_proto::pdpb::{
     DeleteGcBarrierResponse, ErrorType, SetGcBarrierRequest, SetGcBarrierResponse,
     UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
@@ -23,6 +26,9 @@ const NAME_BYTES_MAX: usize = 256;
 
 /// The distance that a barrier may lie in the future, for clients that derive its timestamp from their own clocks.
 const BARRIER_AHEAD_MAX_MS: u64 = 60_000;
+
+/// The age from which a store's last heartbeat says nothing about its disk.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The service id of TiDB's GC worker. It is not a reader, and a barrier for it would block GC
 /// forever.
@@ -115,17 +121,34 @@ fn delete_barrier(
     ctx.propose(delete, Completion::Barrier(reply(Some(barrier))));
 }
 
-/// Deletes the barriers whose TTL has expired.
+/// Deletes the barriers whose TTL has expired, and those of backups that keep history on a nearly full disk.
 pub(crate) fn expire(ctx: &mut Context<'_>) {
+    let holds_history = |barrier: &GcBarrier| {
+        barrier.name.starts_with(HISTORY_BARRIER) && barrier.ts <= ctx.cluster.safe_point()
+    };
     let barriers = ctx.cluster.barriers().iter();
-    let over = barriers.filter(|barrier| barrier.expires_ms <= ctx.now.wall_ms);
+    let over = barriers.filter(|barrier| {
+        barrier.expires_ms <= ctx.now.wall_ms || (holds_history(barrier) && is_short_of_disk(ctx))
+    });
     let over: Vec<GcBarrier> = over.cloned().collect();
     for barrier in over {
+        if barrier.expires_ms > ctx.now.wall_ms {
+            tracing::warn!(
+                barrier.name,
+                "dropping a backup's GC barrier, because a store's disk is nearly full"
+            );
+        }
         let delete = Operation::DeleteBarrier(DeleteBarrier {
             barrier: Some(barrier),
         });
         ctx.propose(delete, Completion::Nothing);
     }
+}
+
+fn is_short_of_disk(ctx: &Context<'_>) -> bool {
+    ctx.reports.stores().any(|report| {
+        ctx.now.moment.since(report.at) < REPORT_AGE_MAX && is_nearly_full(&report.stats)
+    })
 }
 
 /// Responds to a barrier request with its apply result.

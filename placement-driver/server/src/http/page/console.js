@@ -54,6 +54,18 @@ function showStores({ stores, even }) {
   patchChildren(at("stores"), table(names, rows));
 }
 
+const utc = (seconds) => new Date(seconds * 1000).toISOString().replace("T", " ").replace(".000", "");
+
+function showBackups(backup) {
+  const rows = (backup?.windows ?? []).map((one) => {
+    const names = [...one.keyspaces, ...(one.v1 ? ["API V1"] : []), ...(one.more_keyspaces > 0 ? [`${one.more_keyspaces} more`] : [])];
+    const state = element("span", one.state === "gap" ? { class: "bad" } : {}, one.state);
+    return [one.destination, state, utc(one.from), utc(one.to), duration(one.to - one.from), names.join(", ")];
+  });
+  at("backups").hidden = rows.length === 0;
+  patchChildren(at("windows"), table(["DESTINATION", "STATE", "FROM", "TO", "LENGTH", "KEY SPACES"], rows));
+}
+
 function showOperators({ operators, operator_count }) {
   const lines = operators.map(({ region_id, reason, step, steps }) => {
     const done = steps.indexOf(step);
@@ -139,6 +151,7 @@ async function poll(number) {
     showState(cluster);
     showTotal(cluster.total, cluster.backup);
     showStores(cluster);
+    showBackups(cluster.backup);
     showOperators(cluster);
     showTransactions(cluster);
     if (picture.history) work.show(picture.history);

@@ -1,0 +1,188 @@
+//! Creates a backup's entry in the catalog, or finds the one that a predecessor has created.
+
+use super::copier::record;
+use super::entry::{Entry, removed};
+use super::job_barrier;
+use crate::error::{Error, Result};
+use crate::job::barrier::Barrier;
+use crate::job::claim::Claim;
+use crate::job::metadata::{cluster_metadata, select};
+use crate::planted::{self, Planted};
+use crate::repository::catalog::chain;
+use crate::repository::coverage::spaces;
+use crate::task::Dispatcher;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::time::Duration;
+use yadkv_client::Client;
+use yadkv_proto::backuppb::{Backup, BackupSpec, ClusterMetadata, Manifest};
+use yadkv_proto::job::physical_ms;
+use yadkv_proto::key::KeyRange;
+
+/// The length of a chain at which the next backup is a full one. A restore reads all of its indexes.
+const CHAIN_MAX: usize = 500;
+/// The number of spaces whose recording starts at once.
+const WATCHES: usize = 16;
+
+pub(super) async fn run<'a>(
+    claim: &'a Claim,
+    tasks: &'a Dispatcher,
+    spec: &BackupSpec,
+) -> Result<Entry<'a>> {
+    let (client, id) = (&claim.client, claim.job().id);
+    let (repository, cluster_id) = (&tasks.worker.repository, client.cluster_id());
+    let now = client.timestamp().await?.version();
+    // A keyspace that has data at the timestamp exists by now.
+    let metadata = cluster_metadata(client).await?.metadata.unwrap_or_default();
+    let metadata = select(metadata, &spec.selection.clone().unwrap_or_default())?;
+    repository.initialize(cluster_id).await?;
+    let mut catalog = repository.commit(cluster_id, |_| Ok(())).await?;
+    if find(&catalog, id)?.is_none() {
+        let backup = prepare(claim, tasks, (spec, &metadata), &catalog, now).await?;
+        let add = |catalog: &mut Manifest| {
+            if find(catalog, id)?.is_none() {
+                // Pruning keeps the parent from this commit on.
+                let lost =
+                    |_| Error::Unavailable("the previous backup has just been pruned".into());
+                chain(&catalog.backups, &backup).map_err(lost)?;
+                catalog.backups.push(backup.clone());
+                catalog.backups.sort_by_key(|backup| backup.ts);
+            }
+            Ok(())
+        };
+        catalog = repository.commit(cluster_id, add).await?;
+    }
+    let backup = find(&catalog, id)?.ok_or_else(removed)?.clone();
+    claim.update(|job| (job.backup_id, job.ts, job.read_ts) = (id, backup.ts, backup.start_ts));
+    Entry::load(claim, tasks, catalog, backup).await
+}
+
+/// Finds the entry of a continuous backup that has become restorable. If it is gone, the destination may
+/// only be unmounted, so the job waits for it instead of starting a new repository.
+pub(super) async fn resume<'a>(claim: &'a Claim, tasks: &'a Dispatcher) -> Result<Entry<'a>> {
+    let id = claim.job().id;
+    let gone = |reason: &str| {
+        Error::Storage(format!(
+            "{reason}. Repair the destination, or run `yadkv backup cancel {id}` to start again"
+        ))
+    };
+    let catalog = match tasks
+        .worker
+        .repository
+        .commit(claim.client.cluster_id(), |_| Ok(()))
+        .await
+    {
+        Err(Error::Refused(reason)) => return Err(gone(&reason)),
+        catalog => catalog?,
+    };
+    let backup = find(&catalog, id)?
+        .ok_or_else(|| gone("the backup is not in the catalog"))?
+        .clone();
+    Entry::load(claim, tasks, catalog, backup).await
+}
+
+/// Returns a new entry, whose history is protected from GC.
+async fn prepare(
+    claim: &Claim,
+    tasks: &Dispatcher,
+    (spec, metadata): (&BackupSpec, &ClusterMetadata),
+    catalog: &Manifest,
+    now: u64,
+) -> Result<Backup> {
+    let (client, repository, job) = (&claim.client, &tasks.worker.repository, claim.job());
+    let mut backup = Backup {
+        id: job.id,
+        ts: now,
+        start_ts: now,
+        updated_ms: physical_ms(now),
+        schedule: job.schedule,
+        selection: spec.selection.clone(),
+        encrypted: repository.encrypt.is_some(),
+        continuous: spec.continuous,
+        ..Backup::default()
+    };
+    if spec.incremental {
+        match parent(&catalog.backups, &backup, spec.full_every_ms) {
+            Ok(parent) => {
+                (backup.parent, backup.start_ts) = (parent.id, parent.ts);
+                backup.clock.extend(parent.clock.last());
+                backup.ts = now
+                    .max(parent.ts + 1)
+                    .max(last_stamp(client, metadata).await?);
+            }
+            Err(reason) => claim.note(format!("this is a full backup, because {reason}")),
+        }
+    }
+    claim.update(|job| (job.backup_id, job.ts, job.read_ts) = (job.id, backup.ts, backup.start_ts));
+    if !planted::is(Planted::BarrierOmitted) {
+        let (barrier, ttl) = (job_barrier(claim), tasks.worker.limits.barrier_ttl);
+        let ts = protect(&barrier, &backup, ttl).await?;
+        if !barrier.set(ts, ttl).await? {
+            return Err(Error::Unavailable(
+                "GC has passed the backup's timestamp".into(),
+            ));
+        }
+    }
+    let object = repository.put_record(job.id, client.runtime().random(), metadata);
+    backup.metadata = Some(object.await?);
+    Ok(backup)
+}
+
+/// Returns the oldest timestamp of a backup that GC has not passed, as far as it can tell.
+pub(super) async fn protect(barrier: &Barrier<'_>, backup: &Backup, ttl: Duration) -> Result<u64> {
+    let is_held = backup.start_ts != 0 && barrier.set(backup.start_ts, ttl).await?;
+    Ok(if is_held { backup.start_ts } else { backup.ts })
+}
+
+/// Returns the backup that a new one continues, or the reason why there is none.
+fn parent<'a>(
+    backups: &'a [Backup],
+    new: &Backup,
+    full_every_ms: u64,
+) -> std::result::Result<&'a Backup, String> {
+    let is_same = |one: &&Backup| {
+        let selections =
+            [&one.selection, &new.selection].map(|one| one.clone().unwrap_or_default());
+        one.complete
+            && !one.continuous
+            && one.schedule == new.schedule
+            && selections[0] == selections[1]
+    };
+    let parent = backups.iter().filter(is_same).max_by_key(|one| one.ts);
+    let parent =
+        parent.ok_or("the destination has no earlier one of the same key spaces and schedule")?;
+    let chain = chain(backups, parent).map_err(|error| error.to_string())?;
+    // Jobs start a little late, so the run that is closest to the due time counts.
+    let age_ms = |backup: &Backup| physical_ms(new.ts.saturating_sub(backup.start_ts));
+    let next_ms = physical_ms(new.ts.saturating_sub(parent.ts)) / 2;
+    if full_every_ms != 0 && age_ms(chain[0]).saturating_add(next_ms) >= full_every_ms {
+        Err("the schedule's next one is due".into())
+    } else if chain.len() >= CHAIN_MAX {
+        Err(format!("the last one has {CHAIN_MAX} incremental backups"))
+    } else if parent.windows.is_empty() {
+        Err(format!("backup {} is a dump or has format 1", parent.id))
+    } else if parent.encrypted != new.encrypted {
+        Err(format!(
+            "the encryption has changed since backup {}",
+            parent.id
+        ))
+    } else {
+        Ok(parent)
+    }
+}
+
+/// Returns a timestamp at or above the stamps of all acknowledged raw writes, which can lead PD's time.
+async fn last_stamp(client: &Client, metadata: &ClusterMetadata) -> Result<u64> {
+    let raw = spaces(metadata).into_iter().filter(|space| !space.txn);
+    let checkpoints = stream::iter(raw).map(|space| record(client, space, KeyRange::default()));
+    let checkpoints = checkpoints.buffer_unordered(WATCHES);
+    checkpoints
+        .try_fold(0, async |last, ts| Ok(ts.max(last)))
+        .await
+}
+
+fn find(catalog: &Manifest, id: u64) -> Result<Option<&Backup>> {
+    match catalog.removals.iter().any(|one| one.backup_id == id) {
+        true => Err(removed()),
+        false => Ok(catalog.backups.iter().find(|backup| backup.id == id)),
+    }
+}

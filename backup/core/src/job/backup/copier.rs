@@ -1,0 +1,258 @@
+//! Brings key ranges to a timestamp, by dispatching tasks for their changes or for new bases.
+//!
+//! ```text
+//! Divide ──▶ Changes ──too old──▶ Divide by region ──▶ Changes ──too old──▶ Rebase ──▶ Base
+//! ```
+//!
+//! A raw base has the timestamp at which its region was read, which is usually after the wanted one. The
+//! caller must then ask for a later timestamp.
+
+use crate::error::{Error, Result};
+use crate::task::Dispatcher;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, TryStreamExt};
+use std::collections::VecDeque;
+use yadkv_client::Client;
+use yadkv_client::bulk::RegionPart;
+use yadkv_client::watch::Event;
+use yadkv_proto::backuppb::task_request::Task;
+use yadkv_proto::backuppb::{BackupTask, ChangesTask, Index, Interval, Object, Space};
+use yadkv_proto::key::KeyRange;
+
+/// The number of regions whose changes one task reads. Most regions have few or none.
+const REGIONS_PER_TASK: usize = 16;
+
+/// The store that should run a task, and the watch that it has kept open or 0.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Place {
+    pub(super) store: u64,
+    pub(super) stream: u64,
+}
+
+#[derive(Clone)]
+struct Work {
+    step: Step,
+    space: Space,
+    range: KeyRange,
+    /// The range's position, and the timestamp to reach.
+    times: (u64, u64),
+    place: Place,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// Looks up the regions, and reads their changes in groups of this size.
+    Divide(usize),
+    /// Reads the changes of a group of at most this many regions.
+    Changes(usize),
+    /// Reads the changes, and keeps the watch open for the next interval.
+    Follow,
+    /// Looks up the regions, and writes a base for each.
+    Rebase,
+    Base,
+}
+
+/// The result of a step.
+#[derive(Default)]
+struct Outcome {
+    index: Index,
+    next: Vec<Work>,
+    kept: Option<Place>,
+}
+
+pub(super) struct Copier<'a> {
+    tasks: &'a Dispatcher,
+    /// The backup's metadata object.
+    metadata: Object,
+    concurrency: usize,
+    /// It has at most one entry per region.
+    queue: VecDeque<Work>,
+    running: FuturesUnordered<BoxFuture<'a, Result<Outcome>>>,
+    /// The watch that has reached the end of the followed interval.
+    pub(super) kept: Option<Place>,
+}
+
+/// Makes the regions of a raw range record their changes, which they then do until GC has passed this moment.
+/// Returns a checkpoint above all writes that were acknowledged before the call.
+pub(super) async fn record(client: &Client, space: Space, range: KeyRange) -> Result<u64> {
+    match client.space(space).watch(range).await?.try_next().await? {
+        Some(Event::Checkpoint(cursor)) => Ok(cursor.timestamp().version()),
+        _ => Err(Error::Unavailable(
+            "a watch has begun without a checkpoint".into(),
+        )),
+    }
+}
+
+impl<'a> Copier<'a> {
+    pub(super) fn new(tasks: &'a Dispatcher, metadata: Object, concurrency: usize) -> Self {
+        Self {
+            tasks,
+            metadata,
+            concurrency,
+            queue: VecDeque::new(),
+            running: FuturesUnordered::new(),
+            kept: None,
+        }
+    }
+
+    /// Brings a range from its position, which is 0 without a base, to a timestamp.
+    pub(super) fn advance(&mut self, space: Space, range: KeyRange, times: (u64, u64)) {
+        self.queue.push_back(Work {
+            step: if times.0 == 0 {
+                Step::Rebase
+            } else {
+                Step::Divide(REGIONS_PER_TASK)
+            },
+            space,
+            range,
+            times,
+            place: Place::default(),
+        });
+    }
+
+    /// As [`Self::advance`], but with one watch that stays open.
+    pub(super) fn follow(
+        &mut self,
+        space: Space,
+        range: KeyRange,
+        times: (u64, u64),
+        place: Place,
+    ) {
+        self.queue.push_back(Work {
+            step: Step::Follow,
+            space,
+            range,
+            times,
+            place,
+        });
+    }
+
+    /// Returns the number of steps that are known to remain.
+    pub(super) fn remaining(&self) -> usize {
+        self.queue.len() + self.running.len()
+    }
+
+    /// Returns the next result, or `None` at the end. Results must be committed in this order.
+    pub(super) async fn next(&mut self) -> Result<Option<Index>> {
+        loop {
+            while self.running.len() < self.concurrency
+                && let Some(work) = self.queue.pop_front()
+            {
+                self.running
+                    .push(work.run(self.tasks, self.metadata).boxed());
+            }
+            let Some(outcome) = self.running.try_next().await? else {
+                return Ok(None);
+            };
+            self.kept = outcome.kept;
+            // A watch that waits to be continued expires, so it goes first.
+            match &outcome.next[..] {
+                [work] if work.place.stream != 0 => self.queue.push_front(work.clone()),
+                _ => self.queue.extend(outcome.next),
+            }
+            if outcome.index != Index::default() {
+                return Ok(Some(outcome.index));
+            }
+        }
+    }
+}
+
+impl Work {
+    async fn run(mut self, tasks: &Dispatcher, metadata: Object) -> Result<Outcome> {
+        let client = &tasks.worker.client;
+        match self.step {
+            Step::Divide(regions) => self.divide(client, regions, Step::Changes).await,
+            Step::Changes(_) | Step::Follow => self.changes(tasks, metadata).await,
+            Step::Rebase => {
+                self.times.1 = match self.space.txn {
+                    // A snapshot is stable only once PD has passed its timestamp.
+                    true => self.times.1.min(client.timestamp().await?.version()),
+                    false => record(client, self.space, self.range.clone()).await?,
+                };
+                self.divide(client, 1, |_| Step::Base).await
+            }
+            Step::Base => {
+                let task = BackupTask {
+                    metadata: Some(metadata),
+                    space: Some(self.space),
+                    range: Some(self.range.into()),
+                    ts: self.times.1,
+                };
+                let mut outcome = Outcome::default();
+                outcome.index.pieces = tasks
+                    .run(self.place.store, Task::Backup(task))
+                    .await?
+                    .pieces;
+                Ok(outcome)
+            }
+        }
+    }
+
+    async fn divide(
+        self,
+        client: &Client,
+        regions: usize,
+        step: fn(usize) -> Step,
+    ) -> Result<Outcome> {
+        let parts = client.space(self.space).regions(&self.range).await?;
+        let work = |group: &[RegionPart]| Self {
+            step: step(group.len()),
+            range: span(group),
+            place: Place {
+                store: group[0].leader_store,
+                stream: 0,
+            },
+            ..self.clone()
+        };
+        Ok(Outcome {
+            next: parts.chunks(regions).map(work).collect(),
+            ..Outcome::default()
+        })
+    }
+
+    async fn changes(mut self, tasks: &Dispatcher, metadata: Object) -> Result<Outcome> {
+        let mut interval = Interval {
+            space: Some(self.space),
+            range: Some(self.range.clone().into()),
+            from_ts: self.times.0,
+            to_ts: self.times.1,
+        };
+        let task = ChangesTask {
+            metadata: Some(metadata),
+            interval: Some(interval.clone()),
+            follows: self.step == Step::Follow,
+            stream: self.place.stream,
+        };
+        let response = tasks.run(self.place.store, Task::Changes(task)).await?;
+        let mut outcome = Outcome::default();
+        outcome.index.change_files = response.pieces;
+        interval.to_ts = response.reached_ts;
+        if interval.to_ts > interval.from_ts {
+            self.times.0 = interval.to_ts;
+            outcome.index.intervals.push(interval);
+        }
+        self.place = Place {
+            store: response.store_id,
+            stream: response.stream,
+        };
+        self.step = match self.step {
+            step if !response.too_old => step,
+            Step::Changes(1) => Step::Rebase,
+            _ => Step::Divide(1),
+        };
+        match self.times.0 < self.times.1 {
+            true => outcome.next.push(self),
+            false => outcome.kept = (self.step == Step::Follow).then_some(self.place),
+        }
+        Ok(outcome)
+    }
+}
+
+/// Returns the keys of some consecutive parts, of which there must be at least one.
+pub(super) fn span(parts: &[RegionPart]) -> KeyRange {
+    KeyRange::new(
+        parts[0].range.start.clone(),
+        parts[parts.len() - 1].range.end.clone(),
+    )
+}

@@ -1,0 +1,109 @@
+//! A coordinator's view of its backup, and the commits that change it.
+
+use crate::error::{Error, Result};
+use crate::job::claim::Claim;
+use crate::job::metadata::cluster_metadata;
+use crate::repository::catalog::chain;
+use crate::repository::coverage::Coverage;
+use crate::repository::{Repository, clock, timeline};
+use crate::task::Dispatcher;
+use std::time::Duration;
+use yadkv_proto::backuppb::{Backup, ClusterMetadata, Garbage, Index, Manifest, Object};
+use yadkv_proto::job::physical_ms;
+use yadkv_proto::time::Moment;
+
+/// The time for which a commit may build on the last manifest without listing the newer ones.
+const CATALOG_AGE_MAX: Duration = Duration::from_secs(600);
+
+pub(super) struct Entry<'a> {
+    pub(super) claim: &'a Claim,
+    pub(super) tasks: &'a Dispatcher,
+    /// The backup as this coordinator has last committed it.
+    pub(super) backup: Backup,
+    pub(super) metadata: ClusterMetadata,
+    /// The coverage of the backup and its ancestors, including `pending`.
+    pub(super) coverage: Coverage,
+    /// The results of tasks that are not committed yet.
+    pub(super) pending: Index,
+    catalog: (Manifest, Moment),
+}
+
+pub(super) fn removed() -> Error {
+    Error::Refused(
+        "the unfinished backup has been removed from the catalog: start a new one".into(),
+    )
+}
+
+impl<'a> Entry<'a> {
+    pub(super) async fn load(
+        claim: &'a Claim,
+        tasks: &'a Dispatcher,
+        catalog: Manifest,
+        backup: Backup,
+    ) -> Result<Self> {
+        let (repository, read_at) = (&tasks.worker.repository, claim.client.runtime().now());
+        let index = repository.index(&chain(&catalog.backups, &backup)?).await?;
+        Ok(Self {
+            claim,
+            tasks,
+            metadata: repository.metadata(&backup).await?,
+            coverage: Coverage::of(&index),
+            pending: Index::default(),
+            backup,
+            catalog: (catalog, read_at),
+        })
+    }
+
+    pub(super) fn repository(&self) -> &'a Repository {
+        &self.tasks.worker.repository
+    }
+
+    /// Takes the result of a task.
+    pub(super) fn add(&mut self, index: Index) {
+        self.coverage.add(&index);
+        self.pending.append(index);
+    }
+
+    /// Writes an index for the next commit, and adds its sizes to `next`.
+    pub(super) async fn write_index(&self, next: &mut Backup, index: Index) -> Result<Vec<Object>> {
+        let random = || self.claim.client.runtime().random();
+        self.repository().add_index(next, index, &random).await
+    }
+
+    /// Replaces the backup's entry, unless another coordinator has changed it. Its windows would otherwise
+    /// not match its indexes.
+    pub(super) async fn commit(&mut self, mut next: Backup, garbage: Option<Object>) -> Result<()> {
+        let client = &self.claim.client;
+        let before = client.timestamp().await?.version();
+        let wall_ms = cluster_metadata(client).await?.wall_ms;
+        let after = client.timestamp().await?.version();
+        clock::observe(&mut next.clock, (before, after), wall_ms);
+        next.updated_ms = physical_ms(after);
+        let replace = |catalog: &mut Manifest| {
+            let entry = catalog.backups.iter_mut().find(|one| one.id == next.id);
+            match entry.ok_or_else(removed)? {
+                entry if *entry == next => return Ok(()),
+                entry if *entry == self.backup => entry.clone_from(&next),
+                _ => {
+                    let reason = "another coordinator has added to the backup";
+                    return Err(Error::Unavailable(reason.into()));
+                }
+            }
+            catalog.backups.sort_by_key(|backup| backup.ts);
+            catalog.garbage.extend(garbage.map(|list| Garbage {
+                list: Some(list),
+                at_ms: next.updated_ms,
+            }));
+            Ok(())
+        };
+        let (now, (known, known_at)) = (client.runtime().now(), self.catalog.clone());
+        let catalog = match now.since(known_at) < CATALOG_AGE_MAX {
+            true => self.repository().commit_after(known, replace).await?,
+            false => self.repository().commit(known.cluster_id, replace).await?,
+        };
+        let windows = timeline::summary(&catalog.backups);
+        self.claim.update(|job| job.windows = windows);
+        (self.backup, self.catalog) = (next, (catalog, now));
+        Ok(())
+    }
+}

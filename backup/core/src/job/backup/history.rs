@@ -1,0 +1,82 @@
+//! The GC barriers that keep the changes which are not in a backup yet.
+//!
+//! A region records its raw changes until GC has passed its last watch, so one barrier keeps the history
+//! of both kinds of keys. PD drops these barriers when they expire or a store runs short of disk space. The
+//! regions that have changed then get new bases, and the time before those is a gap.
+
+use crate::error::Result;
+use crate::job::barrier::Barrier;
+use crate::job::claim::Claim;
+use prost::Message;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
+use yadkv_proto::backuppb::BackupSpec;
+use yadkv_proto::job::HISTORY_BARRIER;
+use yadkv_proto::time::ts_elapsed;
+
+/// The time for which a continuous backup may fall behind without a gap, unless its job says otherwise.
+const LAG_MAX: Duration = Duration::from_secs(24 * 3600);
+/// PD counts a barrier's TTL in seconds, and takes 0 for a deletion.
+const TTL_MIN: Duration = Duration::from_secs(1);
+
+/// Moves the barrier of the backups that continue each other to the one that the job has completed.
+pub(super) async fn keep_for_next(claim: &Claim, spec: &BackupSpec) -> Result<()> {
+    let job = claim.job();
+    let destination = job.spec.unwrap_or_default().destination;
+    let selection = spec.selection.clone().unwrap_or_default().encode_to_vec();
+    let series = [destination.as_bytes(), job.schedule.as_bytes(), &selection].join(&0);
+    let barrier = Barrier {
+        client: &claim.client,
+        name: format!("{HISTORY_BARRIER}{:016x}", xxh3_64(&series)),
+    };
+    if spec.keep_history_ms != 0 {
+        let ttl = Duration::from_millis(spec.keep_history_ms).max(TTL_MIN);
+        if !barrier.set(job.ts, ttl).await? {
+            claim.note(
+                "the history is not kept, because GC has passed the backup's timestamp".into(),
+            );
+        }
+    } else if spec.incremental {
+        barrier.release().await;
+    }
+    Ok(())
+}
+
+/// Returns the barrier of a continuous backup.
+pub(super) fn stream_barrier(claim: &Claim) -> Barrier<'_> {
+    Barrier {
+        client: &claim.client,
+        name: format!("{HISTORY_BARRIER}job-{}", claim.job().id),
+    }
+}
+
+/// Keeps a continuous backup's barrier at its oldest committed position.
+pub(super) struct Retention<'a> {
+    barrier: Barrier<'a>,
+    lag_max: Duration,
+    ts: u64,
+}
+
+impl<'a> Retention<'a> {
+    pub(super) fn new(claim: &'a Claim, spec: &BackupSpec, ts: u64) -> Self {
+        Self {
+            barrier: stream_barrier(claim),
+            lag_max: match spec.keep_history_ms {
+                0 => LAG_MAX,
+                ms => Duration::from_millis(ms),
+            },
+            ts,
+        }
+    }
+
+    /// Moves the barrier up to `oldest`. If that history is lost or too long, it protects the new bases instead.
+    pub(super) async fn advance(&mut self, oldest: u64, now: u64) -> Result<()> {
+        self.ts = self.ts.max(oldest);
+        let left = self.lag_max.saturating_sub(ts_elapsed(self.ts, now));
+        if left < TTL_MIN || !self.barrier.set(self.ts, left).await? {
+            self.ts = now;
+            self.barrier.set(now, self.lag_max.max(TTL_MIN)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! The coordinator of a backup.
+//!
+//! 1. It chooses the parent of an incremental backup, sets a GC barrier, and commits an incomplete backup.
+//! 2. It [brings every key range](fill) to the backup's timestamp, with changes where the history reaches
+//!    back far enough and with a base elsewhere. It commits the results from time to time, so that a
+//!    successor can skip them.
+//! 3. It checks that everything is restorable and that all files exist, and marks the backup complete.
+//! 4. A [`continuous`] backup then keeps adding changes.
+
+mod begin;
+mod continuous;
+mod copier;
+mod end;
+mod entry;
+mod fill;
+mod history;
+mod lane;
+mod merge;
+
+pub(super) use end::{abandon, release};
+
+use super::barrier::Barrier;
+use super::claim::Claim;
+use crate::error::Result;
+use crate::planted::{self, Planted};
+use crate::prune::{self, DAY_MS};
+use crate::repository::timeline;
+use crate::task::Dispatcher;
+use yadkv_proto::backuppb::{Backup, BackupSpec, PruneSpec};
+
+pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) -> Result<()> {
+    if claim.job().has_streamed() {
+        return match continuous::is_replaced(claim, 0).await? {
+            (true, _) => Ok(()),
+            (false, _) => continuous::run(begin::resume(claim, tasks).await?, spec).await,
+        };
+    }
+    let mut entry = begin::run(claim, tasks, spec).await?;
+    if !entry.backup.complete {
+        let (barrier, ttl) = (job_barrier(claim), tasks.worker.limits.barrier_ttl);
+        match planted::is(Planted::BarrierOmitted) {
+            true => fill::run(&mut entry).await?,
+            false => {
+                let ts = begin::protect(&barrier, &entry.backup, ttl).await?;
+                barrier.hold(ts, ttl, fill::run(&mut entry)).await?;
+            }
+        }
+    }
+    let Backup {
+        ts, rows, bytes, ..
+    } = entry.backup;
+    claim.update(|job| (job.ts, job.rows, job.bytes, job.total_bytes) = (ts, rows, bytes, bytes));
+    if spec.continuous {
+        return continuous::run(entry, spec).await;
+    }
+    history::keep_for_next(claim, spec).await?;
+    if spec.keep_ms != 0 {
+        claim.note(match prune(claim, tasks, spec).await {
+            Ok(report) => report.summary(false),
+            Err(error) => format!("the backup is complete, but pruning has failed: {error}"),
+        });
+    }
+    Ok(())
+}
+
+/// Returns the barrier that protects a backup until it is complete. Its name includes the timestamp, because
+/// two coordinators may each begin with one before the catalog decides between them.
+fn job_barrier(claim: &Claim) -> Barrier<'_> {
+    let job = claim.job();
+    Barrier {
+        client: &claim.client,
+        name: format!("backup-{}-{}", job.id, job.read_ts),
+    }
+}
+
+/// Prunes the backups of the job's schedule. Without a retention time, it only deletes what nothing needs.
+async fn prune(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) -> Result<prune::Report> {
+    let keep_ms = if spec.keep_ms == 0 {
+        u64::MAX
+    } else {
+        spec.keep_ms
+    };
+    let spec = PruneSpec {
+        keep_ms,
+        grace_ms: DAY_MS.min(keep_ms),
+        dry_run: false,
+    };
+    let (schedule, now_ms) = (claim.job().schedule, claim.now_ms().await?);
+    let report = prune::run(&tasks.worker.repository, spec, Some(&schedule), now_ms).await?;
+    claim.update(|job| job.windows = timeline::summary(&report.backups));
+    Ok(report)
+}
