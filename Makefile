@@ -2,7 +2,7 @@
 # needs on Debian; without root it prints the line to run and stops.
 
 PACKAGES := build-essential ca-certificates clang curl libclang-dev pkg-config
-TEST_PACKAGES := strace e2fsprogs util-linux shellcheck prometheus
+TEST_PACKAGES := strace e2fsprogs util-linux shellcheck prometheus tzdata
 BENCH_PACKAGES := etcd-server redis-server
 # The mdBook version that builds the manual.
 MDBOOK_VERSION := 0.5.4
@@ -30,10 +30,10 @@ test: setup-test
 	cargo test --workspace --no-fail-fast -- $(addprefix --skip ,$(SKIP))
 	cargo xtask tidy
 
-# Ten minutes of mixed clients under faults, then the injected bugs of the simulation.
+# Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation.
 test-long: setup-test
 	cargo build --workspace --lib --bins --tests
-	cargo test --workspace --test mixed_clients -- --ignored
+	cargo test --workspace --test mixed_clients --test backup -- --ignored
 	$(MAKE) planted-bugs
 
 lint: rocksdb

@@ -77,7 +77,7 @@ fn backup_procedure() {
         folder.path()
     );
     let page = include_str!("../../docs/operate/backup.md");
-    assert_eq!(run_session_on(Cluster::start(&[&destination]), page), 16);
+    assert_eq!(run_session_on(Cluster::start(&[&destination]), page), 17);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use yadkv_client::watch::Event;
 use yadkv_client::{Api, Client, Error, Options, Pair, ScanOptions};
 use yadkv_tests::{Cluster, binary, eventually, random_value};
 
@@ -212,4 +213,29 @@ pub(crate) async fn assert_fenced(cluster: &Cluster, key: &'static str) {
             "{error}"
         );
     }
+}
+
+/// Returns the raw and the transactional keys of a keyspace.
+pub(crate) async fn contents(cluster: &Cluster, keyspace: &str) -> (Pairs, Pairs) {
+    let client = connect(cluster, Some(keyspace)).await;
+    (raw_pairs(&client).await, txn_pairs(&client).await)
+}
+
+/// Returns a timestamp above the stamps of all earlier raw writes, and below those of all later ones.
+pub(crate) async fn checkpoint(client: &Client) -> u64 {
+    let mut watch = client
+        .raw()
+        .watch("", "")
+        .live_only()
+        .ordered()
+        .await
+        .unwrap();
+    let mut next = async || match watch.try_next().await.unwrap() {
+        Some(Event::Checkpoint(cursor)) => cursor.timestamp().version(),
+        event => panic!("a client is still writing: {event:?}"),
+    };
+    let ts = next().await;
+    // The second checkpoint has closed the first one on every store.
+    next().await;
+    ts
 }

@@ -9,10 +9,11 @@ use std::process::Stdio;
 use yadkv_tests::{eventually, free_addresses, tools};
 
 const SERVICES: [&str; 4] = ["s3", "filer", "master", "volume"];
-const CREDENTIALS: &str = "[default]\naws_access_key_id = tester\naws_secret_access_key = secret\n";
+pub(crate) const CREDENTIALS: &str =
+    "[default]\naws_access_key_id = tester\naws_secret_access_key = secret\n";
 
 /// Starts a server with the bucket `backups`, and returns it with its URL.
-fn start_server(folder: &Path) -> (Background, String) {
+pub(crate) fn start_server(folder: &Path) -> (Background, String) {
     let identity = r#"{"name":"tester","credentials":[{"accessKey":"tester","secretKey":"secret"}],"actions":["Admin"]}"#;
     fs::write(
         folder.join("s3.json"),
@@ -63,7 +64,7 @@ fn start_server(folder: &Path) -> (Background, String) {
 }
 
 /// Writes an identity file with the `age` tool, and returns its public key.
-fn generate_key(file: &str) -> String {
+pub(crate) fn generate_key(file: &str) -> String {
     assert!(
         tools::command("age-keygen")
             .args(["-o", file])
