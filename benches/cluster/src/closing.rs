@@ -4,13 +4,14 @@ use crate::Measurement;
 use crate::hibernation::{BATCH, REGIONS, SETTLE};
 use crate::rolling::older_release;
 use crate::watch::{self, percentile};
+use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 use yadkv_tests::process::cpu_seconds;
 use yadkv_tests::regions::TIMEOUT;
 use yadkv_tests::scatter::key;
-use yadkv_tests::{Cluster, Process, Setup, eventually};
+use yadkv_tests::{Cluster, NODES, Process, Setup, eventually};
 
 /// Single runs vary by more than the difference, so the releases take turns.
 const PAIRS: usize = 9;
@@ -22,7 +23,7 @@ pub(crate) fn puts() -> Vec<Measurement> {
     };
     let (runtime, clusters) = (
         Runtime::new().expect("a runtime"),
-        [Some(older), None].map(watch::start_cluster),
+        [Some(older), None].map(|program| watch::start_cluster(program, &[])),
     );
     let cpu = |cluster| {
         let report = runtime.block_on(async {
@@ -45,37 +46,8 @@ pub(crate) fn idle() -> Vec<Measurement> {
     let Some(older) = older_release() else {
         return Vec::new();
     };
-    // Balancing would keep regions awake for minutes, and the total cost does not depend on it.
-    let settings = &["schedule.balance_leaders=false"];
-    let clusters = [Some(older), None].map(|program| {
-        Cluster::start_with(Setup {
-            settings,
-            program,
-            ..Setup::default()
-        })
-    });
-    for batch in Vec::from_iter((0..REGIONS).map(key)).chunks(BATCH) {
-        let command = Vec::from_iter(
-            ["region", "split"]
-                .into_iter()
-                .chain(batch.iter().map(String::as_str)),
-        );
-        for cluster in &clusters {
-            eventually("the regions split", TIMEOUT, || cluster.rows(&command));
-        }
-    }
-    sleep(SETTLE);
-    let cpu = |cluster: &Cluster| {
-        cluster
-            .stores
-            .iter()
-            .filter_map(Process::id)
-            .map(cpu_seconds)
-            .sum::<f64>()
-    };
-    let start = clusters.each_ref().map(cpu);
-    sleep(WINDOW);
-    let [before, now] = [0, 1].map(|index| cpu(&clusters[index]) - start[index]);
+    // Two clusters of this size would overload a small machine, so they run one after the other.
+    let [before, now] = [Some(older), None].map(idle_cpu_seconds);
     eprintln!("  CPU seconds of all stores in {WINDOW:?}: {before:.2} before, {now:.2} now");
     vec![Measurement::at_most(
         "CPU with 10,000 idle regions, against the earlier release",
@@ -83,4 +55,42 @@ pub(crate) fn idle() -> Vec<Measurement> {
         now / before,
         "×",
     )]
+}
+
+/// Returns the CPU time that the stores use within [`WINDOW`], once all regions hibernate.
+fn idle_cpu_seconds(program: Option<PathBuf>) -> f64 {
+    let cluster = Cluster::start_with(Setup {
+        // Balancing would keep regions awake for minutes, and the total cost does not depend on it.
+        settings: &["schedule.balance_leaders=false"],
+        program,
+        ..Setup::default()
+    });
+    let wait_for_hibernation = |regions: usize| {
+        eventually("the regions hibernate", TIMEOUT, || {
+            let replicas = cluster.metric("yadkv_store_resting_replicas")?;
+            (replicas >= (NODES * regions) as f64).then_some(())
+        });
+    };
+    let (pd, keys) = (cluster.pd(), Vec::from_iter((0..REGIONS).map(key)));
+    for (number, batch) in keys.chunks(BATCH).enumerate() {
+        // Thousands of regions that are awake at once overload two cores, and then lose their leaders.
+        wait_for_hibernation(number.saturating_sub(1) * BATCH);
+        let command = ["ctl", "--pd", &pd, "region", "split"].into_iter();
+        cluster.run(&Vec::from_iter(
+            command.chain(batch.iter().map(String::as_str)),
+        ));
+    }
+    sleep(SETTLE);
+    wait_for_hibernation(REGIONS);
+    let cpu = || {
+        cluster
+            .stores
+            .iter()
+            .filter_map(Process::id)
+            .map(cpu_seconds)
+            .sum::<f64>()
+    };
+    let start = cpu();
+    sleep(WINDOW);
+    cpu() - start
 }

@@ -14,6 +14,7 @@ mod bench;
 mod clients;
 mod closing;
 mod console;
+mod continuous_backup;
 mod disks;
 mod expiry;
 mod fleet;
@@ -85,7 +86,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 38] = [
+const BENCHMARKS: [(&str, Measure); 39] = [
     ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -109,6 +110,7 @@ const BENCHMARKS: [(&str, Measure); 38] = [
     ("rolling-upgrade", rolling::upgrade),
     ("import", import::measure),
     ("backup", backup::measure),
+    ("continuous-backup", continuous_backup::measure),
     ("recovery", recovery::measure),
     ("watch", watch::measure),
     ("closing-puts", closing::puts),

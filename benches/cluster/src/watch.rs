@@ -61,9 +61,9 @@ pub(crate) fn percentile(samples: &mut [f64], percent: usize) -> f64 {
 }
 
 /// Starts a cluster in which the keys have eight regions.
-pub(crate) fn start_cluster(program: Option<PathBuf>) -> Cluster {
+pub(crate) fn start_cluster(program: Option<PathBuf>, settings: &[&str]) -> Cluster {
     let cluster = Cluster::start_with(Setup {
-        settings: &["store.memory=1GiB"],
+        settings: &[&["store.memory=1GiB"], settings].concat(),
         program,
         ..Setup::default()
     });
@@ -235,7 +235,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
 
 async fn run() -> Vec<Measurement> {
     let (cluster, etcd) = (
-        start_cluster(None),
+        start_cluster(None, &[]),
         Arc::new(Etcd::start().await.expect("etcd starts")),
     );
     let (ours, theirs): (_, Arc<dyn Target>) = (target(&cluster).await, etcd.clone());
