@@ -60,8 +60,7 @@ pub(super) fn problems(overview: &Overview) -> impl Iterator<Item = (String, &'s
         ),
         (backup.is_overdue, "a backup is overdue", "backup-overdue"),
     ];
-    let others = others
-        .into_iter()
-        .filter_map(|(holds, what, page)| holds.then(|| (what.to_owned(), page)));
+    let others = others.into_iter().filter(|(holds, ..)| *holds);
+    let others = others.map(|(_, what, page)| (what.to_owned(), page));
     backup.stalled.iter().map(fenced).chain(others)
 }

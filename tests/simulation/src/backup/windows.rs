@@ -4,10 +4,12 @@ use super::source::default_keyspace;
 use crate::check::changes::{Keys, SharedModel};
 use crate::random::Random;
 use crate::world::World;
+use bytes::Bytes;
 use futures::executor::block_on;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_backup::repository::catalog::chain;
+use yadkv_backup::repository::coverage::range_of;
 use yadkv_backup::repository::state::{Contents, StateReader};
 use yadkv_backup::repository::{Repository, timeline};
 use yadkv_proto::backuppb::{Backup, Row, Space};
@@ -15,6 +17,10 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::time::ts_elapsed;
 use yadkv_proto::yadkvpb::DataKind;
 
+const RAW: Space = Space {
+    keyspace: Some(0),
+    txn: false,
+};
 /// The number of random times per window and check, besides its ends.
 const SAMPLES: usize = 2;
 /// The size of a change file, from which the reader derives its memory. It makes for several passes.
@@ -29,6 +35,8 @@ pub(super) struct Checker {
     random: Random,
     /// The times that have been found to be correct, and must stay restorable for `keep`.
     checked: BTreeSet<u64>,
+    /// The timestamps and first keys of the raw bases that have been compared.
+    checked_bases: BTreeSet<(u64, Bytes)>,
     status: Status,
 }
 
@@ -64,6 +72,7 @@ impl Checker {
             keep,
             random: Random::new(seed),
             checked: BTreeSet::new(),
+            checked_bases: BTreeSet::new(),
             status: Status::default(),
         }
     }
@@ -79,8 +88,17 @@ impl Checker {
             let unreadable =
                 |error| format!("backup {} is advertised but unreadable: {error}", backup.id);
             let chain = chain(&backups, backup).map_err(unreadable)?;
-            let contents =
-                Contents::new(block_on(self.repository.index(&chain)).map_err(unreadable)?);
+            let index = block_on(self.repository.index(&chain)).map_err(unreadable)?;
+            let (bases, contents) = (index.pieces.clone(), Contents::new(index));
+            // Few windows begin with a raw base, and later changes hide a wrong timestamp of one.
+            for base in bases
+                .iter()
+                .filter(|base| base.exact && base.space == Some(RAW))
+            {
+                if self.checked_bases.insert((base.ts, range_of(base).start)) {
+                    self.compare(&contents, RAW, &range_of(base), base.ts)?;
+                }
+            }
             let windows = timeline::restorable(backup, &default_keyspace());
             for window in windows.intervals() {
                 for ts in self.sample(*window) {
@@ -140,39 +158,52 @@ impl Checker {
 
     fn check_point(&mut self, contents: &Contents, ts: u64) -> Result<(), String> {
         for txn in [false, true] {
-            let found = block_on(self.read(contents, txn, ts));
-            let found = found
-                .map_err(|error| format!("time {ts} is advertised but unreadable: {error}"))?;
-            let mut expected = self.model.lock().state_at(DataKind::of(txn, true), ts);
-            // A base lacks the keys that had expired by its region's clock.
-            let may_be_gone = |ms| ms < yadkv_proto::job::physical_ms(ts) + EXPIRY_SLACK_MS;
-            expected.retain(|key, (_, expiry)| {
-                !expiry.is_some_and(may_be_gone) || found.contains_key(key)
-            });
-            let mut keys = found.keys().chain(expected.keys());
-            if let Some(key) = keys.find(|key| found.get(*key) != expected.get(*key)) {
-                let (found, expected) = (found.get(key), expected.get(key));
-                return Err(format!(
-                    "the backup differs from the model at {ts}: {key:?} is {found:?} instead of {expected:?}"
-                ));
-            }
+            self.compare(contents, Space { txn, ..RAW }, &KeyRange::default(), ts)?;
         }
         self.checked.insert(ts);
         self.status.points = self.checked.len();
         Ok(())
     }
 
-    async fn read(&self, contents: &Contents, txn: bool, ts: u64) -> yadkv_backup::Result<Keys> {
-        let (space, all) = (
-            Space {
-                keyspace: Some(0),
-                txn,
-            },
-            KeyRange::default(),
-        );
-        let state = contents.state(space, &all, ts)?;
+    fn compare(
+        &self,
+        contents: &Contents,
+        space: Space,
+        range: &KeyRange,
+        ts: u64,
+    ) -> Result<(), String> {
+        let found = block_on(self.read(contents, space, range, ts));
+        let found =
+            found.map_err(|error| format!("time {ts} is advertised but unreadable: {error}"))?;
+        let mut expected = self
+            .model
+            .lock()
+            .state_at(DataKind::of(space.txn, true), ts);
+        // A base lacks the keys that had expired by its region's clock.
+        let may_be_gone = |ms| ms < yadkv_proto::job::physical_ms(ts) + EXPIRY_SLACK_MS;
+        expected.retain(|key, (_, expiry)| {
+            range.contains(key) && (!expiry.is_some_and(may_be_gone) || found.contains_key(key))
+        });
+        let mut keys = found.keys().chain(expected.keys());
+        let Some(key) = keys.find(|key| found.get(*key) != expected.get(*key)) else {
+            return Ok(());
+        };
+        let (found, expected) = (found.get(key), expected.get(key));
+        Err(format!(
+            "the backup differs from the model at {ts}: {key:?} is {found:?} instead of {expected:?}"
+        ))
+    }
+
+    async fn read(
+        &self,
+        contents: &Contents,
+        space: Space,
+        range: &KeyRange,
+        ts: u64,
+    ) -> yadkv_backup::Result<Keys> {
+        let state = contents.state(space, range, ts)?;
         let (mut reader, mut rows) = (
-            StateReader::new(&self.repository, &state, all, FILE_BYTES),
+            StateReader::new(&self.repository, &state, range.clone(), FILE_BYTES),
             Vec::new(),
         );
         while let Some(row) = reader.next_row().await? {
