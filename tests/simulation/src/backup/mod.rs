@@ -47,7 +47,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
     catching_panics(|| phases(seed))
 }
 
-/// As [`run`], but with incremental and continuous backups.
+/// As [`run()`], but with incremental and continuous backups.
 pub fn run_point_in_time(seed: u64) -> Result<Report, String> {
     catching_panics(|| point_in_time::run(seed))
 }
