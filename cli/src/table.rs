@@ -128,30 +128,11 @@ pub(crate) fn load(value: &Value) -> String {
 
 /// Formats a Unix time in seconds, such as `2024-02-29 12:00:00Z`.
 pub(crate) fn date_time(value: &Value) -> String {
-    let Some(seconds) = value.as_u64().filter(|seconds| *seconds > 0) else {
-        return text(&Value::Null);
-    };
-    let (mut days, time) = (seconds / 86_400, seconds % 86_400);
-    let is_leap = |year: u64| {
-        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-    };
-    let mut year = 1970;
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
+    let seconds = value.as_i64().filter(|seconds| *seconds > 0);
+    match seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok()) {
+        Some(time) => time.strftime("%Y-%m-%d %H:%M:%SZ").to_string(),
+        None => text(&Value::Null),
     }
-    let february = 28 + u64::from(is_leap(year));
-    let mut month = 1;
-    for length in [31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30] {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    let (hour, minute, second) = (time / 3600, time / 60 % 60, time % 60);
-    let day = days + 1;
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
 }
 
 #[cfg(test)]
