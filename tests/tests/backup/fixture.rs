@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use yadkv_client::watch::Event;
-use yadkv_client::{Api, Client, Error, Options, Pair, ScanOptions};
+use yadkv_client::{Api, Client, Error, Options, Pair, ScanOptions, Timestamp};
 use yadkv_tests::{Cluster, binary, eventually, random_value};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -185,9 +185,11 @@ pub(crate) async fn raw_pairs(client: &Client) -> Pairs {
 }
 
 pub(crate) async fn txn_pairs(client: &Client) -> Pairs {
-    let snapshot = client
-        .transactions()
-        .snapshot(client.timestamp().await.unwrap());
+    txn_pairs_at(client, client.timestamp().await.unwrap()).await
+}
+
+pub(crate) async fn txn_pairs_at(client: &Client, timestamp: Timestamp) -> Pairs {
+    let snapshot = client.transactions().snapshot(timestamp);
     let pairs = snapshot.scan("", "", ScanOptions::default());
     pairs
         .map_ok(|Pair { key, value }| (key, value))

@@ -12,7 +12,7 @@ use tokio::time::{sleep, sleep_until};
 use yadkv_backup::repository::clock::utc;
 use yadkv_client::proto::job::{first_ts, physical_ms};
 use yadkv_client::watch::Event;
-use yadkv_client::{Client, Pair, ScanOptions, Timestamp};
+use yadkv_client::{Client, Timestamp};
 use yadkv_tests::regions::split_at;
 use yadkv_tests::{Cluster, seed, txn_split_key};
 
@@ -74,7 +74,7 @@ async fn observe(client: Client, times: Vec<u64>) -> Vec<Observed> {
             observed.push(Observed {
                 ts,
                 raw: raw.clone(),
-                accounts: snapshot(&client, ts).await,
+                accounts: txn_pairs_at(&client, Timestamp::from_version(ts)).await,
             });
         }
         match event {
@@ -87,16 +87,6 @@ async fn observe(client: Client, times: Vec<u64>) -> Vec<Observed> {
         }
     }
     observed
-}
-
-async fn snapshot(client: &Client, ts: u64) -> Pairs {
-    let snapshot = client.transactions().snapshot(Timestamp::from_version(ts));
-    let pairs = snapshot.scan("", "", ScanOptions::default());
-    pairs
-        .map_ok(|Pair { key, value }| (key, value))
-        .try_collect()
-        .await
-        .unwrap()
 }
 
 /// Kills a store and starts it again. Every other time that is the backup's coordinator.
