@@ -35,8 +35,10 @@ struct Work {
     step: Step,
     space: Space,
     range: KeyRange,
-    /// The range's position, and the timestamp to reach.
-    times: (u64, u64),
+    /// The timestamp that the range has reached, or 0 without a base.
+    position: u64,
+    /// The timestamp to reach.
+    target: u64,
     place: Place,
 }
 
@@ -97,16 +99,22 @@ impl<'a> Copier<'a> {
     }
 
     /// Brings a range from its position, which is 0 without a base, to a timestamp.
-    pub(super) fn advance(&mut self, space: Space, range: KeyRange, times: (u64, u64)) {
+    pub(super) fn advance(
+        &mut self,
+        space: Space,
+        range: KeyRange,
+        (position, target): (u64, u64),
+    ) {
         self.queue.push_back(Work {
-            step: if times.0 == 0 {
+            step: if position == 0 {
                 Step::Rebase
             } else {
                 Step::Divide(REGIONS_PER_TASK)
             },
             space,
             range,
-            times,
+            position,
+            target,
             place: Place::default(),
         });
     }
@@ -116,14 +124,15 @@ impl<'a> Copier<'a> {
         &mut self,
         space: Space,
         range: KeyRange,
-        times: (u64, u64),
+        (position, target): (u64, u64),
         place: Place,
     ) {
         self.queue.push_back(Work {
             step: Step::Follow,
             space,
             range,
-            times,
+            position,
+            target,
             place,
         });
     }
@@ -165,9 +174,9 @@ impl Work {
             Step::Divide(regions) => self.divide(client, regions, Step::Changes).await,
             Step::Changes(_) | Step::Follow => self.changes(tasks, metadata).await,
             Step::Rebase => {
-                self.times.1 = match self.space.txn {
+                self.target = match self.space.txn {
                     // A snapshot is stable only once PD has passed its timestamp.
-                    true => self.times.1.min(client.timestamp().await?.version()),
+                    true => self.target.min(client.timestamp().await?.version()),
                     false => record(client, self.space, self.range.clone()).await?,
                 };
                 self.divide(client, 1, |_| Step::Base).await
@@ -177,7 +186,7 @@ impl Work {
                     metadata: Some(metadata),
                     space: Some(self.space),
                     range: Some(self.range.into()),
-                    ts: self.times.1,
+                    ts: self.target,
                 };
                 let mut outcome = Outcome::default();
                 outcome.index.pieces = tasks
@@ -215,8 +224,8 @@ impl Work {
         let mut interval = Interval {
             space: Some(self.space),
             range: Some(self.range.clone().into()),
-            from_ts: self.times.0,
-            to_ts: self.times.1,
+            from_ts: self.position,
+            to_ts: self.target,
         };
         let task = ChangesTask {
             metadata: Some(metadata),
@@ -229,7 +238,7 @@ impl Work {
         outcome.index.change_files = response.pieces;
         interval.to_ts = response.reached_ts;
         if interval.to_ts > interval.from_ts {
-            self.times.0 = interval.to_ts;
+            self.position = interval.to_ts;
             outcome.index.intervals.push(interval);
         }
         self.place = Place {
@@ -241,7 +250,7 @@ impl Work {
             Step::Changes(1) => Step::Rebase,
             _ => Step::Divide(1),
         };
-        match self.times.0 < self.times.1 {
+        match self.position < self.target {
             true => outcome.next.push(self),
             false => outcome.kept = (self.step == Step::Follow).then_some(self.place),
         }

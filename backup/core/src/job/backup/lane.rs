@@ -16,8 +16,8 @@ const REGIONS_PER_LANE: usize = 8;
 
 pub(super) struct Lane<'a> {
     tasks: &'a Dispatcher,
-    pub(super) space: Space,
-    pub(super) range: KeyRange,
+    space: Space,
+    range: KeyRange,
     /// The store that has last followed the lane.
     store: u64,
     /// The work towards the next timestamp.
