@@ -167,7 +167,13 @@ async fn dead_store_is_replaced_and_destroys_its_stale_replicas() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_operators_are_rejected() {
-    let mut cluster = Cluster::start(&["schedule.store_disconnect_time=2s", NO_BALANCING]);
+    // The region must have no operator, so PD must not balance its leader either.
+    let mut cluster = Cluster::start(&[
+        "schedule.store_disconnect_time=2s",
+        "schedule.balance_leaders=false",
+        "schedule.balance_load=false",
+        NO_BALANCING,
+    ]);
     let (region, stores) = eventually("a region has reported", TIMEOUT, || {
         let found = placements(&cluster).swap_remove(0);
         let store = found.1[0].clone();
