@@ -5,14 +5,14 @@ use crate::backuppb::{
     Backup, Index, Job, JobSpec, JobState, Object, Piece, Range, Row, Schedule, Selection,
 };
 use crate::key::KeyRange;
+use crate::time::{LOGICAL_BITS, ts_delta};
+use std::time::Duration;
 
 /// A running job that has not been saved for this long has lost its coordinator.
 pub const LEASE_MS: u64 = 10_000;
 
 /// The prefix of the GC barriers that keep changes for a later backup. PD drops them when a disk fills up.
 pub const HISTORY_BARRIER: &str = "backup-history-";
-
-const LOGICAL_BITS: u32 = 18;
 
 /// Returns the physical part of a timestamp, in milliseconds since the Unix epoch.
 pub fn physical_ms(ts: u64) -> u64 {
@@ -21,7 +21,7 @@ pub fn physical_ms(ts: u64) -> u64 {
 
 /// Returns the first timestamp of a millisecond since the Unix epoch.
 pub fn first_ts(physical_ms: u64) -> u64 {
-    physical_ms.saturating_mul(1 << LOGICAL_BITS)
+    ts_delta(Duration::from_millis(physical_ms))
 }
 
 impl Job {

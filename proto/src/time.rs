@@ -36,7 +36,7 @@ pub struct Now {
 }
 
 /// The width of the logical part of a TSO timestamp.
-const LOGICAL_BITS: u32 = 18;
+pub(crate) const LOGICAL_BITS: u32 = 18;
 
 /// Returns the difference between two TSO timestamps that are `duration` apart.
 pub const fn ts_delta(duration: Duration) -> u64 {

@@ -7,7 +7,8 @@
 use super::record::{self, FORMAT, META};
 use std::collections::BTreeMap;
 use yadkv_engine::WriteBatch;
-use yadkv_proto::backuppb::{Job, JobState, Range, Schedule};
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::backuppb::{Job, JobSpec, JobState, Range, Schedule};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::placementpb::{JobRecord, ScheduleRecord};
 
@@ -196,11 +197,14 @@ fn advance(mut schedule: Schedule, job: &Job, has_sibling: bool) -> Schedule {
         schedule.next_ms = job.created_ms.saturating_add(left_ms);
     }
     schedule.last_backup_ms = schedule.last_backup_ms.max(job.backup_ms().unwrap_or(0));
-    let has_destination = job
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.destination == schedule.destination);
-    if schedule.is_continuous() && has_destination {
+    // A job from before a change of the schedule must not hide that its successor has stalled.
+    let source = |spec: &JobSpec| match &spec.kind {
+        Some(Kind::Backup(backup)) => Some((spec.destination.clone(), backup.selection.clone())),
+        _ => None,
+    };
+    if schedule.is_continuous()
+        && job.spec.as_ref().and_then(source) == source(&schedule.job_spec())
+    {
         schedule.restorable_ms = schedule.restorable_ms.max(job.restorable_ms);
     }
     let has_failed = job.state() == JobState::Failed && !job.has_streamed();
@@ -227,7 +231,7 @@ fn overlap(ranges: &[Range], others: &[Range]) -> bool {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use yadkv_proto::backuppb::{BackupSpec, JobSpec, job_spec::Kind};
+    use yadkv_proto::backuppb::{BackupSpec, Selection};
 
     const DAY_MS: u64 = 86_400_000;
 
@@ -317,6 +321,29 @@ mod tests {
         assert_eq!(times(jobs), (950, 2 * DAY_MS));
         save(jobs, run(2, 3, JobState::Cancelled, (DAY_MS, 950))).unwrap();
         assert_eq!(times(jobs), (950, DAY_MS + CONTINUOUS_RETRY_MS));
+    }
+
+    #[test]
+    fn a_job_with_the_previous_selection_does_not_advance_its_schedule() {
+        let schedule = |selection| Schedule {
+            every_ms: DAY_MS,
+            backup: Some(BackupSpec {
+                continuous: true,
+                selection,
+                ..BackupSpec::default()
+            }),
+            ..Schedule::default()
+        };
+        let running = Job {
+            restorable_ms: 900,
+            ..job(1, 2, JobState::Running)
+        };
+        let v1 = Selection {
+            v1: true,
+            ..Selection::default()
+        };
+        let advanced = [None, Some(v1)].map(|one| advance(schedule(one), &running, false));
+        assert_eq!(advanced.map(|one| one.restorable_ms), [900, 0]);
     }
 
     #[test]

@@ -81,3 +81,48 @@ impl Cluster {
         Ok(batch)
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use yadkv_engine::memory::Memory;
+    use yadkv_engine::{Durability, LogEngine};
+    use yadkv_proto::backuppb::{BackupSpec, Schedule};
+    use yadkv_proto::id::{Index, Term};
+    use yadkv_proto::placementpb::ClusterRecord;
+
+    #[test]
+    fn only_a_continuous_schedule_is_due_after_a_rebuild() {
+        let schedule = |name: &str, continuous| Schedule {
+            name: name.into(),
+            backup: Some(BackupSpec {
+                continuous,
+                ..BackupSpec::default()
+            }),
+            last_backup_ms: 1000,
+            next_ms: 9000,
+            ..Schedule::default()
+        };
+        let metadata = Metadata {
+            cluster: Some(ClusterRecord {
+                format: record::FORMAT,
+                ..ClusterRecord::default()
+            }),
+            schedules: vec![schedule("always", true), schedule("daily", false)],
+            ..Metadata::default()
+        };
+        let region = Region {
+            id: 1,
+            region_epoch: Some(Default::default()),
+            peers: vec![Default::default()],
+            ..Region::default()
+        };
+        let engine = Memory::new(record::FAMILIES.len());
+        let batch = Cluster::rebuild(metadata, vec![region], 0).unwrap();
+        engine.write(batch, Durability::Buffered).unwrap();
+        let cluster = Cluster::load(&engine, Index(5), Term(5)).unwrap();
+        let due = cluster.jobs.schedules().map(|one| one.is_due([], 2000));
+        assert_eq!(Vec::from_iter(due), [true, false]);
+    }
+}
