@@ -3,7 +3,7 @@
 //!
 //! A request's response is the variant with the same name.
 
-use crate::{backuppb, feedpb, keyspacepb, kvrpcpb, pdpb, recoverypb, yadkvpb};
+use crate::{accesspb, backuppb, feedpb, keyspacepb, kvrpcpb, pdpb, recoverypb, yadkvpb};
 use prost::Message;
 
 /// The key in `StoreStats::op_latencies` for the latency of Raft log syncs, in microseconds.
@@ -173,6 +173,9 @@ calls! {
         SetSchedule(yadkvpb::SetScheduleRequest) -> yadkvpb::SetScheduleResponse,
         SyncMetadata(recoverypb::SyncMetadataRequest) -> recoverypb::SyncMetadataResponse,
         RemoveLostStore(recoverypb::RemoveLostStoreRequest) -> recoverypb::RemoveLostStoreResponse,
+        DeleteKeyspace(yadkvpb::DeleteKeyspaceRequest) -> yadkvpb::DeleteKeyspaceResponse,
+        GetAccess(accesspb::GetAccessRequest) -> accesspb::GetAccessResponse,
+        ChangeAccess(accesspb::ChangeAccessRequest) -> accesspb::ChangeAccessResponse,
     }
 }
 

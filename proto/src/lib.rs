@@ -6,6 +6,7 @@
 //!
 //! The SDK re-exports this crate, so its public names must stay stable.
 
+pub mod access;
 pub mod api;
 pub mod checksum;
 pub mod codec;
@@ -35,6 +36,7 @@ macro_rules! package {
 }
 
 package!(
+    accesspb,
     apipb,
     backuppb,
     deadlock,

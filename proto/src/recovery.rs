@@ -74,11 +74,15 @@ impl Metadata {
     /// Returns the part that belongs in a backup.
     pub fn for_backup(&self) -> ClusterMetadata {
         let cluster = self.cluster.clone().unwrap_or_default();
-        let keyspaces = self.keyspaces.iter().map(|record| Keyspace {
-            id: record.id,
-            name: record.name.clone(),
-            state: record.state,
-        });
+        let keyspaces = self
+            .keyspaces
+            .iter()
+            .filter(|record| !record.deleted)
+            .map(|record| Keyspace {
+                id: record.id,
+                name: record.name.clone(),
+                state: record.state,
+            });
         ClusterMetadata {
             keyspaces: keyspaces.collect(),
             v1_owner: cluster.v1_owner,
@@ -116,6 +120,7 @@ impl MetadataCopy {
             header,
             generation,
             index,
+            demand: Vec::new(),
         }
     }
 

@@ -18,7 +18,8 @@ pub const TIKV: &str = "6.1.0";
 /// | 2 | transactions |
 /// | 3 | fences and ingestion |
 /// | 4 | stamps and the history of raw keys |
-pub const ENTRIES: u32 = 4;
+/// | 5 | no entry, but the store enforces the access policy |
+pub const ENTRIES: u32 = 5;
 
 /// The feature level of the commands that this release's PD can apply, which members exchange.
 ///
@@ -33,7 +34,8 @@ pub const ENTRIES: u32 = 4;
 /// | 6 | PD membership changes |
 /// | 7 | jobs and backup schedules |
 /// | 8 | stores that move to another store's address |
-pub const COMMANDS: u32 = 8;
+/// | 9 | the access policy, and the deletion of keyspaces |
+pub const COMMANDS: u32 = 9;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry
 /// level, which is 0 while any server's level is unknown.

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod bench;
+pub(crate) mod certificate;
 pub(crate) mod ctl;
 mod job;
 pub(crate) mod migrate;

@@ -74,7 +74,9 @@ impl Client {
         let keyspace = if space.txn { raw.transactional() } else { raw };
         let shared = &self.admin.router;
         let (runtime, pd) = (shared.runtime.clone(), shared.pd.clone());
-        Router::new(runtime, pd, keyspace, shared.options.clone())
+        let mut router = Router::new(runtime, pd, keyspace, shared.options.clone());
+        router.is_maintenance = true;
+        router
     }
 }
 

@@ -24,6 +24,7 @@ use pd::PdClient;
 use retry::{Backoff, Effect, Failure, Retry, RetryBudget};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use yadkv_proto::access::MAINTENANCE;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
@@ -61,6 +62,8 @@ pub(crate) struct Router {
     pub(crate) pd: Arc<PdClient>,
     pub(crate) keyspace: Keyspace,
     pub(crate) options: Options,
+    /// True for a backup or restore, which also reaches disabled keyspaces.
+    pub(crate) is_maintenance: bool,
     regions: Mutex<RegionCache>,
     /// Addresses of stores by id.
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
@@ -90,6 +93,7 @@ impl Router {
             keyspace,
             regions: Mutex::new(RegionCache::new(options.regions_max)),
             options,
+            is_maintenance: false,
             stores: Mutex::new(BTreeMap::new()),
             latencies: Mutex::default(),
             lookup_locks: (0..LOOKUP_LOCKS)
@@ -130,6 +134,11 @@ impl Router {
             region_epoch: route.region.region_epoch,
             peer: Some(*route.leader()),
             api_version: self.keyspace.api_version().into(),
+            request_source: if self.is_maintenance {
+                MAINTENANCE.into()
+            } else {
+                String::new()
+            },
             ..Default::default()
         })
     }

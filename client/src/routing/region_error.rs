@@ -9,6 +9,7 @@ use super::retry::{Backoff, Failure, Retry, RetryBudget};
 use crate::error::Error;
 use std::cmp::Ordering;
 use std::time::Duration;
+use yadkv_proto::access::REFUSED;
 use yadkv_proto::epoch;
 use yadkv_proto::errorpb;
 
@@ -20,6 +21,9 @@ pub(crate) fn handle(
     error: errorpb::Error,
 ) -> Failure {
     let text = format!("store {}: {}", route.leader().store_id, error.message);
+    if let Some(reason) = error.message.strip_prefix(REFUSED) {
+        return Failure::Final(budget.denied(reason));
+    }
     if error.raft_entry_too_large.is_some() {
         return Failure::Final(Error::TooLarge {
             call: budget.call,

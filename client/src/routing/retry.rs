@@ -258,6 +258,11 @@ impl RetryBudget {
             "" => "no attempt has ended".to_owned(),
             last => last.to_owned(),
         };
+        self.unfinished(last)
+    }
+
+    /// Returns the error of a call that ends without a result.
+    fn unfinished(&self, last: String) -> Error {
         if (self.maybe_executed || self.partly_done)
             && !matches!(self.effect, Effect::Read | Effect::StaleRead)
         {
@@ -272,6 +277,14 @@ impl RetryBudget {
             waited: self.runtime.now().since(self.started),
             attempts: self.attempts,
             last,
+        }
+    }
+
+    /// Returns the error for an attempt that access control has refused. An earlier one may have passed.
+    pub(crate) fn denied(&self, reason: &str) -> Error {
+        match self.unfinished(reason.to_owned()) {
+            unknown @ Error::OutcomeUnknown { .. } => unknown,
+            _ => self.refused(reason),
         }
     }
 

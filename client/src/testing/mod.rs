@@ -37,6 +37,8 @@ pub(crate) enum Fault {
     /// The connection is refused.
     NotSent,
     Busy,
+    /// Access control refuses the request.
+    Denied,
 }
 
 #[derive(Clone, Debug)]
@@ -306,6 +308,7 @@ impl Runtime for Fake {
                     Err(CallError::NotSent("connection refused".into())),
                     LATENCY,
                 ),
+                Some(Fault::Denied) => (Ok(store::denied(request)), LATENCY),
                 Some(Fault::Busy) if LATENCY < timeout => (Ok(store::busy(request)), LATENCY),
                 Some(Fault::Busy) => (Err(CallError::Lost("timed out".into())), timeout),
                 None => {

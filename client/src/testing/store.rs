@@ -69,6 +69,15 @@ pub(super) fn busy(request: StoreRequest) -> StoreResponse {
     refuse(&request, error)
 }
 
+pub(super) fn denied(request: StoreRequest) -> StoreResponse {
+    let error = errorpb::Error {
+        message: format!("{}it lacks the write role", yadkv_proto::access::REFUSED),
+        raft_entry_too_large: Some(Default::default()),
+        ..Default::default()
+    };
+    refuse(&request, error)
+}
+
 fn context(request: &StoreRequest) -> Context {
     macro_rules! each {
         ($($name:ident),*) => {

@@ -324,6 +324,24 @@ fn a_split_without_a_response_has_an_unknown_outcome() {
 }
 
 #[test]
+fn a_refused_retry_of_a_write_has_an_unknown_outcome() {
+    let fake = Fake::new(&[], 1);
+    let raw = fake.client(v1()).raw();
+    fake.with(|cluster| cluster.faults = vec![Fault::Denied, Fault::LoseResponse, Fault::Denied]);
+    let results = [(); 2].map(|()| fake.run(raw.put("key", "value")));
+    assert!(
+        matches!(
+            results,
+            [
+                Err(Error::Refused { .. }),
+                Err(Error::OutcomeUnknown { .. })
+            ]
+        ),
+        "{results:?}"
+    );
+}
+
+#[test]
 fn rejections_near_the_deadline_are_reported_as_unavailable() {
     for seed in 0..200 {
         let fake = Fake::new(&[], seed);

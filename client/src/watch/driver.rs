@@ -42,6 +42,8 @@ pub(super) struct Driver {
     /// Names the call in errors. A watch has no deadline.
     call: RetryBudget,
     settings: Settings,
+    /// The routing keys of the whole watch.
+    range: KeyRange,
     merger: Merger,
     /// By store id.
     sessions: BTreeMap<u64, Session>,
@@ -68,6 +70,7 @@ impl Driver {
         Self {
             call: router.budget(CALL, Effect::Read),
             settings,
+            range: range.clone(),
             merger: Merger::new(
                 router.pd.cluster_id(),
                 router.keyspace.space(),
@@ -187,6 +190,9 @@ impl Driver {
                 previous: settings.previous,
                 record: !space.txn && !settings.live_only,
             }),
+            start: self.range.start.clone(),
+            end: self.range.end.clone(),
+            maintenance: self.router.is_maintenance,
             until: self.merger.limit,
             interval_ms: settings.interval.unwrap_or(usual).min(longest).as_millis() as u32,
             ..PollRequest::default()

@@ -67,6 +67,8 @@ pub(super) struct Session {
     sequence: u64,
     last_span: u64,
     unsent: Vec<Subscription>,
+    /// The last request without its subscriptions. The store needs its range to find the session.
+    last: PollRequest,
 }
 
 impl Session {
@@ -81,6 +83,7 @@ impl Session {
             sequence: 0,
             last_span: 0,
             unsent: Vec::new(),
+            last: PollRequest::default(),
         }
     }
 
@@ -103,6 +106,7 @@ impl Session {
         request: PollRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, std::result::Result<StoreResponse, CallError>> {
+        self.last = request.clone();
         let subscribe = self
             .unsent
             .drain(..self.unsent.len().min(SPANS_MAX))
@@ -129,7 +133,7 @@ impl Drop for Session {
         let closed = self.poll(
             PollRequest {
                 close: true,
-                ..PollRequest::default()
+                ..self.last.clone()
             },
             Duration::ZERO,
         );

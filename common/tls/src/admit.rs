@@ -19,8 +19,8 @@ pub async fn admit(mut request: Request, next: Next) -> Response {
     let extensions = request.extensions();
     let noted = extensions.get::<ConnectInfo<Caller>>();
     let caller = noted
-        .map(|noted| noted.0)
-        .or_else(|| extensions.get::<Caller>().copied());
+        .map(|noted| &noted.0)
+        .or_else(|| extensions.get::<Caller>());
     let path = request.uri().path();
     let may = caller.is_some_and(|caller| !caller.only_probes || PROBES.contains(&path));
     if !may {

@@ -1,23 +1,29 @@
-//! A throwaway certificate authority for the playground and tests.
-//!
-//! It issues P-256 certificates. Its own key is never written to disk.
+//! A certificate authority for the command line, the playground and tests. It issues P-256 certificates.
 
+use crate::LoadError;
+use crate::files::{self, malformed};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, Error,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::pki_types::pem::PemObject;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 use time::OffsetDateTime;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW_MAX: time::Duration = time::Duration::hours(1);
 
 #[derive(Debug)]
-pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    pem: String,
+}
 
 /// A certificate with its key, both as PEM.
 #[derive(Clone, Debug)]
@@ -39,16 +45,54 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.not_after = OffsetDateTime::now_utc() + time;
         let key = KeyPair::generate()?;
-        Ok(Self(CertifiedIssuer::self_signed(params, key)?))
+        Ok(Self {
+            pem: params.self_signed(&key)?.pem(),
+            issuer: Issuer::new(params, key),
+        })
+    }
+
+    /// Loads a CA from the PEM files of its certificate and its key.
+    pub fn load(cert: &Path, key: &Path) -> Result<Self, LoadError> {
+        const FORMAT: &str =
+            "it has no unencrypted PKCS#8 key: convert it with `openssl pkcs8 -topk8 -nocrypt`";
+        let private = PrivatePkcs8KeyDer::from_pem_slice(&files::read(key)?)
+            .map_err(|_| malformed(key, FORMAT))?;
+        let pair = KeyPair::try_from(&private).map_err(|error| malformed(key, error))?;
+        // During a rotation, the file has several CAs.
+        let is_own = |der: &&rustls::pki_types::CertificateDer<'_>| {
+            X509Certificate::from_der(der).is_ok_and(|(_, one)| {
+                one.is_ca() && one.public_key().subject_public_key.data == pair.public_key_raw()
+            })
+        };
+        let all = files::certificates(cert)?;
+        let own = all.iter().find(is_own);
+        let own = own.ok_or_else(|| {
+            malformed(
+                cert,
+                format!("it has no CA certificate for the key {}", key.display()),
+            )
+        })?;
+        Ok(Self {
+            issuer: Issuer::from_ca_cert_der(own, pair).map_err(|error| malformed(cert, error))?,
+            pem: String::from_utf8_lossy(&files::read(cert)?).into_owned(),
+        })
+    }
+
+    /// Returns the CA's own certificate and key.
+    pub fn pair(&self) -> Pair {
+        Pair {
+            cert: self.pem(),
+            key: self.issuer.key().serialize_pem(),
+        }
     }
 
     /// Returns the CA certificate as PEM.
     pub fn pem(&self) -> String {
-        self.0.pem()
+        self.pem.clone()
     }
 
     /// Issues a server and client certificate for `hosts` (DNS names or IP addresses), valid for
-    /// `time`.
+    /// `time`. Without hosts, it is only a client certificate.
     pub fn issue(
         &self,
         name: &str,
@@ -80,12 +124,12 @@ impl Authority {
         params.not_before = params.not_before.min(end - CLOCK_SKEW_MAX);
         params.not_after = end;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![
-            ExtendedKeyUsagePurpose::ServerAuth,
-            ExtendedKeyUsagePurpose::ClientAuth,
-        ];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        params
+            .extended_key_usages
+            .extend(hosts.first().map(|_| ExtendedKeyUsagePurpose::ServerAuth));
         let key = KeyPair::generate()?;
-        let cert = params.signed_by(&key, &self.0)?;
+        let cert = params.signed_by(&key, &self.issuer)?;
         Ok(Pair {
             cert: cert.pem(),
             key: key.serialize_pem(),

@@ -4,7 +4,7 @@
 //! completed. An outbound connection therefore translates an error in its first read into a
 //! handshake error message.
 
-use crate::{ClientAuth, PEERS, PEERS_FIRST, error_text};
+use crate::{ClientAuth, Identity, PEERS, PEERS_FIRST, Tls, error_text};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::net::SocketAddr;
@@ -34,15 +34,21 @@ pub struct Connection {
     is_of_peer: bool,
     /// True if the client has no certificate and may use only the probe endpoints.
     only_probes: bool,
+    is_node: bool,
 }
 
 /// The client of an inbound connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// The remote address, or `None` if the connection is closed.
     pub address: Option<SocketAddr>,
     /// True if the client may use only the probe endpoints.
     pub only_probes: bool,
+    /// The identity in its certificate, if it has one.
+    pub identity: Option<Identity>,
+    /// True if it counts as one of the cluster's servers. Without `tls.node_names`, every client does.
+    pub is_node: bool,
+    pub is_encrypted: bool,
 }
 
 /// A server that has not sent any data yet.
@@ -63,6 +69,8 @@ impl Connection {
     pub(crate) fn plain(stream: TcpStream) -> Self {
         Self {
             transport: Transport::Plain(stream),
+            // A server with node names accepts no plain text.
+            is_node: true,
             silent: None,
             is_of_peer: false,
             only_probes: false,
@@ -72,6 +80,7 @@ impl Connection {
     pub(crate) fn tls(stream: impl Into<TlsStream<Buffered>>) -> Self {
         Self {
             transport: Transport::Tls(Box::new(stream.into())),
+            is_node: false,
             silent: None,
             is_of_peer: false,
             only_probes: false,
@@ -79,7 +88,7 @@ impl Connection {
     }
 
     /// Classifies an inbound connection by its certificate and ALPN protocol.
-    pub(crate) fn accepted_under(self, rule: ClientAuth) -> Self {
+    pub(crate) fn accepted_under(self, tls: &Tls) -> Self {
         let (certified, is_of_peer) = match &self.transport {
             Transport::Plain(_) => (true, self.is_of_peer),
             Transport::Tls(stream) => {
@@ -93,8 +102,30 @@ impl Connection {
         };
         Self {
             is_of_peer,
-            only_probes: rule == ClientAuth::ExceptProbes && !certified,
+            only_probes: tls.client_auth() == ClientAuth::ExceptProbes && !certified,
+            is_node: tls.is_node(&self.identity().unwrap_or_default().name),
             ..self
+        }
+    }
+
+    /// Returns the identity in the other side's certificate.
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        match &self.transport {
+            Transport::Plain(_) => None,
+            Transport::Tls(stream) => Some(Identity::of(
+                stream.get_ref().1.peer_certificates()?.first()?,
+            )),
+        }
+    }
+
+    /// Returns the client of an inbound connection.
+    pub fn caller(&self) -> Caller {
+        Caller {
+            address: self.socket().peer_addr().ok(),
+            only_probes: self.only_probes,
+            identity: self.identity(),
+            is_node: self.is_node,
+            is_encrypted: matches!(self.transport, Transport::Tls(_)),
         }
     }
 
@@ -212,9 +243,6 @@ impl Connected for Connection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        Caller {
-            address: self.socket().peer_addr().ok(),
-            only_probes: self.only_probes,
-        }
+        self.caller()
     }
 }

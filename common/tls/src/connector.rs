@@ -1,7 +1,7 @@
 //! Outbound connections.
 //!
 //! With TLS, the server's certificate must be signed by a configured CA and match the dialled host
-//! name or address. The caller sets the connect timeout.
+//! name or address. A server that has node names connects only to nodes. The caller sets the connect timeout.
 
 use crate::connection::{Dialled, buffered};
 use crate::{Connection, Protocol, Tls, error_text};
@@ -99,13 +99,19 @@ impl Connector {
             source: error.into(),
         })?;
         let stream = stream.into_inner();
-        let connection = match self.tls.current().await {
+        let connection = match self.tls.current().await.filter(|_| self.tls.dials_tls()) {
             None => Connection::plain(stream),
             Some(loaded) => {
                 let config = loaded.client.of(self.protocol);
                 self::handshake(config, &host, &address, stream).await?
             }
         };
+        let name = connection.identity().unwrap_or_default().name;
+        if !self.tls.is_node(&name) {
+            return Err(ConnectError::Tls(format!(
+                "{address} has a certificate for {name:?}, which is not in tls.node_names: add it on every server"
+            )));
+        }
         let refusal = self.refusal.clone();
         Ok(connection.to(Dialled { address, refusal }))
     }

@@ -3,7 +3,7 @@
 //! The files are used only if all of them load. The process's own certificate must be valid now,
 //! but the dates of CA certificates are not checked.
 
-use crate::{ClientAuth, Protocol, Settings};
+use crate::{ClientAuth, Identity, Protocol, Settings};
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
@@ -27,6 +27,12 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 pub enum LoadError {
     #[error("{0} is not set, though other files of tls.* are: set it as well, or none of them")]
     NotSet(&'static str),
+    #[error("{0}")]
+    Contradictory(&'static str),
+    #[error(
+        "{path}: its principal {name:?} is not in tls.node_names: add it on every server, or use a node's certificate"
+    )]
+    NotANode { path: PathBuf, name: String },
     #[error("{path}: {source}")]
     Unreadable {
         path: PathBuf,
@@ -74,6 +80,17 @@ impl LoadedConfig {
         }
         let roots = Arc::new(roots(&settings.ca)?);
         let (pair, valid_until) = pair(settings)?;
+        let own = pair
+            .cert
+            .first()
+            .map(|leaf| Identity::of(leaf))
+            .unwrap_or_default();
+        if !settings.is_node(&own.name) {
+            return Err(LoadError::NotANode {
+                path: settings.cert.clone(),
+                name: own.name.to_string(),
+            });
+        }
         Ok(Self {
             server: Some(server(settings, &roots, &pair)?),
             client: client(settings, &roots, Some(&pair))?,
@@ -98,7 +115,16 @@ impl LoadedConfig {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
+/// Returns the identity in the first certificate of a PEM file.
+pub fn identity_in(path: &Path) -> Result<Identity, LoadError> {
+    Ok(certificates(path)?
+        .first()
+        .map(|leaf| Identity::of(leaf))
+        .unwrap_or_default())
+}
+
+/// Reads a PEM file. Some editors begin it with a byte order mark.
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     let unreadable = |source| LoadError::Unreadable {
         path: path.to_owned(),
         source,
@@ -110,17 +136,20 @@ fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(malformed(path, "it is far too large for certificates"));
     }
-    Ok(bytes)
+    Ok(bytes
+        .strip_prefix(b"\xEF\xBB\xBF")
+        .unwrap_or(&bytes)
+        .to_vec())
 }
 
-fn malformed(path: &Path, reason: impl ToString) -> LoadError {
+pub(crate) fn malformed(path: &Path, reason: impl ToString) -> LoadError {
     LoadError::Malformed {
         path: path.to_owned(),
         reason: reason.to_string(),
     }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
+pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let found = found.map_err(|error| malformed(path, error))?;

@@ -25,6 +25,8 @@ use tonic::transport::server::Connected;
 const HANDSHAKES_MAX: usize = 1024;
 /// The limit on plain-text connections that await their first byte, which are much cheaper.
 const SILENT_MAX: usize = 65_536;
+/// The record type with which a TLS handshake begins.
+const TLS_FIRST: u8 = 0x16;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A rejected connection is drained for this long, because closing it with unread data would
 /// discard the TLS alert.
@@ -108,9 +110,9 @@ impl Incoming {
     }
 
     fn handshakes_max(&self) -> usize {
-        match self.tls.is_on() {
-            true => HANDSHAKES_MAX,
-            false => SILENT_MAX,
+        match self.tls.accepts_plain_text() {
+            true => SILENT_MAX,
+            false => HANDSHAKES_MAX,
         }
     }
 
@@ -143,13 +145,17 @@ async fn back_off_after(error: &io::Error) {
 
 async fn handshake(tls: Tls, protocol: Protocol, stream: TcpStream) -> Result<Connection, Failure> {
     let handshake_result = tokio::time::timeout(HANDSHAKE_TIMEOUT, async {
-        let Some(loaded) = tls.current().await else {
-            return detect_protocol(stream).await;
+        let first = match tls.accepts_plain_text() {
+            true => first_byte(&stream).await?,
+            false => TLS_FIRST,
+        };
+        let Some(loaded) = tls.current().await.filter(|_| first == TLS_FIRST) else {
+            return Ok(Connection::plain(stream).beginning_with(first));
         };
         match &loaded.server {
             Some(server) => {
                 let handshake_result = accept_tls(server.of(protocol), stream).await;
-                handshake_result.map(|connection| connection.accepted_under(tls.client_auth()))
+                handshake_result.map(|connection| connection.accepted_under(&tls))
             }
             None => Err(Failure::Refused(
                 "this process has no server certificate".into(),
@@ -163,11 +169,11 @@ async fn handshake(tls: Tls, protocol: Protocol, stream: TcpStream) -> Result<Co
     })
 }
 
-/// Detects the protocol of a plain-text connection from its first byte.
-async fn detect_protocol(stream: TcpStream) -> Result<Connection, Failure> {
+/// Returns the first byte of a connection, which tells its protocol, without consuming it.
+async fn first_byte(stream: &TcpStream) -> Result<u8, Failure> {
     let mut first = [0];
     match stream.peek(&mut first).await {
-        Ok(1) => Ok(Connection::plain(stream).beginning_with(first[0])),
+        Ok(1) => Ok(first[0]),
         Ok(_) => Err(Failure::Nothing),
         Err(error) => Err(Failure::Refused(error.to_string())),
     }

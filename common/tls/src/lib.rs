@@ -4,8 +4,8 @@
 //! and outbound ([`Connector`]) connections. Without certificate files it uses plain TCP.
 //!
 //! Both sides verify each other unless [`ClientAuth`] relaxes that. Changed files are reloaded for
-//! new connections. There are no revocation lists, so revoking a certificate means replacing its
-//! CA.
+//! new connections. A connection reports its peer's [`Identity`], and access control decides what
+//! that may do.
 
 #[cfg(feature = "axum")]
 pub mod admit;
@@ -15,6 +15,7 @@ mod connection;
 mod connector;
 pub mod error_text;
 mod files;
+mod identity;
 mod incoming;
 mod log_throttle;
 mod reload;
@@ -22,11 +23,12 @@ pub mod settings;
 
 pub use connection::{Caller, Connection};
 pub use connector::{ConnectError, Connector};
-pub use files::LoadError;
+pub use files::{LoadError, identity_in};
+pub use identity::{Identity, hex};
 pub use incoming::Incoming;
 pub use log_throttle::LogThrottle;
 pub use reload::{Tls, host_and_port};
-pub use settings::{ClientAuth, Settings};
+pub use settings::{ClientAuth, Settings, Transition};
 
 /// The application protocol of a connection, negotiated with ALPN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -66,7 +66,10 @@ impl Tls {
 
     /// Loads a server's configuration. TLS is off if no file is set.
     pub fn server(settings: &Settings) -> Result<Self, LoadError> {
-        Self::load(settings, LoadedConfig::of_server)
+        match settings.contradiction() {
+            Some(reason) => Err(LoadError::Contradictory(reason)),
+            None => Self::load(settings, LoadedConfig::of_server),
+        }
     }
 
     /// Loads a client's configuration. TLS is off if no file is set.
@@ -103,6 +106,30 @@ impl Tls {
         self.0.is_some()
     }
 
+    fn settings(&self) -> Option<&Settings> {
+        self.0.as_ref().map(|shared| &shared.settings)
+    }
+
+    /// Returns whether the server can tell the other servers from clients.
+    pub fn has_node_names(&self) -> bool {
+        self.settings()
+            .is_some_and(|settings| !settings.node_names.is_empty())
+    }
+
+    /// Returns whether a principal counts as one of the cluster's servers.
+    pub fn is_node(&self, name: &str) -> bool {
+        self.settings()
+            .is_none_or(|settings| settings.is_node(name))
+    }
+
+    pub(crate) fn accepts_plain_text(&self) -> bool {
+        self.settings().is_none_or(Settings::accepts_plain_text)
+    }
+
+    pub(crate) fn dials_tls(&self) -> bool {
+        self.settings().is_some_and(Settings::dials_tls)
+    }
+
     pub(crate) fn client_auth(&self) -> ClientAuth {
         self.0
             .as_ref()
@@ -114,9 +141,9 @@ impl Tls {
         self.0.as_ref()?.current.load().valid_until
     }
 
-    /// Returns `https` or `http`.
+    /// Returns the scheme of outbound connections: `https` or `http`.
     pub fn scheme(&self) -> &'static str {
-        match self.is_on() {
+        match self.dials_tls() {
             true => "https",
             false => "http",
         }

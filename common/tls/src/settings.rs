@@ -17,6 +17,12 @@ pub struct Settings {
     pub key: PathBuf,
     /// The policy for client certificates: `required` (the default), `except-probes` or `none`.
     pub client_auth: ClientAuth,
+    /// The principals of the cluster's own servers, of which only these may make internal calls. A `*` at the
+    /// end of a name stands for any text. If the list is empty, every client counts as a server.
+    pub node_names: Vec<String>,
+    /// The stage of a move from plain text to TLS: `dial-plain`, then `dial-tls`, and finally `off` (the
+    /// default). In the first two, the server accepts both protocols.
+    pub transition: Transition,
     /// The minimum time between checks for changed files, from 10 ms to 1 h; default 5 s. A short
     /// interval slows down new connections, and a long one delays a new certificate.
     #[serde(with = "humantime_serde")]
@@ -36,6 +42,19 @@ pub enum ClientAuth {
     None,
 }
 
+/// The stage of a running cluster's move from plain text to TLS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Transition {
+    /// The server uses one protocol.
+    #[default]
+    Off,
+    /// It accepts both, and connects in plain text because others may not accept TLS yet.
+    DialPlain,
+    /// It accepts both, and connects with TLS.
+    DialTls,
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -43,6 +62,8 @@ impl Default for Settings {
             cert: PathBuf::new(),
             key: PathBuf::new(),
             client_auth: ClientAuth::default(),
+            node_names: Vec::new(),
+            transition: Transition::default(),
             reload_interval: Duration::from_secs(5),
         }
     }
@@ -73,6 +94,46 @@ impl Settings {
             (true, true) if !ca => Some("tls.ca"),
             _ => None,
         }
+    }
+
+    /// Returns whether clients may connect without TLS.
+    pub fn accepts_plain_text(&self) -> bool {
+        !self.is_on() || self.transition != Transition::Off
+    }
+
+    /// Returns whether the process connects with TLS.
+    pub fn dials_tls(&self) -> bool {
+        self.is_on() && self.transition != Transition::DialPlain
+    }
+
+    /// Returns whether a principal is one of the cluster's servers.
+    pub fn is_node(&self, name: &str) -> bool {
+        let matches = |pattern: &String| {
+            pattern
+                .strip_suffix('*')
+                .map_or(pattern == name, |prefix| name.starts_with(prefix))
+        };
+        self.node_names.is_empty() || self.node_names.iter().any(matches)
+    }
+
+    /// Explains a combination of settings with which a server would be less secure than it seems.
+    pub(crate) fn contradiction(&self) -> Option<&'static str> {
+        if !self.is_on() && self.transition != Transition::Off {
+            return Some("tls.transition needs TLS: set tls.ca, tls.cert and tls.key");
+        }
+        if self
+            .node_names
+            .iter()
+            .any(|name| name.trim_end_matches('*').is_empty())
+        {
+            return Some(
+                "tls.node_names has a name that is empty or matches every client: remove it",
+            );
+        }
+        let is_anonymous = self.accepts_plain_text() || self.client_auth == ClientAuth::None;
+        (is_anonymous && !self.node_names.is_empty()).then_some(
+            "tls.node_names needs a certificate from every caller: set the TLS files, end tls.transition, and do not set tls.client_auth to none",
+        )
     }
 
     pub fn has_valid_interval(&self) -> bool {

@@ -356,7 +356,7 @@ impl Config {
         let pd = &self.pd;
         let hosts = [&pd.addr, &pd.advertise_addr].into_iter();
         let hosts = hosts.chain(&pd.allowed_hosts);
-        Guard::new(self.tls.is_on(), hosts, "pd.allowed_hosts")
+        Guard::new(!self.tls.accepts_plain_text(), hosts, "pd.allowed_hosts")
     }
 
     /// Returns the core settings that can change at runtime.

@@ -21,9 +21,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use yadkv_access_server::Gate;
 use yadkv_consensus::LogStore;
 use yadkv_engine::Durability;
 use yadkv_placement_core::{Fatal, Input, Member, MemberAddress, MemberStatus, SnapshotStats};
+use yadkv_proto::id::Index;
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::time::Now;
 
@@ -45,6 +47,9 @@ pub struct Driver {
     flusher: Flusher,
     streams: Streams,
     metrics: Metrics,
+    gate: Gate,
+    /// The index at which the gate last got the policy.
+    policy_index: Option<Index>,
     /// The counters as last exported to the metrics.
     snapshot_stats: SnapshotStats,
     /// The settings as last published.
@@ -63,7 +68,7 @@ impl Driver {
         (inbox, state): (Inbox, watch::Sender<State>),
         (outgoing, flusher): (Outgoing, Flusher),
         streams: Streams,
-        metrics: Metrics,
+        (metrics, gate): (Metrics, Gate),
         stop: CancellationToken,
     ) -> Self {
         let mut driver = Self {
@@ -75,6 +80,8 @@ impl Driver {
             flusher,
             streams,
             metrics,
+            gate,
+            policy_index: None,
             snapshot_stats: SnapshotStats::default(),
             settings: Arc::default(),
             members: Arc::default(),
@@ -179,7 +186,20 @@ impl Driver {
         Ok(())
     }
 
+    fn publish_policy(&mut self) {
+        // A member that has just joined does not know the policy before it knows the cluster.
+        let index = self
+            .member
+            .cluster_id()
+            .map(|_| self.member.metadata_index());
+        if std::mem::replace(&mut self.policy_index, index) != index {
+            let cluster = self.member.cluster();
+            self.gate.publish(cluster.policy(), cluster.keyspaces());
+        }
+    }
+
     fn publish(&mut self) {
+        self.publish_policy();
         let settings = self.member.cluster().settings();
         if *self.settings != *settings {
             self.settings = settings.into();

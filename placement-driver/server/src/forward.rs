@@ -4,11 +4,14 @@
 //! [`HOLD_MAX`]. A forwarded request is marked and never forwarded again, so it cannot loop between
 //! members. A write may reach two leaders; every write is idempotent or at worst wastes ids.
 
+use axum::http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
+use yadkv_access_server::{FORWARDED_FOR, Principal};
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{
     GetPrevRegionResponse, GetRegionById, LoadKeyspaceById, PdRequest, PdResponse,
@@ -49,10 +52,15 @@ impl Forwarder {
         &self.tls
     }
 
-    /// Sends a request to the member at `url`.
-    pub async fn forward(&self, url: &str, request: PdRequest) -> Result<PdResponse, Status> {
+    /// Sends a principal's request to the member at `url`, which authorizes it again with its newer policy.
+    pub async fn forward(
+        &self,
+        url: &str,
+        principal: &Principal,
+        request: PdRequest,
+    ) -> Result<PdResponse, Status> {
         let channel = self.channel(url)?;
-        let requested = tokio::time::timeout(HOLD_MAX, call(channel, request));
+        let requested = tokio::time::timeout(HOLD_MAX, call(channel, principal, request));
         match requested.await {
             Ok(response) => response,
             Err(_) => {
@@ -84,15 +92,22 @@ impl Forwarder {
     }
 }
 
-fn marked<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
-    request
+fn marked<T>(principal: &Principal, message: T) -> Request<T> {
+    let mut headers = HeaderMap::new();
+    headers.insert(FORWARDED, HeaderValue::from_static("1"));
+    headers.insert(FORWARDED_FOR, principal.to_header());
+    Request::from_parts(
+        MetadataMap::from_headers(headers),
+        Default::default(),
+        message,
+    )
 }
 
-async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status> {
+async fn call(
+    channel: Channel,
+    caller: &Principal,
+    request: PdRequest,
+) -> Result<PdResponse, Status> {
     let mut pd = PdClient::new(channel.clone())
         .max_decoding_message_size(RESPONSE_BYTES_MAX)
         .max_encoding_message_size(RESPONSE_BYTES_MAX);
@@ -102,42 +117,42 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
         ($request:ident { $($name:ident => $method:ident,)* } { $($own:ident => $own_method:ident,)* }) => {
             match $request {
                 $(PdRequest::$name(message) => {
-                    pd.$method(marked(message)).await.map(Response::into_inner).map(PdResponse::$name)
+                    pd.$method(marked(caller, message)).await.map(Response::into_inner).map(PdResponse::$name)
                 })*
                 PdRequest::GetRegionById(message) => {
-                    let response = pd.get_region_by_id(marked(message)).await?.into_inner();
+                    let response = pd.get_region_by_id(marked(caller, message)).await?.into_inner();
                     Ok(PdResponse::GetRegionById(GetRegionById(response)))
                 }
                 PdRequest::GetPrevRegion(message) => {
-                    let response = pd.get_prev_region(marked(message.0)).await?.into_inner();
+                    let response = pd.get_prev_region(marked(caller, message.0)).await?.into_inner();
                     Ok(PdResponse::GetPrevRegion(GetPrevRegionResponse(response)))
                 }
                 PdRequest::LoadKeyspace(message) => {
-                    let response = KeyspaceClient::new(channel).load_keyspace(marked(message)).await?;
+                    let response = KeyspaceClient::new(channel).load_keyspace(marked(caller, message)).await?;
                     Ok(PdResponse::LoadKeyspace(response.into_inner()))
                 }
                 PdRequest::LoadKeyspaceById(message) => {
-                    let response = KeyspaceClient::new(channel).load_keyspace_by_id(marked(message)).await?;
+                    let response = KeyspaceClient::new(channel).load_keyspace_by_id(marked(caller, message)).await?;
                     Ok(PdResponse::LoadKeyspaceById(LoadKeyspaceById(response.into_inner())))
                 }
                 PdRequest::GetAllKeyspaces(message) => {
-                    let response = KeyspaceClient::new(channel).get_all_keyspaces(marked(message)).await?;
+                    let response = KeyspaceClient::new(channel).get_all_keyspaces(marked(caller, message)).await?;
                     Ok(PdResponse::GetAllKeyspaces(response.into_inner()))
                 }
                 PdRequest::LookupKeyspace(message) => {
-                    let response = KeyspaceClient::new(channel).lookup_keyspace(marked(message)).await?;
+                    let response = KeyspaceClient::new(channel).lookup_keyspace(marked(caller, message)).await?;
                     Ok(PdResponse::LookupKeyspace(response.into_inner()))
                 }
                 PdRequest::UpdateKeyspaceState(message) => {
-                    let response = KeyspaceClient::new(channel).update_keyspace_state(marked(message)).await?;
+                    let response = KeyspaceClient::new(channel).update_keyspace_state(marked(caller, message)).await?;
                     Ok(PdResponse::UpdateKeyspaceState(response.into_inner()))
                 }
                 $(PdRequest::$own(message) => {
-                    let response = placement.$own_method(marked(message)).await?;
+                    let response = placement.$own_method(marked(caller, message)).await?;
                     Ok(PdResponse::$own(response.into_inner()))
                 })*
                 PdRequest::SaveJob(message) => {
-                    Ok(PdResponse::SaveJob(placement.save_job(marked(*message)).await?.into_inner()))
+                    Ok(PdResponse::SaveJob(placement.save_job(marked(caller, *message)).await?.into_inner()))
                 }
                 PdRequest::Tso(_) | PdRequest::RegionHeartbeat(_) | PdRequest::QueryRegion(_) => {
                     Err(Status::unavailable("not leader: streams are not forwarded"))
@@ -188,5 +203,8 @@ async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status
         SyncMetadata => sync_metadata,
         RemoveLostStore => remove_lost_store,
         SetSchedule => set_schedule,
+        DeleteKeyspace => delete_keyspace,
+        GetAccess => get_access,
+        ChangeAccess => change_access,
     })
 }

@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use yadkv_access_server::{Gate, Principal};
 use yadkv_metrics::Meters;
 use yadkv_placement_core::{Config as CoreConfig, ConfigError, Fatal, Member};
 use yadkv_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -41,7 +42,6 @@ use yadkv_proto::yadkvpb::placement_server::PlacementServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_settings::cross_site::{Guard, require_grpc};
 use yadkv_settings::loopback_only::LocalOnly;
-use yadkv_tls::admit::admit;
 use yadkv_tls::{LoadError, Protocol, Tls};
 
 /// The size limit of a request, such as a Raft frame or a large batch of keys. tonic rejects larger
@@ -134,13 +134,15 @@ pub async fn run(
     let flusher = Flusher::start(kv, handle.clone(), stop.clone())
         .map_err(|error| NodeError::Serve(error.to_string()))?;
     tasks.spawn(record_identity(identity, handle.clone(), stop.clone()));
+    let gate = Gate::new(tls.clone(), &config.pd.data_dir);
+    gate.count_refusals(metrics.access_refusals.clone());
     let driver = Driver::new(
         member,
         log,
         (inputs, state),
         (outgoing, flusher),
         streams.clone(),
-        metrics.clone(),
+        (metrics.clone(), gate.clone()),
         stop.clone(),
     );
     let driven = start(driver, stop.clone())?;
@@ -153,6 +155,7 @@ pub async fn run(
         handle,
         forwarder: Arc::new(Forwarder::new(tls.clone())),
         metrics,
+        gate,
     };
     let settings = online::endpoint_state(&config, &dispatcher);
     tasks.spawn(online::follow(
@@ -318,11 +321,12 @@ async fn write(
 }
 
 /// Joins the gRPC services and the HTTP endpoints behind the checks that every request must pass.
-fn router(grpc: Routes, endpoints: axum::Router, guard: Guard) -> axum::Router {
+fn router(grpc: Routes, endpoints: axum::Router, guard: Guard, gate: Gate) -> axum::Router {
     let grpc = require_grpc(grpc.into_axum_router().reset_fallback());
+    let endpoints = endpoints.merge(yadkv_access_server::http::routes(gate.clone()));
     let all = grpc.merge(endpoints).fallback(http::unknown);
     let guarded = guard.except(console::is_static).protect(all);
-    guarded.layer(axum::middleware::from_fn(admit))
+    yadkv_access_server::http::protect(guarded, gate, console::is_static)
 }
 
 async fn serve(
@@ -356,6 +360,7 @@ async fn serve(
         settings,
         local_only,
         keys,
+        principal: Principal::own(),
         cache: console::OverviewCache::default(),
         history: history::History::default(),
     };
@@ -374,7 +379,8 @@ async fn serve(
         .add_service(KvServer::new(etcd.clone()))
         .add_service(ClusterServer::new(etcd))
         .add_service(health);
-    let router = router(routes, http::routes(http).merge(more), guard);
+    let gate = http.dispatcher.gate.clone();
+    let router = router(routes, http::routes(http).merge(more), guard, gate);
     let serving = Server::builder()
         .accept_http1(true)
         .add_routes(Routes::from(router))

@@ -309,14 +309,13 @@ impl Config {
         let store = &self.store;
         let hosts = [&store.addr, &store.advertise_addr, &store.status_addr];
         let hosts = hosts.into_iter().chain(&store.allowed_hosts);
-        Guard::new(self.tls.is_on(), hosts, "store.allowed_hosts")
+        Guard::new(!self.tls.accepts_plain_text(), hosts, "store.allowed_hosts")
     }
 
     /// Returns the store's certificate for use as a client certificate.
     pub fn client_tls(&self) -> Option<TlsFiles> {
         let tls = &self.tls;
-        let given = !tls.ca.as_os_str().is_empty();
-        given.then(|| TlsFiles {
+        tls.dials_tls().then(|| TlsFiles {
             ca: tls.ca.clone(),
             identity: Some((tls.cert.clone(), tls.key.clone())),
         })

@@ -20,6 +20,7 @@
 //! messages, which Raft resends. An engine error stops the node, and every task and thread ends on
 //! shutdown.
 
+pub mod access;
 pub mod addresses;
 pub mod backup;
 pub mod clock;

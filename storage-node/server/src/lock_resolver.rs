@@ -49,23 +49,49 @@ pub async fn poll_queues(
 }
 
 /// Lazily connected clients of the store's own cluster.
-#[derive(Default)]
-struct Clients {
+pub(crate) struct Clients {
+    pd: Vec<String>,
+    tls: Option<TlsFiles>,
     v1: OnceCell<Client>,
     v2: OnceCell<Client>,
 }
 
+impl Clients {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            pd: config.store.pd.clone(),
+            tls: config.client_tls(),
+            v1: OnceCell::new(),
+            v2: OnceCell::new(),
+        }
+    }
+
+    /// Returns the client for the locks of API V2 or V1.
+    pub(crate) async fn get(&self, v2: bool) -> Result<&Client, Error> {
+        let (client, api) = match v2 {
+            true => (&self.v2, Api::default()),
+            false => (&self.v1, Api::V1),
+        };
+        let options = || Options {
+            api,
+            tls: self.tls.clone(),
+            ..Options::default()
+        };
+        client
+            .get_or_try_init(|| Client::connect(self.pd.clone(), options()))
+            .await
+    }
+}
+
 /// Spawns the resolver, which runs until all senders are dropped.
-pub(crate) fn start(config: &Config) -> Sender<UnresolvedLock> {
+pub(crate) fn start(clients: Arc<Clients>) -> Sender<UnresolvedLock> {
     let (sender, mut receiver) = mpsc::channel(QUEUE);
-    let (pd, tls) = (config.store.pd.clone(), config.client_tls());
-    let clients = Arc::new(Clients::default());
     let locks = stream::poll_fn(move |context| receiver.poll_recv(context));
     let resolving = locks.for_each_concurrent(CONCURRENCY, move |queued: UnresolvedLock| {
-        let (clients, pd, tls) = (clients.clone(), pd.clone(), tls.clone());
+        let clients = clients.clone();
         async move {
             let start = queued.lock.lock_version;
-            match resolve(&clients, (pd, tls), queued).await {
+            match resolve(&clients, queued).await {
                 Ok(()) => tracing::debug!(start, "checked the status of a transaction"),
                 Err(error) => tracing::warn!(start, %error, "cannot resolve a transaction yet"),
             }
@@ -77,20 +103,7 @@ pub(crate) fn start(config: &Config) -> Sender<UnresolvedLock> {
 
 async fn resolve(
     clients: &Clients,
-    (pd, tls): (Vec<String>, Option<TlsFiles>),
     UnresolvedLock { lock, v2 }: UnresolvedLock,
 ) -> Result<(), Error> {
-    let (client, api) = match v2 {
-        true => (&clients.v2, Api::default()),
-        false => (&clients.v1, Api::V1),
-    };
-    let options = Options {
-        api,
-        tls,
-        ..Options::default()
-    };
-    let client = client
-        .get_or_try_init(|| Client::connect(pd, options))
-        .await?;
-    client.transactions().settle(lock).await
+    clients.get(v2).await?.transactions().settle(lock).await
 }

@@ -10,10 +10,21 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use yadkv_access_server::Gate;
 use yadkv_backup::format::record::{frame, unframe};
 use yadkv_proto::recoverypb::MetadataCopy;
 
 const FILE: &str = "CLUSTER";
+
+/// Makes a gate enforce the policy in a copy, if it has one.
+pub fn publish(gate: &Gate, copy: &MetadataCopy) {
+    if let Some(metadata) = &copy.metadata {
+        gate.publish(
+            &metadata.policy.clone().unwrap_or_default(),
+            &metadata.keyspaces,
+        );
+    }
+}
 
 /// The copy in a data directory.
 pub struct MetadataFile {

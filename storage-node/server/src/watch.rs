@@ -1,8 +1,10 @@
 //! The public watch service (`watchpb.proto`). The store runs the SDK's watch for the caller, as a client
 //! of its own cluster, so the caller needs no routing.
 //!
-//! A watch is polled only while its gRPC stream accepts data. Each reserves its memory when it starts.
+//! A watch is polled only while its gRPC stream accepts data. Each reserves its memory when it starts. The
+//! store's client is a node, so the caller is authorized here, and again whenever the policy changes.
 
+use crate::access::{Denial, require_policy};
 use crate::config::Config;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
@@ -11,8 +13,12 @@ use std::sync::Arc;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
+use yadkv_access_server::{Gate, Principal};
 use yadkv_client::watch::{Cursor, Event, KeyRange, Previous, Watch, WatchBuilder, WatchError};
 use yadkv_client::{Api, Client, Error, Options};
+use yadkv_proto::access::REFUSED;
+use yadkv_proto::accesspb::Role;
+use yadkv_proto::backuppb::Space;
 use yadkv_proto::watchpb::event::Kind;
 use yadkv_proto::watchpb::{self, WatchRequest, WatchResponse, watch_server};
 
@@ -25,6 +31,7 @@ const BASE_BYTES: u32 = 1 << 20;
 const RESPONSE_BYTES: usize = 256 << 10;
 
 pub struct WatchService {
+    gate: Gate,
     pd: Vec<String>,
     options: Options,
     /// All watches share this client's connections.
@@ -35,8 +42,9 @@ pub struct WatchService {
 }
 
 impl WatchService {
-    pub fn new(config: &Config, stop: CancellationToken) -> Self {
+    pub fn new(config: &Config, gate: Gate, stop: CancellationToken) -> Self {
         Self {
+            gate,
             pd: config.store.pd.clone(),
             options: Options {
                 tls: config.client_tls(),
@@ -67,7 +75,7 @@ impl WatchService {
         .await
     }
 
-    async fn build(&self, request: WatchRequest) -> Result<WatchBuilder, Status> {
+    async fn build(&self, request: WatchRequest, range: KeyRange) -> Result<WatchBuilder, Status> {
         let api = match (request.api_v1, request.keyspace) {
             (true, keyspace) if keyspace.is_empty() => Api::V1,
             (true, _) => {
@@ -78,15 +86,7 @@ impl WatchService {
             (false, keyspace) if keyspace.is_empty() => Api::default(),
             (false, keyspace) => Api::V2 { keyspace },
         };
-        let KeyRange { start, end } = match KeyRange::new(request.start, request.end) {
-            range if request.prefix.is_empty() => range,
-            range if range == KeyRange::default() => KeyRange::prefix(request.prefix),
-            _ => {
-                return Err(Status::invalid_argument(
-                    "give either prefix, or start and end",
-                ));
-            }
-        };
+        let KeyRange { start, end } = range;
         let cursor = (!request.cursor.is_empty())
             .then(|| request.cursor.parse::<Cursor>())
             .transpose();
@@ -121,7 +121,17 @@ impl watch_server::Watch for WatchService {
         &self,
         request: Request<WatchRequest>,
     ) -> Result<Response<BoxStream<'static, Result<WatchResponse, Status>>>, Status> {
+        let principal = request.extensions().get().cloned();
         let request = request.into_inner();
+        let caller = Authorization {
+            changes: self.gate.changes(),
+            gate: self.gate.clone(),
+            principal: principal.ok_or_else(|| Status::internal("the caller is unknown"))?,
+            keyspace: (!request.api_v1).then(|| request.keyspace.clone()),
+            txn: request.transactional,
+            range: range_of(&request)?,
+        };
+        caller.check()?;
         let buffer_bytes = match request.buffer_bytes {
             0 => BUFFER_BYTES,
             bytes @ ..=BUFFER_BYTES_MAX => bytes,
@@ -143,17 +153,22 @@ impl watch_server::Watch for WatchService {
             .try_acquire_many_owned(reserved)
             .map_err(full)?;
         let watch = self
-            .build(request)
+            .build(request, caller.range.clone())
             .await?
             .buffer_bytes(buffer_bytes as usize)
             .await
             .map_err(status)?;
-        let responses = stream::unfold((watch, permit), async |(mut watch, permit)| {
-            Some((
-                next_response(&mut watch).await?.map_err(status),
-                (watch, permit),
-            ))
-        });
+        let responses = stream::unfold(
+            (watch, caller, permit),
+            async |(mut watch, mut caller, permit)| {
+                let response = tokio::select! {
+                    biased;
+                    refusal = caller.revoked() => Err(refusal),
+                    response = next_response(&mut watch) => response?.map_err(status),
+                };
+                Some((response, (watch, caller, permit)))
+            },
+        );
         let stopping = stream::iter([Err(Status::unavailable(
             "the store is stopping: try another",
         ))]);
@@ -163,6 +178,60 @@ impl watch_server::Watch for WatchService {
                 .chain(stopping)
                 .boxed(),
         ))
+    }
+}
+
+fn range_of(request: &WatchRequest) -> Result<KeyRange, Status> {
+    match KeyRange::new(request.start.clone(), request.end.clone()) {
+        range if request.prefix.is_empty() => Ok(range),
+        range if range == KeyRange::default() => Ok(KeyRange::prefix(request.prefix.clone())),
+        _ => Err(Status::invalid_argument(
+            "give either prefix, or start and end",
+        )),
+    }
+}
+
+/// The caller of a watch, and the keys for which it needs the read role.
+struct Authorization {
+    gate: Gate,
+    changes: tokio::sync::watch::Receiver<()>,
+    principal: Principal,
+    /// The keyspace as the request names it, or `None` in API V1.
+    keyspace: Option<String>,
+    txn: bool,
+    range: KeyRange,
+}
+
+impl Authorization {
+    fn check(&self) -> Result<(), Status> {
+        require_policy(&self.gate, &self.principal).map_err(Denial::into_status)?;
+        let session = self.gate.session(&self.principal);
+        let id = |name: &String| match session.table.keyspace_named(name) {
+            _ if name.is_empty() => 0,
+            Some(keyspace) => keyspace.id,
+            // No grant has a keyspace that this store does not know yet.
+            None => u16::MAX as u32 + 1,
+        };
+        let space = Space {
+            keyspace: self.keyspace.as_ref().map(id),
+            txn: self.txn,
+        };
+        let checked = session
+            .rights
+            .check_user_range(Role::Read, space, &self.range);
+        session
+            .decide("Watch", checked)
+            .map_err(Status::permission_denied)
+    }
+
+    /// Completes once the caller may no longer read the keys.
+    async fn revoked(&mut self) -> Status {
+        while self.changes.changed().await.is_ok() {
+            if let Err(refusal) = self.check() {
+                return refusal;
+            }
+        }
+        std::future::pending().await
     }
 }
 
@@ -242,6 +311,9 @@ fn status(error: WatchError) -> Status {
     let text = error.to_string();
     match error {
         WatchError::TooOld { .. } => Status::out_of_range(text),
+        WatchError::Client(Error::Refused { .. }) if text.contains(REFUSED) => {
+            Status::permission_denied(text)
+        }
         WatchError::Client(Error::Refused { .. }) => Status::invalid_argument(text),
         WatchError::Client(Error::TooLarge { .. }) => Status::resource_exhausted(text),
         WatchError::Client(Error::UnknownKeyspace(_)) => Status::not_found(text),

@@ -15,6 +15,12 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "yadkv-consensus",
         &["yadkv-engine", "yadkv-proto"],
     ),
+    ("access/core", "yadkv-access", &["yadkv-proto"]),
+    (
+        "access/server",
+        "yadkv-access-server",
+        &["yadkv-access", "yadkv-metrics", "yadkv-proto", "yadkv-tls"],
+    ),
     (
         "backup/core",
         "yadkv-backup",
@@ -35,6 +41,8 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "storage-node/server",
         "yadkv-storage-node",
         &[
+            "yadkv-access",
+            "yadkv-access-server",
             "yadkv-backup",
             "yadkv-backup-storage",
             "yadkv-client",
@@ -50,12 +58,19 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
     (
         "placement-driver/core",
         "yadkv-placement-core",
-        &["yadkv-consensus", "yadkv-engine", "yadkv-proto"],
+        &[
+            "yadkv-access",
+            "yadkv-consensus",
+            "yadkv-engine",
+            "yadkv-proto",
+        ],
     ),
     (
         "placement-driver/server",
         "yadkv-placement-driver",
         &[
+            "yadkv-access",
+            "yadkv-access-server",
             "yadkv-consensus",
             "yadkv-engine",
             "yadkv-metrics",

@@ -1,6 +1,7 @@
 //! Reads the cluster's keyspaces, rules and settings.
 
 use crate::error::{Error, Result};
+use std::collections::BTreeSet;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::{ClusterMetadata, Selection};
 use yadkv_proto::keyspacepb::KeyspaceState;
@@ -35,4 +36,26 @@ pub(super) fn select(
         metadata.set_v1_owner(V1Owner::Nobody);
     }
     Ok(metadata)
+}
+
+/// Adds the keyspaces that a running backup has but the cluster has deleted, so that their earlier times
+/// stay restorable. One whose name is in use again is renamed after its id.
+pub(super) fn keep_deleted(metadata: &mut ClusterMetadata, earlier: &ClusterMetadata) {
+    let ids = BTreeSet::from_iter(metadata.keyspaces.iter().map(|one| one.id));
+    for mut keyspace in earlier
+        .keyspaces
+        .iter()
+        .filter(|one| !ids.contains(&one.id))
+        .cloned()
+    {
+        if metadata
+            .keyspaces
+            .iter()
+            .any(|one| one.name == keyspace.name)
+        {
+            keyspace.name = format!("deleted-{}", keyspace.id);
+        }
+        metadata.keyspaces.push(keyspace);
+    }
+    metadata.keyspaces.sort_by_key(|keyspace| keyspace.id);
 }

@@ -1,16 +1,18 @@
 //! `yadkv ctl keyspace`: manages API V2 keyspaces, which separate tenants, through PD's
 //! `/pd/api/v2/keyspaces`.
 
-use super::pd_api;
+use super::{pd_api, propagation};
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
-use crate::table::{Output, date_time};
+use crate::table::{self, Output, bytes, columns, date_time};
+use bytesize::ByteSize;
 use clap::Subcommand;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 const PATH: &str = "/pd/api/v2/keyspaces";
+const QUOTAS: &str = "/pd/api/v1/quotas";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyspaceAction {
@@ -19,7 +21,7 @@ pub(super) enum KeyspaceAction {
         /// Specify the keyspace name.
         name: String,
     },
-    /// Disable a keyspace: reject newly connecting clients, but keep its data.
+    /// Disable a keyspace: refuse its clients, but keep its data.
     Disable {
         /// Specify the keyspace name.
         name: String,
@@ -29,13 +31,36 @@ pub(super) enum KeyspaceAction {
         /// Specify the keyspace name.
         name: String,
     },
+    /// Delete a disabled keyspace with all its keys, its grants and its quota. Only a backup can bring it back.
+    Delete {
+        /// Specify the keyspace name.
+        name: String,
+    },
+    /// Show the quotas with their usage, or set those of a keyspace.
+    Quota {
+        /// Specify the keyspace name.
+        name: Option<String>,
+        /// Refuse puts above this size, such as 100GiB, counting one replica. 0 removes the limit.
+        #[arg(long, value_name = "SIZE", requires = "name")]
+        storage: Option<ByteSize>,
+        /// Allow this many request units per second. A request costs one, and one more per KiB. 0 removes the limit.
+        #[arg(long, value_name = "UNITS", requires = "name")]
+        rate: Option<u64>,
+    },
 }
 
 pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliResult<Output> {
     let state = async |name: &str, state: &str| {
-        let name = utf8_percent_encode(name, NON_ALPHANUMERIC);
         let wanted = Some(json!({ "state": state }));
-        http::request_json(pd, Method::PUT, &format!("{PATH}/{name}/state"), wanted).await
+        let changed = http::request_json(
+            pd,
+            Method::PUT,
+            &format!("{PATH}/{}/state", encoded(name)),
+            wanted,
+        )
+        .await?;
+        wait_for_stores(pd).await;
+        CliResult::Ok(changed)
     };
     let rows = match action {
         None => pd_api::items(&mut pd_api::get(pd, PATH).await?["keyspaces"]),
@@ -45,9 +70,77 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
         }
         Some(KeyspaceAction::Disable { name }) => vec![state(name, "DISABLED").await?],
         Some(KeyspaceAction::Enable { name }) => vec![state(name, "ENABLED").await?],
+        Some(KeyspaceAction::Delete { name }) => {
+            let row = http::request_json(
+                pd,
+                Method::DELETE,
+                &format!("{PATH}/{}", encoded(name)),
+                None,
+            )
+            .await?;
+            return Ok(Output::both(
+                vec![row],
+                vec![format!(
+                    "keyspace {name} is deleted, and the stores are removing its keys"
+                )],
+            ));
+        }
+        Some(KeyspaceAction::Quota {
+            name,
+            storage,
+            rate,
+        }) => {
+            if let (Some(name), true) = (name, storage.is_some() || rate.is_some()) {
+                let wanted = json!({ "storage": storage.map(|size| size.as_u64()), "rate": rate });
+                http::request_json(
+                    pd,
+                    Method::PUT,
+                    &format!("{QUOTAS}/{}", encoded(name)),
+                    Some(wanted),
+                )
+                .await?;
+                wait_for_stores(pd).await;
+            }
+            return quotas(pd, name.as_deref()).await;
+        }
     };
     let human_lines = rows.iter().map(line).collect();
     Ok(Output::both(rows, human_lines))
+}
+
+fn encoded(name: &str) -> String {
+    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
+}
+
+async fn wait_for_stores(pd: &Endpoints) {
+    // The change is made. An earlier PD cannot report on it, and neither can one that has failed since.
+    let _ = propagation::wait(pd).await;
+}
+
+async fn quotas(pd: &Endpoints, name: Option<&str>) -> CliResult<Output> {
+    let mut rows = pd_api::items(&mut pd_api::get(pd, QUOTAS).await?["quotas"]);
+    if let Some(name) = name {
+        // Fails if there is no such keyspace.
+        pd_api::get(pd, &format!("{PATH}/{}", encoded(name))).await?;
+        rows.retain(|row| row["keyspace"] == name);
+    }
+    let cells = |row: &Value| {
+        vec![
+            table::text(&row["keyspace"]),
+            bytes(&row["storage_used"]),
+            bytes(&row["storage"]),
+            table::text(&row["rate_wanted"]),
+            table::text(&row["rate"]),
+        ]
+    };
+    let lines = match rows.is_empty() {
+        true => vec!["there is no quota".into()],
+        false => columns(
+            &["KEYSPACE", "SIZE", "STORAGE QUOTA", "DEMAND", "RATE QUOTA"],
+            &Vec::from_iter(rows.iter().map(cells)),
+        ),
+    };
+    Ok(Output::both(rows, lines))
 }
 
 fn line(keyspace: &Value) -> String {

@@ -4,6 +4,7 @@
 //! as one object per line, with stable field names and sizes in bytes. Otherwise it is printed as
 //! human-readable text.
 
+mod access;
 mod check;
 mod cluster;
 mod config;
@@ -15,6 +16,7 @@ mod member;
 mod operator;
 mod pd_api;
 mod profile;
+mod propagation;
 mod recover;
 mod region;
 mod region_detail;
@@ -31,6 +33,7 @@ use crate::error::{CliError, CliResult, Context};
 use crate::recovery::LossArgs;
 use crate::table::Output;
 use crate::tls::TlsArgs;
+use access::AccessAction;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
 use gc::GcAction;
@@ -117,7 +120,12 @@ enum CtlCommand {
         #[arg(long, value_enum, default_value = "v2")]
         api: ApiVersion,
     },
-    /// List, create, disable or enable API V2 keyspaces.
+    /// Show and change who may do what.
+    Access {
+        #[command(subcommand)]
+        action: Option<AccessAction>,
+    },
+    /// List, create, disable, limit or delete API V2 keyspaces.
     Keyspace {
         #[command(subcommand)]
         action: Option<KeyspaceAction>,
@@ -336,6 +344,7 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Region { store, state, .. } => region::list(pd, *store, *state).await,
         CtlCommand::Locks { limit } => transactions::locks(pd, *limit).await,
         CtlCommand::Mvcc { key, api } => transactions::mvcc(pd, key, *api).await,
+        CtlCommand::Access { action } => access::run(pd, action.as_ref()).await,
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
         CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
         CtlCommand::Gc { action } => gc::run(pd, action.as_ref()).await,

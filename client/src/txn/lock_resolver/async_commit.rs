@@ -185,6 +185,17 @@ impl TransactionClient {
         attempt.await.map(drop)
     }
 
+    /// Makes one attempt to resolve a lock for a store's client that may not do so itself. `read_ts` is 0 for a
+    /// writer. Returns whether the transaction is alive but will commit above `read_ts`.
+    #[doc(hidden)]
+    pub async fn resolve_or_push(&self, lock: &LockInfo, read_ts: u64) -> Result<bool> {
+        let mut budget = self.shared.router.budget(CALL, Effect::Checked);
+        let attempt = self
+            .shared
+            .try_resolve(&mut budget, lock, Caller::Transaction(read_ts));
+        Ok(attempt.await? == Resolution::Pushed)
+    }
+
     /// Waits until a lock's transaction has ended, and removes the lock.
     pub(crate) async fn wait_for_lock(&self, lock: &LockInfo) -> Result<()> {
         let mut budget = self.shared.router.budget(CALL, Effect::Read);

@@ -16,6 +16,8 @@ use yadkv_proto::placementpb::{JobRecord, ScheduleRecord};
 const JOBS_MAX: usize = 100;
 /// The limit on jobs that are active or hold a fence. Further ones are rejected.
 const OPEN_JOBS_MAX: usize = 32;
+/// The part of those that tenants may have, so that they cannot stop the scheduled backups.
+const TENANT_JOBS_MAX: usize = OPEN_JOBS_MAX / 2;
 const SCHEDULES_MAX: usize = 16;
 /// The longest wait before a schedule retries a failed backup.
 const RETRY_MS: u64 = 3_600_000;
@@ -32,8 +34,10 @@ pub enum JobError {
          it, or run `yadkv backup cancel {0}`"
     )]
     Overlaps(u64),
-    #[error("{OPEN_JOBS_MAX} jobs are unfinished: wait for some, or cancel them")]
-    TooManyJobs,
+    #[error("job {0} belongs to another principal: ask an admin to cancel it")]
+    Foreign(u64),
+    #[error("{0} jobs are unfinished: wait for some, or cancel them")]
+    TooManyJobs(usize),
     #[error("there are {SCHEDULES_MAX} backup schedules: remove one first")]
     TooManySchedules,
     #[error("there is no backup schedule {0:?}")]
@@ -75,16 +79,34 @@ impl Jobs {
         ranges.any(|range| range.start <= key && (range.end.is_empty() || key <= &range.end[..]))
     }
 
+    /// Checks that no job other than `except` has fenced a part of some ranges.
+    pub(super) fn check_unfenced(&self, ranges: &[Range], except: u64) -> Result<(), JobError> {
+        let other = self
+            .all()
+            .find(|other| other.id != except && overlap(&other.fenced, ranges));
+        other.map_or(Ok(()), |other| Err(JobError::Overlaps(other.id)))
+    }
+
     pub(super) fn save(&mut self, job: Job, batch: &mut WriteBatch) -> Result<(), JobError> {
+        if self
+            .get(job.id)
+            .is_some_and(|known| known.principal != job.principal)
+        {
+            return Err(JobError::Foreign(job.id));
+        }
         let revision = self.get(job.id).map_or(0, |known| known.revision);
         if job.revision != revision + 1 {
             return Err(JobError::Outdated);
         }
-        let mut others = self.all().filter(|other| other.id != job.id);
-        if let Some(other) = others.find(|other| overlap(&other.fenced, &job.fenced)) {
-            return Err(JobError::Overlaps(other.id));
+        self.check_unfenced(&job.fenced, job.id)?;
+        let is_of_tenant = |one: &Job| !one.principal.is_empty() && !has_ended(one, job.updated_ms);
+        let others = self
+            .all()
+            .filter(|other| other.id != job.id && is_of_tenant(other))
+            .count();
+        if is_of_tenant(&job) && others >= TENANT_JOBS_MAX {
+            return Err(JobError::TooManyJobs(TENANT_JOBS_MAX));
         }
-        drop(others);
         if revision == 0 {
             self.admit(&job, batch)?;
         }
@@ -111,11 +133,9 @@ impl Jobs {
         if !job.schedule.is_empty() && !self.is_due(&job.schedule, job.created_ms) {
             return Err(JobError::Outdated);
         }
-        let has_ended = |other: &&Job| {
-            other.fenced.is_empty() && (!other.is_active() || other.is_interrupted(job.created_ms))
-        };
+        let has_ended = |other: &&Job| has_ended(other, job.created_ms);
         if self.jobs.len() - self.all().filter(has_ended).count() >= OPEN_JOBS_MAX {
-            return Err(JobError::TooManyJobs);
+            return Err(JobError::TooManyJobs(OPEN_JOBS_MAX));
         }
         let oldest = self.all().find(has_ended).map(|oldest| oldest.id);
         if let Some(id) = oldest.filter(|_| self.jobs.len() >= JOBS_MAX) {
@@ -186,6 +206,10 @@ impl Jobs {
         batch.put(META, key, record::encode(&record));
         self.schedules.insert(schedule.name.clone(), schedule);
     }
+}
+
+fn has_ended(job: &Job, now_ms: u64) -> bool {
+    job.fenced.is_empty() && (!job.is_active() || job.is_interrupted(now_ms))
 }
 
 /// Updates a schedule for a save of its job. `has_sibling` says whether it has another active one.
@@ -262,6 +286,32 @@ mod tests {
     }
 
     #[test]
+    fn a_job_keeps_its_principal() {
+        let jobs = &mut Jobs::default();
+        let of = |principal: &str, revision| Job {
+            principal: principal.into(),
+            ..job(7, revision, JobState::Running)
+        };
+        save(jobs, of("shop", 1)).unwrap();
+        assert_eq!(save(jobs, of("blog", 2)), Err(JobError::Foreign(7)));
+        save(jobs, of("shop", 2)).unwrap();
+    }
+
+    #[test]
+    fn tenants_cannot_fill_the_table_even_by_reopening_jobs() {
+        let jobs = &mut Jobs::default();
+        let of_tenant = |id, revision, state| Job {
+            principal: "shop".into(),
+            ..job(id, revision, state)
+        };
+        (1..=40).for_each(|id| save(jobs, of_tenant(id, 1, JobState::Failed)).unwrap());
+        let reopened =
+            (1..=40).filter(|id| save(jobs, of_tenant(*id, 2, JobState::Queued)).is_ok());
+        assert_eq!(reopened.count(), TENANT_JOBS_MAX);
+        save(jobs, job(50, 1, JobState::Queued)).unwrap();
+    }
+
+    #[test]
     fn fences_do_not_overlap() {
         let jobs = &mut Jobs::default();
         let fencing = |id, start: &'static str, end: &'static str| Job {
@@ -284,7 +334,7 @@ mod tests {
         assert!(jobs.get(1).is_some() && jobs.get(2).is_none());
         (200..231).for_each(|id| save(jobs, job(id, 1, JobState::Queued)).unwrap());
         let refused = save(jobs, job(300, 1, JobState::Queued));
-        assert_eq!(refused, Err(JobError::TooManyJobs));
+        assert_eq!(refused, Err(JobError::TooManyJobs(OPEN_JOBS_MAX)));
     }
 
     #[test]

@@ -1,14 +1,22 @@
-//! Applies the commands that create keyspaces and change their state.
+//! Applies the commands that create and delete keyspaces, and change their state.
 
 use super::record::{self, FORMAT};
 use super::{ApplyResult, Cluster, CommandError};
 use bytes::Bytes;
+use yadkv_access::policy::forget_keyspace;
 use yadkv_engine::WriteBatch;
+use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::placementpb::{self, KeyspaceRecord};
 
 impl Cluster {
+    /// Returns a keyspace unless it has been deleted.
+    pub fn keyspace_by_id(&self, id: u32) -> Option<&KeyspaceRecord> {
+        self.keyspaces()
+            .find(|keyspace| keyspace.id == id && !keyspace.deleted)
+    }
+
     pub(super) fn save_keyspace(&mut self, keyspace: KeyspaceRecord, batch: &mut WriteBatch) {
         let key = Bytes::copy_from_slice(&keyspace.id.to_be_bytes());
         batch.put(record::KEYSPACE, key, record::encode(&keyspace));
@@ -46,13 +54,44 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes a keyspace a tombstone whose keys the stores remove, and frees its name.
+    pub(super) fn delete_keyspace(
+        &mut self,
+        delete: placementpb::DeleteKeyspace,
+        batch: &mut WriteBatch,
+    ) -> ApplyResult {
+        let known = self.keyspace_by_id(delete.id).cloned();
+        let mut keyspace = known.ok_or(CommandError::NoKeyspace(delete.id))?;
+        if keyspace.state() == KeyspaceState::Enabled {
+            return Err(CommandError::KeyspaceEnabled(keyspace.name));
+        }
+        let ranges = [false, true].map(|txn| {
+            Space {
+                keyspace: Some(delete.id),
+                txn,
+            }
+            .routing_range()
+            .into()
+        });
+        self.jobs.check_unfenced(&ranges, 0)?;
+        self.keyspaces.remove(&keyspace.name);
+        // No valid name has this character.
+        keyspace.name = format!("{}~{}", keyspace.name, keyspace.id);
+        keyspace.set_state(KeyspaceState::Tombstone);
+        (keyspace.deleted, keyspace.changed_ms) = (true, delete.now_ms);
+        self.save_keyspace(keyspace, batch);
+        let mut policy = self.policy().clone();
+        forget_keyspace(&mut policy, delete.id);
+        self.save_policy(policy, batch);
+        Ok(())
+    }
+
     pub(super) fn set_keyspace_state(
         &mut self,
         set: &placementpb::SetKeyspaceState,
         batch: &mut WriteBatch,
     ) -> ApplyResult {
-        let mut all = self.keyspaces.values();
-        let known = all.find(|keyspace| keyspace.id == set.id);
+        let known = self.keyspace_by_id(set.id);
         let mut keyspace = known.cloned().ok_or(CommandError::NoKeyspace(set.id))?;
         use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
         let (from, to) = (keyspace.state(), set.state());

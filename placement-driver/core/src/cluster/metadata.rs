@@ -35,6 +35,7 @@ impl Cluster {
             keyspaces: self.keyspaces.values().cloned().collect(),
             rules: self.rules.values().cloned().collect(),
             schedules: self.jobs.schedules().cloned().collect(),
+            policy: self.access.policy.clone(),
         }
     }
 
@@ -57,6 +58,9 @@ impl Cluster {
         }
         for keyspace in metadata.keyspaces {
             cluster.save_keyspace(keyspace, &mut batch);
+        }
+        if let Some(policy) = metadata.policy {
+            cluster.save_policy(policy, &mut batch);
         }
         for rule in metadata.rules {
             cluster.set_rule(rule, &mut batch)?;

@@ -15,6 +15,7 @@
 //!
 //! See also "Safety hazards" in the manual.
 
+mod access;
 pub mod bootstrap;
 pub mod id_allocator;
 pub mod jobs;
@@ -34,6 +35,7 @@ use crate::key_text;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeMap;
+use yadkv_access::policy::PolicyError;
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::backuppb::Job;
 use yadkv_proto::codec;
@@ -42,9 +44,9 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{NodeState, Region, Store, StoreState};
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{
-    self, AdmitMember, ClusterRecord, Command, Entry, GcBarrier, KeyspaceRecord, LeaderHint,
-    LeaderRecord, MemberLife, MemberRecord, MembersEntry, RegionRecord, RuleRecord, SetStoreState,
-    StoreRecord,
+    self, AccessRecord, AdmitMember, ClusterRecord, Command, Entry, GcBarrier, KeyspaceRecord,
+    LeaderHint, LeaderRecord, MemberLife, MemberRecord, MembersEntry, RegionRecord, RuleRecord,
+    SetStoreState, StoreRecord,
 };
 use yadkv_proto::release;
 use yadkv_proto::storagepb::{Rule, Setting, V1Owner};
@@ -78,6 +80,8 @@ pub enum CommandError {
     RegionMap(#[from] RegionMapError),
     #[error(transparent)]
     Job(#[from] JobError),
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
     /// Transactional clients decode every boundary and would fail on this one.
     #[error(
         "transactions cannot use the V1 key space: a region starts at the raw key {0}. Use API \
@@ -110,6 +114,8 @@ pub enum CommandError {
         from: &'static str,
         to: &'static str,
     },
+    #[error("keyspace {0:?} is enabled: disable it first, and check that nothing still needs it")]
+    KeyspaceEnabled(String),
     #[error("there is no keyspace {0}")]
     NoKeyspace(u32),
     /// An earlier command has made this one obsolete.
@@ -134,6 +140,7 @@ pub struct Cluster {
     keyspaces: BTreeMap<String, KeyspaceRecord>,
     rules: BTreeMap<String, Rule>,
     jobs: Jobs,
+    access: AccessRecord,
 }
 
 fn min_entry_version(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
@@ -162,6 +169,7 @@ impl Cluster {
     pub(crate) fn from_records(records: Records) -> Result<Self, LoadError> {
         let Records {
             cluster,
+            access,
             stores,
             regions,
             leaders,
@@ -201,6 +209,7 @@ impl Cluster {
                 .map(|rule| (rule.name.clone(), rule))
                 .collect(),
             jobs: Jobs::new(jobs, schedules),
+            access,
         })
     }
 
@@ -332,7 +341,8 @@ impl Cluster {
         self.leaders.get(&region)
     }
 
-    pub fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceRecord> {
+    /// Returns the keyspaces in name order, including the deleted ones, whose boundaries remain.
+    pub fn keyspaces(&self) -> impl Iterator<Item = &KeyspaceRecord> + Clone {
         self.keyspaces.values()
     }
 
@@ -448,6 +458,8 @@ impl Cluster {
             Operation::SetSettings(set) => self.set_settings(set.settings),
             Operation::MakeKeyspace(make) => self.make_keyspace(make, batch),
             Operation::SetKeyspaceState(set) => self.set_keyspace_state(&set, batch),
+            Operation::DeleteKeyspace(delete) => self.delete_keyspace(delete, batch),
+            Operation::ChangeAccess(change) => self.change_access(change, batch),
             Operation::Bootstrap(first) => self.bootstrap(first, batch),
             Operation::ReplaceRegions(replace) => self.replace(replace, batch),
             Operation::NoteLeaders(note) => {
@@ -505,8 +517,12 @@ impl Cluster {
 
     fn save_job(&mut self, job: Job, batch: &mut WriteBatch) -> ApplyResult {
         let taken_ms = job.backup_ms().unwrap_or(0).max(job.restorable_ms);
+        // A tenant's own backup says nothing about the safety of the cluster.
+        let counts = job.principal.is_empty();
         self.jobs.save(job, batch)?;
-        self.meta.last_backup_ms = self.meta.last_backup_ms.max(taken_ms);
+        if counts {
+            self.meta.last_backup_ms = self.meta.last_backup_ms.max(taken_ms);
+        }
         Ok(())
     }
 

@@ -6,6 +6,7 @@
 //! | `meta` | `rule/` and the rule's name | `placementpb.RuleRecord` |
 //! | `meta` | `job/` and the job's id, 8 bytes big-endian | `placementpb.JobRecord` |
 //! | `meta` | `schedule/` and the schedule's name | `placementpb.ScheduleRecord` |
+//! | `meta` | `access` | `placementpb.AccessRecord`: the access policy and its last changes |
 //! | `meta` | `arrived` | `placementpb.ArrivedRecord`: marks a snapshot whose log reset may be pending |
 //! | `store` | store id, 8 bytes big-endian | `placementpb.StoreRecord` |
 //! | `region` | region id, 8 bytes big-endian | `placementpb.RegionRecord` |
@@ -21,8 +22,8 @@ use prost::Message;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Engine, Family};
 use yadkv_proto::placementpb::{
-    ArrivedRecord, ClusterRecord, Entry, JobRecord, KeyspaceRecord, LeaderRecord, RegionRecord,
-    RuleRecord, ScheduleRecord, StoreRecord,
+    AccessRecord, ArrivedRecord, ClusterRecord, Entry, JobRecord, KeyspaceRecord, LeaderRecord,
+    RegionRecord, RuleRecord, ScheduleRecord, StoreRecord,
 };
 
 /// The column families of the state engine, in order.
@@ -41,6 +42,7 @@ pub(crate) const KEYSPACE: Family = Family(4);
 pub(crate) const ALL: [Family; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
 
 pub(crate) const CLUSTER_KEY: &[u8] = b"cluster";
+pub(crate) const ACCESS_KEY: &[u8] = b"access";
 const RULE_PREFIX: &str = "rule/";
 const JOB_PREFIX: &[u8] = b"job/";
 const SCHEDULE_PREFIX: &str = "schedule/";
@@ -94,6 +96,7 @@ macro_rules! versioned {
     )*};
 }
 versioned!(
+    AccessRecord,
     ArrivedRecord,
     ClusterRecord,
     StoreRecord,
@@ -148,6 +151,7 @@ pub(crate) fn schedule_key(name: &str) -> Bytes {
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     pub(crate) cluster: Option<ClusterRecord>,
+    pub(crate) access: AccessRecord,
     pub(crate) stores: Vec<StoreRecord>,
     pub(crate) regions: Vec<RegionRecord>,
     pub(crate) leaders: Vec<LeaderRecord>,
@@ -185,6 +189,7 @@ impl Records {
     ) -> Result<bool, LoadError> {
         match family {
             META if key == CLUSTER_KEY => self.cluster = Some(decode(family, key, value)?),
+            META if key == ACCESS_KEY => self.access = decode(family, key, value)?,
             META if key.starts_with(RULE_PREFIX.as_bytes()) => {
                 self.rules.push(decode(family, key, value)?);
             }

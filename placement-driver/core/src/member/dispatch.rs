@@ -10,9 +10,9 @@ use crate::service::admin::membership;
 use crate::service::admin::{decommission, region};
 use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
 use crate::service::gc::barriers;
-use crate::service::query::{members, request_cluster_id, unsupported};
+use crate::service::query::{members, request_cluster_id, sender, unsupported};
 use crate::service::split::{report, scatter};
-use crate::service::{gc, ids, jobs, keyspaces, rules, settings, stores, v1_owner};
+use crate::service::{access, gc, ids, jobs, keyspaces, rules, settings, stores, v1_owner};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::time::Moment;
@@ -94,6 +94,14 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         }
         Pd::MakeKeyspace(request) => keyspaces::create(ctx, request, reply),
         Pd::UpdateKeyspaceState(request) => keyspaces::set_state(ctx, &request, reply),
+        Pd::DeleteKeyspace(request) => access::delete_keyspace(ctx, request.id, reply),
+        Pd::ChangeAccess(request) => access::change(ctx, request.change.unwrap_or_default(), reply),
+        Pd::SyncMetadata(request) => {
+            services
+                .quotas
+                .report(ctx, sender(&request.header), &request.demand);
+            read::hold(leader, Call::Pd(request.into(), reply));
+        }
         Pd::ShareSettings(request) => settings::share(ctx, request.settings, reply),
         Pd::SetRule(request) => rules::set(ctx, request, reply),
         Pd::RemoveRule(request) => rules::remove(ctx, request.name, reply),
@@ -105,7 +113,7 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         }
         Pd::ClaimV1(request) => v1_owner::claim(ctx, request.owner(), reply),
         Pd::ReportWaits(request) => {
-            let store = StoreId(request.header.map_or(0, |header| header.sender_id));
+            let store = sender(&request.header);
             let cycles = services
                 .deadlocks
                 .report(store, request.waits, ctx.now.moment);

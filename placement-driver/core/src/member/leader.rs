@@ -11,6 +11,7 @@ use crate::replica::Replica;
 use crate::replica::read::ReadQueue;
 use crate::replica::write::ProposalQueue;
 use crate::schedule::operator::Operators;
+use crate::service::access;
 use crate::service::admin::decommission::Decommissioner;
 use crate::service::admin::membership::{self, MembershipContext, MembershipService};
 use crate::service::bootstrap::Bootstrapper;
@@ -22,6 +23,7 @@ use crate::service::deadlock::DeadlockDetector;
 use crate::service::gc::{GcService, barriers};
 use crate::service::keyspaces::KeyspaceSplitter;
 use crate::service::parked::ParkedCalls;
+use crate::service::quotas::QuotaService;
 use crate::service::regions::RegionService;
 use crate::service::scheduler::Scheduler;
 use crate::service::split::request::SplitRequests;
@@ -54,6 +56,7 @@ pub(super) struct Services {
     pub(super) scheduler: Scheduler,
     pub(super) splits: SplitRequests,
     pub(super) keyspaces: KeyspaceSplitter,
+    pub(super) quotas: QuotaService,
     pub(super) bootstrapper: Bootstrapper,
     pub(super) decommissioner: Decommissioner,
     pub(super) members: MembershipService,
@@ -95,6 +98,7 @@ impl LeaderState {
                 scheduler: Scheduler::new(replica.cluster(), first_pass),
                 splits: SplitRequests::default(),
                 keyspaces: KeyspaceSplitter::default(),
+                quotas: QuotaService::default(),
                 bootstrapper: Bootstrapper::default(),
                 decommissioner: Decommissioner::default(),
                 members: MembershipService::new(now.moment),
@@ -192,6 +196,8 @@ impl Leader<'_> {
         services.bootstrapper.try_bootstrap(ctx);
         services.regions.leaders().persist_hints(ctx);
         barriers::expire(ctx);
+        access::revert_unconfirmed(ctx);
+        services.quotas.tick(ctx);
         splits.advance(ctx, scheduler);
         services.keyspaces.tick(ctx, splits, scheduler);
         self.schedule();

@@ -388,6 +388,11 @@ impl Member {
         self.replica.cluster()
     }
 
+    /// Returns the log index of the last change of the metadata that stores copy, or a later one.
+    pub fn metadata_index(&self) -> Index {
+        self.replica.metadata_index()
+    }
+
     pub fn clock(&self) -> &ClusterClock {
         self.replica.clock()
     }

@@ -5,6 +5,7 @@ use crate::error::RequestError;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
 use crate::schedule::View;
+use crate::service::access;
 use crate::service::call::{Call, ReadResponse};
 use crate::service::context::Context;
 use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
@@ -46,6 +47,14 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
             }
             ReadResponse::Pd(Box::new(PdResponse::GetMetadata(response)))
         }
+        Call::Pd(PdRequest::SyncMetadata(request), _) => {
+            let mut response = query::stores::sync_metadata(&ctx.query(), request);
+            response.usage = services.quotas.usage_for(query::sender(&request.header));
+            ReadResponse::Pd(Box::new(PdResponse::SyncMetadata(response)))
+        }
+        Call::Pd(PdRequest::GetAccess(_), _) => ReadResponse::Pd(Box::new(PdResponse::GetAccess(
+            access::get(ctx, &services.quotas),
+        ))),
         Call::Pd(request, _) => ReadResponse::Pd(Box::new(query::read(&ctx.query(), request)?)),
         Call::Admin(..) => return None,
         Call::Explain(id, _) => ReadResponse::Explanation(Box::new(scheduler.explain(ctx, *id))),

@@ -71,6 +71,7 @@ fn complete(leader: &mut Leader<'_>, completion: Completion, result: ApplyResult
             scheduler.recheck_all(ctx.cluster);
             reply(result.map(|()| *response).map_err(invalid));
         }
+        Completion::Access(reply, response) => reply(result.map(|()| *response).map_err(invalid)),
         Completion::Join(reply, id) => {
             let (_, ctx) = &leader.members();
             membership::respond_to_join(ctx, id, reply);

@@ -21,6 +21,8 @@ pub(crate) enum Completion {
     Settings(Reply),
     /// A placement rule change, with the response to send on success.
     Rule(Reply, Box<PdResponse>),
+    /// A change of the access policy or the deletion of a keyspace, with the response to send on success.
+    Access(Reply, Box<PdResponse>),
     /// A save of the job with this id.
     Job(u64, Reply),
     Schedule(Reply),
@@ -46,6 +48,7 @@ impl Callback for Completion {
             | Self::GcSafePoint(_, reply)
             | Self::Settings(reply)
             | Self::Rule(reply, _)
+            | Self::Access(reply, _)
             | Self::Job(_, reply)
             | Self::Schedule(reply)
             | Self::Join(reply, _)

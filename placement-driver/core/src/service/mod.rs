@@ -9,6 +9,7 @@
 //! which [`crate::member`] routes back to it after apply. A request that cannot proceed yet is
 //! *parked* ([`parked`]) and dispatched again later.
 
+pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod bootstrap;
 pub(crate) mod call;
@@ -21,6 +22,7 @@ pub(crate) mod jobs;
 pub(crate) mod keyspaces;
 pub(crate) mod parked;
 pub mod query;
+pub(crate) mod quotas;
 pub(crate) mod regions;
 pub(crate) mod rules;
 pub(crate) mod scheduler;

@@ -16,7 +16,7 @@
 
 use super::{Http, error_response, parse_id};
 use axum::Json;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -85,7 +85,7 @@ impl From<OperatorBody> for AdminCommand {
     }
 }
 
-pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, |overview| {
         let operators: Vec<_> = overview.operators.iter().map(show).collect();
         json!({ "count": operators.len(), "operators": operators })
@@ -93,12 +93,7 @@ pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri)
     .await
 }
 
-pub(super) async fn add(
-    State(http): State<Http>,
-    headers: HeaderMap,
-    uri: Uri,
-    body: Bytes,
-) -> Response {
+pub(super) async fn add(http: Http, headers: HeaderMap, uri: Uri, body: Bytes) -> Response {
     match read(&body) {
         Ok(written) => {
             http.execute(written.into(), &headers, (Method::POST, uri, body))
@@ -121,7 +116,7 @@ fn read(body: &[u8]) -> Result<OperatorBody, serde_json::Error> {
 }
 
 pub(super) async fn cancel(
-    State(http): State<Http>,
+    http: Http,
     Path(region): Path<String>,
     headers: HeaderMap,
     uri: Uri,
@@ -136,7 +131,7 @@ pub(super) async fn cancel(
 }
 
 pub(super) async fn remove_store(
-    State(http): State<Http>,
+    http: Http,
     Path(store): Path<String>,
     headers: HeaderMap,
     uri: Uri,
@@ -156,7 +151,7 @@ pub(super) struct Successor {
 }
 
 pub(super) async fn replace_member(
-    State(http): State<Http>,
+    http: Http,
     Path(member): Path<String>,
     Query(successor): Query<Successor>,
     headers: HeaderMap,
@@ -169,7 +164,7 @@ pub(super) async fn replace_member(
 }
 
 pub(super) async fn add_member(
-    State(http): State<Http>,
+    http: Http,
     Path(member): Path<String>,
     headers: HeaderMap,
     uri: Uri,
@@ -184,7 +179,7 @@ pub(super) async fn add_member(
 }
 
 pub(super) async fn remove_member(
-    State(http): State<Http>,
+    http: Http,
     Path(member): Path<String>,
     headers: HeaderMap,
     uri: Uri,
@@ -199,7 +194,7 @@ pub(super) async fn remove_member(
 }
 
 pub(super) async fn transfer_leader(
-    State(http): State<Http>,
+    http: Http,
     Path(member): Path<String>,
     headers: HeaderMap,
     uri: Uri,
@@ -220,7 +215,7 @@ pub(super) struct Params {
 }
 
 pub(super) async fn set_store_state(
-    State(http): State<Http>,
+    http: Http,
     Path(store): Path<String>,
     Query(wanted): Query<Params>,
     headers: HeaderMap,

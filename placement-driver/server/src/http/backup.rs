@@ -1,13 +1,12 @@
 //! The status of the cluster's backups: `GET /pd/api/v1/backup`.
 
 use super::Http;
-use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
 
-pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn show(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, to_json).await
 }
 

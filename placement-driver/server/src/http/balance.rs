@@ -15,7 +15,7 @@
 
 use super::{Http, error_response, parse_id};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ use yadkv_proto::metapb::Peer;
 /// The limit on listed regions. The rest usually have the same reasons.
 const STUCK_MAX: usize = 100;
 
-pub(super) async fn balance(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn balance(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, |overview| {
         json!({
             "leaders_deviation": overview.imbalance.leaders,
@@ -69,7 +69,7 @@ pub(super) fn drain_progress(overview: &Overview, store: &StoreOverview) -> Valu
 }
 
 pub(super) async fn why(
-    State(http): State<Http>,
+    http: Http,
     Path(region): Path<String>,
     headers: HeaderMap,
     uri: Uri,

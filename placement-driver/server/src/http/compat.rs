@@ -6,7 +6,6 @@
 use super::forward::{CALLER, forward};
 use super::{Http, show_member};
 use axum::Json;
-use axum::extract::State;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -23,7 +22,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 const SIZES: [&str; 3] = ["capacity", "available", "used_size"];
 
 /// Lists all members with their health.
-pub(super) async fn health(State(http): State<Http>) -> Json<Value> {
+pub(super) async fn health(http: Http) -> Json<Value> {
     let members = http.dispatcher.handle.members();
     let members = members.iter().map(|member| async {
         let mut entry = show_member(member);
@@ -35,7 +34,7 @@ pub(super) async fn health(State(http): State<Http>) -> Json<Value> {
 
 async fn is_healthy(http: &Http, member: &MemberAddress) -> bool {
     if member.id == http.own {
-        return super::health(State(http.clone())).await.0 == StatusCode::OK;
+        return super::health(http.clone()).await.0 == StatusCode::OK;
     }
     let request = (Method::GET, Uri::from_static("/health"), Bytes::new());
     let tls = http.dispatcher.forwarder.tls();
@@ -53,7 +52,7 @@ pub(super) async fn cluster_version() -> Json<&'static str> {
     Json(release::TIKV)
 }
 
-pub(super) async fn cluster(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn cluster(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(
         &headers,
         &uri,
@@ -62,7 +61,7 @@ pub(super) async fn cluster(State(http): State<Http>, headers: HeaderMap, uri: U
     .await
 }
 
-pub(super) async fn v1_owner(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn v1_owner(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, |overview| {
         let owner = match overview.v1_owner {
             V1Owner::Raw => "raw calls",
@@ -74,7 +73,7 @@ pub(super) async fn v1_owner(State(http): State<Http>, headers: HeaderMap, uri: 
     .await
 }
 
-pub(super) async fn leader(State(http): State<Http>) -> Response {
+pub(super) async fn leader(http: Http) -> Response {
     match &http.dispatcher.handle.state().borrow().leader {
         Some(leader) => Json(show_member(leader)).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n").into_response(),
@@ -82,7 +81,7 @@ pub(super) async fn leader(State(http): State<Http>) -> Response {
 }
 
 /// Returns those of the leader's settings that have a name in TiKV's API.
-pub(super) async fn config(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn config(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let settings = http.settings.watch();
     http.render(&headers, &uri, |overview| {
         let schedule = &settings.borrow().schedule;
@@ -101,11 +100,7 @@ pub(super) async fn config(State(http): State<Http>, headers: HeaderMap, uri: Ur
     .await
 }
 
-pub(super) async fn replication_config(
-    State(http): State<Http>,
-    headers: HeaderMap,
-    uri: Uri,
-) -> Response {
+pub(super) async fn replication_config(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, replication).await
 }
 

@@ -38,8 +38,8 @@ pub(crate) struct OverviewCache(Arc<Mutex<Option<Cached>>>);
 struct Cached {
     since: Instant,
     overview: Arc<Overview>,
-    /// Rendered responses by URI, since most browsers send the same requests.
-    responses: BTreeMap<String, Bytes>,
+    /// Rendered responses by URI and redaction, since most browsers send the same requests.
+    responses: BTreeMap<(String, bool), Bytes>,
 }
 
 macro_rules! files {
@@ -157,7 +157,7 @@ impl Http {
         let Some(entry) = entry.filter(|entry| Arc::ptr_eq(&entry.overview, overview)) else {
             return render();
         };
-        let pending = uri.to_string();
+        let pending = (uri.to_string(), self.keys.is_redacted());
         if let Some(response) = entry.responses.get(&pending) {
             return response.clone();
         }

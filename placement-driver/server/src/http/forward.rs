@@ -5,14 +5,17 @@
 
 use super::Http;
 use crate::forward::{FORWARDED, RETRY_INTERVAL};
+use crate::service::access::on_behalf;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use std::time::{Duration, Instant};
-use tonic::{Code, Request, Status};
+use tonic::{Code, Status};
+use yadkv_access_server::FORWARDED_FOR;
 use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
@@ -26,6 +29,17 @@ const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// The timeout for the leader's response, which may list very many regions.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout for a server's own status, of which a caller may be waiting for many.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("the server has responded with {0}")]
+    Status(StatusCode),
+    #[error("{0}")]
+    Failed(String),
+}
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -72,6 +86,34 @@ impl Http {
         }
     }
 
+    /// Fetches JSON from another server, for the caller if `headers` are those of its request.
+    pub(super) async fn fetch(
+        &self,
+        address: &str,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<Value, FetchError> {
+        let failed = |error: &dyn std::fmt::Display| FetchError::Failed(error.to_string());
+        let request = (
+            Method::GET,
+            path.parse().map_err(|error| failed(&error))?,
+            Bytes::new(),
+        );
+        let pending = forward(self.dispatcher.forwarder.tls(), address, headers, &request);
+        let response = tokio::time::timeout(FETCH_TIMEOUT, pending).await;
+        let response = response.map_err(|_| failed(&"the server is not responding"))?;
+        let response = response.map_err(|error| failed(&error))?;
+        if response.status() != StatusCode::OK {
+            return Err(FetchError::Status(response.status()));
+        }
+        let body = response
+            .into_body()
+            .collect()
+            .await
+            .map_err(|error| failed(&error))?;
+        serde_json::from_slice(&body.to_bytes()).map_err(|error| failed(&error))
+    }
+
     pub(super) fn header(&self) -> Option<RequestHeader> {
         Some(RequestHeader {
             cluster_id: self.dispatcher.handle.state().borrow().cluster_id,
@@ -85,11 +127,14 @@ impl Http {
         PdRequest: From<I>,
         O: TryFrom<PdResponse, Error = PdResponse>,
     {
-        let response: Result<tonic::Response<O>, Status> =
-            self.dispatcher.unary(Request::new(request)).await;
+        let response: Result<tonic::Response<O>, Status> = self
+            .dispatcher
+            .unary(on_behalf(&self.principal, request))
+            .await;
         response.map(tonic::Response::into_inner).map_err(|status| {
             let code = match status.code() {
                 Code::InvalidArgument => StatusCode::BAD_REQUEST,
+                Code::PermissionDenied => StatusCode::FORBIDDEN,
                 _ => StatusCode::SERVICE_UNAVAILABLE,
             };
             text_error(code, status.message())
@@ -109,7 +154,6 @@ pub(super) async fn forward(
     let stream = tls.pages().dial(address).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let caller = headers.get(CALLER);
     let mut request = hyper::Request::builder()
         .method(method)
         .uri(
@@ -119,8 +163,11 @@ pub(super) async fn forward(
         .header(header::HOST, address)
         .header(FORWARDED, "1")
         .body(Full::new(body.clone()))?;
-    if let Some(caller) = caller {
-        request.headers_mut().insert(CALLER, caller.clone());
+    // The access middleware has replaced any principal that the client sent with the true one.
+    for name in [CALLER, HeaderName::from_static(FORWARDED_FOR)] {
+        request
+            .headers_mut()
+            .extend(headers.get(&name).map(|value| (name, value.clone())));
     }
     let exchange = async {
         let result = sender.send_request(request).await?;
@@ -161,4 +208,8 @@ pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8], example: &str) -> Htt
 /// Builds a plain-text error response.
 pub(super) fn text_error(code: StatusCode, reason: &str) -> Box<Response> {
     Box::new((code, format!("{reason}\n")).into_response())
+}
+
+pub(super) fn json_or_error(result: HttpResult<Value>) -> Response {
+    result.map_or_else(|error| *error, |value| axum::Json(value).into_response())
 }

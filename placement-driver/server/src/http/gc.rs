@@ -1,14 +1,13 @@
 //! The status of MVCC garbage collection.
 
 use super::{Http, KeyFormat};
-use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
 use yadkv_placement_core::Overview;
 use yadkv_placement_core::service::query::overview::GcOverview;
 
-pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn show(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.render(&headers, &uri, |overview| to_json(overview, keys))
         .await

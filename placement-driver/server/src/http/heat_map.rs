@@ -15,7 +15,7 @@ use super::cells::{cells, parse_hex};
 use super::forward::text_error;
 use super::history::History;
 use super::{Http, KeyFormat};
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use serde::Deserialize;
@@ -39,7 +39,7 @@ fn default_cells() -> usize {
 }
 
 pub(super) async fn show(
-    State(http): State<Http>,
+    http: Http,
     Query(wanted): Query<Params>,
     headers: HeaderMap,
     uri: Uri,
@@ -50,6 +50,14 @@ pub(super) async fn show(
             "from and to must be hexadecimal keys",
         );
     };
+    // The regions between two keys of the caller's choice would reveal the boundaries bit by bit.
+    let session = http.dispatcher.gate.session(&http.principal);
+    if session.is_restricted() && !(from.is_empty() && to.is_empty()) {
+        return *text_error(
+            StatusCode::FORBIDDEN,
+            "only an admin may select a key range",
+        );
+    }
     let (keys, history) = (http.keys, &http.history);
     http.render_cached(&headers, &uri, |overview| {
         heat_map(overview, (&from, &to), &wanted, keys, history)

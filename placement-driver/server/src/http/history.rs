@@ -11,7 +11,6 @@ use super::cells::{Cell, cells, parse_hex};
 use super::{Http, error_response};
 use crate::clock;
 use axum::Json;
-use axum::extract::State;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -124,7 +123,7 @@ impl History {
 }
 
 /// Serves the current sample to other members.
-pub(super) async fn latest(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn latest(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.render_cached(&headers, &uri, |overview| {
         let sample = Sample::of(overview);

@@ -5,19 +5,21 @@
 //! | `GET /pd/api/v2/keyspaces` | `{keyspaces: [{id, name, state, created_at, state_changed_at}]}`, in Unix seconds |
 //! | `POST /pd/api/v2/keyspaces` | `{"name": "…"}`; returns the keyspace once clients can use it |
 //! | `GET /pd/api/v2/keyspaces/NAME` | one keyspace |
+//! | `DELETE /pd/api/v2/keyspaces/NAME` | deletes a keyspace that is not enabled, with its keys; returns `{id, name}` |
 //! | `PUT /pd/api/v2/keyspaces/NAME/state` | `{"state": "DISABLED"}`, or `ENABLED`, `ARCHIVED`, `TOMBSTONE`; returns the keyspace |
 //!
 //! An invalid request gets status 400, and an unknown keyspace 404.
 
 use super::Http;
-use super::forward::{HttpResult, parse_json, text_error};
+use super::forward::{HttpResult, json_or_error, parse_json, text_error};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use yadkv_proto::keyspacepb::keyspace_meta::Keyspace;
 use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace as Wanted;
 use yadkv_proto::keyspacepb::{
@@ -26,7 +28,9 @@ use yadkv_proto::keyspacepb::{
     UpdateKeyspaceStateResponse,
 };
 use yadkv_proto::pdpb::ResponseHeader;
-use yadkv_proto::yadkvpb::{MakeKeyspaceRequest, MakeKeyspaceResponse};
+use yadkv_proto::yadkvpb::{
+    DeleteKeyspaceRequest, DeleteKeyspaceResponse, MakeKeyspaceRequest, MakeKeyspaceResponse,
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -40,7 +44,7 @@ struct StateBody {
     state: String,
 }
 
-pub(super) async fn list(State(http): State<Http>) -> Response {
+pub(super) async fn list(http: Http) -> Response {
     let all = http.call::<_, GetAllKeyspacesResponse>(GetAllKeyspacesRequest {
         header: http.header(),
         ..Default::default()
@@ -52,13 +56,13 @@ pub(super) async fn list(State(http): State<Http>) -> Response {
     entry.unwrap_or_else(|page| *page)
 }
 
-pub(super) async fn one(State(http): State<Http>, Path(name): Path<String>) -> Response {
+pub(super) async fn one(http: Http, Path(name): Path<String>) -> Response {
     let found = http.keyspace(name).await;
     let entry = found.map(|keyspace| Json(show(&keyspace)).into_response());
     entry.unwrap_or_else(|page| *page)
 }
 
-pub(super) async fn create(State(http): State<Http>, body: Bytes) -> Response {
+pub(super) async fn create(http: Http, body: Bytes) -> Response {
     let made = async {
         let CreateBody { name } = parse_json(&body, r#"{"name": "tenant"}"#)?;
         let header = http.header();
@@ -69,11 +73,7 @@ pub(super) async fn create(State(http): State<Http>, body: Bytes) -> Response {
     made.await.unwrap_or_else(|page| *page)
 }
 
-pub(super) async fn set_state(
-    State(http): State<Http>,
-    Path(name): Path<String>,
-    body: Bytes,
-) -> Response {
+pub(super) async fn set_state(http: Http, Path(name): Path<String>, body: Bytes) -> Response {
     let set = async {
         let StateBody { state } = parse_json(&body, r#"{"state": "DISABLED"}"#)?;
         let Some(state) = KeyspaceState::from_str_name(&state.to_ascii_uppercase()) else {
@@ -95,7 +95,40 @@ pub(super) async fn set_state(
     set.await.unwrap_or_else(|page| *page)
 }
 
+pub(super) async fn delete(http: Http, Path(name): Path<String>) -> Response {
+    let deleted = async {
+        let id = http.keyspace_id(&name).await?;
+        let _: DeleteKeyspaceResponse = http
+            .call(DeleteKeyspaceRequest {
+                header: http.header(),
+                id,
+            })
+            .await?;
+        Ok(json!({ "id": id, "name": name }))
+    };
+    json_or_error(deleted.await)
+}
+
 impl Http {
+    pub(super) async fn keyspace_id(&self, name: &str) -> HttpResult<u32> {
+        Ok(keyspace_id(&self.keyspace(name.to_owned()).await?))
+    }
+
+    /// Returns the names of the keyspaces by id.
+    pub(super) async fn keyspace_names(&self) -> HttpResult<BTreeMap<u32, String>> {
+        let all: GetAllKeyspacesResponse = self
+            .call(GetAllKeyspacesRequest {
+                header: self.header(),
+                ..Default::default()
+            })
+            .await?;
+        Ok(all
+            .keyspaces
+            .into_iter()
+            .map(|one| (keyspace_id(&one), one.name))
+            .collect())
+    }
+
     async fn keyspace(&self, name: String) -> HttpResult<KeyspaceMeta> {
         let reason = format!("there is no keyspace {name:?}");
         let header = self.header();

@@ -16,6 +16,7 @@
 //! | `/balance`, `/region/id/ID/why` | see [`balance`] |
 //! | `/operators`, `/store/ID`, `/members/id/ID`, `/leader/transfer/NAME` | see [`admin`] |
 //! | `/rules` | see [`rules`] |
+//! | `/access`, `/quotas` | see [`access`] and [`quotas`] |
 //! | `/glance`, `/map` | see [`console`] |
 //!
 //! | path | response |
@@ -28,6 +29,7 @@
 //! | `/live` | 200 unless the driver thread is unresponsive and needs a restart |
 //! | `/metrics` | Prometheus metrics |
 
+mod access;
 mod admin;
 mod backup;
 mod balance;
@@ -39,6 +41,7 @@ mod gc;
 mod heat_map;
 pub(crate) mod history;
 mod keyspaces;
+mod quotas;
 mod regions;
 mod replicas;
 mod rules;
@@ -49,7 +52,8 @@ use crate::member_status::advice;
 use crate::metrics::cluster::Cluster;
 use crate::online::Settings;
 use crate::service::Dispatcher;
-use axum::extract::{Request, State};
+use axum::extract::{FromRequestParts, Request};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
@@ -57,8 +61,10 @@ use axum::{Json, Router};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
+use yadkv_access_server::Principal;
 use yadkv_metrics::Meters;
 use yadkv_placement_core::{MemberAddress, Overview, RequestError};
 use yadkv_proto::id::PeerId;
@@ -85,14 +91,30 @@ pub struct Http {
     /// Restricts changes to the settings.
     pub local_only: LocalOnly,
     pub keys: KeyFormat,
+    /// The caller of the current request.
+    pub principal: Principal,
     pub(crate) cache: console::OverviewCache,
     pub(crate) history: history::History,
+}
+
+/// Gives a handler the shared state as its caller may see it.
+impl FromRequestParts<Http> for Http {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, shared: &Http) -> Result<Self, Infallible> {
+        let mut http = shared.clone();
+        if let Some(principal) = parts.extensions.get::<Principal>() {
+            http.keys.redact |= http.dispatcher.gate.session(principal).is_restricted();
+            http.principal = principal.clone();
+        }
+        Ok(http)
+    }
 }
 
 /// Formats keys, which are user data that not every operator may see.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyFormat {
-    /// The value of `pd.redact`.
+    /// True with `pd.redact`, and for a caller that is not an admin.
     pub redact: bool,
 }
 
@@ -110,7 +132,7 @@ impl KeyFormat {
     }
 }
 
-/// Returns PD's own endpoints. They need the caller's identity from [`yadkv_tls::admit`].
+/// Returns PD's own endpoints. They need the caller's identity from [`yadkv_access_server::http`].
 pub fn routes(http: Http) -> Router {
     let settings = http::routes(http.settings.clone(), http.local_only);
     Router::new()
@@ -171,7 +193,10 @@ pub fn routes(http: Http) -> Router {
             "/pd/api/v2/keyspaces",
             get(keyspaces::list).post(keyspaces::create),
         )
-        .route("/pd/api/v2/keyspaces/{name}", get(keyspaces::one))
+        .route(
+            "/pd/api/v2/keyspaces/{name}",
+            get(keyspaces::one).delete(keyspaces::delete),
+        )
         .route(
             "/pd/api/v2/keyspaces/{name}/state",
             put(keyspaces::set_state),
@@ -180,6 +205,8 @@ pub fn routes(http: Http) -> Router {
         .route("/ready", get(ready))
         .route("/live", get(live))
         .route("/metrics", get(metrics))
+        .merge(access::routes())
+        .merge(quotas::routes())
         .merge(console::routes())
         .merge(settings)
         .method_not_allowed_fallback(method_not_allowed)
@@ -207,8 +234,16 @@ async fn method_not_allowed(method: Method, uri: Uri) -> (StatusCode, String) {
     (StatusCode::METHOD_NOT_ALLOWED, reason)
 }
 
-async fn members(State(http): State<Http>) -> Json<Value> {
+async fn members(http: Http) -> Json<Value> {
     let state = http.dispatcher.handle.state().borrow().clone();
+    let show_member = |member: &MemberAddress| {
+        let url = |url| http.dispatcher.url_for(&http.principal, url);
+        show_member(&MemberAddress {
+            client_url: url(&member.client_url),
+            peer_url: url(&member.peer_url),
+            ..member.clone()
+        })
+    };
     Json(json!({
         "header": { "cluster_id": state.cluster_id },
         "members": state.members.iter().map(show_member).collect::<Vec<_>>(),
@@ -217,7 +252,7 @@ async fn members(State(http): State<Http>) -> Json<Value> {
     }))
 }
 
-async fn health(State(http): State<Http>) -> (StatusCode, Json<Value>) {
+async fn health(http: Http) -> (StatusCode, Json<Value>) {
     let healthy = http.dispatcher.handle.state().borrow().leader.is_some();
     let code = if healthy {
         StatusCode::OK
@@ -230,7 +265,7 @@ async fn health(State(http): State<Http>) -> (StatusCode, Json<Value>) {
     }
 }
 
-async fn ready(State(http): State<Http>) -> (StatusCode, Cow<'static, str>) {
+async fn ready(http: Http) -> (StatusCode, Cow<'static, str>) {
     if http.leave.is_cancelled() {
         return (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -249,7 +284,7 @@ async fn ready(State(http): State<Http>) -> (StatusCode, Cow<'static, str>) {
     }
 }
 
-async fn live(State(http): State<Http>) -> (StatusCode, &'static str) {
+async fn live(http: Http) -> (StatusCode, &'static str) {
     let response = tokio::time::timeout(LIVENESS_TIMEOUT, async {
         // Retry while the inbox is full.
         while !http.dispatcher.handle.ping().await {
@@ -262,7 +297,7 @@ async fn live(State(http): State<Http>) -> (StatusCode, &'static str) {
     }
 }
 
-async fn metrics(State(http): State<Http>) -> Result<String, (StatusCode, String)> {
+async fn metrics(http: Http) -> Result<String, (StatusCode, String)> {
     // Only the leader has an overview.
     let overview = http.dispatcher.handle.overview().await.ok();
     http.cluster.update(overview.as_ref());

@@ -1,7 +1,7 @@
 //! The region endpoints. An unknown id gets status 404.
 
 use super::{Http, KeyFormat, parse_id};
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use yadkv_placement_core::service::query::overview::RegionOverview;
 use yadkv_proto::metapb::{Peer, PeerRole};
 use yadkv_proto::pdpb::PeerStats;
 
-pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.render(&headers, &uri, |overview| {
         let regions = overview.regions.iter();
@@ -20,7 +20,7 @@ pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri)
 }
 
 pub(super) async fn get(
-    State(http): State<Http>,
+    http: Http,
     Path(region): Path<String>,
     headers: HeaderMap,
     uri: Uri,

@@ -13,7 +13,7 @@
 use super::forward::{HttpResult, parse_json, text_error};
 use super::{Http, KeyFormat};
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -41,7 +41,7 @@ struct Params {
     anyway: bool,
 }
 
-pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.render(&headers, &uri, |overview| {
         let rules: Vec<_> = overview.rules.iter().map(|rule| show(rule, keys)).collect();
@@ -50,11 +50,7 @@ pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri)
     .await
 }
 
-pub(super) async fn set(
-    State(http): State<Http>,
-    Path(name): Path<String>,
-    body: Bytes,
-) -> Response {
+pub(super) async fn set(http: Http, Path(name): Path<String>, body: Bytes) -> Response {
     let set = async {
         let wanted: Params = parse_json(&body, EXAMPLE)?;
         let rule = Rule {
@@ -78,7 +74,7 @@ pub(super) async fn set(
     set.await.unwrap_or_else(|page: Box<Response>| *page)
 }
 
-pub(super) async fn remove(State(http): State<Http>, Path(name): Path<String>) -> Response {
+pub(super) async fn remove(http: Http, Path(name): Path<String>) -> Response {
     let request = RemoveRuleRequest {
         header: http.header(),
         name: name.clone(),

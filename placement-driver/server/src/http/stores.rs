@@ -2,7 +2,7 @@
 
 use super::{Http, balance, compat, parse_id};
 use crate::clock;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use humantime_serde::re::humantime::format_rfc3339_seconds;
@@ -13,7 +13,7 @@ use yadkv_placement_core::service::query::overview::StoreOverview;
 use yadkv_proto::pdpb::StoreStats;
 use yadkv_proto::release;
 
-pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, |overview| {
         let entry = overview
             .stores
@@ -28,7 +28,7 @@ pub(super) async fn list(State(http): State<Http>, headers: HeaderMap, uri: Uri)
 }
 
 pub(super) async fn get(
-    State(http): State<Http>,
+    http: Http,
     Path(store): Path<String>,
     headers: HeaderMap,
     uri: Uri,

@@ -15,7 +15,6 @@
 
 use super::stores::show_store;
 use super::{Http, KeyFormat, admin, backup, gc, show_member};
-use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -26,7 +25,7 @@ use yadkv_placement_core::service::query::overview::RegionOverview;
 
 const OPERATORS_MAX: usize = 50;
 
-pub(super) async fn show(State(http): State<Http>, headers: HeaderMap, uri: Uri) -> Response {
+pub(super) async fn show(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.render_cached(&headers, &uri, |overview| summary(overview, keys))
         .await

@@ -27,6 +27,7 @@ pub const PREFIX: &str = "yadkv_pd";
 pub struct Metrics {
     pub request_seconds: HistogramVec,
     pub refused: IntCounterVec,
+    pub access_refusals: IntCounter,
     pub forwarded: IntCounterVec,
     pub log_write_seconds: Histogram,
     pub dropped_messages: IntCounterVec,
@@ -60,6 +61,11 @@ impl Metrics {
         Ok(Self {
             request_seconds,
             refused,
+            access_refusals: meters.counter(about(
+                "access_refusals_total",
+                "Requests that the access policy has refused, or would refuse in audit mode.",
+                "Does a client lack a grant?",
+            ))?,
             forwarded,
             state_transfers,
             clock: Clock::new(meters)?,

@@ -5,6 +5,7 @@
 //! member serves. See the start-up probes in `proto/README.md`.
 
 use super::Dispatcher;
+use super::access::principal_of;
 use tonic::{Request, Response, Status};
 use yadkv_placement_core::MemberAddress;
 use yadkv_proto::etcdserverpb::cluster_server::Cluster;
@@ -112,13 +113,14 @@ impl Kv for Etcd {
 impl Cluster for Etcd {
     async fn member_list(
         &self,
-        _request: Request<MemberListRequest>,
+        request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
+        let principal = principal_of(&request);
         let show = |member: &MemberAddress| Member {
             id: member.id.0,
             name: member.name.clone(),
-            peer_ur_ls: vec![member.peer_url.clone()],
-            client_ur_ls: vec![member.client_url.clone()],
+            peer_ur_ls: vec![self.dispatcher.url_for(&principal, &member.peer_url)],
+            client_ur_ls: vec![self.dispatcher.url_for(&principal, &member.client_url)],
             is_learner: member.is_learner,
         };
         let members = self.dispatcher.handle.members();

@@ -2,6 +2,7 @@
 //! stream, and clients reconnect.
 
 use super::Service;
+use super::access::{on_behalf, principal_of};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -18,8 +19,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn watch(
     service: &Service,
-    request: WatchKeyspacesRequest,
+    request: Request<WatchKeyspacesRequest>,
 ) -> Response<BoxStream<WatchKeyspacesResponse>> {
+    let (principal, request) = (principal_of(&request), request.into_inner());
     let (responses, receiver) = mpsc::channel(1);
     let (dispatcher, stop) = (service.dispatcher.clone(), service.stop.clone());
     service.tasks.spawn(async move {
@@ -31,7 +33,7 @@ pub(super) fn watch(
                 ..Default::default()
             };
             let all: Result<Response<GetAllKeyspacesResponse>, Status> =
-                dispatcher.unary(Request::new(all)).await;
+                dispatcher.unary(on_behalf(&principal, all)).await;
             let all = match all {
                 Ok(all) => all.into_inner(),
                 Err(status) => break status,

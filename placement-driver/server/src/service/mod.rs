@@ -3,6 +3,7 @@
 //! Errors map to the status codes in `proto/README.md`, and unsupported methods return
 //! `UNIMPLEMENTED`.
 
+pub(crate) mod access;
 pub mod etcd;
 pub mod heartbeats;
 mod keyspaces;
@@ -19,6 +20,8 @@ use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
+use yadkv_access::pd::audited_arguments;
+use yadkv_access_server::{Gate, Principal};
 use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
@@ -29,6 +32,7 @@ pub struct Dispatcher {
     pub handle: Handle,
     pub forwarder: Arc<Forwarder>,
     pub metrics: Metrics,
+    pub gate: Gate,
 }
 
 /// The state of the gRPC services. Cheap to clone.
@@ -55,6 +59,21 @@ pub fn status(error: &RequestError) -> Status {
     }
 }
 
+/// Describes the result of an administrative action for the audit log.
+fn describe(result: &Result<PdResponse, Status>) -> String {
+    let header = match result {
+        Err(status) => return status.message().to_owned(),
+        Ok(PdResponse::MakeKeyspace(response)) => &response.header,
+        Ok(PdResponse::UpdateKeyspaceState(response)) => &response.header,
+        Ok(PdResponse::SetGcBarrier(response)) => &response.header,
+        Ok(PdResponse::UpdateServiceGcSafePoint(response)) => &response.header,
+        Ok(PdResponse::ScatterRegion(response)) => &response.header,
+        Ok(_) => &None,
+    };
+    let error = header.as_ref().and_then(|header| header.error.as_ref());
+    error.map_or("ok".into(), |error| error.message.clone())
+}
+
 impl Dispatcher {
     /// Sends a streamed request to the local member, and records its latency.
     pub fn request(
@@ -79,6 +98,7 @@ impl Dispatcher {
         O: TryFrom<PdResponse, Error = PdResponse>,
     {
         let may_forward = !request.metadata().contains_key(FORWARDED);
+        let principal = access::principal_of(&request);
         let request = PdRequest::from(request.into_inner());
         let name = request.name();
         let timer = self
@@ -86,7 +106,22 @@ impl Dispatcher {
             .request_seconds
             .with_label_values(&[name])
             .start_timer();
-        let result = self.serve_or_forward(request, may_forward).await;
+        let arguments = audited_arguments(&request, principal.is_node());
+        if arguments.is_some() {
+            // Refusals are logged at a bounded rate, so that they cannot push the actions out of the log.
+            self.authorize(&principal, request.clone())?;
+        }
+        let served = self.serve_or_forward(&principal, request, may_forward);
+        let result = match arguments {
+            Some(arguments) => {
+                Box::pin(
+                    self.gate
+                        .audited(&principal, (name, &arguments), served, describe),
+                )
+                .await
+            }
+            None => served.await,
+        };
         timer.observe_duration();
         let response = result.inspect_err(|status| {
             self.metrics.refused.with_label_values(&[name]).inc();
@@ -99,13 +134,18 @@ impl Dispatcher {
     /// Tries the local member and then the leader that it names, retrying until the deadline.
     async fn serve_or_forward(
         &self,
+        principal: &Principal,
         request: PdRequest,
         may_forward: bool,
     ) -> Result<PdResponse, Status> {
         let deadline = Instant::now() + HOLD_MAX;
         loop {
-            let reason = match self.handle.request(request.clone()).await {
-                Ok(response) => return Ok(response),
+            let authorized = self.authorize(principal, request.clone())?;
+            let reason = match self.handle.request(authorized).await {
+                Ok(mut response) => {
+                    self.filter(principal, &mut response);
+                    return Ok(response);
+                }
                 Err(reason) => reason,
             };
             let url = match &reason {
@@ -116,7 +156,11 @@ impl Dispatcher {
                 .forwarded
                 .with_label_values(&[request.name()])
                 .inc();
-            match self.forwarder.forward(url, request.clone()).await {
+            match self
+                .forwarder
+                .forward(url, principal, request.clone())
+                .await
+            {
                 Err(error) if is_retryable(&error) && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }

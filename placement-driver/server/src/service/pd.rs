@@ -4,6 +4,9 @@
 use super::{Service, heartbeats, keyspaces, streams};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
+use yadkv_proto::accesspb::{
+    ChangeAccessRequest, ChangeAccessResponse, GetAccessRequest, GetAccessResponse,
+};
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, GetRegionById, LoadKeyspaceById};
 use yadkv_proto::keyspacepb::keyspace_server::Keyspace;
 use yadkv_proto::keyspacepb::{
@@ -19,12 +22,12 @@ use yadkv_proto::recoverypb::{
 };
 use yadkv_proto::yadkvpb::placement_server::Placement;
 use yadkv_proto::yadkvpb::{
-    Announcement, ClaimV1Request, ClaimV1Response, GetJobsRequest, GetJobsResponse,
-    GetMetadataRequest, GetMetadataResponse, JoinMemberRequest, JoinMemberResponse,
-    MakeKeyspaceRequest, MakeKeyspaceResponse, RemoveRuleRequest, RemoveRuleResponse,
-    ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse,
-    SaveJobRequest, SaveJobResponse, SetRuleRequest, SetRuleResponse, SetScheduleRequest,
-    SetScheduleResponse, ShareSettingsRequest, ShareSettingsResponse,
+    Announcement, ClaimV1Request, ClaimV1Response, DeleteKeyspaceRequest, DeleteKeyspaceResponse,
+    GetJobsRequest, GetJobsResponse, GetMetadataRequest, GetMetadataResponse, JoinMemberRequest,
+    JoinMemberResponse, MakeKeyspaceRequest, MakeKeyspaceResponse, RemoveRuleRequest,
+    RemoveRuleResponse, ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest,
+    ReportWaitsResponse, SaveJobRequest, SaveJobResponse, SetRuleRequest, SetRuleResponse,
+    SetScheduleRequest, SetScheduleResponse, ShareSettingsRequest, ShareSettingsResponse,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -49,14 +52,14 @@ impl Pd for Service {
         &self,
         request: Request<Streaming<TsoRequest>>,
     ) -> RpcResult<BoxStream<TsoResponse>> {
-        Ok(streams::serve(self, request.into_inner()))
+        Ok(streams::serve(self, request))
     }
 
     async fn query_region(
         &self,
         request: Request<Streaming<QueryRegionRequest>>,
     ) -> RpcResult<BoxStream<QueryRegionResponse>> {
-        Ok(streams::serve(self, request.into_inner()))
+        Ok(streams::serve(self, request))
     }
 
     async fn region_heartbeat(
@@ -290,7 +293,7 @@ impl Keyspace for Service {
         &self,
         request: Request<WatchKeyspacesRequest>,
     ) -> RpcResult<BoxStream<WatchKeyspacesResponse>> {
-        Ok(keyspaces::watch(self, request.into_inner()))
+        Ok(keyspaces::watch(self, request))
     }
 }
 
@@ -336,6 +339,24 @@ impl Placement for Service {
         &self,
         request: Request<MakeKeyspaceRequest>,
     ) -> RpcResult<MakeKeyspaceResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn delete_keyspace(
+        &self,
+        request: Request<DeleteKeyspaceRequest>,
+    ) -> RpcResult<DeleteKeyspaceResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn get_access(&self, request: Request<GetAccessRequest>) -> RpcResult<GetAccessResponse> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn change_access(
+        &self,
+        request: Request<ChangeAccessRequest>,
+    ) -> RpcResult<ChangeAccessResponse> {
         self.dispatcher.unary(request).await
     }
 

@@ -4,6 +4,7 @@
 //! clients without a timeout would otherwise wait forever. A client that stops reading responses is
 //! no longer read from. See the timestamps in `proto/README.md`.
 
+use super::access::principal_of;
 use super::{Service, status};
 use crate::handle::State;
 use futures::StreamExt;
@@ -11,7 +12,8 @@ use futures::stream::FuturesOrdered;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
-use tonic::{Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
+use yadkv_access_server::Principal;
 use yadkv_placement_core::MemberAddress;
 use yadkv_proto::api::{PdRequest, PdResponse};
 
@@ -57,7 +59,7 @@ pub(super) async fn term_ended(state: &mut watch::Receiver<State>, term: u64) ->
 }
 
 /// Serves a stream until it ends.
-pub fn serve<I, O>(service: &Service, requests: Streaming<I>) -> Response<BoxStream<O>>
+pub fn serve<I, O>(service: &Service, request: Request<Streaming<I>>) -> Response<BoxStream<O>>
 where
     I: Send + 'static,
     PdRequest: From<I>,
@@ -65,10 +67,11 @@ where
 {
     let (responses, receiver) = mpsc::channel(RESPONSE_QUEUE);
     let service_task = service.clone();
+    let (principal, requests) = (principal_of(&request), request.into_inner());
     service.tasks.spawn(async move {
         let stop = service_task.stop.clone();
         let end = tokio::select! {
-            end = serve_requests(&service_task, requests, &responses) => end,
+            end = serve_requests(&service_task, &principal, requests, &responses) => end,
             () = stop.cancelled() => Err(Status::unavailable("PD is shutting down")),
         };
         if let Err(status) = end {
@@ -80,6 +83,7 @@ where
 
 async fn serve_requests<I, O>(
     service: &Service,
+    principal: &Principal,
     mut requests: Streaming<I>,
     responses: &mpsc::Sender<Result<O, Status>>,
 ) -> Result<(), Status>
@@ -96,7 +100,8 @@ where
             biased;
             Some(result) = in_flight.next(), if !in_flight.is_empty() => {
                 let result: Result<PdResponse, _> = result;
-                let response = result.map_err(|error| status(&error))?;
+                let mut response = result.map_err(|error| status(&error))?;
+                dispatcher.filter(principal, &mut response);
                 let response = O::try_from(response)
                     .map_err(|_| Status::internal("unexpected response type"))?;
                 if responses.send(Ok(response)).await.is_err() {
@@ -105,7 +110,10 @@ where
             }
             request = requests.message(), if open && in_flight.len() < IN_FLIGHT_MAX => {
                 match request? {
-                    Some(request) => in_flight.push_back(dispatcher.request(request.into())),
+                    Some(request) => {
+                        let request = dispatcher.authorize(principal, request.into())?;
+                        in_flight.push_back(dispatcher.request(request));
+                    }
                     None => open = false,
                 }
             }

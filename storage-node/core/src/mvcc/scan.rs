@@ -230,7 +230,12 @@ impl MvccReader<'_> {
         let mut locks = Vec::new();
         if !range.is_empty() {
             self.each_lock(&range, Direction::Forward, |_, user_key, lock| {
-                if lock.start_ts <= request.max_version {
+                // A short page ends the region for the client, so the filter comes before the limit.
+                if lock.start_ts <= request.max_version
+                    && self
+                        .caller
+                        .may_resolve(&user_key, &lock.primary, lock.async_commit)
+                {
                     locks.push(lock_info(&user_key, &lock));
                 }
                 request.limit == 0 || locks.len() < request.limit as usize

@@ -33,6 +33,12 @@ pub trait Caller: Send {
         true
     }
 
+    /// Returns whether the caller could resolve the lock on a client key. Commands that cover a whole
+    /// region skip all other locks.
+    fn may_resolve(&self, _key: &[u8], _primary: &[u8], _is_async_commit: bool) -> bool {
+        true
+    }
+
     /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
         match bytes <= RESPONSE_BYTES_MAX {

@@ -470,18 +470,22 @@ impl TxnCommand {
         engine: &dyn Engine,
     ) -> Evaluated {
         let lease = LeaseRead::begin(self.view.clone());
-        let page =
-            match region_locks::next_page(&self.request, self.view.range(), &*engine.snapshot()) {
-                Ok(Some(page)) => page,
-                Ok(None) => {
-                    return self.finish(token, lease, (WriteResult::unchanged(clean), None));
-                }
-                Err(error) => {
-                    let response = error_response(self.responder.kind(), error);
-                    self.responder.respond(response);
-                    return Evaluated::Done;
-                }
-            };
+        let page = match region_locks::next_page(
+            &self.request,
+            self.view.range(),
+            &*engine.snapshot(),
+            self.responder.caller(),
+        ) {
+            Ok(Some(page)) => page,
+            Ok(None) => {
+                return self.finish(token, lease, (WriteResult::unchanged(clean), None));
+            }
+            Err(error) => {
+                let response = error_response(self.responder.kind(), error);
+                self.responder.respond(response);
+                return Evaluated::Done;
+            }
+        };
         let (view, scheduler, arrived) = (self.view.clone(), self.scheduler.clone(), self.arrived);
         let kind = self.responder.kind();
         let placeholder = Responder::new(kind, Box::new(|_| {}));

@@ -30,6 +30,11 @@ impl Call {
         self.request.uri().path()
     }
 
+    /// Gives the request a value that a routed service can read from its extensions.
+    pub fn attach<T: Clone + Send + Sync + 'static>(&mut self, value: T) {
+        self.request.extensions_mut().insert(value);
+    }
+
     /// Serves a unary call. `handler` returns a message encoded by [`super::messages::framed`].
     pub fn unary<F>(
         self,

@@ -1,35 +1,50 @@
-//! The cross-site check of the gRPC port (`yadkv_settings::cross_site`).
+//! The checks that every call of the gRPC port must pass: the cross-site check
+//! (`yadkv_settings::cross_site`), and the role that its path needs.
 //!
 //! With TLS a browser speaks HTTP/2 to this port, and may attach the client certificate that the
 //! operator imported for the console.
 
 use super::{Call, Service};
 use tonic::Status;
+use yadkv_access::{Need, routes};
+use yadkv_access_server::{Gate, Principal};
 use yadkv_settings::cross_site::Guard;
 
-/// A service that receives only the calls that the guard admits.
+/// A connection's service, which receives only the calls that pass.
 #[derive(Clone)]
 pub struct Guarded<S> {
-    service: S,
-    guard: Guard,
+    pub service: S,
+    pub guard: Guard,
+    pub gate: Gate,
+    pub principal: Principal,
 }
 
 impl<S> Guarded<S> {
-    pub fn new(service: S, guard: Guard) -> Self {
-        Self { service, guard }
+    fn authorize(&self, path: &str) -> Result<(), String> {
+        match routes::grpc(path).unwrap_or(Need::Client) {
+            Need::Nothing => Ok(()),
+            need => self
+                .gate
+                .session(&self.principal)
+                .require(path.rsplit('/').next().unwrap_or_default(), need),
+        }
     }
 }
 
 impl<S: Service> Service for Guarded<S> {
     fn accept(&self, mut call: Call) -> Option<impl Future<Output = ()> + Send> {
-        let Err(rejection) = self.guard.check_grpc(&call.request) else {
-            return self.service.accept(call);
-        };
-        let mut response = Status::permission_denied(rejection.to_string()).into_http::<()>();
-        // The caller is probably not a gRPC client, and would take status 200 for success.
-        *response.status_mut() = rejection.status();
-        // An error means that the client has gone.
-        let _ = call.respond.send_response(response, true);
-        None
+        if let Err(rejection) = self.guard.check_grpc(&call.request) {
+            let mut response = Status::permission_denied(rejection.to_string()).into_http::<()>();
+            // The caller is probably not a gRPC client, and would take status 200 for success.
+            *response.status_mut() = rejection.status();
+            // An error means that the client has gone.
+            let _ = call.respond.send_response(response, true);
+            return None;
+        }
+        if let Err(reason) = self.authorize(call.path()) {
+            call.reject(Status::permission_denied(reason));
+            return None;
+        }
+        self.service.accept(call)
     }
 }

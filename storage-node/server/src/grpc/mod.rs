@@ -53,17 +53,17 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send>;
 }
 
-/// Serves connections until `stop`, and then until they have ended.
-pub async fn serve<C>(
+/// Serves connections until `stop`, and then until they have ended. Each has its own service.
+pub async fn serve<C, S: Service>(
     connections: impl Stream<Item = C>,
-    service: impl Service,
+    service_for: impl Fn(&C) -> S,
     stop: CancellationToken,
 ) where
     C: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let tasks = TaskTracker::new();
-    let begin = |socket| {
-        let (service, stop) = (service.clone(), stop.child_token());
+    let begin = |socket: C| {
+        let (service, stop) = (service_for(&socket), stop.child_token());
         tasks.spawn(async move {
             if let Err(error) = serve_one(socket, &service, &stop, KEEP_ALIVE).await {
                 tracing::debug!(%error, "client connection failed");

@@ -3,6 +3,7 @@
 //! Names start with `yadkv_store_` and end with their unit; times are in seconds. Label values come
 //! from closed sets, and the hot path looks nothing up by name.
 
+pub mod access;
 pub mod apply;
 pub mod raft;
 pub mod regions;
@@ -20,6 +21,7 @@ pub const PREFIX: &str = "yadkv_store";
 #[derive(Clone, Debug)]
 pub struct Metrics {
     pub requests: Arc<requests::RequestMetrics>,
+    pub access: access::AccessMetrics,
     pub raft: raft::RaftMetrics,
     pub apply: apply::ApplyMetrics,
     pub regions: regions::RegionMetrics,
@@ -38,6 +40,7 @@ impl Metrics {
     pub fn new(meters: &Meters) -> Result<Self, Error> {
         Ok(Self {
             requests: Arc::new(requests::RequestMetrics::new(meters)?),
+            access: access::AccessMetrics::new(meters)?,
             raft: raft::RaftMetrics::new(meters)?,
             apply: apply::ApplyMetrics::new(meters)?,
             regions: regions::RegionMetrics::new(meters)?,

@@ -9,6 +9,7 @@
 mod serve;
 mod start;
 
+use crate::access::foreign_locks::Blocked;
 use crate::config::Config;
 use crate::data_dir::{DataDir, OpenError};
 use crate::disk::is_full;
@@ -32,6 +33,7 @@ use std::thread::JoinHandle;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
+use yadkv_access_server::Gate;
 use yadkv_engine::rocks::Rocks;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_metrics::Meters;
@@ -120,9 +122,11 @@ pub async fn run(
             stopped.cancel();
         }
     });
+    let clients = Arc::new(lock_resolver::Clients::new(&config));
     let served = tokio::select! {
+        () = node.run_tenant_tasks(&clients) => Ok(()),
         served = node.serve(&config, listener, status) => served,
-        () = node.run_txn_tasks(lock_resolver::start(&config)) => Ok(()),
+        () = node.run_txn_tasks(lock_resolver::start(clients.clone())) => Ok(()),
         () = recovery.restart_requested() => Err(NodeError::Frozen),
     };
     failure.stop.cancel();
@@ -150,7 +154,8 @@ async fn admit(
     };
     let mut pd = connect(config)?;
     let record = register::identity(&pd, &*data.kv, data.record).await?;
-    let mut recovery = Recovery::open(config, data, record)?;
+    let gate = Gate::new(tls.clone(), &config.store.data_dir);
+    let mut recovery = Recovery::open(config, data, record, &gate)?;
     let was_frozen = recovery.is_frozen();
     while recovery.is_frozen() {
         let served = frozen::serve(&recovery, config, listeners, tls).await;
@@ -158,7 +163,10 @@ async fn admit(
         let mut members = recovery.take_pd_addresses();
         members.retain(|address| !config.store.pd.contains(address));
         config.store.pd.splice(..0, members);
-        (pd, recovery) = (connect(config)?, Recovery::open(config, data, record)?);
+        (pd, recovery) = (
+            connect(config)?,
+            Recovery::open(config, data, record, &gate)?,
+        );
     }
     pd.require_generation(ClusterId(record.cluster_id), recovery.generation());
     if !was_frozen {
@@ -198,6 +206,7 @@ struct Node {
     failure: Failure,
     pd_channels: Mutex<Option<PdChannels>>,
     lookups: Mutex<Option<mpsc::Receiver<Box<PendingLookup>>>>,
+    blocked: Mutex<Option<mpsc::Receiver<Blocked>>>,
     threads: Vec<JoinHandle<()>>,
 }
 

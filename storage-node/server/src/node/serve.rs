@@ -17,6 +17,7 @@ use crate::pd::store_heartbeat::Heartbeat;
 use crate::pd::{deadlock, gc, metadata_copy, register};
 use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
+use crate::service::{purge, repeat};
 use crate::transport::raft::receive::RaftReceiver;
 use crate::transport::snapshot::receive::IncomingSnapshots;
 use crate::transport::snapshot::service::SnapshotService;
@@ -30,6 +31,7 @@ use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
+use yadkv_access_server::Principal;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{NodeState, Store, StoreState};
 use yadkv_proto::release;
@@ -37,10 +39,24 @@ use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
 use yadkv_proto::watchpb::watch_server::WatchServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
-use yadkv_tls::Protocol;
+use yadkv_tls::{Connection, Protocol};
 
 /// The time for calls in flight to finish on shutdown.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
+
+/// Returns the service for the client of a connection.
+fn guarded(service: &Service, config: &Config, connection: &Connection) -> Guarded<Service> {
+    let principal = Principal::of(&connection.caller());
+    Guarded {
+        service: Service {
+            principal: principal.clone(),
+            ..service.clone()
+        },
+        guard: config.cross_site_guard(),
+        gate: service.handler.access.gate.clone(),
+        principal,
+    }
+}
 
 impl Node {
     fn raft_receiver(&self) -> RaftReceiver {
@@ -48,6 +64,7 @@ impl Node {
             cluster: ClusterId(self.record.cluster_id),
             store: StoreId(self.record.store_id),
             router: self.router.clone(),
+            gate: self.handler.access.gate.clone(),
             stop: self.failure.stop.clone(),
         }
     }
@@ -75,6 +92,7 @@ impl Node {
         let snapshots = TransportServer::new(self.snapshot_service());
         let snapshots = snapshots.max_decoding_message_size(SMALL_BYTES);
         Service {
+            principal: Principal::own(),
             handler: self.handler.clone(),
             destroyer: Destroyer::new(self.handler.clone(), self.stores.clone(), self.tls.clone()),
             backups,
@@ -85,6 +103,7 @@ impl Node {
                 .add_service(snapshots)
                 .add_service(WatchServer::new(WatchService::new(
                     config,
+                    self.handler.access.gate.clone(),
                     self.failure.stop.clone(),
                 )))
                 .prepare(),
@@ -118,8 +137,11 @@ impl Node {
         let connections = self.tls.incoming(listener, Protocol::Grpc).into_stream();
         let clients = self.raft_receiver().intercept(connections);
         let clients = clients.filter_map(|connection| std::future::ready(connection.ok()));
-        let service = Guarded::new(service, config.cross_site_guard());
-        let served = grpc::serve(clients, service, stop.clone());
+        let served = grpc::serve(
+            clients,
+            |connection| guarded(&service, config, connection),
+            stop.clone(),
+        );
         if let Some((listener, more)) = status_server {
             let state = self.status_state(config);
             let stopped = stop.clone().cancelled_owned();
@@ -144,9 +166,9 @@ impl Node {
         let cluster = ClusterId(self.record.cluster_id);
         let metadata = metadata_copy::run(
             self.recovery.metadata(),
+            &self.handler.access,
             &self.pd,
-            cluster,
-            StoreId(store_id),
+            (cluster, StoreId(store_id)),
         );
         tokio::select! {
             () = self.run_lookups() => Ok(()),
@@ -172,6 +194,7 @@ impl Node {
             settings: self.settings.clone(),
             local_only: online_config::local_only(config),
             guard: config.cross_site_guard(),
+            gate: self.handler.access.gate.clone(),
         }
     }
 
@@ -186,6 +209,17 @@ impl Node {
         });
         if let Some(lookups) = lookups {
             lookups.run().await;
+        }
+    }
+
+    /// Gets clients past foreign locks, and removes the keys of deleted keyspaces.
+    pub(super) async fn run_tenant_tasks(&self, clients: &lock_resolver::Clients) {
+        let blocked = self.blocked.lock().take();
+        if let Some(blocked) = blocked {
+            tokio::join!(
+                repeat::run(&self.handler, clients, blocked),
+                purge::run(&self.handler)
+            );
         }
     }
 

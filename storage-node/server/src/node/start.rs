@@ -1,6 +1,7 @@
 //! Creates a node's threads and the channels between them.
 
 use super::{Node, NodeError, PdChannels, metrics_error, spawn};
+use crate::access::Access;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::feed::{self, FeedThread, ScanThread};
@@ -12,9 +13,9 @@ use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
 use crate::service::admission::Admission;
 use crate::service::flow_control::FlowControl;
-use crate::service::read_pool;
 use crate::service::read_pool::{PoolScheduler, ReadThread};
 use crate::service::response_budget::ResponseBudget;
+use crate::service::{read_pool, repeat};
 use crate::status::resources;
 use crate::threads::apply::{ApplyQueues, ApplyThread};
 use crate::threads::digests::DigestThread;
@@ -126,6 +127,7 @@ impl Node {
         let flush_requests = FlushRequests::default();
         let (reads, read_jobs) = channel::bounded(read_pool::QUEUE);
         let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
+        let (blocked, blocked_requests) = mpsc::channel(repeat::QUEUE);
         let apply = ApplyQueues::new(config.store.apply_threads, config.core().apply_queue_bytes);
         let handler = RequestHandler {
             dispatcher: Arc::new(dispatcher(config, &data, &record, reads.clone())?),
@@ -133,6 +135,7 @@ impl Node {
             router: router.clone(),
             reads,
             lookups,
+            access: Access::new(recovery.gate().clone(), blocked, metrics.access.clone()).into(),
             metrics,
             admission: Admission::new(config.request_bytes()),
             flow_control: FlowControl::default(),
@@ -164,6 +167,7 @@ impl Node {
                 splits: split_jobs,
             })),
             lookups: Mutex::new(Some(pending_lookups)),
+            blocked: Mutex::new(Some(blocked_requests)),
             threads: Vec::new(),
         };
         let outputs = WorkerOutputs {

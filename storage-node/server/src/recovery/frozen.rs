@@ -14,8 +14,9 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tonic::Status;
+use yadkv_access_server::Principal;
 use yadkv_storage_core::recovery::FREEZE_TIMEOUT;
-use yadkv_tls::{Protocol, Tls};
+use yadkv_tls::{Connection, Protocol, Tls};
 
 const NOTICE: &str =
     "the store is frozen until `yadkv ctl recover` or `yadkv pd --recover` has finished";
@@ -25,13 +26,16 @@ const DRAIN_MAX: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 struct Service {
     recovery: Recovery,
+    principal: Principal,
     gate: LargeMessageGate,
 }
 
 impl grpc::Service for Service {
     fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
         if call.path() == Recovery::PATH {
-            return Some(call.unary(&self.gate, |message| self.recovery.serve(message)));
+            return Some(call.unary(&self.gate, |message| {
+                self.recovery.serve(&self.principal, message)
+            }));
         }
         call.reject(Status::unavailable(NOTICE));
         None
@@ -64,16 +68,26 @@ pub async fn serve(
         .into_stream();
     let clients =
         connections.filter_map(|connection| ready(connection.ok().filter(|one| !one.is_of_peer())));
-    let service = Service {
-        recovery: recovery.clone(),
-        gate: LargeMessageGate::default(),
+    let gate = LargeMessageGate::default();
+    let service_for = |connection: &Connection| {
+        let principal = Principal::of(&connection.caller());
+        Guarded {
+            service: Service {
+                recovery: recovery.clone(),
+                principal: principal.clone(),
+                gate: gate.clone(),
+            },
+            guard: config.cross_site_guard(),
+            gate: recovery.gate().clone(),
+            principal,
+        }
     };
     let drained = async {
         thawed.cancelled().await;
         tokio::time::sleep(DRAIN_MAX).await;
     };
     tokio::select! {
-        () = grpc::serve(clients, Guarded::new(service, config.cross_site_guard()), thawed.clone()) => Ok(()),
+        () = grpc::serve(clients, service_for, thawed.clone()) => Ok(()),
         () = drained => Ok(()),
         abandoned = thaw_when_abandoned(recovery) => abandoned,
     }

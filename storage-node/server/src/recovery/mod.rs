@@ -9,7 +9,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::grpc::messages::framed;
-use crate::metadata_file::MetadataFile;
+use crate::metadata_file::{MetadataFile, publish};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
@@ -17,6 +17,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use yadkv_access_server::{Gate, Principal};
 use yadkv_engine::Engine;
 use yadkv_proto::recoverypb::{Inventory, RecoverRequest, RecoverResponse, Step};
 use yadkv_proto::storagepb::StoreRecord;
@@ -41,6 +42,8 @@ struct Shared {
     turn: Arc<Semaphore>,
     kv: Arc<dyn Engine>,
     metadata: Arc<MetadataFile>,
+    /// Enforces the policy in that copy.
+    gate: Gate,
     /// Signals a step of the coordinator.
     progress: Notify,
     restart: CancellationToken,
@@ -57,12 +60,16 @@ impl Recovery {
         config: &Config,
         data: &DataDir,
         identity: StoreRecord,
+        gate: &Gate,
     ) -> Result<Self, StoreError> {
+        let metadata = MetadataFile::load(&config.store.data_dir);
+        publish(gate, &metadata.copy());
         let shared = Shared {
+            gate: gate.clone(),
             participant: Mutex::new(Participant::open(data.engines(), identity)?),
             turn: Arc::new(Semaphore::new(1)),
             kv: data.kv.clone(),
-            metadata: Arc::new(MetadataFile::load(&config.store.data_dir)),
+            metadata: Arc::new(metadata),
             progress: Notify::new(),
             restart: CancellationToken::new(),
             pd_addresses: Mutex::default(),
@@ -81,6 +88,10 @@ impl Recovery {
 
     pub fn is_frozen(&self) -> bool {
         self.shared.participant.lock().is_frozen()
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.shared.gate
     }
 
     pub fn metadata(&self) -> &Arc<MetadataFile> {
@@ -107,20 +118,41 @@ impl Recovery {
     }
 
     /// Serves an encoded request.
-    pub async fn serve(&self, message: Bytes) -> Result<Bytes, Status> {
+    pub async fn serve(&self, principal: &Principal, message: Bytes) -> Result<Bytes, Status> {
         let request = RecoverRequest::decode(message)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (turn, recovery) = (self.shared.turn.clone().acquire_owned().await, self.clone());
-        let handled = tokio::task::spawn_blocking(move || (recovery.handle(request), turn).0).await;
-        let response = match handled {
-            Ok(Ok(Some(response))) => response,
-            Ok(Ok(None)) | Err(_) => return Err(Status::unavailable("the store is restarting")),
-            Ok(Err(error)) => RecoverResponse {
-                error: error.to_string(),
-                inventory: None,
-            },
+        let (step, gate) = (request.step(), self.gate());
+        let describe = |result: &Result<RecoverResponse, Status>| match result {
+            Ok(response) if response.error.is_empty() => "ok".to_owned(),
+            Ok(response) => response.error.clone(),
+            Err(status) => status.message().to_owned(),
+        };
+        let response = match step {
+            Step::Inspect => self.execute(request).await?,
+            _ => {
+                gate.audited(
+                    principal,
+                    ("Recover", step.as_str_name()),
+                    self.execute(request),
+                    describe,
+                )
+                .await?
+            }
         };
         Ok(framed(response.encoded_len(), |bytes| response.encode_raw(bytes)).into())
+    }
+
+    async fn execute(&self, request: RecoverRequest) -> Result<RecoverResponse, Status> {
+        let (turn, recovery) = (self.shared.turn.clone().acquire_owned().await, self.clone());
+        let handled = tokio::task::spawn_blocking(move || (recovery.handle(request), turn).0).await;
+        match handled {
+            Ok(Ok(Some(response))) => Ok(response),
+            Ok(Ok(None)) | Err(_) => Err(Status::unavailable("the store is restarting")),
+            Ok(Err(error)) => Ok(RecoverResponse {
+                error: error.to_string(),
+                inventory: None,
+            }),
+        }
     }
 
     /// Returns `None` once a restart is due, because the workers may start or stop at any moment.

@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::Status;
+use yadkv_access_server::Principal;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use yadkv_proto::tikvpb::batch_commands_response::Response;
@@ -49,11 +50,17 @@ struct Completion {
 }
 
 /// Serves one stream, in two tasks.
-pub fn serve(handler: RequestHandler, requests: Messages, sending: ResponseStream) {
+pub fn serve(
+    handler: RequestHandler,
+    principal: Principal,
+    requests: Messages,
+    sending: ResponseStream,
+) {
     let (responses, receiver) = mpsc::channel::<Completion>(IN_FLIGHT_MAX);
     let stop = handler.stop.clone();
     let frames = Frames {
         handler,
+        principal,
         completions: responses,
         backlog: Arc::default(),
     };
@@ -125,6 +132,7 @@ fn frame(waiting: &mut VecDeque<Completion>) -> (BatchCommandsResponse, Vec<Char
 /// The receiving half of a stream.
 struct Frames {
     handler: RequestHandler,
+    principal: Principal,
     completions: mpsc::Sender<Completion>,
     backlog: Arc<Backlog>,
 }
@@ -155,7 +163,7 @@ impl Frames {
     /// Submits a frame's commands. Returns `None` if the sending half has closed.
     async fn submit_frame(&self, frame: BatchCommandsRequest) -> Option<()> {
         let (now, deadline) = (clock::now(), Instant::now() + admission::WAIT_MAX);
-        let mut waiting = Vec::new();
+        let (mut waiting, mut caller) = (Vec::new(), self.handler.access.client(&self.principal));
         for (id, request) in frame.request_ids.into_iter().zip(frame.requests) {
             let slot = match self.completions.clone().try_reserve_owned() {
                 Ok(slot) => slot,
@@ -163,7 +171,10 @@ impl Frames {
                     // Commands that wait for admission hold slots too, so finish them first to
                     // avoid a deadlock.
                     self.admit_all(std::mem::take(&mut waiting), deadline).await;
-                    self.completions.clone().reserve_owned().await.ok()?
+                    let slot = self.completions.clone().reserve_owned().await.ok()?;
+                    // A client that stops reading must not keep an old policy in this way.
+                    caller = self.handler.access.client(&self.principal);
+                    slot
                 }
             };
             match request.cmd.map_or(Err(None), decode) {
@@ -176,7 +187,7 @@ impl Frames {
                     };
                     waiting.extend(
                         self.handler
-                            .try_admit(IncomingRequest::new(request, deliver, now)),
+                            .accept(&caller, IncomingRequest::new(request, deliver, now)),
                     );
                 }
                 Err(unserved) => {

@@ -1,7 +1,7 @@
 //! The TiKV gRPC service.
 //!
-//! Unary calls ([`tikv`]) and batched ones ([`batch`]) share one [`RequestHandler`]. It admits a
-//! request ([`admission`]) and passes it to the core's dispatcher. A cached lease read is served
+//! Unary calls ([`tikv`]) and batched ones ([`batch`]) share one [`RequestHandler`]. It authorizes a
+//! request ([`crate::access`]), admits it ([`admission`]) and passes it to the core's dispatcher. A cached lease read is served
 //! inline; other work goes to the read pool or a Raft worker.
 //!
 //! Each request gets at most one response. A full queue or budget returns `ServerIsBusy`. During
@@ -13,11 +13,14 @@ mod client_go;
 pub mod destroy_range;
 pub mod flow_control;
 pub mod pending_call;
+pub mod purge;
 pub mod read_pool;
+pub mod repeat;
 pub mod response_budget;
 pub mod tikv;
 mod unsupported;
 
+use crate::access::{Access, Client, Terms};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
@@ -53,6 +56,7 @@ pub struct RequestHandler {
     /// Requests that wait for a PD lookup.
     pub lookups: mpsc::Sender<Box<PendingLookup>>,
     pub metrics: Metrics,
+    pub access: Arc<Access>,
     pub admission: Admission,
     pub flow_control: FlowControl,
     pub response_budget: ResponseBudget,
@@ -65,6 +69,7 @@ pub struct IncomingRequest<D> {
     request: StoreRequest,
     deliver: D,
     at: Now,
+    terms: Terms,
 }
 
 impl<D: Deliver> IncomingRequest<D> {
@@ -74,11 +79,51 @@ impl<D: Deliver> IncomingRequest<D> {
             request,
             deliver,
             at,
+            terms: Terms::default(),
         }
     }
 }
 
 impl RequestHandler {
+    /// Authorizes a client's request, and then continues as [`Self::try_admit`].
+    pub fn accept<D: Deliver>(
+        &self,
+        client: &Client<'_>,
+        mut incoming: IncomingRequest<D>,
+    ) -> Option<IncomingRequest<D>> {
+        match self
+            .access
+            .screen(client, &mut incoming.request, incoming.at.moment)
+        {
+            Ok(terms) if terms.delay.is_zero() => {
+                self.try_admit(IncomingRequest { terms, ..incoming })
+            }
+            // The quota bounds these tasks. They hold no permit, so they delay no other tenant.
+            Ok(terms) => {
+                let handler = self.clone();
+                tokio::spawn(async move {
+                    time::sleep(terms.delay).await;
+                    if let Some(late) = handler.try_admit(IncomingRequest {
+                        terms,
+                        at: clock::now(),
+                        ..incoming
+                    }) {
+                        handler
+                            .admit_until(late, time::Instant::now() + admission::WAIT_MAX)
+                            .await;
+                    }
+                });
+                None
+            }
+            Err(denial) => {
+                let (request, reply) = self.with_reply(incoming, None);
+                self.dispatcher
+                    .reject(&request, reply, denial.into_region_error());
+                None
+            }
+        }
+    }
+
     /// Submits a request, or returns it if it must wait for admission. Rejects it if the response
     /// budget is exhausted.
     pub fn try_admit<D: Deliver>(
@@ -182,19 +227,25 @@ impl RequestHandler {
             request,
             deliver,
             at,
+            terms,
         } = incoming;
-        let waiting = PendingCall::new(&request, deliver, admitted, self, at.moment);
+        let waiting = PendingCall::new(&request, deliver, (admitted, terms), self, at.moment);
         (request, Box::new(waiting))
     }
 
-    /// Runs a request, and returns its response with its budget charge.
-    pub fn execute(
-        &self,
+    /// Runs a request of a client or else of the store itself, and returns its response with its budget charge.
+    pub fn execute<'a>(
+        &'a self,
+        client: Option<&Client<'_>>,
         request: StoreRequest,
-    ) -> impl Future<Output = Result<(StoreResponse, Charge), Status>> {
+    ) -> impl Future<Output = Result<(StoreResponse, Charge), Status>> + use<'a> {
         let (sender, receiver) = oneshot::channel();
+        let incoming = IncomingRequest::new(request, Call(sender), clock::now());
+        let late = match client {
+            Some(client) => self.accept(client, incoming),
+            None => self.try_admit(incoming),
+        };
         // Boxed, so that the slow path does not enlarge every call's future.
-        let late = self.try_admit(IncomingRequest::new(request, Call(sender), clock::now()));
         let late = late.map(|incoming| {
             Box::pin(self.admit_until(incoming, time::Instant::now() + admission::WAIT_MAX))
         });
@@ -212,7 +263,7 @@ impl RequestHandler {
     where
         T: TryFrom<StoreResponse, Error = StoreResponse>,
     {
-        let (response, _) = self.execute(request).await?;
+        let (response, _) = self.execute(None, request).await?;
         T::try_from(response)
             .map_err(|other| Status::internal(format!("unexpected response {}", other.name())))
     }

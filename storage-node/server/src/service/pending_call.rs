@@ -1,19 +1,23 @@
 //! The server's implementation of the core's [`Caller`].
 //!
 //! On a response, it releases the admission permit, charges the response budget, records the
-//! metrics and delivers the result.
+//! metrics and delivers the result. It withholds what a restricted client may not see.
 
 use super::RequestHandler;
 use super::admission::Admitted;
 use super::response_budget::{Charge, LargePermit, ResponseBudget};
+use crate::access::Terms;
+use crate::access::foreign_locks::{self, Blocked};
 use crate::clock;
 use crate::metrics::requests::RequestMetrics;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
+use yadkv_access::{boundaries, quota};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
 use yadkv_storage_core::request;
+use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::{Caller, Kind, ReserveError};
 
 /// Delivers a response to its call or stream. A plain closure never cancels.
@@ -52,10 +56,11 @@ impl Deliver for Call {
 pub(super) struct PendingCall<D> {
     deliver: D,
     admitted: Option<Admitted>,
+    terms: Terms,
     budget: ResponseBudget,
     large: OnceLock<LargePermit>,
-    /// The kind of the request, if it is a read.
-    read: Option<Kind>,
+    /// The kind and the region of the request, if it has a region.
+    routed: Option<(Kind, u64)>,
     call: usize,
     metrics: Arc<RequestMetrics>,
     at: Moment,
@@ -65,17 +70,17 @@ impl<D: Deliver> PendingCall<D> {
     pub(super) fn new(
         request: &StoreRequest,
         deliver: D,
-        admitted: Option<Admitted>,
+        (admitted, terms): (Option<Admitted>, Terms),
         handler: &RequestHandler,
         at: Moment,
     ) -> Self {
-        let kind = request::describe(request).map(|(kind, _)| kind);
         Self {
             deliver,
             admitted,
+            terms,
             budget: handler.response_budget.clone(),
             large: OnceLock::new(),
-            read: kind.filter(|kind| !kind.is_write()),
+            routed: request::describe(request).map(|(kind, context)| (kind, context.region_id)),
             call: request.number(),
             metrics: handler.metrics.requests.clone(),
             at,
@@ -84,10 +89,40 @@ impl<D: Deliver> PendingCall<D> {
 }
 
 impl<D: Deliver> Caller for PendingCall<D> {
-    fn respond(self: Box<Self>, response: StoreResponse) {
-        drop(self.admitted);
+    fn respond(mut self: Box<Self>, mut response: StoreResponse) {
+        self.admitted = None;
+        if let (Some(restriction), Some((kind, region))) = (&self.terms.restriction, self.routed) {
+            let rights = &restriction.rights;
+            if response
+                .region_error()
+                .is_some_and(|error| boundaries::are_revealed_by(rights, error))
+            {
+                response = kind.rejected(region_error::region_not_found(region));
+            }
+            if let Some(request) = self.terms.repeat.take()
+                && let locks = foreign_locks::find(rights, &response)
+                && !locks.is_empty()
+            {
+                let (rights, queue) = (rights.clone(), restriction.blocked.clone());
+                let respond = Box::new(move |response| self.respond(response));
+                let queued = queue.try_send(Blocked {
+                    request: *request,
+                    rights,
+                    locks,
+                    respond,
+                });
+                return queued.unwrap_or_else(|full| full.into_inner().reject());
+            }
+        }
+        if let Some(allowance) = &self.terms.allowance {
+            allowance.charge(quota::units_of(response.encoded_len()));
+        }
+        let read = self
+            .routed
+            .map(|(kind, _)| kind)
+            .filter(|kind| !kind.is_write());
         let large = self.large.into_inner();
-        let (response, held) = self.budget.charge(response, self.read, large);
+        let (response, held) = self.budget.charge(response, read, large);
         let time = clock::moment().since(self.at);
         self.metrics.record(self.call, time, &response);
         self.deliver.deliver(response, held);
@@ -95,6 +130,11 @@ impl<D: Deliver> Caller for PendingCall<D> {
 
     fn is_waiting(&self) -> bool {
         self.deliver.is_awaited()
+    }
+
+    fn may_resolve(&self, key: &[u8], primary: &[u8], is_async_commit: bool) -> bool {
+        let restriction = self.terms.restriction.as_ref();
+        restriction.is_none_or(|one| one.rights.may_resolve(key, primary, is_async_commit))
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {

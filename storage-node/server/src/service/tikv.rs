@@ -4,7 +4,9 @@ use super::client_go::FromClientGo;
 use super::destroy_range::Destroyer;
 use super::response_budget::tie;
 use super::{RequestHandler, batch, unsupported};
+use crate::access::Denial;
 use crate::backup::Backups;
+use crate::clock;
 use crate::feed::FeedHandle;
 use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};
@@ -13,15 +15,18 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
 use tonic::service::Routes;
+use yadkv_access_server::Principal;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::feedpb;
 use yadkv_proto::{backuppb, kvrpcpb as kv, yadkvpb};
+use yadkv_storage_core::request::responder::Kind;
 
 const BATCH_COMMANDS: &str = "/tikvpb.Tikv/BatchCommands";
 
-/// The service. Cheap to clone.
+/// The service of one connection. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
+    pub principal: Principal,
     pub handler: RequestHandler,
     pub destroyer: Destroyer,
     pub backups: Backups,
@@ -33,14 +38,20 @@ pub struct Service {
 }
 
 impl grpc::Service for Service {
-    fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
+    fn accept(&self, mut call: Call) -> Option<impl Future<Output = ()> + Send> {
         if let Some(method) = Unary::at(call.path()) {
             return Some(call.unary(&self.gate, move |message| self.serve_unary(method, message)));
         }
         if call.path() == BATCH_COMMANDS {
             let (messages, sending) = call.stream(&self.gate)?;
-            batch::serve(self.handler.clone(), messages, sending);
+            batch::serve(
+                self.handler.clone(),
+                self.principal.clone(),
+                messages,
+                sending,
+            );
         } else {
+            call.attach(self.principal.clone());
             call.route(self.others.clone());
         }
         None
@@ -51,7 +62,7 @@ impl Service {
     async fn serve_unary(&self, method: Unary, message: Bytes) -> Result<Bytes, Status> {
         let decode = match method {
             Unary::Served(decode) => decode,
-            Unary::Recover => return Box::pin(self.recovery.serve(message)).await,
+            Unary::Recover => return Box::pin(self.recovery.serve(&self.principal, message)).await,
             Unary::Unsupported(response) => {
                 return Ok(framed(response.len(), |bytes| bytes.extend(&response)).into());
             }
@@ -62,21 +73,117 @@ impl Service {
         // ANCHOR: unary
         let (client, pending) = match decode(message)? {
             StoreRequest::UnsafeDestroyRange(request) => {
-                let done = Box::pin(self.destroyer.destroy(request)).await;
+                let done = Box::pin(self.destroy_range(request)).await;
                 return Ok(encoded(StoreResponse::UnsafeDestroyRange(done)).into());
             }
             StoreRequest::RunTask(request) => {
                 let done = self.backups.run_task(*request).await;
                 return Ok(encoded(StoreResponse::RunTask(done)).into());
             }
-            StoreRequest::PollFeed(request) => {
-                return Ok(encoded(Box::pin(self.feed.poll(request)).await?).into());
+            StoreRequest::SplitRegion(request) => {
+                return Ok(encoded(Box::pin(self.split_region(request)).await?).into());
             }
-            request => (FromClientGo::of(&request), self.handler.execute(request)),
+            StoreRequest::PollFeed(request) => {
+                return Ok(encoded(Box::pin(self.poll_feed(request)).await?).into());
+            }
+            request => {
+                let caller = self.handler.access.client(&self.principal);
+                (
+                    FromClientGo::of(&request),
+                    self.handler.execute(Some(&caller), request),
+                )
+            }
         };
         let (response, held) = pending.await?;
         Ok(tie(encoded(client.adapt(response)?), held))
         // ANCHOR_END: unary
+    }
+
+    /// Authorizes a request that the handler does not run.
+    fn screen(&self, mut request: StoreRequest) -> Result<(), Denial> {
+        let access = &self.handler.access;
+        access
+            .screen(
+                &access.client(&self.principal),
+                &mut request,
+                clock::moment(),
+            )
+            .map(drop)
+    }
+
+    /// The store deletes the range as a node, so the caller is authorized first.
+    async fn destroy_range(
+        &self,
+        request: kv::UnsafeDestroyRangeRequest,
+    ) -> kv::UnsafeDestroyRangeResponse {
+        if let Err(denial) = self.screen(request.clone().into()) {
+            return kv::UnsafeDestroyRangeResponse {
+                error: denial.into_region_error().message,
+                region_error: None,
+            };
+        }
+        let arguments = format!("from {:?} to {:?}", request.start_key, request.end_key);
+        let describe = |done: &kv::UnsafeDestroyRangeResponse| {
+            if done.error.is_empty() {
+                "ok".into()
+            } else {
+                done.error.clone()
+            }
+        };
+        let gate = &self.handler.access.gate;
+        gate.audited(
+            &self.principal,
+            ("UnsafeDestroyRange", &arguments),
+            self.destroyer.destroy(request),
+            describe,
+        )
+        .await
+    }
+
+    async fn split_region(&self, request: kv::SplitRegionRequest) -> Result<StoreResponse, Status> {
+        let arguments = format!(
+            "region {}",
+            request
+                .context
+                .as_ref()
+                .map_or(0, |context| context.region_id)
+        );
+        let (access, request) = (&self.handler.access, StoreRequest::from(request));
+        if let Err(denial) = self.screen(request.clone()) {
+            return Ok(Kind::SplitRegion.rejected(denial.into_region_error()));
+        }
+        let split = async {
+            let client = FromClientGo::of(&request);
+            let caller = access.client(&self.principal);
+            client.adapt(self.handler.execute(Some(&caller), request).await?.0)
+        };
+        let describe = |result: &Result<StoreResponse, Status>| match result {
+            Ok(StoreResponse::SplitRegion(split)) if !split.regions.is_empty() => "ok".into(),
+            _ => "failed".into(),
+        };
+        access
+            .gate
+            .audited(
+                &self.principal,
+                ("SplitRegion", &arguments),
+                split,
+                describe,
+            )
+            .await
+    }
+
+    async fn poll_feed(&self, request: feedpb::PollRequest) -> Result<StoreResponse, Status> {
+        let session = self.handler.access.session_id(&self.principal, &request);
+        let poll = feedpb::PollRequest {
+            session,
+            ..request.clone()
+        };
+        self.screen(request.clone().into())
+            .map_err(Denial::into_status)?;
+        let response = self.feed.poll(poll).await?;
+        // A poll waits for changes, and the policy may have changed meanwhile.
+        self.screen(request.into()).map_err(Denial::into_status)?;
+        Ok(response)
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `GET /regions/ID` | the status of the local replica |
 //! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
 //! | `GET /watches` | the watches, and the key ranges that record their history |
+//! | `GET /access` | the version of the access policy, and the refusals |
 //! | `GET /config`, `PUT /config` | reads or changes the effective settings |
 
 mod live;
@@ -26,13 +27,13 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use std::future::Future;
 use std::sync::Weak;
+use yadkv_access_server::Gate;
 use yadkv_engine::Engine;
 use yadkv_metrics::Meters;
 use yadkv_proto::id::StoreId;
 use yadkv_settings::cross_site::Guard;
 use yadkv_settings::http;
 use yadkv_settings::loopback_only::LocalOnly;
-use yadkv_tls::admit::admit;
 use yadkv_tls::{Caller, Incoming};
 
 /// The state behind the endpoints.
@@ -51,6 +52,7 @@ pub struct StatusState {
     pub local_only: LocalOnly,
     /// Refuses requests from foreign web pages.
     pub guard: Guard,
+    pub gate: Gate,
 }
 
 /// Serves until `shutdown` completes. `more` holds the embedder's routes.
@@ -67,10 +69,11 @@ pub async fn serve(
         .with_state(state.clone())
         .merge(live::routes(state.clone()))
         .merge(http::routes(state.settings.clone(), state.local_only))
+        .merge(yadkv_access_server::http::routes(state.gate.clone()))
         .merge(more)
         .merge(regions::routes(state.clone()));
     let app = state.guard.protect(app);
-    let app = app.layer(axum::middleware::from_fn(admit));
+    let app = yadkv_access_server::http::protect(app, state.gate, |_| false);
     let app = app.into_make_service_with_connect_info::<Caller>();
     axum::serve(incoming, app)
         .with_graceful_shutdown(shutdown)

@@ -1,10 +1,11 @@
-//! `GET /watches`. Keys are routing keys in escaped ASCII.
+//! `GET /watches`. Keys are routing keys in escaped ASCII, which only an admin sees.
 
 use super::StatusState;
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use serde_json::{Value, json};
+use yadkv_access_server::Principal;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::feed::SessionStatus;
@@ -12,6 +13,7 @@ use yadkv_storage_core::region::records::{self, StoreError};
 
 pub(super) async fn list(
     State(state): State<StatusState>,
+    Extension(principal): Extension<Principal>,
 ) -> Result<Json<Value>, (StatusCode, String)> {
     let busy = || {
         (
@@ -28,9 +30,14 @@ pub(super) async fn list(
     let recorded = tokio::task::spawn_blocking(move || recorded(&*kv))
         .await
         .map_err(|_| busy())?;
-    let recorded =
+    let mut recorded =
         recorded.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let watches: Vec<_> = sessions.iter().map(describe).collect();
+    let mut watches: Vec<_> = sessions.iter().map(describe).collect();
+    if state.gate.session(&principal).is_restricted() {
+        for entry in watches.iter_mut().chain(&mut recorded) {
+            (entry["start"], entry["end"]) = ("?".into(), "?".into());
+        }
+    }
     Ok(Json(
         json!({ "store_id": state.store.0, "watches": watches, "recorded": recorded }),
     ))

@@ -15,7 +15,7 @@ use super::merge::{Merge, Merged};
 use super::{job_barrier, prune};
 use crate::error::{Error, Result};
 use crate::job::claim::Claim;
-use crate::job::metadata::{cluster_metadata, select};
+use crate::job::metadata::{cluster_metadata, keep_deleted, select};
 use crate::repository::coverage::spaces;
 use crate::repository::timeline;
 use futures::future::{BoxFuture, Either, select as first_of};
@@ -173,7 +173,8 @@ impl<'a> Coordinator<'a> {
     async fn commit(&mut self) -> Result<bool> {
         let (client, entry) = (&self.entry.claim.client, &mut self.entry);
         let metadata = cluster_metadata(client).await?.metadata.unwrap_or_default();
-        let metadata = select(metadata, &self.spec.selection.clone().unwrap_or_default())?;
+        let mut metadata = select(metadata, &self.spec.selection.clone().unwrap_or_default())?;
+        keep_deleted(&mut metadata, &entry.metadata);
         let mut next = entry.backup.clone();
         if metadata != entry.metadata {
             let object =

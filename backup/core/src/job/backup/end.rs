@@ -29,7 +29,8 @@ pub(in crate::job) async fn abandon(claim: &Claim, repository: Option<&Repositor
 /// expiry and pruning make up for any failure here.
 pub(in crate::job) async fn release(claim: &Claim, repository: Option<&Repository>) {
     let job = claim.job();
-    if job.backup_id == 0 {
+    // A store must not delete the barriers that a tenant's record names, which could be another job's.
+    if job.backup_id == 0 || (repository.is_none() && !job.principal.is_empty()) {
         return;
     }
     job_barrier(claim).release().await;

@@ -29,12 +29,16 @@ pub(crate) fn meta(record: &KeyspaceRecord) -> KeyspaceMeta {
     }
 }
 
+fn is_visible(ctx: &QueryContext<'_>, record: &KeyspaceRecord) -> bool {
+    !record.deleted && ctx.cluster.has_own_regions(record)
+}
+
 fn found(
     ctx: &QueryContext<'_>,
     record: Option<&KeyspaceRecord>,
     wanted: &str,
 ) -> LoadKeyspaceResponse {
-    let record = record.filter(|record| ctx.cluster.has_own_regions(record));
+    let record = record.filter(|record| is_visible(ctx, record));
     let missing = || {
         let message = format!("keyspace {wanted} not found");
         ctx.error(ErrorType::EntryNotFound, message)
@@ -101,7 +105,7 @@ pub(super) fn all(
         limit => limit as usize,
     };
     let mut records: Vec<_> = ctx.cluster.keyspaces().collect();
-    records.retain(|record| record.id >= start && ctx.cluster.has_own_regions(record));
+    records.retain(|record| record.id >= start && is_visible(ctx, record));
     records.sort_by_key(|record| record.id);
     GetAllKeyspacesResponse {
         header: ctx.header(),

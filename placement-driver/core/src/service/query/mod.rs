@@ -20,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::cluster::reports::Reports;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::api::PdResponse;
-use yadkv_proto::id::{ClusterId, PeerId, RegionId};
+use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::pdpb::{self, ErrorType, PeerStats, ResponseHeader};
 use yadkv_proto::time::Moment;
@@ -121,6 +121,11 @@ pub fn request_cluster_id(request: &PdRequest) -> Option<u64> {
     }
 }
 
+/// Returns the store that has sent a request.
+pub(crate) fn sender(header: &Option<pdpb::RequestHeader>) -> StoreId {
+    StoreId(header.as_ref().map_or(0, |header| header.sender_id))
+}
+
 pub fn request_header(request: &PdRequest) -> Option<&pdpb::RequestHeader> {
     macro_rules! headers {
         ($($name:ident),*) => {
@@ -180,6 +185,9 @@ pub fn request_header(request: &PdRequest) -> Option<&pdpb::RequestHeader> {
         SetSchedule,
         SyncMetadata,
         RemoveLostStore,
+        DeleteKeyspace,
+        GetAccess,
+        ChangeAccess,
         GetMembers,
         JoinMember
     );
@@ -223,9 +231,6 @@ pub fn read(ctx: &QueryContext<'_>, request: &PdRequest) -> Option<PdResponse> {
             header: ctx.header(),
             safe_point: ctx.cluster.safe_point(),
         }),
-        PdRequest::SyncMetadata(request) => {
-            PdResponse::SyncMetadata(stores::sync_metadata(ctx, request))
-        }
         PdRequest::GetJobs(request) => PdResponse::GetJobs(backups::jobs(ctx, request)),
         PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(ctx, request)),
         PdRequest::GetAllKeyspacesGcStates(request) => {

@@ -70,6 +70,7 @@ pub fn sync_metadata(
         header: ctx.header(),
         metadata: has_changed.then(|| Box::new(ctx.cluster.metadata())),
         ceiling_ms: ctx.wall_ms.max(ctx.cluster.tso_bound_ms()),
+        usage: Vec::new(),
     }
 }
 

@@ -10,8 +10,23 @@ const HISTORY_EVERY = 10;
 
 const at = (id) => document.getElementById(id);
 
+// A token arrives in the URL fragment, which no server sees, and then lasts as long as the tab.
+function takeToken() {
+  const fragment = new URLSearchParams(location.hash.slice(1));
+  if (!fragment.has("token")) return;
+  sessionStorage.setItem("token", fragment.get("token"));
+  fragment.delete("token");
+  history.replaceState(null, "", `#${fragment}`);
+}
+takeToken();
+addEventListener("hashchange", takeToken);
+
 async function fetchJson(path) {
-  const response = await fetch(path, { headers: { accept: "application/json" } });
+  const headers = { accept: "application/json" };
+  const token = sessionStorage.getItem("token");
+  if (token) headers.authorization = `Bearer ${token}`;
+  const response = await fetch(path, { headers });
+  if (response.status === 401) throw new Error("open the link that `yadkv ctl access token` prints, or a new one if it has expired");
   if (!response.ok) throw new Error((await response.text()).trim() || response.statusText);
   return response.json();
 }

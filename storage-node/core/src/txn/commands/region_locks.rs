@@ -9,6 +9,7 @@ use crate::mvcc::format;
 use crate::mvcc::key_reader::corrupt;
 use crate::region::layout::LOCK;
 use crate::request::read_result::ReadError;
+use crate::request::responder::Caller;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Snapshot};
@@ -43,11 +44,12 @@ pub fn next_page(
     request: &StoreRequest,
     range: &KeyRange,
     snapshot: &dyn Snapshot,
+    caller: Option<&dyn Caller>,
 ) -> Result<Option<StoreRequest>, ReadError> {
     let next: StoreRequest = match request {
         StoreRequest::KvResolveLock(resolve) => {
             let statuses = resolve_lock::claimed_statuses(resolve);
-            let keys = page(range, snapshot, |lock| {
+            let keys = page(range, snapshot, caller, |lock| {
                 statuses.contains_key(&lock.start_ts)
             })?;
             if keys.is_empty() {
@@ -68,7 +70,7 @@ pub fn next_page(
             .into()
         }
         StoreRequest::KvPessimisticRollback(rollback) => {
-            let keys = page(range, snapshot, |lock| {
+            let keys = page(range, snapshot, caller, |lock| {
                 pessimistic::is_released_by(rollback, lock)
             })?;
             if keys.is_empty() {
@@ -85,17 +87,24 @@ pub fn next_page(
     Ok(Some(next))
 }
 
-/// Returns the client keys of the next page of matching locks.
+/// Returns the client keys of the next page of matching locks that the caller may resolve.
 fn page(
     range: &KeyRange,
     snapshot: &dyn Snapshot,
+    caller: Option<&dyn Caller>,
     wanted: impl Fn(&LockRecord) -> bool,
 ) -> Result<Vec<Bytes>, ReadError> {
     let (mut found, mut failure) = (Vec::new(), None);
     let visit = &mut |key: &[u8], stored: &[u8]| {
         let lock = format::decode_lock(Bytes::copy_from_slice(stored));
         match (lock, codec::decode(key)) {
-            (Ok(lock), Ok(key)) => found.extend(wanted(&lock).then_some(key)),
+            (Ok(lock), Ok(key)) => {
+                let is_allowed = |caller: &dyn Caller| {
+                    caller.may_resolve(&key, &lock.primary, lock.async_commit)
+                };
+                let is_taken = wanted(&lock) && caller.is_some_and(is_allowed);
+                found.extend(is_taken.then_some(key));
+            }
             (Err(error), _) => failure = Some(corrupt(key, &error)),
             (_, Err(_)) => {
                 failure = Some(corrupt(key, &format::malformed("key", "not memcomparable")))

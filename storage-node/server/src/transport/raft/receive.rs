@@ -14,6 +14,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
+use yadkv_access::Need;
+use yadkv_access_server::{Gate, Principal};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::yadkvpb::Frame;
 use yadkv_tls::Connection;
@@ -37,6 +39,7 @@ pub struct RaftReceiver {
     pub cluster: ClusterId,
     pub store: StoreId,
     pub router: Router,
+    pub gate: Gate,
     /// Ends the connections when the node stops.
     pub stop: CancellationToken,
 }
@@ -61,9 +64,14 @@ impl RaftReceiver {
 
     /// Serves a connection until it ends.
     async fn serve(self, connection: Connection) {
+        let principal = Principal::of(&connection.caller());
         let (mut reader, mut writer) = tokio::io::split(connection);
+        let received = async {
+            self.gate.session(&principal).require("Raft", Need::Node)?;
+            self.receive(&mut reader, &mut writer).await
+        };
         let received = tokio::select! {
-            received = self.receive(&mut reader, &mut writer) => received,
+            received = received => received,
             () = self.stop.cancelled() => Err("the store is shutting down".into()),
         };
         let Err(reason) = received else { return };
@@ -187,6 +195,7 @@ mod tests {
             mailbox: Mailbox::new(usize::MAX).into(),
         };
         let receiver = RaftReceiver {
+            gate: Gate::new(yadkv_tls::Tls::off(), "unused".as_ref()),
             cluster: ClusterId(7),
             store: StoreId(1),
             router: Router::new(vec![handle]),

@@ -1,0 +1,29 @@
+//! Access control without I/O: who may send which request, and how much a tenant may use.
+//!
+//! A **principal** is the name in a client's certificate. The **policy** grants roles to principals.
+//! PD replicates it, and each server compiles it into a [`Table`], which has the [`Rights`] of every
+//! principal.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`policy`] | validates and applies changes of the policy |
+//! | [`routes`] | classifies HTTP routes and gRPC paths |
+//! | [`store`], [`pd`] | classify the requests of a store and of PD, in exhaustive matches |
+//! | [`boundaries`] | hides other tenants' region boundaries |
+//! | [`quota`] | token buckets, and the division of a rate among stores |
+//!
+//! Grants only allow. The server's own settings say which certificates are **nodes**, so no policy can
+//! stop replication or lock the cluster's owner out.
+
+pub mod boundaries;
+mod keys;
+pub mod pd;
+pub mod policy;
+pub mod quota;
+mod rights;
+pub mod routes;
+pub mod store;
+mod table;
+
+pub use rights::{Need, Refusal, Rights};
+pub use table::{Credential, Table};

@@ -1,0 +1,258 @@
+//! Classifies and authorizes PD's requests, and limits its responses to what the caller may see.
+//!
+//! Every client gets timestamps and routes, even without a grant. The store then refuses its first request
+//! with the reason, whereas TiKV's clients retry an error of PD until they time out.
+
+use crate::store::point;
+use crate::{Need, Refusal, Rights, boundaries};
+use bytes::Bytes;
+use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::backuppb::Job;
+use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::job::physical_ms;
+use yadkv_proto::keyspacepb::{KeyspaceMeta, keyspace_meta};
+
+/// The longest time for which the barrier role can hold GC back.
+const BARRIER_MS_MAX: u64 = 24 * 3_600_000;
+/// Separates a barrier's name from the principal that owns it.
+const OWNER: char = '@';
+/// The service id with which TiDB's GC worker asks for the lowest barrier. It sets none.
+const GC_WORKER: &[u8] = b"gc_worker";
+
+/// Returns what a request needs, apart from the checks of its content.
+pub fn need(request: &PdRequest) -> Need {
+    use PdRequest as R;
+    match request {
+        R::GetMembers(_)
+        | R::GetClusterInfo(_)
+        | R::IsBootstrapped(_)
+        | R::Tso(_)
+        | R::GetMinTs(_)
+        | R::GetStore(_)
+        | R::GetAllStores(_)
+        | R::GetRegion(_)
+        | R::GetRegionById(_)
+        | R::GetPrevRegion(_)
+        | R::ScanRegions(_)
+        | R::BatchScanRegions(_)
+        | R::QueryRegion(_)
+        | R::LoadKeyspace(_)
+        | R::LookupKeyspace(_)
+        | R::LoadKeyspaceById(_)
+        | R::GetAllKeyspaces(_)
+        | R::GetMetadata(_)
+        | R::GetJobs(_) => Need::Client,
+        // PD moves the safe point itself, so these calls only report it.
+        R::GetGcSafePoint(_)
+        | R::UpdateGcSafePoint(_)
+        | R::GetGcState(_)
+        | R::GetAllKeyspacesGcStates(_)
+        | R::AdvanceTxnSafePoint(_)
+        | R::AdvanceGcSafePoint(_) => Need::Client,
+        R::UpdateServiceGcSafePoint(update) if update.service_id == GC_WORKER => Need::Client,
+        // A tenant's own backups and restores need these.
+        R::AllocId(_) | R::SaveJob(_) | R::SplitRegions(_) | R::SplitAndScatterRegions(_) => {
+            Need::Client
+        }
+        R::UpdateServiceGcSafePoint(_) | R::SetGcBarrier(_) | R::DeleteGcBarrier(_) => {
+            Need::Barrier
+        }
+        R::GetOperator(_) => Need::Operator,
+        R::ScatterRegion(_)
+        | R::MakeKeyspace(_)
+        | R::UpdateKeyspaceState(_)
+        | R::DeleteKeyspace(_)
+        | R::ShareSettings(_)
+        | R::SetRule(_)
+        | R::RemoveRule(_)
+        | R::SetSchedule(_)
+        | R::ClaimV1(_)
+        | R::SyncMetadata(_)
+        | R::RemoveLostStore(_) => Need::Admin,
+        R::GetAccess(_) | R::ChangeAccess(_) => Need::PolicyAdmin,
+        R::Bootstrap(_)
+        | R::PutStore(_)
+        | R::StoreHeartbeat(_)
+        | R::RegionHeartbeat(_)
+        | R::AskBatchSplit(_)
+        | R::ReportBatchSplit(_)
+        | R::ReportWaits(_)
+        | R::ReportResolved(_)
+        | R::JoinMember(_) => Need::Node,
+    }
+}
+
+/// Checks a request against a principal's rights.
+pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<(), Refusal> {
+    rights.has(need(request))?;
+    let split = |keys: &[Bytes]| match keys.is_empty() {
+        true => rights.has(Need::Admin),
+        false => keys
+            .iter()
+            .try_for_each(|key| rights.check_owned(&point(key.clone()))),
+    };
+    match request {
+        _ if rights.is_admin() => Ok(()),
+        PdRequest::AllocId(alloc) if alloc.count > 1 || !rights.has_data() => {
+            rights.has(Need::Admin)
+        }
+        PdRequest::SaveJob(save) => check_job(rights, save.job.as_ref()),
+        PdRequest::SplitRegions(request) => split(&request.split_keys),
+        PdRequest::SplitAndScatterRegions(request) => split(&request.split_keys),
+        PdRequest::LoadKeyspaceById(_) => rights.has(Need::Operator),
+        PdRequest::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
+            check_barrier(&update.service_id, (update.safe_point, update.ttl), now_ms)
+        }
+        PdRequest::SetGcBarrier(set) => check_barrier(
+            set.barrier_id.as_bytes(),
+            (set.barrier_ts, set.ttl_seconds),
+            now_ms,
+        ),
+        PdRequest::DeleteGcBarrier(delete) => {
+            check_barrier(delete.barrier_id.as_bytes(), (0, 0), now_ms)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A store would run a job with a node's rights and the cluster's credentials. A job that the client runs
+/// itself can do no more than the client.
+fn check_job(rights: &Rights, job: Option<&Job>) -> Result<(), Refusal> {
+    let is_local =
+        |job: &&Job| job.spec.as_ref().is_some_and(|spec| spec.local) && job.schedule.is_empty();
+    match job.filter(is_local).filter(|_| rights.has_data()) {
+        Some(job) => job
+            .fenced
+            .iter()
+            .try_for_each(|range| rights.check_owned(&range.clone().into())),
+        None => Err(Refusal::Limit(
+            "only an admin may use the stores' backup destinations, and --local needs a grant on the keys",
+        )),
+    }
+}
+
+fn check_barrier(name: &[u8], (ts, ttl_s): (u64, i64), now_ms: u64) -> Result<(), Refusal> {
+    if name.contains(&(OWNER as u8)) {
+        return Err(Refusal::Limit(
+            "the name of its GC barrier must not contain \"@\"",
+        ));
+    }
+    let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000);
+    // Renewing a barrier must not extend the limit, so the age of its timestamp counts too.
+    let age_ms = now_ms.saturating_sub(physical_ms(ts));
+    match ttl_ms > BARRIER_MS_MAX || (ttl_ms > 0 && age_ms > BARRIER_MS_MAX) {
+        true => Err(Refusal::Limit(
+            "the TTL and the age of its GC barriers are at most 24 hours",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Confines the request of a principal that is not an admin to its own barriers and jobs.
+pub fn confine(principal: &str, request: &mut PdRequest) {
+    let owned = |name: &str| format!("{name}{OWNER}{principal}");
+    match request {
+        PdRequest::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
+            update.service_id = [&update.service_id[..], owned("").as_bytes()]
+                .concat()
+                .into();
+        }
+        PdRequest::SetGcBarrier(set) => set.barrier_id = owned(&set.barrier_id),
+        PdRequest::DeleteGcBarrier(delete) => delete.barrier_id = owned(&delete.barrier_id),
+        PdRequest::SaveJob(save) => {
+            save.job.get_or_insert_default().principal = principal.to_owned()
+        }
+        _ => {}
+    }
+}
+
+/// Removes from a response what a principal that is not an admin may not see.
+pub fn filter(rights: &Rights, principal: &str, response: &mut PdResponse) {
+    let is_operator = rights.has(Need::Operator).is_ok();
+    match response {
+        PdResponse::GetAllKeyspaces(all) => {
+            all.keyspaces.retain(|keyspace| is_known(rights, keyspace))
+        }
+        PdResponse::GetMetadata(found) => {
+            let metadata = found.metadata.get_or_insert_default();
+            metadata
+                .keyspaces
+                .retain(|keyspace| rights.knows_keyspace(keyspace.id));
+            (metadata.rules, metadata.settings) = Default::default();
+        }
+        PdResponse::GetJobs(table) => {
+            table.schedules.retain(|_| is_operator);
+            table
+                .jobs
+                .retain(|job| is_operator || job.principal == principal);
+            table
+                .jobs
+                .iter_mut()
+                .filter(|job| job.principal != principal)
+                .for_each(redact_job);
+        }
+        response => boundaries::hide_in_response(rights, response),
+    }
+}
+
+fn is_known(rights: &Rights, keyspace: &KeyspaceMeta) -> bool {
+    matches!(keyspace.keyspace, Some(keyspace_meta::Keyspace::Id(id)) if rights.knows_keyspace(id))
+}
+
+/// Removes the keys from a job, and the messages that may quote some.
+fn redact_job(job: &mut Job) {
+    job.fenced.fill(Default::default());
+    job.notes.clear();
+    if !job.error.is_empty() {
+        job.error = "only an admin can see the error".into();
+    }
+    if let Some(Kind::Restore(restore)) = job.spec.as_mut().and_then(|spec| spec.kind.as_mut()) {
+        restore.range = None;
+    }
+}
+
+/// Describes the arguments of an administrative action for the audit log, or returns `None` for any other
+/// request. Nodes renew barriers and split regions all the time, so that is left out for them.
+pub fn audited_arguments(request: &PdRequest, is_node: bool) -> Option<String> {
+    use PdRequest as R;
+    Some(match request {
+        R::MakeKeyspace(make) => format!("name {:?}", make.name),
+        R::UpdateKeyspaceState(update) => {
+            format!("{:?}, {}", update.keyspace, update.state().as_str_name())
+        }
+        R::DeleteKeyspace(delete) => format!("id {}", delete.id),
+        R::ShareSettings(share) => format!(
+            "{:?}",
+            Vec::from_iter(share.settings.iter().map(|one| &one.name))
+        ),
+        R::SetRule(set) => format!("{:?}", set.rule.as_ref()?),
+        R::RemoveRule(remove) => format!("name {:?}", remove.name),
+        R::SetSchedule(set) => format!("{:?}, remove {}", set.schedule.as_ref()?, set.remove),
+        R::RemoveLostStore(remove) => format!("store {}", remove.store_id),
+        R::JoinMember(_) | R::ChangeAccess(_) => String::new(),
+        R::SaveJob(save) => {
+            // The destination of a local job is a URL, which may have a secret.
+            let job = save
+                .job
+                .as_ref()
+                .filter(|job| job.revision == 1 || (job.cancel && job.is_active()))?;
+            format!("job {}, cancel {}, {:?}", job.id, job.cancel, job.kind()?)
+        }
+        _ if is_node => return None,
+        R::SplitRegions(split) => format!("{} keys", split.split_keys.len()),
+        R::SplitAndScatterRegions(split) => format!("{} keys", split.split_keys.len()),
+        R::ScatterRegion(scatter) => format!("regions {:?}", scatter.regions_id),
+        R::SetGcBarrier(set) => format!(
+            "name {:?}, ts {}, ttl {}",
+            set.barrier_id, set.barrier_ts, set.ttl_seconds
+        ),
+        R::DeleteGcBarrier(delete) => format!("name {:?}", delete.barrier_id),
+        R::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
+            format!(
+                "name {:?}, ts {}, ttl {}",
+                update.service_id, update.safe_point, update.ttl
+            )
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,56 @@
+//! Classifies HTTP routes and gRPC paths. An HTTP route needs the operator role to read and the admin
+//! role to change anything, unless it is named here.
+
+use crate::Need;
+
+/// The gRPC services whose handlers authorize each request by its content.
+const CHECKED_BY_HANDLER: [&str; 7] = [
+    "tikvpb.Tikv",
+    "yadkvpb.Operations",
+    "feedpb.Feed",
+    "watchpb.Watch",
+    "pdpb.PD",
+    "keyspacepb.Keyspace",
+    "yadkvpb.Placement",
+];
+
+/// The endpoints of health probes and Prometheus, which are read-only and expose no user data.
+const PROBES: [&str; 4] = ["/live", "/ready", "/health", "/metrics"];
+
+/// The routes that TiKV's clients read to find PD's leader.
+const DISCOVERY: [&str; 4] = [
+    "/pd/api/v1/members",
+    "/pd/api/v1/leader",
+    "/pd/api/v1/version",
+    "/pd/api/v1/health",
+];
+
+/// Returns what a gRPC call needs before its handler runs, or `None` if the path is no gRPC method.
+pub fn grpc(path: &str) -> Option<Need> {
+    let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+    Some(match (service, method) {
+        ("yadkvpb.Transport", _)
+        | ("yadkvpb.Placement", "Announce")
+        | ("pdpb.PD", "RegionHeartbeat") => Need::Node,
+        ("yadkvpb.Operations", "Recover" | "RunTask") => Need::Admin,
+        ("etcdserverpb.KV" | "etcdserverpb.Cluster", _) => Need::Client,
+        ("grpc.health.v1.Health", _) => Need::Nothing,
+        _ if CHECKED_BY_HANDLER.contains(&service) => Need::Nothing,
+        // Clients fall back to older calls after `UNIMPLEMENTED`, but not after a refusal.
+        _ if service.contains('.') => Need::Client,
+        _ => return None,
+    })
+}
+
+/// Returns what an HTTP request needs. `is_read` is true for `GET` and `HEAD`.
+pub fn http(is_read: bool, path: &str) -> Need {
+    match path {
+        "/access" => Need::PolicyAdmin,
+        _ if path.starts_with("/pd/api/v1/access") => Need::PolicyAdmin,
+        _ if path.starts_with("/pd/api/v1/quotas") && !is_read => Need::PolicyAdmin,
+        _ if !is_read || path.starts_with("/debug/") => Need::Admin,
+        _ if PROBES.contains(&path) => Need::Nothing,
+        _ if DISCOVERY.contains(&path) => Need::Client,
+        _ => Need::Operator,
+    }
+}

@@ -1,0 +1,213 @@
+//! Classifies and authorizes the requests of a store.
+//!
+//! Every key and every whole range of a request must lie within a grant. The keyspace comes from the
+//! key and the API version, never from the keyspace id in the context.
+//!
+//! The commands that resolve locks trust the caller's verdict, so they count as writes. `ScanLock` and the
+//! commands without keys cover whole regions. They are allowed, and the store limits them to the locks that
+//! the caller [may resolve](Rights::may_resolve).
+
+mod spans;
+#[cfg(test)]
+mod tests;
+
+use crate::keys;
+use crate::{Need, Refusal, Rights};
+use bytes::Bytes;
+use spans::Span;
+use std::ops::RangeInclusive;
+use yadkv_proto::accesspb::Role;
+use yadkv_proto::api::StoreRequest;
+use yadkv_proto::codec;
+use yadkv_proto::feedpb::PollRequest;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::Op;
+use yadkv_proto::yadkvpb::{DataKind, FenceAction};
+
+/// What a request does to its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    Read,
+    /// Adds data, which a keyspace over its storage quota refuses.
+    Put,
+    /// Deletes or locks keys, or shows their locks.
+    Change,
+    /// Ends a transaction or checks its status. Refusing or delaying that would only prolong the locks, so
+    /// the keyspace's state and quota do not apply.
+    Finish,
+    /// Touches no keys in particular.
+    Other(Need),
+}
+
+pub fn effect(request: &StoreRequest) -> Effect {
+    use StoreRequest as R;
+    match request {
+        R::RawGet(_)
+        | R::RawBatchGet(_)
+        | R::RawScan(_)
+        | R::RawBatchScan(_)
+        | R::RawGetKeyTtl(_)
+        | R::RawChecksum(_)
+        | R::KvGet(_)
+        | R::KvBatchGet(_)
+        | R::KvScan(_)
+        | R::Export(_)
+        | R::PollFeed(_) => Effect::Read,
+        R::RawCompareAndSwap(swap) if swap.delete => Effect::Change,
+        R::KvPrewrite(prewrite)
+            if !prewrite
+                .mutations
+                .iter()
+                .any(|one| matches!(one.op(), Op::Put | Op::Insert)) =>
+        {
+            Effect::Change
+        }
+        R::RawPut(_)
+        | R::RawBatchPut(_)
+        | R::RawCompareAndSwap(_)
+        | R::KvPrewrite(_)
+        | R::Ingest(_) => Effect::Put,
+        R::RawDelete(_)
+        | R::RawBatchDelete(_)
+        | R::RawDeleteRange(_)
+        | R::KvDeleteRange(_)
+        | R::MvccGetByKey(_)
+        | R::Fence(_)
+        | R::KvPessimisticLock(_) => Effect::Change,
+        R::KvCommit(_)
+        | R::KvBatchRollback(_)
+        | R::KvCleanup(_)
+        | R::KvCheckTxnStatus(_)
+        | R::KvCheckSecondaryLocks(_)
+        | R::KvResolveLock(_)
+        | R::KvTxnHeartBeat(_)
+        | R::KvPessimisticRollback(_) => Effect::Finish,
+        R::KvScanLock(_) | R::SplitRegion(_) | R::GetStoreSafeTs(_) | R::GetHealthFeedback(_) => {
+            Effect::Other(Need::Client)
+        }
+        R::MvccGetByStartTs(_)
+        | R::CheckRegion(_)
+        | R::RunTask(_)
+        | R::Recover(_)
+        | R::UnsafeDestroyRange(_) => Effect::Other(Need::Admin),
+        R::Sweep(_) => Effect::Other(Need::Node),
+    }
+}
+
+/// Checks a request against a principal's rights. It limits open-ended API V2 ranges to their keyspace.
+pub fn authorize(rights: &Rights, request: &mut StoreRequest) -> Result<(), Refusal> {
+    let (need, role) = match effect(request) {
+        Effect::Other(need) => (need, Role::Write),
+        Effect::Read => (Need::Client, Role::Read),
+        Effect::Put | Effect::Change | Effect::Finish => (Need::Client, Role::Write),
+    };
+    rights.has(need)?;
+    match request {
+        _ if rights.is_admin() => Ok(()),
+        StoreRequest::PollFeed(poll) => authorize_poll(rights, poll),
+        StoreRequest::Fence(request) => {
+            let fence = request.fence.clone().unwrap_or_default();
+            // V1 keys can lie in a keyspace's regions.
+            if fence.action() == FenceAction::Raise && !keys::is_v2(fence.kind()) {
+                return rights.has(Need::Admin);
+            }
+            rights.check_owned(&KeyRange::new(fence.start, fence.end))
+        }
+        StoreRequest::SplitRegion(split) => {
+            spans::split_keys(split).try_for_each(|key| rights.check_owned(&point(key)))
+        }
+        _ => spans::visit(request, &mut |kind, span| match span {
+            Span::Key(key) => rights.check_key(role, kind, key),
+            Span::Range(start, end) => {
+                keys::close(kind, start, end);
+                rights.check_range(role, kind, &KeyRange::new(start.clone(), end.clone()))
+            }
+        }),
+    }
+}
+
+/// Returns the range that has only this key.
+pub(crate) fn point(key: Bytes) -> KeyRange {
+    KeyRange::new(key.clone(), [&key[..], &[0]].concat())
+}
+
+fn authorize_poll(rights: &Rights, poll: &PollRequest) -> Result<(), Refusal> {
+    let all = KeyRange::new(poll.start.clone(), poll.end.clone());
+    let mut ranges = poll
+        .subscribe
+        .iter()
+        .map(|one| KeyRange::new(one.start.clone(), one.end.clone()));
+    match watched(poll) {
+        Some((kind, range)) if ranges.all(|range| !range.is_empty() && all.covers(&range)) => {
+            rights.check_range(Role::Read, kind, &range)
+        }
+        _ => Err(Refusal::Limit(
+            "a watch must name a range that contains its subscriptions",
+        )),
+    }
+}
+
+/// Returns the kind and the keys of a watch, or `None` if its range is malformed.
+fn watched(poll: &PollRequest) -> Option<(DataKind, KeyRange)> {
+    let kind = poll.options.unwrap_or_default().kind();
+    let decode = |key: &Bytes| match kind == DataKind::RawV1Data || key.is_empty() {
+        true => Some(key.clone()),
+        false => codec::decode(key).ok(),
+    };
+    Some((
+        kind,
+        KeyRange::new(decode(&poll.start)?, decode(&poll.end)?),
+    ))
+}
+
+/// Returns the keyspaces that a request may touch, or `None` in API V1. The first key decides, because all
+/// keys must lie in one region.
+pub fn keyspaces(request: &mut StoreRequest) -> Option<RangeInclusive<u32>> {
+    let of_range = |kind, start: &Bytes, end: &Bytes| {
+        let (first, last) = (
+            keys::keyspace_of(kind, start),
+            keys::keyspace_below(kind, end),
+        );
+        let first = first.or(last)?;
+        Some(first..=last.unwrap_or(first).max(first))
+    };
+    match request {
+        StoreRequest::PollFeed(poll) => {
+            return watched(poll)
+                .and_then(|(kind, range)| of_range(kind, &range.start, &range.end));
+        }
+        // The encoding leaves the keyspace prefix at the start of a routing key.
+        StoreRequest::Fence(request) => {
+            let id = keys::keyspace_of(DataKind::RawV2Data, &request.fence.as_ref()?.start)?;
+            return Some(id..=id);
+        }
+        _ => {}
+    }
+    let mut found: Option<RangeInclusive<u32>> = None;
+    let first_key = spans::visit(request, &mut |kind, span| match span {
+        Span::Key(key) => Err(keys::keyspace_of(keys::kind_of_key(kind, key), key)),
+        Span::Range(start, end) => {
+            let both = [found.take(), of_range(kind, start, end)]
+                .into_iter()
+                .flatten();
+            found = both
+                .reduce(|one, other| *one.start().min(other.start())..=*one.end().max(other.end()));
+            Ok(())
+        }
+    });
+    first_key.map_or_else(|id| id.map(|id| id..=id), |()| found)
+}
+
+/// Returns whether a request can encounter a lock that the principal may not resolve.
+pub fn may_encounter_foreign_lock(rights: &Rights, request: &StoreRequest) -> bool {
+    let key = match request {
+        StoreRequest::KvGet(get) => Some(&get.key),
+        StoreRequest::KvBatchGet(get) => get.keys.first(),
+        StoreRequest::KvScan(scan) if scan.reverse => Some(&scan.end_key),
+        StoreRequest::KvScan(scan) => Some(&scan.start_key),
+        StoreRequest::KvPrewrite(prewrite) => Some(&prewrite.primary_lock),
+        StoreRequest::KvPessimisticLock(lock) => Some(&lock.primary_lock),
+        _ => None,
+    };
+    key.is_some_and(|key| !rights.writes_all_around(key))
+}

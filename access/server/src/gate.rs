@@ -1,0 +1,220 @@
+//! A server's current policy, and the decisions that follow from its mode.
+
+use crate::audit::{self, AuditLog};
+use crate::refusals::Refusals;
+use crate::{Principal, now_ms};
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::watch;
+use yadkv_access::{Credential, Need, Refusal, Rights, Table};
+use yadkv_metrics::IntCounter;
+use yadkv_proto::access::REFUSED;
+use yadkv_proto::accesspb::{Mode, Policy};
+use yadkv_proto::placementpb::KeyspaceRecord;
+use yadkv_tls::Tls;
+
+/// The most bytes of an action that the list of refusals keeps. A client chooses its own URL.
+const ACTION_BYTES_MAX: usize = 128;
+
+/// A server's access control. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Gate(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// Absent until the server has learnt the policy.
+    table: ArcSwapOption<Table>,
+    /// Stands in until then, and allows only nodes.
+    initial: Arc<Table>,
+    changed: watch::Sender<()>,
+    tls: Tls,
+    refusals: Mutex<Refusals>,
+    refused: Mutex<Option<IntCounter>>,
+    audit: AuditLog,
+}
+
+/// One principal under one version of the policy.
+#[derive(Debug)]
+pub struct Session<'a> {
+    gate: &'a Shared,
+    pub principal: &'a Principal,
+    pub table: Arc<Table>,
+    pub rights: Arc<Rights>,
+    mode: Mode,
+}
+
+impl Gate {
+    /// Creates a gate whose audit log lies in `directory`.
+    pub fn new(tls: Tls, directory: &Path) -> Self {
+        let closed = Policy {
+            mode: Mode::Enforce.into(),
+            ..Policy::default()
+        };
+        Self(Arc::new(Shared {
+            table: ArcSwapOption::empty(),
+            initial: Table::new(&closed, []).into(),
+            changed: watch::Sender::new(()),
+            tls,
+            refusals: Mutex::default(),
+            refused: Mutex::default(),
+            audit: AuditLog::new(directory),
+        }))
+    }
+
+    pub fn count_refusals(&self, counter: IntCounter) {
+        *self.0.refused.lock() = Some(counter);
+    }
+
+    /// Replaces the policy. The keyspaces are in name order.
+    pub fn publish<'a>(
+        &self,
+        policy: &Policy,
+        keyspaces: impl IntoIterator<Item = &'a KeyspaceRecord> + Clone,
+    ) {
+        if self.has_policy() && self.table().digest() == Table::digest_of(policy, keyspaces.clone())
+        {
+            return;
+        }
+        let table = Table::new(policy, keyspaces);
+        if table.mode() != Mode::Off && !self.0.tls.has_node_names() {
+            tracing::error!(
+                "this server treats every client as a node and ignores the access policy: set tls.node_names"
+            );
+        }
+        self.0.table.store(Some(table.into()));
+        self.0.changed.send_replace(());
+    }
+
+    pub fn has_policy(&self) -> bool {
+        self.0.table.load().is_some()
+    }
+
+    pub fn table(&self) -> Arc<Table> {
+        self.0
+            .table
+            .load_full()
+            .unwrap_or_else(|| self.0.initial.clone())
+    }
+
+    /// Returns a receiver that changes with the policy.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.0.changed.subscribe()
+    }
+
+    pub fn tls(&self) -> &Tls {
+        &self.0.tls
+    }
+
+    pub fn session<'a>(&'a self, principal: &'a Principal) -> Session<'a> {
+        let table = self.table();
+        Session {
+            gate: &self.0,
+            principal,
+            rights: table.rights(&principal.name, &principal.credential).clone(),
+            // A token lets in a caller without a certificate, so it never allows more than its grants.
+            mode: match principal.credential {
+                Credential::Token(_) => Mode::Enforce,
+                _ => table.mode(),
+            },
+            table,
+        }
+    }
+
+    /// Runs an administrative action between two lines of the audit log.
+    pub async fn audited<T>(
+        &self,
+        principal: &Principal,
+        (action, arguments): (&str, &str),
+        run: impl Future<Output = T>,
+        describe: impl FnOnce(&T) -> String,
+    ) -> T {
+        if principal.is_relayed {
+            return run.await;
+        }
+        let log = &self.0.audit;
+        log.write(audit::line(
+            "begin",
+            principal,
+            action,
+            ("arguments", arguments),
+        ))
+        .await;
+        let result = run.await;
+        let end = audit::line("end", principal, action, ("result", &describe(&result)));
+        log.write(end).await;
+        result
+    }
+
+    /// Returns the response to `GET /access`.
+    pub(crate) fn status(&self) -> Value {
+        json!({
+            "digest": format!("{:016x}", self.table().digest()),
+            "has_node_names": self.0.tls.has_node_names(),
+            "refusals": self.0.refusals.lock().to_json(),
+        })
+    }
+}
+
+impl Session<'_> {
+    /// Returns whether the principal's requests can fail or be recorded because of its grants.
+    pub fn is_checked(&self) -> bool {
+        self.mode != Mode::Off && !self.rights.is_admin()
+    }
+
+    /// Returns whether the principal may see only what its grants allow.
+    pub fn is_restricted(&self) -> bool {
+        self.mode == Mode::Enforce && !self.rights.is_admin()
+    }
+
+    /// Checks that the principal has a role, as [`Self::decide`] does.
+    pub fn require(&self, action: &str, need: Need) -> Result<(), String> {
+        self.decide(action, self.rights.has(need))
+    }
+
+    /// Applies the mode to the result of a check, and returns the message for a refused client.
+    pub fn decide(&self, action: &str, checked: Result<(), Refusal>) -> Result<(), String> {
+        let Err(refusal) = checked else {
+            return Ok(());
+        };
+        let is_enforced = self.mode == Mode::Enforce || refusal.holds_in_every_mode();
+        if !is_enforced && self.mode == Mode::Off {
+            return Ok(());
+        }
+        let action = &action[..action.floor_char_boundary(ACTION_BYTES_MAX)];
+        let (name, reason) = (&self.principal.name, self.table.explain(&refusal));
+        self.record(action, &refusal, is_enforced);
+        match is_enforced {
+            true => Err(format!(
+                "{REFUSED}{name:?} may not call {action}, because {reason}. An admin can see its grants with `yadkv ctl access explain`"
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn record(&self, action: &str, refusal: &Refusal, is_enforced: bool) {
+        let (lack, example) = (self.table.lack(refusal), self.table.explain(refusal));
+        let what = (self.principal.name.clone(), action.to_owned(), lack.clone());
+        self.gate.refused.lock().iter().for_each(IntCounter::inc);
+        if self
+            .gate
+            .refusals
+            .lock()
+            .record(what, example, is_enforced, now_ms())
+        {
+            let event = if is_enforced {
+                "refused"
+            } else {
+                "would refuse"
+            };
+            drop(self.gate.audit.write(audit::line(
+                event,
+                self.principal,
+                action,
+                ("reason", &lack),
+            )));
+        }
+    }
+}

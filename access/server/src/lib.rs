@@ -1,0 +1,25 @@
+//! Access control in a running server, which PD and the stores share.
+//!
+//! Each server has one [`Gate`] with the current policy. A request first gets its [`Principal`], from the
+//! connection's certificate, a token, or the node that has forwarded it. A [`Session`] then authorizes it by one
+//! version of the policy, so a change reaches an open connection with its next request.
+
+mod audit;
+mod gate;
+pub mod http;
+mod principal;
+mod refusals;
+pub mod token;
+
+pub use gate::{Gate, Session};
+pub use principal::{FORWARDED_FOR, Principal};
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// Returns the wall clock in milliseconds since the Unix epoch.
+pub fn now_ms() -> u64 {
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,196 @@
+//! `yadkv ctl access`: shows and changes the access policy through PD's `/pd/api/v1/access`.
+
+mod show;
+
+use super::propagation;
+use crate::connection::{Endpoints, http};
+use crate::error::{CliError, CliResult, Context};
+use crate::table::{Output, date_time, text};
+use crate::text::unescape;
+use clap::{Args, Subcommand};
+use hyper::Method;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+use yadkv_tls::{hex, host_and_port, identity_in};
+
+const PATH: &str = "/pd/api/v1/access";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum AccessAction {
+    /// Show the mode, the grants, the tokens and the revoked certificates. This is the default.
+    List,
+    /// Give a role to a principal, which is the URI or else the common name in a client certificate.
+    Grant(GrantArgs),
+    /// Take a grant away, and wait until the servers enforce that.
+    Revoke(GrantArgs),
+    /// Show what a principal may do, and why it has been refused.
+    Explain(show::ExplainArgs),
+    /// List the requests that the servers have refused since they started, or would refuse in audit mode.
+    Refusals,
+    /// Switch access control off, to audit mode, or to enforcement.
+    Mode {
+        /// Select the mode. Audit mode allows everything, and records what enforcement would refuse.
+        #[arg(value_parser = ["off", "audit", "enforce"])]
+        mode: String,
+        /// Return to the previous mode unless enforcement is confirmed within this time.
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = humantime::parse_duration)]
+        confirm_within: Duration,
+    },
+    /// Make enforcement permanent.
+    Confirm,
+    /// Issue a token with a principal's grants, for the console and the HTTP API.
+    Token {
+        /// Specify the principal.
+        principal: String,
+        /// Set the time until the token expires, at most 30 days.
+        #[arg(long, value_name = "DURATION", default_value = "8h", value_parser = humantime::parse_duration)]
+        ttl: Duration,
+        /// Revoke all tokens of the principal instead.
+        #[arg(long, conflicts_with = "ttl")]
+        revoke: bool,
+    },
+    /// Refuse one certificate, such as a stolen one, while its principal keeps its grants.
+    RevokeCertificate {
+        /// Specify the certificate's PEM file or its SHA-256 fingerprint.
+        certificate: String,
+        /// Accept the certificate again instead.
+        #[arg(long)]
+        undo: bool,
+    },
+    /// Show the last 1,000 changes of the policy, and their authors.
+    Log,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct GrantArgs {
+    /// Specify the principal.
+    principal: String,
+    /// Select the role. Write includes read, and barrier allows GC barriers of up to 24 hours.
+    #[arg(value_parser = ["admin", "operator", "read", "write", "barrier"])]
+    role: String,
+    /// Apply read or write to this keyspace. Without it, they apply to the API V1 key space.
+    #[arg(long, value_name = "NAME")]
+    keyspace: Option<String>,
+    /// Limit read or write to the keys with this prefix, in which \xNN is a byte.
+    #[arg(long)]
+    prefix: Option<String>,
+}
+
+pub(super) async fn run(pd: &Endpoints, action: Option<&AccessAction>) -> CliResult<Output> {
+    let (body, done) = match action.unwrap_or(&AccessAction::List) {
+        AccessAction::List => return show::policy(pd).await,
+        AccessAction::Explain(args) => return show::explanation(pd, args).await,
+        AccessAction::Refusals => return show::refusals(pd).await,
+        AccessAction::Log => return show::log(pd).await,
+        AccessAction::Grant(grant) => grant.change("grant", "now has")?,
+        AccessAction::Revoke(grant) => grant.change("revoke", "no longer has")?,
+        AccessAction::Mode {
+            mode,
+            confirm_within,
+        } => {
+            let body = json!({ "action": "mode", "mode": mode, "confirm_within_s": confirm_within.as_secs() });
+            let mut row = change(pd, body).await?;
+            let policy = super::pd_api::get(pd, PATH).await?;
+            (row["mode"], row["reverts_at"]) =
+                (policy["mode"].clone(), policy["reverts_at"].clone());
+            return Ok(Output::both(vec![row], vec![show::mode(&policy)]));
+        }
+        AccessAction::Confirm => (
+            json!({ "action": "confirm" }),
+            "enforcement is permanent".into(),
+        ),
+        AccessAction::Token {
+            principal,
+            ttl,
+            revoke: false,
+        } => return token(pd, principal, *ttl).await,
+        AccessAction::Token { principal, .. } => (
+            json!({ "action": "revoke-tokens", "principal": principal }),
+            format!("{principal:?} has no tokens"),
+        ),
+        AccessAction::RevokeCertificate { certificate, undo } => {
+            let fingerprint = fingerprint(certificate)?;
+            let (action, state) = if *undo {
+                ("reinstate-certificate", "accepted")
+            } else {
+                ("revoke-certificate", "revoked")
+            };
+            (
+                json!({ "action": action, "fingerprint": fingerprint }),
+                format!("certificate {fingerprint} is {state}"),
+            )
+        }
+    };
+    Ok(Output::both(vec![change(pd, body).await?], vec![done]))
+}
+
+/// Changes the policy, and adds the servers that lack the change to PD's response as `unconfirmed`.
+async fn change(pd: &Endpoints, body: Value) -> CliResult<Value> {
+    let mut response = http::request_json(pd, Method::POST, PATH, Some(body)).await?;
+    response["unconfirmed"] = propagation::wait(pd).await?.into();
+    Ok(response)
+}
+
+impl GrantArgs {
+    /// Returns the request, and the line that reports its success.
+    fn change(&self, action: &str, verb: &str) -> CliResult<(Value, String)> {
+        let prefix = self.prefix.as_deref().map(unescape).transpose()?;
+        let has_keys = matches!(self.role.as_str(), "read" | "write");
+        let body = json!({
+            "action": action,
+            "principal": self.principal,
+            "role": self.role,
+            "keyspace": self.keyspace,
+            "prefix": prefix.or(has_keys.then(Vec::new)).map(|prefix| hex(&prefix)),
+        });
+        let done = format!(
+            "{:?} {verb} {}",
+            self.principal,
+            show::role(&show::with_readable_prefix(body.clone()))
+        );
+        Ok((body, done))
+    }
+}
+
+async fn token(pd: &Endpoints, principal: &str, ttl: Duration) -> CliResult<Output> {
+    let row = change(
+        pd,
+        json!({ "action": "token", "principal": principal, "ttl_s": ttl.as_secs() }),
+    )
+    .await?;
+    let scheme = if pd.files.is_some() { "https" } else { "http" };
+    let (token, address) = (
+        text(&row["token"]),
+        host_and_port(pd.list().next().unwrap_or_default()),
+    );
+    let lines = vec![
+        format!("token    {token}"),
+        format!("expires  {}", date_time(&row["expires_at"])),
+        format!("console  {scheme}://{address}/#token={token}"),
+    ];
+    Ok(Output::both(vec![row], lines))
+}
+
+/// Returns the fingerprint of a file, or one in the notation of yadkv or OpenSSL.
+fn fingerprint(certificate: &str) -> CliResult<String> {
+    if Path::new(certificate).exists() {
+        return Ok(identity_in(certificate.as_ref())
+            .context("certificate")?
+            .fingerprint
+            .to_string());
+    }
+    let digits = certificate
+        .rsplit('=')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .replace(':', "")
+        .to_ascii_lowercase();
+    match digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        true => Ok(digits),
+        false => Err(CliError(format!(
+            "{certificate:?} is neither a file nor a SHA-256 fingerprint of 64 hexadecimal digits"
+        ))),
+    }
+}

@@ -1,0 +1,50 @@
+//! Waits until the servers enforce a change of the access policy or of a keyspace.
+
+use super::pd_api;
+use crate::connection::Endpoints;
+use crate::error::CliResult;
+use crate::table::text;
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+/// The longest wait for servers that respond but lack the change. They may be cut off from PD.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns each server's access status.
+pub(super) async fn servers(pd: &Endpoints) -> CliResult<Vec<Value>> {
+    Ok(pd_api::items(
+        &mut pd_api::get(pd, "/pd/api/v1/access/servers").await?["servers"],
+    ))
+}
+
+/// Describes a server that does not enforce the current policy.
+pub(super) fn problem(server: &Value) -> Option<String> {
+    let name = text(&server["name"]);
+    match server["error"].as_str() {
+        Some(error) => Some(format!("{name} cannot be asked: {error}")),
+        None if server["is_current"] == false => {
+            Some(format!("{name} still has an earlier policy"))
+        }
+        None => None,
+    }
+}
+
+/// Waits for the servers that respond, and returns the names of all that have not confirmed the change.
+pub(super) async fn wait(pd: &Endpoints) -> CliResult<Vec<Value>> {
+    let deadline = Instant::now() + WAIT_MAX;
+    let mut servers = servers(pd).await?;
+    while Instant::now() < deadline && servers.iter().any(|server| server["is_current"] == false) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        servers = self::servers(pd).await?;
+    }
+    let mut missing = Vec::new();
+    for (server, problem) in servers
+        .iter()
+        .filter_map(|server| Some((server, problem(server)?)))
+    {
+        eprintln!("yadkv: {problem}; it gets the change once it reaches PD");
+        missing.push(server["name"].clone());
+    }
+    Ok(missing)
+}

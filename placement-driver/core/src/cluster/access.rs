@@ -1,0 +1,43 @@
+//! Applies changes of the access policy, and keeps the last ones.
+
+use super::record::{self, FORMAT};
+use super::{ApplyResult, Cluster};
+use std::sync::LazyLock;
+use yadkv_access::policy;
+use yadkv_engine::WriteBatch;
+use yadkv_proto::accesspb::{Change, Policy};
+
+/// The number of changes that `yadkv ctl access log` can show. The oldest is dropped.
+const LOG_MAX: usize = 1000;
+
+impl Cluster {
+    pub fn policy(&self) -> &Policy {
+        static NONE: LazyLock<Policy> = LazyLock::new(Policy::default);
+        self.access.policy.as_ref().unwrap_or(&NONE)
+    }
+
+    /// Returns the last changes of the policy, oldest first.
+    pub fn policy_log(&self) -> &[Change] {
+        &self.access.log
+    }
+
+    pub(super) fn change_access(&mut self, change: Change, batch: &mut WriteBatch) -> ApplyResult {
+        let next = policy::apply(self.policy(), &change, |id| {
+            self.keyspace_by_id(id).is_some()
+        })?;
+        let log = &mut self.access.log;
+        log.push(change);
+        log.drain(..log.len().saturating_sub(LOG_MAX));
+        self.save_policy(next, batch);
+        Ok(())
+    }
+
+    pub(super) fn save_policy(&mut self, policy: Policy, batch: &mut WriteBatch) {
+        (self.access.format, self.access.policy) = (FORMAT, Some(policy));
+        batch.put(
+            record::META,
+            record::ACCESS_KEY,
+            record::encode(&self.access),
+        );
+    }
+}

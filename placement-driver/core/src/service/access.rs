@@ -1,0 +1,92 @@
+//! Changes the access policy, deletes keyspaces, and ends enforcement that is not confirmed in time.
+//!
+//! The server has authorized these requests. They wait until all servers run a release that obeys them, and
+//! the command and entry levels then keep earlier releases out.
+
+use super::call::Reply;
+use super::completion::Completion;
+use super::context::Context;
+use super::query::header;
+use super::quotas::QuotaService;
+use crate::error::RequestError;
+use yadkv_access::Table;
+use yadkv_proto::accesspb::change::Action;
+use yadkv_proto::accesspb::{Change, ChangeAccessResponse, GetAccessResponse};
+use yadkv_proto::api::PdResponse;
+use yadkv_proto::placementpb::DeleteKeyspace;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::yadkvpb::DeleteKeyspaceResponse;
+
+/// The command level and the entry level that introduced access control.
+const COMMAND_LEVEL: u32 = 9;
+const ENTRY_LEVEL: u32 = 5;
+
+/// Handles `GetAccess`.
+pub(crate) fn get(ctx: &Context<'_>, quotas: &QuotaService) -> GetAccessResponse {
+    let policy = ctx.cluster.policy();
+    GetAccessResponse {
+        header: header(ctx.cluster_id()),
+        policy: Some(policy.clone()),
+        log: ctx.cluster.policy_log().to_vec(),
+        digest: Table::digest_of(policy, ctx.cluster.keyspaces()),
+        usage: quotas.totals(),
+    }
+}
+
+/// Handles `ChangeAccess`.
+pub(crate) fn change(ctx: &mut Context<'_>, change: Change, reply: Reply) {
+    let change = Change {
+        now_ms: ctx.now.wall_ms,
+        ..change
+    };
+    let response = PdResponse::ChangeAccess(ChangeAccessResponse {
+        header: header(ctx.cluster_id()),
+    });
+    propose(ctx, Operation::ChangeAccess(change), reply, response);
+}
+
+/// Handles `DeleteKeyspace`.
+pub(crate) fn delete_keyspace(ctx: &mut Context<'_>, id: u32, reply: Reply) {
+    let delete = Operation::DeleteKeyspace(DeleteKeyspace {
+        id,
+        now_ms: ctx.now.wall_ms,
+    });
+    let response = PdResponse::DeleteKeyspace(DeleteKeyspaceResponse {
+        header: header(ctx.cluster_id()),
+    });
+    propose(ctx, delete, reply, response);
+}
+
+fn propose(ctx: &mut Context<'_>, operation: Operation, reply: Reply, response: PdResponse) {
+    // A revocation must not wait for a member that is down, and an earlier change proves the level.
+    let members_fit =
+        !ctx.cluster.policy_log().is_empty() || ctx.replica.all_members_support(COMMAND_LEVEL);
+    match members_fit
+        && ctx
+            .cluster
+            .entry_version()
+            .is_none_or(|level| level >= ENTRY_LEVEL)
+    {
+        true => ctx.propose(operation, Completion::Access(reply, Box::new(response))),
+        false => reply(Err(RequestError::Unavailable(
+            "access control and the deletion of keyspaces are unavailable until every PD member and store runs this release",
+        ))),
+    }
+}
+
+/// Returns to the previous mode once the time for confirming enforcement has passed.
+pub(crate) fn revert_unconfirmed(ctx: &mut Context<'_>) {
+    let (revert_ms, now_ms) = (ctx.cluster.policy().revert_ms, ctx.now.wall_ms);
+    if revert_ms != 0 && revert_ms <= now_ms {
+        tracing::warn!(
+            "ending the enforcement of the access policy, which was not confirmed in time"
+        );
+        let change = Change {
+            by_node: true,
+            now_ms,
+            action: Some(Action::Revert(revert_ms)),
+            ..Change::default()
+        };
+        ctx.propose(Operation::ChangeAccess(change), Completion::Nothing);
+    }
+}

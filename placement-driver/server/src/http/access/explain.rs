@@ -1,0 +1,101 @@
+//! `GET /pd/api/v1/access/explain?principal=&fingerprint=&keyspace=&key=`, which says what a principal may do.
+//!
+//! The response is `{mode, is_node, grants, checks: [{action, allowed, reason}]}`. The checks are those of
+//! enforcement, whatever the mode is. They concern one key, or else the whole keyspace or V1 key space.
+
+use super::show;
+use crate::http::Http;
+use crate::http::cells::parse_hex;
+use crate::http::forward::{HttpResult, json_or_error, text_error};
+use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use yadkv_access::{Credential, Need};
+use yadkv_proto::accesspb::Role;
+use yadkv_proto::backuppb::Space;
+use yadkv_proto::key::KeyRange;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Question {
+    principal: String,
+    #[serde(default)]
+    fingerprint: String,
+    keyspace: Option<String>,
+    key: Option<String>,
+}
+
+pub(super) async fn show(http: Http, Query(question): Query<Question>) -> Response {
+    json_or_error(explain(&http, question).await)
+}
+
+async fn explain(
+    http: &Http,
+    Question {
+        principal,
+        fingerprint,
+        keyspace,
+        key,
+    }: Question,
+) -> HttpResult<Value> {
+    let range = match key.as_deref().map(parse_hex) {
+        None => KeyRange::default(),
+        Some(Some(key)) => KeyRange::new(key.clone(), [&key[..], &[0]].concat()),
+        Some(None) => {
+            return Err(text_error(
+                StatusCode::BAD_REQUEST,
+                "the key must be hexadecimal",
+            ));
+        }
+    };
+    let keyspace = match keyspace {
+        Some(name) => Some(http.keyspace_id(&name).await?),
+        None => None,
+    };
+    let (policy, names) = (
+        http.access().await?.policy.unwrap_or_default(),
+        http.keyspace_names().await?,
+    );
+    let gate = &http.dispatcher.gate;
+    let (table, is_node) = (gate.table(), gate.tls().is_node(&principal));
+    let credential = if is_node {
+        Credential::Node
+    } else {
+        Credential::Certificate(fingerprint.into())
+    };
+    let rights = table.rights(&principal, &credential);
+    let role = |need| rights.has(need).map_err(|refusal| table.explain(&refusal));
+    let data = |role| {
+        let checked = rights.check_user_range(
+            role,
+            Space {
+                keyspace,
+                txn: false,
+            },
+            &range,
+        );
+        checked.map_err(|refusal| table.explain(&refusal))?;
+        keyspace
+            .and_then(|id| table.closed_reason(id..=id))
+            .map_or(Ok(()), Err)
+    };
+    let checks = [
+        ("read", data(Role::Read)),
+        ("write", data(Role::Write)),
+        ("set GC barriers", role(Need::Barrier)),
+        ("inspect the cluster", role(Need::Operator)),
+        ("administer the cluster", role(Need::Admin)),
+    ];
+    let grants = policy
+        .grants
+        .iter()
+        .filter(|grant| grant.principal == principal);
+    Ok(json!({
+        "mode": show::mode(policy.mode()),
+        "is_node": is_node,
+        "grants": Vec::from_iter(grants.map(|grant| show::grant(grant, &names))),
+        "checks": checks.map(|(action, result)| json!({ "action": action, "allowed": result.is_ok(), "reason": result.err() })),
+    }))
+}

@@ -1,0 +1,89 @@
+//! Authorizes gRPC requests by their content, and adapts the responses to the caller.
+//!
+//! The first member authorizes a request, and so does the leader if it is forwarded. A follower with an
+//! older policy can therefore not let a revoked client in.
+
+use super::Dispatcher;
+use tonic::{Request, Status};
+use yadkv_access::{Credential, pd};
+use yadkv_access_server::{Principal, now_ms};
+use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_tls::host_and_port;
+
+/// Returns the caller. The middleware gives every request from the network one, so any other is PD's own.
+pub(super) fn principal_of<T>(request: &Request<T>) -> Principal {
+    request
+        .extensions()
+        .get()
+        .cloned()
+        .unwrap_or_else(Principal::own)
+}
+
+/// Builds a request that PD makes in order to serve a caller, with no more than the caller's rights.
+pub(crate) fn on_behalf<T>(principal: &Principal, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(principal.relayed());
+    request
+}
+
+impl Dispatcher {
+    /// Returns the request that the local member may execute.
+    pub(super) fn authorize(
+        &self,
+        principal: &Principal,
+        mut request: PdRequest,
+    ) -> Result<PdRequest, Status> {
+        if !principal.is_node() && !self.gate.has_policy() {
+            return Err(Status::unavailable(
+                "this member has not caught up yet: try another",
+            ));
+        }
+        let session = self.gate.session(principal);
+        let checked = pd::authorize(&session.rights, &request, now_ms());
+        session
+            .decide(request.name(), checked)
+            .map_err(Status::permission_denied)?;
+        if session.is_restricted() {
+            pd::confine(&principal.name, &mut request);
+        }
+        if let PdRequest::ChangeAccess(request) = &mut request {
+            let change = request.change.get_or_insert_default();
+            (change.author, change.by_node) = (principal.name.to_string(), principal.is_node());
+            change.fingerprint = match &principal.credential {
+                Credential::Certificate(fingerprint) => fingerprint.to_string(),
+                _ => principal.fingerprint.to_string(),
+            };
+        }
+        Ok(request)
+    }
+
+    /// Removes what the caller may not see, and gives member URLs the scheme that it has used.
+    pub(super) fn filter(&self, principal: &Principal, response: &mut PdResponse) {
+        if let PdResponse::GetMembers(found) = response {
+            let members = found
+                .members
+                .iter_mut()
+                .chain(&mut found.leader)
+                .chain(&mut found.etcd_leader);
+            for url in members
+                .flat_map(|member| member.client_urls.iter_mut().chain(&mut member.peer_urls))
+            {
+                *url = self.url_for(principal, url);
+            }
+        } else if !principal.is_node() {
+            let session = self.gate.session(principal);
+            if session.is_restricted() {
+                pd::filter(&session.rights, &principal.name, response);
+            }
+        }
+    }
+
+    /// Returns a member's URL for a caller. During and after the move to TLS, the stored scheme may be wrong.
+    pub(crate) fn url_for(&self, principal: &Principal, url: &str) -> String {
+        match (self.gate.tls().is_on(), principal.is_encrypted) {
+            (false, _) => url.to_owned(),
+            (true, true) => format!("https://{}", host_and_port(url)),
+            (true, false) => format!("http://{}", host_and_port(url)),
+        }
+    }
+}

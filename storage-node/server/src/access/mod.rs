@@ -1,0 +1,230 @@
+//! Access control for a store's clients: grants, the state of keyspaces, and quotas.
+//!
+//! [`Access::screen`] runs before admission and before any region check. A refusal is the region error
+//! `RaftEntryTooLarge` with the reason, which every client reports at once. Clients ignore the error fields
+//! of some responses, and a gRPC status would end the whole batch stream.
+//!
+//! The store's copy of PD's metadata has the policy, so the store enforces it without PD too.
+
+pub mod foreign_locks;
+mod quotas;
+
+pub use quotas::Allowance;
+
+use crate::metrics::access::AccessMetrics;
+use foreign_locks::Blocked;
+use quotas::Quotas;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use yadkv_access::store::{self, Effect};
+use yadkv_access::{Rights, quota};
+use yadkv_access_server::{Gate, Principal, Session};
+use yadkv_proto::access::{MAINTENANCE, REFUSED};
+use yadkv_proto::accesspb::{Demand, Mode, Usage};
+use yadkv_proto::api::StoreRequest;
+use yadkv_proto::errorpb;
+use yadkv_proto::feedpb::PollRequest;
+use yadkv_proto::time::Moment;
+use yadkv_storage_core::request::{describe, region_error};
+
+/// The state of a store's access control.
+pub struct Access {
+    pub gate: Gate,
+    quotas: Quotas,
+    blocked: mpsc::Sender<Blocked>,
+    /// The secret from which the ids of watch sessions are derived.
+    session_key: RandomState,
+    metrics: AccessMetrics,
+}
+
+/// A caller under one version of the policy, which holds for a call or for a frame of them.
+pub struct Client<'a> {
+    pub session: Session<'a>,
+    restriction: Option<Arc<Restriction>>,
+}
+
+/// What the store needs in order to show a caller only what it may see.
+pub struct Restriction {
+    pub rights: Arc<Rights>,
+    pub blocked: mpsc::Sender<Blocked>,
+}
+
+/// The terms under which a request runs. The default has none.
+#[derive(Default)]
+pub struct Terms {
+    pub restriction: Option<Arc<Restriction>>,
+    /// The quota that pays for the response.
+    pub allowance: Option<Arc<Allowance>>,
+    /// The time for which the quota holds the request back.
+    pub delay: Duration,
+    /// A copy of the request, to repeat if it encounters a lock that its caller may not resolve.
+    pub repeat: Option<Box<StoreRequest>>,
+}
+
+/// The reason why a request does not run.
+#[derive(Debug)]
+pub enum Denial {
+    /// A retry will not help. The message starts with [`REFUSED`].
+    Refused(String),
+    Busy(&'static str),
+}
+
+impl Denial {
+    fn refused(reason: impl std::fmt::Display) -> Self {
+        Self::Refused(format!("{REFUSED}{reason}"))
+    }
+
+    pub fn into_region_error(self) -> errorpb::Error {
+        match self {
+            Self::Refused(message) => region_error::non_retryable(message),
+            Self::Busy(reason) => region_error::busy(reason),
+        }
+    }
+
+    pub fn into_status(self) -> tonic::Status {
+        match self {
+            Self::Refused(message) => tonic::Status::permission_denied(message),
+            Self::Busy(reason) => tonic::Status::unavailable(reason),
+        }
+    }
+}
+
+/// Returns an error while a new store cannot know whether a client is allowed.
+pub fn require_policy(gate: &Gate, principal: &Principal) -> Result<(), Denial> {
+    match principal.is_node() || gate.has_policy() {
+        true => Ok(()),
+        false => Err(Denial::Busy(
+            "the store does not have the access policy yet",
+        )),
+    }
+}
+
+impl Access {
+    pub fn new(gate: Gate, blocked: mpsc::Sender<Blocked>, metrics: AccessMetrics) -> Self {
+        gate.count_refusals(metrics.refusals.clone());
+        Self {
+            gate,
+            quotas: Quotas::default(),
+            blocked,
+            session_key: RandomState::new(),
+            metrics,
+        }
+    }
+
+    pub fn client<'a>(&'a self, principal: &'a Principal) -> Client<'a> {
+        let session = self.gate.session(principal);
+        let restriction = || {
+            Arc::new(Restriction {
+                rights: session.rights.clone(),
+                blocked: self.blocked.clone(),
+            })
+        };
+        Client {
+            restriction: session.is_restricted().then(restriction),
+            session,
+        }
+    }
+
+    /// Decides whether and how a request may run.
+    pub fn screen(
+        &self,
+        client: &Client<'_>,
+        request: &mut StoreRequest,
+        now: Moment,
+    ) -> Result<Terms, Denial> {
+        let (session, mut terms) = (&client.session, Terms::default());
+        if session.is_checked() {
+            let checked = store::authorize(&session.rights, request);
+            if checked.is_err() {
+                require_policy(&self.gate, session.principal)?;
+            }
+            session
+                .decide(request.name(), checked)
+                .map_err(Denial::Refused)?;
+        }
+        if session.table.limits_tenants() && (session.is_restricted() || !is_maintenance(request)) {
+            self.limit_tenant(session, request, now, &mut terms)?;
+        }
+        if let Some(restriction) = &client.restriction {
+            terms.restriction = Some(restriction.clone());
+            terms.repeat = store::may_encounter_foreign_lock(&session.rights, request)
+                .then(|| request.clone().into());
+        }
+        Ok(terms)
+    }
+
+    fn limit_tenant(
+        &self,
+        session: &Session<'_>,
+        request: &mut StoreRequest,
+        now: Moment,
+        terms: &mut Terms,
+    ) -> Result<(), Denial> {
+        let effect = store::effect(request);
+        let is_limited = matches!(effect, Effect::Read | Effect::Put | Effect::Change);
+        let Some(keyspaces) = is_limited.then(|| store::keyspaces(request)).flatten() else {
+            return Ok(());
+        };
+        if let Some(reason) = session.table.closed_reason(keyspaces.clone()) {
+            return Err(Denial::refused(reason));
+        }
+        // A watch has its own limits, and ends if it falls behind.
+        let Some(allowance) = self
+            .quotas
+            .of(keyspaces)
+            .filter(|_| !matches!(request, StoreRequest::PollFeed(_)))
+        else {
+            return Ok(());
+        };
+        if effect == Effect::Put && allowance.is_full() {
+            self.metrics.over_storage.inc();
+            let keyspace = session.table.space_name(Some(allowance.keyspace));
+            return Err(Denial::refused(format_args!(
+                "{keyspace} is over its storage quota: delete keys, or have an admin raise it with `yadkv ctl keyspace quota`"
+            )));
+        }
+        let delay = allowance.admit(1.0 + quota::units_of(request.encoded_len()), now);
+        if delay != Some(Duration::ZERO) {
+            self.metrics.over_rate.inc();
+        }
+        terms.delay = delay.ok_or(Denial::Busy("the keyspace is over its rate quota"))?;
+        terms.allowance = Some(allowance);
+        Ok(())
+    }
+
+    /// Returns the id under which the feed knows a client's session. A poll therefore reaches only a session
+    /// of its own principal, with the range for which it has been authorized.
+    pub fn session_id(&self, principal: &Principal, poll: &PollRequest) -> u64 {
+        let kind = poll.options.map(|options| options.kind);
+        self.session_key
+            .hash_one((&principal.name, poll.session, kind, &poll.start, &poll.end))
+    }
+
+    /// Returns whether changes of the policy and of the quotas' shares must reach this store quickly.
+    pub fn is_in_use(&self) -> bool {
+        let table = self.gate.table();
+        table.mode() != Mode::Off || !table.quotas().is_empty() || table.has_tokens()
+    }
+
+    /// Returns the demand since the last call, for PD.
+    pub fn take_demand(&self, now: Moment) -> Vec<Demand> {
+        self.quotas.take_demand(now)
+    }
+
+    /// Applies the current policy's quotas, and PD's measurements of them.
+    pub fn update_quotas(&self, usage: &[Usage], now: Moment) {
+        self.quotas.update(self.gate.table().quotas(), usage, now);
+    }
+}
+
+fn is_maintenance(request: &StoreRequest) -> bool {
+    match request {
+        StoreRequest::PollFeed(poll) => poll.maintenance,
+        StoreRequest::Fence(_) => true,
+        request => {
+            describe(request).is_some_and(|(_, context)| context.request_source == MAINTENANCE)
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Gets a client past the locks that it may not resolve itself.
+//!
+//! The store resolves them as a node, or pushes a live transaction past the reader's timestamp, and then
+//! repeats the request. After [`WAIT_MAX`], or if too many requests wait, the client gets `ServerIsBusy` and
+//! retries.
+
+use super::RequestHandler;
+use crate::access::foreign_locks::{self, Blocked};
+use crate::lock_resolver::Clients;
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::codec;
+use yadkv_proto::kvrpcpb::LockInfo;
+use yadkv_storage_core::mvcc::keys;
+
+/// The number of requests that may wait for their turn.
+pub const QUEUE: usize = 1024;
+const CONCURRENCY: usize = 256;
+/// The longest time for one request. It is below the clients' 2 s timeout.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The pause before looking at a live transaction again.
+const BACKOFF: Duration = Duration::from_millis(20);
+
+/// Serves blocked requests until the future is dropped.
+pub(crate) async fn run(
+    handler: &RequestHandler,
+    clients: &Clients,
+    mut blocked: mpsc::Receiver<Blocked>,
+) {
+    let blocked = stream::poll_fn(|context| blocked.poll_recv(context));
+    blocked
+        .for_each_concurrent(CONCURRENCY, |one| serve(handler, clients, one))
+        .await;
+}
+
+async fn serve(handler: &RequestHandler, clients: &Clients, mut blocked: Blocked) {
+    match tokio::time::timeout(WAIT_MAX, pass(handler, clients, &mut blocked)).await {
+        Ok(Some(response)) => (blocked.respond)(response),
+        _ => blocked.reject(),
+    }
+}
+
+/// Returns the first response without foreign locks, or `None` if the store is stopping.
+async fn pass(
+    handler: &RequestHandler,
+    clients: &Clients,
+    blocked: &mut Blocked,
+) -> Option<StoreResponse> {
+    loop {
+        let read_ts = read_ts(&blocked.request);
+        let pushed = join_all(
+            blocked
+                .locks
+                .iter()
+                .map(|lock| resolve(clients, lock, read_ts)),
+        )
+        .await;
+        ignore_locks(&mut blocked.request, pushed.into_iter().flatten());
+        let (response, _) = handler.execute(None, blocked.request.clone()).await.ok()?;
+        blocked.locks = foreign_locks::find(&blocked.rights, &response);
+        if blocked.locks.is_empty() {
+            return Some(response);
+        }
+        tokio::time::sleep(BACKOFF).await;
+    }
+}
+
+/// Returns the lock's transaction if it is alive, but the reader may ignore it.
+async fn resolve(clients: &Clients, lock: &LockInfo, read_ts: u64) -> Option<u64> {
+    let resolved = async {
+        let client = clients
+            .get(keys::is_in_keyspace(&codec::encode(&lock.key)))
+            .await?;
+        client.transactions().resolve_or_push(lock, read_ts).await
+    };
+    let is_pushed = resolved
+        .await
+        .inspect_err(|error| tracing::debug!(%error, "cannot resolve a lock for a client"));
+    is_pushed.ok()?.then_some(lock.lock_version)
+}
+
+/// Returns the timestamp of a read, or 0 for a write.
+fn read_ts(request: &StoreRequest) -> u64 {
+    match request {
+        StoreRequest::KvGet(get) => get.version,
+        StoreRequest::KvBatchGet(get) => get.version,
+        StoreRequest::KvScan(scan) => scan.version,
+        _ => 0,
+    }
+}
+
+fn ignore_locks(request: &mut StoreRequest, transactions: impl Iterator<Item = u64>) {
+    let context = match request {
+        StoreRequest::KvGet(get) => &mut get.context,
+        StoreRequest::KvBatchGet(get) => &mut get.context,
+        StoreRequest::KvScan(scan) => &mut scan.context,
+        _ => return,
+    };
+    context
+        .get_or_insert_default()
+        .resolved_locks
+        .extend(transactions);
+}
