@@ -8,6 +8,8 @@ use yadkv_tls::authority::{Authority, Pair, replace};
 /// Longer than any test.
 const VALID: Duration = Duration::from_secs(24 * 3600);
 /// Makes the servers notice rotated certificates quickly.
+/// The principal of the servers, and of the harness's own commands.
+pub const NODE: &str = "test-node";
 const RELOAD: &str = "tls.reload_interval=100ms";
 
 /// A directory of certificates and the CA that issues them.
@@ -97,7 +99,7 @@ impl Certificates {
     /// Returns a new certificate and key signed by `authority`.
     pub fn pair(&self, authority: &Authority) -> Pair {
         let hosts: Vec<&str> = self.hosts.iter().map(String::as_str).collect();
-        let pair = authority.issue("of a test", &hosts, VALID);
+        let pair = authority.issue(NODE, &hosts, VALID);
         pair.expect("a certificate")
     }
 
@@ -117,6 +119,20 @@ impl Certificates {
     /// Makes `next` the current CA and returns the previous one.
     pub fn rotate_authority(&mut self, next: Authority) -> Authority {
         std::mem::replace(&mut self.authority, next)
+    }
+
+    /// Returns the client certificate of a principal, and issues it on first use.
+    pub fn of(&self, principal: &str) -> TlsFiles {
+        if self.path(principal).exists() {
+            return self.files(principal);
+        }
+        self.write(
+            principal,
+            &self
+                .authority
+                .issue(principal, &[], VALID)
+                .expect("a certificate"),
+        )
     }
 }
 

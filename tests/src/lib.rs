@@ -5,6 +5,7 @@
 //! temporary directory. Dropping it kills these processes, and only these, through their handles.
 //! If a test fails, the end of every server's log is printed.
 
+pub mod access;
 pub mod browser;
 pub mod certificates;
 pub mod clocks;

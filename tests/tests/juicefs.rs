@@ -1,5 +1,6 @@
 //! Unmodified JuiceFS keeps its metadata in yadkv transactions. A directory tree that is copied in
-//! while a store dies comes back unchanged, and so does one that is backed up and restored.
+//! while a store dies comes back unchanged, and so does one that is backed up and restored. Two volumes
+//! share a cluster under access control.
 //!
 //! The test downloads JuiceFS with pip, which `make setup-test` installs.
 #![allow(clippy::unwrap_used)]
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
+use yadkv_tests::access::Secured;
 use yadkv_tests::{Cluster, eventually, tools};
 
 const VERSION: &str = "1.4.2";
@@ -243,4 +245,89 @@ fn a_volume_that_is_backed_up_while_files_are_written_is_restored_into_another_c
                 .iter()
                 .all(|(name, content)| written[name] == *content)
     );
+}
+
+#[test]
+fn two_volumes_with_their_own_certificates_collect_garbage_and_cannot_see_each_other() {
+    let program = juicefs();
+    let folder = tempfile::tempdir().unwrap();
+    let place = |name: &str| format!("{}/", folder.path().join(name).display());
+    let grants = [
+        "access grant photos write --prefix photos\\xfd",
+        "access grant mail write --prefix mail\\xfd",
+    ];
+    let cluster = Secured::start(&[], &grants);
+    let url = |volume: &str, principal: &str| {
+        let [ca, cert, key] = cluster.paths(principal);
+        format!(
+            "tikv://{}/{volume}?ca={ca}&cert={cert}&key={key}",
+            cluster.pd()
+        )
+    };
+    let command = |volume: &str, arguments: &[&str]| {
+        let mut command = Command::new(&program);
+        command
+            .args(arguments)
+            .env(volume, url(volume, volume))
+            .env("HOME", folder.path());
+        command
+    };
+    for name in ["photos", "mail"] {
+        let (volume, source) = (url(name, name), place(&format!("{name}-in")));
+        fs::create_dir_all(&source).unwrap();
+        (0..40).for_each(|number| {
+            fs::write(format!("{source}{name}{number}"), name.repeat(number + 1)).unwrap()
+        });
+        run(&mut command(
+            name,
+            &[
+                "format",
+                "--storage",
+                "file",
+                "--bucket",
+                &place("objects"),
+                &volume,
+                name,
+            ],
+        ));
+        run(&mut command(
+            name,
+            &["sync", &source, &format!("jfs://{name}/")],
+        ));
+    }
+    for (name, other) in [("photos", "mail"), ("mail", "photos")] {
+        // This scans the locks of the whole cluster, and only warns if that fails.
+        let log = run(&mut command(
+            name,
+            &["--verbose", "gc", "--delete", &url(name, name)],
+        ));
+        assert!(log.contains("TiKV GC returns new safe point"), "{log}");
+        run(&mut command(
+            name,
+            &[
+                "sync",
+                &format!("jfs://{name}/"),
+                &place(&format!("{name}-out")),
+            ],
+        ));
+        let read = |suffix: &str| tree(Path::new(&place(&format!("{name}-{suffix}"))));
+        assert!(read("in").len() == 40 && read("in") == read("out"));
+        assert_eq!(
+            cluster
+                .admin("access refusals")
+                .iter()
+                .filter(|one| one["principal"] == name)
+                .count(),
+            0
+        );
+
+        let foreign = command(name, &["status", &url(other, name)])
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&foreign.stderr);
+        assert!(
+            !foreign.status.success() && error.contains("access refused"),
+            "{error}"
+        );
+    }
 }

@@ -65,7 +65,7 @@ fn quick_start() {
 fn keyspaces() {
     assert_eq!(
         run_session(include_str!("../../docs/develop/keyspaces.md")),
-        3
+        5
     );
 }
 

@@ -1,0 +1,139 @@
+//! A cluster that enforces access control, and its clients with their own certificates.
+
+use crate::certificates::{Certificates, NODE};
+use crate::{Cluster, Setup};
+use serde_json::Value;
+use std::ops::{Deref, DerefMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::transport::Channel;
+use yadkv_client::{Api, Client, Options, TlsFiles};
+use yadkv_tls::{Settings, Tls};
+
+/// The harness's own commands have a node's certificate.
+pub struct Secured(Cluster);
+
+impl Deref for Secured {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.0
+    }
+}
+
+impl DerefMut for Secured {
+    fn deref_mut(&mut self) -> &mut Cluster {
+        &mut self.0
+    }
+}
+
+impl Secured {
+    /// Starts a cluster, runs these `ctl` commands, and enforces the result.
+    pub fn start(settings: &[&str], commands: &[&str]) -> Self {
+        let names = format!("tls.node_names=[{NODE:?}]");
+        let settings = &[settings, &[&names]].concat();
+        let cluster = Self(Cluster::start_with(Setup {
+            settings,
+            tls: true,
+            ..Setup::default()
+        }));
+        for command in commands
+            .iter()
+            .chain(&["access mode enforce", "access confirm"])
+        {
+            cluster.admin(command);
+        }
+        cluster
+    }
+
+    /// Runs a `ctl` command as a node.
+    pub fn admin(&self, command: &str) -> Vec<Value> {
+        self.ctl(&Vec::from_iter(command.split(' ')))
+    }
+
+    pub fn files(&self, principal: &str) -> TlsFiles {
+        self.certificates.as_ref().expect("TLS is on").of(principal)
+    }
+
+    /// Returns the paths of the CA, and of a principal's certificate and key.
+    pub fn paths(&self, principal: &str) -> [String; 3] {
+        let files = self.files(principal);
+        let (cert, key) = files.identity.unwrap_or_default();
+        [files.ca, cert, key].map(|path| path.display().to_string())
+    }
+
+    /// Runs a command as a principal, and returns its output or its error message.
+    pub fn run_as(&self, principal: &str, command: &str) -> Result<String, String> {
+        let (pd, flags) = (self.pd(), Certificates::flags(&self.files(principal)));
+        let mut words = Vec::from_iter(command.split(' '));
+        words.splice(
+            1..1,
+            ["--pd", &pd]
+                .into_iter()
+                .chain(flags.iter().map(String::as_str)),
+        );
+        let output = self.yadkv(&words);
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+        }
+    }
+
+    pub async fn connect(&self, principal: &str, keyspace: &str) -> Client {
+        let options = Options {
+            api: Api::V2 {
+                keyspace: keyspace.into(),
+            },
+            tls: Some(self.files(principal)),
+            ..Options::default()
+        };
+        Client::connect(&self.endpoints, options)
+            .await
+            .expect("a connection")
+    }
+
+    /// Returns the TLS configuration of a principal, or of a client without a certificate.
+    pub fn tls(&self, principal: Option<&str>) -> Tls {
+        let files = self.files(principal.unwrap_or(NODE));
+        let (cert, key) = files
+            .identity
+            .filter(|_| principal.is_some())
+            .unwrap_or_default();
+        Tls::client(&Settings {
+            ca: files.ca,
+            cert,
+            key,
+            ..Settings::default()
+        })
+        .expect("usable files")
+    }
+
+    pub fn channel(&self, principal: &str, address: &str) -> Channel {
+        let tls = self.tls(Some(principal));
+        tls.endpoint(address)
+            .expect("an address")
+            .connect_with_connector_lazy(tls.connector())
+    }
+}
+
+/// Sends an HTTP request without a body, and returns the status code and the body. `request` is the method and
+/// the path, and each of `headers` ends with CRLF.
+pub async fn http(tls: &Tls, address: &str, request: &str, headers: &str) -> (u16, String) {
+    let mut stream = tls.pages().dial(address).await.expect("a connection");
+    let request =
+        format!("{request} HTTP/1.0\r\nHost: server\r\nContent-Length: 0\r\n{headers}\r\n");
+    stream
+        .write_all(request.as_bytes())
+        .await
+        .expect("an open connection");
+    stream.flush().await.expect("an open connection");
+    let mut response = Vec::new();
+    // A server may close the connection without ending TLS, after the whole response.
+    let _ = stream.read_to_end(&mut response).await;
+    let response = String::from_utf8_lossy(&response);
+    let code = response
+        .split(' ')
+        .nth(1)
+        .and_then(|code| code.parse().ok());
+    let (_, body) = response.split_once("\r\n\r\n").expect("a response");
+    (code.expect("a status code"), body.to_owned())
+}
