@@ -8,6 +8,7 @@
 //! as a client error, a lost write or a timestamp regression, aborts the run.
 #![allow(clippy::print_stdout)]
 
+mod access;
 mod backup;
 mod balance;
 mod bench;
@@ -86,7 +87,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 39] = [
+const BENCHMARKS: [(&str, Measure); 40] = [
     ("ready", startup::measure),
     ("idle", idle::measure),
     ("regions", regions::measure),
@@ -117,6 +118,7 @@ const BENCHMARKS: [(&str, Measure); 39] = [
     ("closing-idle", closing::idle),
     ("metrics", metrics::measure),
     ("tls", tls::measure),
+    ("access", access::measure),
     ("speed", speed::measure),
     ("many-regions", many_regions::measure),
     ("syncs", fsync_latency::measure),
