@@ -11,10 +11,16 @@ log: info
 # The name of a TLS secret with ca.crt, tls.crt and tls.key, as cert-manager creates it. Empty means
 # plain text. The certificate must allow server and client use. It must name
 # *.RELEASE-pd.NAMESPACE.svc, *.RELEASE-store.NAMESPACE.svc and RELEASE.NAMESPACE.svc, where RELEASE
-# is the base name of the objects, and also localhost and 127.0.0.1 for commands in a pod. The value
-# cannot change after the first start, but the secret's contents are reloaded without a restart.
+# is the base name of the objects, and also localhost and 127.0.0.1 for commands in a pod. The
+# secret's contents are reloaded without a restart.
 tls:
   secret: ""
+  # The common name of that certificate, for access control. Only it may then make internal calls.
+  # It may do everything, so give each application a certificate with another name.
+  nodeNames: []
+  # Adds TLS to a running cluster in three upgrades: "dial-plain" with the secret, then "dial-tls",
+  # and "off" once all clients have moved.
+  transition: "off"
 
 # "required" never puts two PD members, or two stores, on one node. "preferred" allows it, for small
 # test clusters.

@@ -254,3 +254,29 @@ fn the_chart_takes_other_values() {
         assert!(refused.is_err(), "{wrong}");
     }
 }
+
+#[test]
+fn node_names_and_the_transition_reach_every_server_and_need_the_secret() {
+    for (value, flag) in [
+        (
+            "tls.nodeNames={yadkv-node,old-*}",
+            r#"--set=tls.node_names=["yadkv-node","old-*"]"#,
+        ),
+        (
+            "tls.transition=dial-plain",
+            "--set=tls.transition=dial-plain",
+        ),
+    ] {
+        let objects = rendered(&["--set", "tls.secret=certificates", "--set", value]).unwrap();
+        let servers = objects
+            .iter()
+            .filter_map(|one| one["spec"]["template"]["spec"]["containers"][0]["args"].as_array());
+        assert_eq!(
+            servers
+                .filter(|arguments| arguments.contains(&flag.into()))
+                .count(),
+            2
+        );
+        assert!(rendered(&["--set", value]).is_err());
+    }
+}

@@ -112,6 +112,19 @@ volumes:
 # Kubernetes and Prometheus have no certificate.
 - --set=tls.client_auth=except-probes
 {{- end }}
+{{- $transition := .root.Values.tls.transition | default "off" }}
+{{- if and (not .root.Values.tls.secret) (or .root.Values.tls.nodeNames (ne $transition "off")) }}
+{{- fail "tls.nodeNames and tls.transition need tls.secret" }}
+{{- end }}
+{{- if ne $transition "off" }}
+{{- if .root.Values.tls.nodeNames }}
+{{- fail "set tls.nodeNames only once tls.transition is off" }}
+{{- end }}
+- --set=tls.transition={{ $transition }}
+{{- end }}
+{{- with .root.Values.tls.nodeNames }}
+- {{ printf "--set=tls.node_names=%s" (toJson .) | quote }}
+{{- end }}
 {{- with .values.extraArgs }}
 {{ toYaml . }}
 {{- end }}
