@@ -94,6 +94,7 @@ mod tests {
     use yadkv_engine::{Durability, LogEngine};
     use yadkv_proto::backuppb::{BackupSpec, Schedule};
     use yadkv_proto::id::{Index, Term};
+    use yadkv_proto::metapb::{Peer, RegionEpoch};
     use yadkv_proto::placementpb::ClusterRecord;
 
     #[test]
@@ -118,8 +119,15 @@ mod tests {
         };
         let region = Region {
             id: 1,
-            region_epoch: Some(Default::default()),
-            peers: vec![Default::default()],
+            region_epoch: Some(RegionEpoch {
+                conf_ver: 1,
+                version: 1,
+            }),
+            peers: vec![Peer {
+                id: 2,
+                store_id: 3,
+                ..Peer::default()
+            }],
             ..Region::default()
         };
         let engine = Memory::new(record::FAMILIES.len());
