@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The packages that are not part of TiKV's protocol.
-const OURS: [&str; 7] = [
+const OURS: [&str; 8] = [
+    "accesspb",
     "recoverypb",
     "feedpb",
     "watchpb",
