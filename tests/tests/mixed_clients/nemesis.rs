@@ -184,7 +184,12 @@ impl<'a> Nemesis<'a> {
 
     /// Checks that a wait for a dead client's lock ends in time although no other request wakes its region.
     async fn wait_for_lock_in_hibernation(&mut self) {
-        let keys = [format!("{QUIET_PREFIX}{}", self.random.draw())];
+        // One region for all pauses would in time have a log that keeps it awake for a minute.
+        let keys = [format!(
+            "{QUIET_PREFIX}{:012}",
+            self.run.began.elapsed().as_millis()
+        )];
+        regions::split_at(&self.admin, &format!("{}/end", keys[0])).await;
         let plan = Plan {
             locking: Locking::Pessimistic,
             lock_wait: QUIET_LOCK_WAIT,
