@@ -210,7 +210,7 @@ async fn a_token_opens_the_console_without_a_certificate_until_it_expires() {
         .await
         .0
     };
-    let (token, brief) = (issue("1h"), issue("2s"));
+    let (token, brief) = (issue("1h"), issue("10s"));
     assert_eq!(
         http(&anonymous, address, "GET /pd/api/v1/glance", "")
             .await

@@ -7,7 +7,7 @@ use crate::table::text;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The longest wait for servers that respond but lack the change. They may be cut off from PD.
+/// The longest wait for servers that are slow or lack the change. They may be cut off from PD.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -30,7 +30,7 @@ pub(super) fn problem(server: &Value) -> Option<String> {
     }
 }
 
-/// Waits for the servers that respond, and returns the names of all that have not confirmed the change.
+/// Waits for the servers that are running, and returns the names of all that have not confirmed the change.
 pub(super) async fn wait(pd: &Endpoints) -> CliResult<Vec<Value>> {
     let deadline = Instant::now() + WAIT_MAX;
     let mut servers = servers(pd).await?;

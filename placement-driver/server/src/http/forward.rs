@@ -37,6 +37,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum FetchError {
     #[error("the server has responded with {0}")]
     Status(StatusCode),
+    #[error("the server is not responding")]
+    Timeout,
     #[error("{0}")]
     Failed(String),
 }
@@ -101,7 +103,7 @@ impl Http {
         );
         let pending = forward(self.dispatcher.forwarder.tls(), address, headers, &request);
         let response = tokio::time::timeout(FETCH_TIMEOUT, pending).await;
-        let response = response.map_err(|_| failed(&"the server is not responding"))?;
+        let response = response.map_err(|_| FetchError::Timeout)?;
         let response = response.map_err(|error| failed(&error))?;
         if response.status() != StatusCode::OK {
             return Err(FetchError::Status(response.status()));

@@ -1,8 +1,8 @@
 //! The TiKV gRPC service.
 //!
 //! Unary calls ([`tikv`]) and batched ones ([`batch`]) share one [`RequestHandler`]. It authorizes a
-//! request ([`crate::access`]), admits it ([`admission`]) and passes it to the core's dispatcher. A cached lease read is served
-//! inline; other work goes to the read pool or a Raft worker.
+//! request ([`crate::access`]), admits it ([`admission`]) and passes it to the core's dispatcher. A
+//! cached lease read is served inline; other work goes to the read pool or a Raft worker.
 //!
 //! Each request gets at most one response. A full queue or budget returns `ServerIsBusy`. During
 //! shutdown, calls may fail with `UNAVAILABLE` and streams may close.

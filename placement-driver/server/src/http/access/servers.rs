@@ -4,7 +4,7 @@
 //! that does not respond. A server is current once it enforces the newest policy and keyspace states.
 
 use crate::http::Http;
-use crate::http::forward::{HttpResult, json_or_error, text_error};
+use crate::http::forward::{FetchError, HttpResult, json_or_error, text_error};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures::{StreamExt, stream};
@@ -57,6 +57,10 @@ async fn ask(http: &Http, name: String, address: String, digest: &str) -> Value 
             "has_node_names": status["has_node_names"],
             "refusals": status["refusals"],
         }),
+        // A slow server may still be serving clients, so the caller should keep waiting for it.
+        Err(error @ FetchError::Timeout) => {
+            json!({ "name": name, "is_current": false, "error": error.to_string() })
+        }
         Err(error) => json!({ "name": name, "error": error.to_string() }),
     }
 }
