@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_access::Rights;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
-use yadkv_proto::key_error;
 use yadkv_proto::kvrpcpb::LockInfo;
+use yadkv_proto::{errorpb, key_error};
 use yadkv_storage_core::request::{describe, region_error};
 
 /// The number of transactions that are resolved before a request is repeated.
@@ -24,12 +24,16 @@ pub struct Blocked {
 }
 
 impl Blocked {
-    /// Tells the client to retry.
+    /// Tells the client that its request had no effect, and to retry.
     pub fn reject(self) {
+        self.fail(region_error::busy(
+            "a transaction of another principal holds a lock",
+        ));
+    }
+
+    pub fn fail(self, error: errorpb::Error) {
         if let Some((kind, _)) = describe(&self.request) {
-            (self.respond)(kind.rejected(region_error::busy(
-                "a transaction of another principal holds a lock",
-            )));
+            (self.respond)(kind.rejected(error));
         }
     }
 }

@@ -11,15 +11,17 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use yadkv_proto::api::{StoreRequest, StoreResponse};
+use tokio::time::{Instant, timeout_at};
+use yadkv_proto::api::StoreRequest;
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::LockInfo;
 use yadkv_storage_core::mvcc::keys;
+use yadkv_storage_core::request::region_error;
 
 /// The number of requests that may wait for their turn.
 pub const QUEUE: usize = 1024;
 const CONCURRENCY: usize = 256;
-/// The longest time for one request. It is below the clients' 2 s timeout.
+/// The longest time for resolving the locks of one request. It is below the clients' 2 s timeout.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The pause before looking at a live transaction again.
 const BACKOFF: Duration = Duration::from_millis(20);
@@ -37,32 +39,25 @@ pub(crate) async fn run(
 }
 
 async fn serve(handler: &RequestHandler, clients: &Clients, mut blocked: Blocked) {
-    match tokio::time::timeout(WAIT_MAX, pass(handler, clients, &mut blocked)).await {
-        Ok(Some(response)) => (blocked.respond)(response),
-        _ => blocked.reject(),
-    }
-}
-
-/// Returns the first response without foreign locks, or `None` if the store is stopping.
-async fn pass(
-    handler: &RequestHandler,
-    clients: &Clients,
-    blocked: &mut Blocked,
-) -> Option<StoreResponse> {
+    let deadline = Instant::now() + WAIT_MAX;
     loop {
         let read_ts = read_ts(&blocked.request);
-        let pushed = join_all(
-            blocked
-                .locks
-                .iter()
-                .map(|lock| resolve(clients, lock, read_ts)),
-        )
-        .await;
+        let locks = blocked.locks.iter();
+        let resolving = join_all(locks.map(|lock| resolve(clients, lock, read_ts)));
+        let Ok(pushed) = timeout_at(deadline, resolving).await else {
+            return blocked.reject();
+        };
         ignore_locks(&mut blocked.request, pushed.into_iter().flatten());
-        let (response, _) = handler.execute(None, blocked.request.clone()).await.ok()?;
+        // The deadline must not interrupt this. A prewrite may commit, and `ServerIsBusy` would deny that.
+        let Ok((response, _)) = handler.execute(None, blocked.request.clone()).await else {
+            return blocked.fail(region_error::outcome_unknown());
+        };
         blocked.locks = foreign_locks::find(&blocked.rights, &response);
         if blocked.locks.is_empty() {
-            return Some(response);
+            return (blocked.respond)(response);
+        }
+        if Instant::now() + BACKOFF >= deadline {
+            return blocked.reject();
         }
         tokio::time::sleep(BACKOFF).await;
     }
