@@ -1,4 +1,4 @@
-//! Access control without I/O: who may send which request, and how much a tenant may use.
+//! Access control without I/O: the authorization of requests, and the quotas of tenants.
 //!
 //! A **principal** is the name in a client's certificate. The **policy** grants roles to principals.
 //! PD replicates it, and each server compiles it into a [`Table`], which has the [`Rights`] of every

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use yadkv_access::Credential;
 use yadkv_tls::Caller;
 
-/// The HTTP header and gRPC metadata key with the original caller. Only a node's is believed.
+/// The HTTP header and gRPC metadata key with the original caller. Servers accept it only from a node.
 pub const FORWARDED_FOR: &str = "yadkv-principal";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -152,7 +152,7 @@ async fn neighbour(cluster: &Secured, raw: &RawClient) -> [Measurement; 2] {
         .raw();
     let p99 = async |rate: u32| {
         let flooding = tokio::spawn(flood(noisy.clone(), rate));
-        // The backlog of the previous run drains, and PD divides the rate anew.
+        // The backlog of the previous run drains, and PD divides the rate again.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         let mut latencies = read(raw, 8).await;
         flooding.abort();

@@ -24,7 +24,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::Op;
 use yadkv_proto::yadkvpb::{DataKind, FenceAction};
 
-/// What a request does to its keys.
+/// The effect of a request on its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     Read,

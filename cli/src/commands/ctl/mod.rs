@@ -120,7 +120,7 @@ enum CtlCommand {
         #[arg(long, value_enum, default_value = "v2")]
         api: ApiVersion,
     },
-    /// Show and change who may do what.
+    /// Show and change the access policy: grants, tokens and enforcement.
     Access {
         #[command(subcommand)]
         action: Option<AccessAction>,

@@ -45,7 +45,7 @@ pub struct Client<'a> {
     restriction: Option<Arc<Restriction>>,
 }
 
-/// What the store needs in order to show a caller only what it may see.
+/// The rights by which the store filters the responses to a caller that is not an admin.
 pub struct Restriction {
     pub rights: Arc<Rights>,
     pub blocked: mpsc::Sender<Blocked>,

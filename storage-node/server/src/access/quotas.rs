@@ -14,7 +14,7 @@ use yadkv_proto::time::Moment;
 #[derive(Default)]
 pub(super) struct Quotas(ArcSwap<BTreeMap<u32, Arc<Allowance>>>);
 
-/// What one keyspace may use on this store.
+/// This store's share of one keyspace's quota.
 pub struct Allowance {
     pub(super) keyspace: u32,
     is_full: AtomicBool,
