@@ -80,11 +80,7 @@ impl Principal {
         let [kind, hash, name] = Vec::from_iter(header.to_str().ok()?.split(':'))[..] else {
             return None;
         };
-        let byte = |at| u8::from_str_radix(name.get(at..at + 2)?, 16).ok();
-        let name: Vec<u8> = (0..name.len())
-            .step_by(2)
-            .map(byte)
-            .collect::<Option<_>>()?;
+        let name = hex::decode(name).ok()?;
         Some(Self {
             name: String::from_utf8(name).ok()?.into(),
             credential: match kind {

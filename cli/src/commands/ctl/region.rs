@@ -126,12 +126,7 @@ pub(super) fn split_row(region: &Region) -> Value {
 /// hexadecimal.
 pub(super) fn key(shown: &Value) -> Value {
     let digits = shown.as_str().unwrap_or_default();
-    let pairs = (0..digits.len() / 2).map(|at| digits.get(2 * at..2 * at + 2));
-    let bytes = pairs.map(|pair| u8::from_str_radix(pair?, 16).ok());
-    match bytes.collect::<Option<Vec<u8>>>() {
-        Some(bytes) if digits.len().is_multiple_of(2) => escape(&bytes).into(),
-        _ => Value::Null,
-    }
+    hex::decode(digits).map_or(Value::Null, |bytes| escape(&bytes).into())
 }
 
 /// Decodes a row's boundary key for human-readable output.

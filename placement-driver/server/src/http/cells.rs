@@ -80,10 +80,7 @@ pub(super) fn cells<'a>(
 
 /// Parses hexadecimal digits.
 pub(super) fn parse_hex(digits: &str) -> Option<Vec<u8>> {
-    let pairs = (0..digits.len()).step_by(2);
-    pairs
-        .map(|at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok())
-        .collect()
+    hex::decode(digits).ok()
 }
 
 #[cfg(test)]

@@ -92,11 +92,7 @@ fn selectors(selectors: BTreeMap<String, Vec<String>>) -> Vec<Place> {
 
 /// Parses a hexadecimal key.
 fn parse_key(digits: &str) -> HttpResult<Bytes> {
-    let pairs = (0..digits.len())
-        .step_by(2)
-        .map(|at| digits.get(at..at + 2));
-    let bytes = pairs.map(|pair| u8::from_str_radix(pair?, 16).ok());
-    let bytes: Option<Vec<u8>> = bytes.collect();
+    let bytes = hex::decode(digits).ok();
     let reason = format!("{digits:?} is not a hexadecimal key like those in /pd/api/v1/regions");
     bytes
         .map(Bytes::from)

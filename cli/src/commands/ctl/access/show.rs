@@ -35,12 +35,8 @@ fn name(value: &Value) -> String {
 
 /// Converts the hexadecimal prefix of a grant to escaped text.
 pub(super) fn with_readable_prefix(mut grant: Value) -> Value {
-    if let Some(digits) = grant["prefix"].as_str() {
-        let byte = |at| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-        grant["prefix"] = escape(&Vec::from_iter(
-            (0..digits.len()).step_by(2).filter_map(byte),
-        ))
-        .into();
+    if let Some(Ok(prefix)) = grant["prefix"].as_str().map(hex::decode) {
+        grant["prefix"] = escape(&prefix).into();
     }
     grant
 }
