@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
-use yadkv_proto::api::StoreRequest;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::LockInfo;
 use yadkv_storage_core::mvcc::keys;
@@ -33,23 +33,37 @@ pub(crate) async fn run(
     mut blocked: mpsc::Receiver<Blocked>,
 ) {
     let blocked = stream::poll_fn(|context| blocked.poll_recv(context));
-    blocked
-        .for_each_concurrent(CONCURRENCY, |one| serve(handler, clients, one))
-        .await;
+    let serve_one = |one| {
+        let execute = |request| async {
+            let executed = handler.execute(None, request).await;
+            executed.ok().map(|(response, _)| response)
+        };
+        let resolve = |lock, read_ts| resolve(clients, lock, read_ts);
+        serve(one, Instant::now() + WAIT_MAX, resolve, execute)
+    };
+    blocked.for_each_concurrent(CONCURRENCY, serve_one).await;
 }
 
-async fn serve(handler: &RequestHandler, clients: &Clients, mut blocked: Blocked) {
-    let deadline = Instant::now() + WAIT_MAX;
+/// `execute` returns `None` if the store stops before it has a response.
+async fn serve<Resolved, Executed>(
+    mut blocked: Blocked,
+    deadline: Instant,
+    resolve: impl Fn(LockInfo, u64) -> Resolved,
+    execute: impl Fn(StoreRequest) -> Executed,
+) where
+    Resolved: Future<Output = Option<u64>>,
+    Executed: Future<Output = Option<StoreResponse>>,
+{
     loop {
         let read_ts = read_ts(&blocked.request);
-        let locks = blocked.locks.iter();
-        let resolving = join_all(locks.map(|lock| resolve(clients, lock, read_ts)));
+        let locks = blocked.locks.drain(..);
+        let resolving = join_all(locks.map(|lock| resolve(lock, read_ts)));
         let Ok(pushed) = timeout_at(deadline, resolving).await else {
             return blocked.reject();
         };
         ignore_locks(&mut blocked.request, pushed.into_iter().flatten());
         // The deadline must not interrupt this. A prewrite may commit, and `ServerIsBusy` would deny that.
-        let Ok((response, _)) = handler.execute(None, blocked.request.clone()).await else {
+        let Some(response) = execute(blocked.request.clone()).await else {
             return blocked.fail(region_error::outcome_unknown());
         };
         blocked.locks = foreign_locks::find(&blocked.rights, &response);
@@ -64,12 +78,12 @@ async fn serve(handler: &RequestHandler, clients: &Clients, mut blocked: Blocked
 }
 
 /// Returns the lock's transaction if it is alive, but the reader may ignore it.
-async fn resolve(clients: &Clients, lock: &LockInfo, read_ts: u64) -> Option<u64> {
+async fn resolve(clients: &Clients, lock: LockInfo, read_ts: u64) -> Option<u64> {
     let resolved = async {
         let client = clients
             .get(keys::is_in_keyspace(&codec::encode(&lock.key)))
             .await?;
-        client.transactions().resolve_or_push(lock, read_ts).await
+        client.transactions().resolve_or_push(&lock, read_ts).await
     };
     let is_pushed = resolved
         .await
@@ -98,4 +112,67 @@ fn ignore_locks(request: &mut StoreRequest, transactions: impl Iterator<Item = u
         .get_or_insert_default()
         .resolved_locks
         .extend(transactions);
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use std::future::{pending, ready};
+    use tokio::sync::oneshot;
+    use tokio::time::sleep_until;
+    use yadkv_proto::kvrpcpb::{PrewriteRequest, PrewriteResponse};
+
+    /// Serves a blocked prewrite whose deadline is 10 ms away.
+    async fn prewrite<Resolved, Executed>(
+        resolve: impl Fn() -> Resolved,
+        execute: impl Fn(Instant) -> Executed,
+    ) -> PrewriteResponse
+    where
+        Resolved: Future<Output = Option<u64>>,
+        Executed: Future<Output = Option<StoreResponse>>,
+    {
+        let (sender, receiver) = oneshot::channel();
+        let blocked = Blocked {
+            request: PrewriteRequest::default().into(),
+            rights: Default::default(),
+            locks: vec![LockInfo::default()],
+            respond: Box::new(|response| drop(sender.send(response))),
+        };
+        let deadline = Instant::now() + Duration::from_millis(10);
+        serve(blocked, deadline, |_, _| resolve(), |_| execute(deadline)).await;
+        match receiver.await.unwrap() {
+            StoreResponse::KvPrewrite(response) => response,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_prewrite_that_commits_after_the_deadline_is_reported() {
+        let commit = |deadline| async move {
+            sleep_until(deadline + BACKOFF).await;
+            let committed = PrewriteResponse {
+                one_pc_commit_ts: 7,
+                ..Default::default()
+            };
+            Some(StoreResponse::KvPrewrite(committed))
+        };
+        let response = prewrite(|| ready(None), commit).await;
+        assert_eq!(
+            (response.region_error, response.one_pc_commit_ts),
+            (None, 7)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_stopping_store_reports_an_unknown_outcome() {
+        let response = prewrite(|| ready(None), |_| ready(None)).await;
+        assert!(response.region_error.unwrap().undetermined_result.is_some());
+    }
+
+    #[tokio::test]
+    async fn a_request_is_not_repeated_if_its_locks_outlast_the_deadline() {
+        let response = prewrite(pending, |_| async { panic!("repeated") }).await;
+        assert!(response.region_error.unwrap().server_is_busy.is_some());
+    }
 }
