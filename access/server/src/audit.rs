@@ -58,6 +58,11 @@ impl AuditLog {
         }
     }
 
+    /// Returns a guard that appends a line unless it is cancelled.
+    pub(crate) fn write_on_drop<F: FnOnce() -> Value>(&self, line: F) -> WriteOnDrop<'_, F> {
+        WriteOnDrop(self, Some(line))
+    }
+
     /// Starts to append a line. The future completes once it is durable, and may be dropped.
     pub(crate) fn write(&self, line: Value) -> impl Future<Output = ()> + use<> {
         let (path, permit) = (self.path.clone(), self.waiting.clone().try_acquire_owned());
@@ -77,6 +82,23 @@ impl AuditLog {
                 // After the timeout, the write continues in the background.
                 let _ = tokio::time::timeout(WRITE_TIMEOUT, writing).await;
             }
+        }
+    }
+}
+
+pub(crate) struct WriteOnDrop<'a, F: FnOnce() -> Value>(&'a AuditLog, Option<F>);
+
+impl<F: FnOnce() -> Value> WriteOnDrop<'_, F> {
+    pub(crate) fn cancel(mut self) {
+        self.1 = None;
+    }
+}
+
+impl<F: FnOnce() -> Value> Drop for WriteOnDrop<'_, F> {
+    fn drop(&mut self) {
+        // A runtime that shuts down may drop its tasks where nothing can be spawned.
+        if let (Some(line), Ok(_)) = (self.1.take(), tokio::runtime::Handle::try_current()) {
+            drop(self.0.write(line()));
         }
     }
 }

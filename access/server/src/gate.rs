@@ -19,6 +19,9 @@ use yadkv_tls::Tls;
 /// The most bytes of an action that the list of refusals keeps. A client chooses its own URL.
 const ACTION_BYTES_MAX: usize = 128;
 
+/// The result of an action that the server has stopped waiting for. It may still take effect.
+const ABANDONED: &str = "unknown: the client has disconnected";
+
 /// A server's access control. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Gate(Arc<Shared>);
@@ -135,16 +138,18 @@ impl Gate {
             return run.await;
         }
         let log = &self.0.audit;
-        log.write(audit::line(
+        let end = |result: &str| audit::line("end", principal, action, ("result", result));
+        let begun = log.write(audit::line(
             "begin",
             principal,
             action,
             ("arguments", arguments),
-        ))
-        .await;
+        ));
+        let unfinished = log.write_on_drop(move || end(ABANDONED));
+        begun.await;
         let result = run.await;
-        let end = audit::line("end", principal, action, ("result", &describe(&result)));
-        log.write(end).await;
+        unfinished.cancel();
+        log.write(end(&describe(&result))).await;
         result
     }
 
@@ -216,5 +221,48 @@ impl Session<'_> {
                 ("reason", &lack),
             )));
         }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::sync::oneshot;
+
+    #[tokio::test]
+    async fn an_abandoned_action_ends_with_an_unknown_result() {
+        let directory = tempfile::tempdir().unwrap();
+        let gate = Gate::new(Tls::default(), directory.path());
+        let principal = Principal {
+            is_relayed: false,
+            ..Principal::own()
+        };
+        gate.audited(&principal, ("first", ""), async {}, |()| "done".into())
+            .await;
+        let (started, has_started) = oneshot::channel();
+        let endless = async {
+            started.send(()).unwrap();
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = gate.audited(&principal, ("second", ""), endless, |()| "done".into()) => {}
+            _ = has_started => {}
+        }
+        let results = async {
+            loop {
+                let log = std::fs::read_to_string(directory.path().join("audit.log")).unwrap();
+                let lines = log
+                    .lines()
+                    .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+                match Vec::from_iter(lines.map(|line| line["result"].clone())) {
+                    results if results.len() >= 4 => return Value::from(results),
+                    _ => tokio::time::sleep(Duration::from_millis(5)).await,
+                }
+            }
+        };
+        let results = tokio::time::timeout(Duration::from_secs(20), results).await;
+        assert_eq!(results.unwrap(), json!([null, "done", null, ABANDONED]));
     }
 }
