@@ -1,7 +1,7 @@
 //! A cluster that enforces access control, and its clients with their own certificates.
 
 use crate::certificates::{Certificates, NODE};
-use crate::{Cluster, Setup};
+use crate::{Cluster, Setup, outcome};
 use serde_json::Value;
 use std::ops::{Deref, DerefMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -71,11 +71,7 @@ impl Secured {
                 .into_iter()
                 .chain(flags.iter().map(String::as_str)),
         );
-        let output = self.yadkv(&words);
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-        }
+        outcome(&self.yadkv(&words))
     }
 
     pub async fn connect(&self, principal: &str, keyspace: &str) -> Client {

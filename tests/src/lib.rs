@@ -124,6 +124,14 @@ pub fn binary() -> PathBuf {
     binary.expect("the binary: run `cargo build --workspace` first")
 }
 
+/// Returns a command's output, or its error message if it has failed.
+pub fn outcome(output: &Output) -> Result<String, String> {
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
+}
+
 /// Returns a setting that pre-splits keyspace DEFAULT evenly into `regions` regions, by the first
 /// two key bytes.
 pub fn presplit_setting(regions: u32) -> String {
@@ -583,6 +591,13 @@ impl Cluster {
             .envs(self.client_tls_environment())
             .output()
             .expect("the binary starts")
+    }
+
+    /// Runs a command against this cluster. Its words are separated by spaces.
+    pub fn command(&self, command: &str) -> Result<String, String> {
+        let (pd, mut words) = (self.pd(), Vec::from_iter(command.split(' ')));
+        words.splice(1..1, ["--pd", &pd]);
+        outcome(&self.yadkv(&words))
     }
 
     fn client_tls_environment(&self) -> Vec<(&'static str, PathBuf)> {

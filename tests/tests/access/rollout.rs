@@ -8,7 +8,7 @@ use std::process::Command;
 use yadkv_client::{Client, Options, TlsFiles};
 use yadkv_tests::certificates::Certificates;
 use yadkv_tests::load::Load;
-use yadkv_tests::{Cluster, binary, eventually};
+use yadkv_tests::{Cluster, binary, eventually, outcome};
 
 fn run(folder: &Path, words: &[&str]) -> Result<String, String> {
     let output = Command::new(binary())
@@ -16,10 +16,7 @@ fn run(folder: &Path, words: &[&str]) -> Result<String, String> {
         .current_dir(folder)
         .output()
         .unwrap();
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
-    }
+    outcome(&output)
 }
 
 fn certificate(folder: &Path, command: &str) -> Result<String, String> {

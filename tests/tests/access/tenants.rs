@@ -9,16 +9,6 @@ use yadkv_client::{Api, Client, Options, ScanOptions};
 use yadkv_tests::regions::wait_for;
 use yadkv_tests::{Cluster, eventually, random_value};
 
-fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
-    let (pd, mut words) = (cluster.pd(), Vec::from_iter(command.split(' ')));
-    words.splice(1..1, ["--pd", &pd]);
-    let output = cluster.yadkv(&words);
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
-    }
-}
-
 async fn create(cluster: &Cluster, keyspace: &str) -> Client {
     cluster.ctl(&["keyspace", "create", keyspace]);
     let options = Options {
@@ -83,12 +73,12 @@ async fn a_disabled_keyspace_refuses_open_clients_and_a_deleted_one_gives_its_sp
         (file_bytes(&cluster) > 40 << 20).then_some(())
     });
     assert_fails(
-        run(&cluster, "ctl keyspace delete shop"),
+        cluster.command("ctl keyspace delete shop"),
         "disable it first",
     );
 
     let watch = shop.raw().watch("", "").await.unwrap();
-    run(&cluster, "ctl keyspace disable shop").unwrap();
+    cluster.command("ctl keyspace disable shop").unwrap();
     let disabled = "keyspace shop is disabled";
     assert_fails(shop.raw().get("key1").await, disabled);
     assert_fails(shop.raw().put("key1", "late").await, disabled);
@@ -104,14 +94,14 @@ async fn a_disabled_keyspace_refuses_open_clients_and_a_deleted_one_gives_its_sp
         disabled,
     );
     assert_fails(watch.collect::<Vec<_>>().await.pop().unwrap(), disabled);
-    run(&cluster, "ctl keyspace enable shop").unwrap();
+    cluster.command("ctl keyspace enable shop").unwrap();
     assert_eq!(
         shop.raw().get("key1").await.unwrap().unwrap(),
         random_value(1, 256 << 10)
     );
 
-    run(&cluster, "ctl keyspace disable shop").unwrap();
-    run(&cluster, "ctl keyspace delete shop").unwrap();
+    cluster.command("ctl keyspace disable shop").unwrap();
+    cluster.command("ctl keyspace delete shop").unwrap();
     eventually("the space is back", 2 * TIMEOUT, || {
         (file_bytes(&cluster) < 8 << 20).then_some(())
     });
@@ -128,7 +118,9 @@ async fn a_disabled_keyspace_refuses_open_clients_and_a_deleted_one_gives_its_sp
     );
     for mode in ["raw", "txn"] {
         assert_eq!(
-            run(&cluster, &format!("{mode} get --keyspace blog key")).unwrap(),
+            cluster
+                .command(&format!("{mode} get --keyspace blog key"))
+                .unwrap(),
             "stays\n"
         );
     }
@@ -146,11 +138,15 @@ async fn a_continuous_backup_follows_a_disabled_keyspace_and_keeps_a_deleted_one
     put_in_transaction(&shop, "key", b"transactional".into())
         .await
         .unwrap();
-    run(&cluster, "ctl keyspace disable shop").unwrap();
-    run(&cluster, "backup schedule always --to nightly --continuous").unwrap();
+    cluster.command("ctl keyspace disable shop").unwrap();
+    cluster
+        .command("backup schedule always --to nightly --continuous")
+        .unwrap();
     let restorable = |keyspace: &str| {
         eventually("the backup has the keyspace", TIMEOUT, || {
-            let windows = run(&cluster, "backup list --windows --from nightly --json").ok()?;
+            let windows = cluster
+                .command("backup list --windows --from nightly --json")
+                .ok()?;
             let window = windows
                 .lines()
                 .find(|line| line.contains(&format!("{keyspace:?}")))?;
@@ -158,17 +154,19 @@ async fn a_continuous_backup_follows_a_disabled_keyspace_and_keeps_a_deleted_one
         })
     };
     let ts = restorable("shop");
-    run(&cluster, "ctl keyspace delete shop").unwrap();
+    cluster.command("ctl keyspace delete shop").unwrap();
     create(&cluster, "shop").await;
     restorable("deleted-1");
-    run(
-        &cluster,
-        &format!("restore --from nightly --keyspace deleted-1 --into back --at {ts}"),
-    )
-    .unwrap();
+    cluster
+        .command(&format!(
+            "restore --from nightly --keyspace deleted-1 --into back --at {ts}"
+        ))
+        .unwrap();
     for (mode, value) in [("raw", "raw\n"), ("txn", "transactional\n")] {
         assert_eq!(
-            run(&cluster, &format!("{mode} get --keyspace back key")).unwrap(),
+            cluster
+                .command(&format!("{mode} get --keyspace back key"))
+                .unwrap(),
             value
         );
     }
@@ -182,7 +180,9 @@ async fn quotas_limit_one_keyspace_and_no_other() {
         create(&cluster, "shop").await,
         create(&cluster, "blog").await,
     );
-    run(&cluster, "ctl keyspace quota shop --storage 2MiB").unwrap();
+    cluster
+        .command("ctl keyspace quota shop --storage 2MiB")
+        .unwrap();
     for number in 0..64 {
         if shop
             .raw()
@@ -228,7 +228,9 @@ async fn quotas_limit_one_keyspace_and_no_other() {
 
     // However slow the machine is, it cannot exceed a rate. A store may use all of it until it has its share.
     let started = Instant::now();
-    run(&cluster, &format!("ctl keyspace quota shop --rate {RATE}")).unwrap();
+    cluster
+        .command(&format!("ctl keyspace quota shop --rate {RATE}"))
+        .unwrap();
     let reads = async |client: &Client, each: u64| {
         let reader = async || {
             for _ in 0..each {
@@ -248,6 +250,8 @@ async fn quotas_limit_one_keyspace_and_no_other() {
         "{:?}",
         started.elapsed()
     );
-    run(&cluster, "ctl keyspace quota shop --rate 0 --storage 0").unwrap();
+    cluster
+        .command("ctl keyspace quota shop --rate 0 --storage 0")
+        .unwrap();
     assert_eq!(cluster.ctl(&["keyspace", "quota"]), [Value::Null; 0]);
 }
