@@ -211,4 +211,14 @@ pub trait Snapshot {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()>;
+
+    /// Returns whether `[start, end)` has any key.
+    fn has_keys(&self, family: Family, start: &[u8], end: &[u8]) -> Result<bool> {
+        let mut found = false;
+        self.scan(family, start, end, Direction::Forward, &mut |_, _| {
+            found = true;
+            std::ops::ControlFlow::Break(())
+        })?;
+        Ok(found)
+    }
 }

@@ -11,9 +11,8 @@ use crate::region::layout::{self, FORMAT, LoadError, META};
 use crate::request::responder::Kind;
 use bytes::Bytes;
 use prost::Message;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicI32, Ordering};
-use yadkv_engine::{Direction, Durability, Engine, WriteBatch};
+use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
@@ -41,15 +40,7 @@ pub fn infer(kv: &dyn Engine, copy: Option<&Metadata>) -> V1Owner {
     let record = layout::load::<V1Record>(kv, layout::V1_KEY).ok().flatten();
     // Unreadable keys exist too.
     let has_keys = |family, start: &[u8], end: &[u8]| {
-        let mut found = false;
-        let visit = &mut |_: &[u8], _: &[u8]| {
-            found = true;
-            ControlFlow::Break(())
-        };
-        kv.snapshot()
-            .scan(family, start, end, Direction::Forward, visit)
-            .is_err()
-            || found
+        kv.snapshot().has_keys(family, start, end).unwrap_or(true)
     };
     let v2 = codec::keyspaces(b'x');
     let has_txn_keys = |family| has_keys(family, b"", &v2.start) || has_keys(family, &v2.end, b"");
@@ -74,14 +65,12 @@ impl V1Ownership {
             return Ok(Self::new(record.owner()));
         }
         // The directory may predate the owner record. Existing raw keys then imply the owner.
-        let mut owner = V1Owner::Nobody;
-        let visit = &mut |_: &[u8], _: &[u8]| {
-            owner = V1Owner::Raw;
-            ControlFlow::Break(())
-        };
-        kv.snapshot()
-            .scan(layout::RAW, b"", b"", Direction::Forward, visit)?;
-        Ok(Self::new(owner))
+        Ok(Self::new(
+            match kv.snapshot().has_keys(layout::RAW, b"", b"")? {
+                true => V1Owner::Raw,
+                false => V1Owner::Nobody,
+            },
+        ))
     }
 
     pub fn is_known(&self) -> bool {

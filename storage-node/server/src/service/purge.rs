@@ -4,9 +4,8 @@
 //! no record of progress, so a write that was still in flight, or a failure, is dealt with in the next pass.
 
 use super::RequestHandler;
-use std::ops::ControlFlow;
 use std::time::Duration;
-use yadkv_engine::{Direction, Engine, Family};
+use yadkv_engine::{Engine, Family};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
@@ -77,16 +76,9 @@ fn context(view: &RegionView) -> Context {
 }
 
 fn has_keys(kv: &dyn Engine, family: Family, range: &KeyRange) -> bool {
-    let mut found = false;
-    let visit = &mut |_: &[u8], _: &[u8]| {
-        found = true;
-        ControlFlow::Break(())
-    };
+    let found = kv.snapshot().has_keys(family, &range.start, &range.end);
     // Unreadable keys exist too.
-    kv.snapshot()
-        .scan(family, &range.start, &range.end, Direction::Forward, visit)
-        .is_err()
-        || found
+    found.unwrap_or(true)
 }
 
 fn delete(range: &KeyRange, context: Context, txn: bool) -> Option<StoreRequest> {
