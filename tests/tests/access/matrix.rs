@@ -208,28 +208,35 @@ fn message(method: &str) -> Vec<u8> {
     }
 }
 
-/// Returns whether a call is allowed, or `None` if the server does not implement it.
-async fn call(channel: Channel, path: &str) -> Option<bool> {
+async fn send(channel: Channel, path: &str) -> Result<Option<Bytes>, tonic::Status> {
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
     let request = Request::new(futures::stream::iter([message(
         path.rsplit('/').next().unwrap(),
     )]));
-    let response = async {
-        client
-            .streaming(request, path.parse().unwrap(), Verbatim)
-            .await?
-            .into_inner()
-            .message()
-            .await
-    };
-    match response.await {
-        Ok(response) => {
-            Some(!String::from_utf8_lossy(&response.unwrap_or_default()).contains(REFUSED))
-        }
-        Err(status) if status.code() == Code::Unimplemented => None,
-        Err(status) => Some(!status.message().contains(REFUSED)),
+    let responses = client
+        .streaming(request, path.parse().unwrap(), Verbatim)
+        .await?;
+    responses.into_inner().message().await
+}
+
+/// Returns whether a call is allowed, or `None` if the server does not implement it.
+async fn call(servers: &[Channel], path: &str) -> Option<bool> {
+    for server in servers.iter().cycle().take(300) {
+        return match send(server.clone(), path).await {
+            Ok(response) => {
+                Some(!String::from_utf8_lossy(&response.unwrap_or_default()).contains(REFUSED))
+            }
+            Err(status) if status.code() == Code::Unimplemented => None,
+            // A follower may end a stream before it has read a request, which says nothing about the caller.
+            Err(status) if status.message().starts_with("not leader") => {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                continue;
+            }
+            Err(status) => Some(!status.message().contains(REFUSED)),
+        };
     }
+    panic!("no PD member serves {path}");
 }
 
 fn row(request: &str, allowed: &[Option<bool>]) -> String {
@@ -251,10 +258,18 @@ fn row(request: &str, allowed: &[Option<bool>]) -> String {
 }
 
 async fn grpc_rows(cluster: &Secured) -> String {
-    let channels = |address: &str| PRINCIPALS.map(|principal| cluster.channel(principal, address));
+    let channels = |addresses: &[String]| {
+        PRINCIPALS.map(|principal| {
+            Vec::from_iter(
+                addresses
+                    .iter()
+                    .map(|address| cluster.channel(principal, address)),
+            )
+        })
+    };
     let (pd, store, mut rows) = (
-        channels(&cluster.endpoints[0]),
-        channels(cluster.stores[0].address()),
+        channels(&cluster.endpoints),
+        channels(&[cluster.stores[0].address().to_owned()]),
         String::new(),
     );
     for path in grpc_paths() {
@@ -265,7 +280,7 @@ async fn grpc_rows(cluster: &Secured) -> String {
         let channels = if is_of_store { &store } else { &pd };
         rows += &row(
             &path,
-            &join_all(channels.iter().map(|channel| call(channel.clone(), &path))).await,
+            &join_all(channels.iter().map(|servers| call(servers, &path))).await,
         );
     }
     rows
@@ -364,7 +379,7 @@ async fn every_call_and_route_has_the_roles_of_the_matrix() {
     );
     assert_eq!(
         call(
-            cluster.channel("admin", &cluster.endpoints[0]),
+            &[cluster.channel("admin", &cluster.endpoints[0])],
             "/pdpb.PD/PutStore"
         )
         .await,
