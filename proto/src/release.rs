@@ -35,7 +35,8 @@ pub const ENTRIES: u32 = 5;
 /// | 7 | jobs and backup schedules |
 /// | 8 | stores that move to another store's address |
 /// | 9 | the access policy, and the deletion of keyspaces |
-pub const COMMANDS: u32 = 9;
+/// | 10 | the tuning of stores and schedulers |
+pub const COMMANDS: u32 = 10;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry
 /// level, which is 0 while any server's level is unknown.

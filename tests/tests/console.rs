@@ -4,12 +4,14 @@
 
 use fantoccini::key::Key;
 use fantoccini::{Client, Locator};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
-use yadkv_client::Options;
+use yadkv_client::{Options, RawClient};
 use yadkv_tests::browser::{Driver, wait_for_text};
 use yadkv_tests::hot_region::Readers;
+use yadkv_tests::http;
 use yadkv_tests::{Cluster, presplit_setting};
 
 /// A key that changes the page title if the console fails to escape it.
@@ -138,4 +140,83 @@ async fn console_shows_cluster_health_and_escapes_keys() {
     wait_for_text(&browser, "body", |text| text.contains("Mitigation")).await;
     browser.close().await.unwrap();
     readers.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_shows_an_idle_map_requests_watches_and_backups() {
+    let driver = Driver::start();
+    let backups = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
+    cluster.command("ctl keyspace create shop").unwrap();
+    let browser = driver.browser().await;
+    browser
+        .goto(&format!("http://{}/", cluster.endpoints[0]))
+        .await
+        .unwrap();
+    wait_for_text(&browser, "#scale", |text| {
+        text.contains("The colour shows size")
+    })
+    .await;
+    wait_for_text(&browser, "#spaces", |text| {
+        text.contains("DEFAULT raw") && text.contains("shop txn")
+    })
+    .await;
+    screenshot(&browser, "idle").await;
+
+    let client = yadkv_client::Client::connect(cluster.endpoints.clone(), Options::default());
+    let raw = client.await.unwrap().raw();
+    let readers = Readers::start(&raw, 8, 2000).await;
+    wait_for_text(&browser, "#stores", |text| text.contains(" ms")).await;
+    let _watch = raw.watch_prefix(SCRIPT).await.unwrap();
+    wait_for_text(&browser, "#watches", |text| text.contains("<script>")).await;
+    cluster
+        .command(&format!(
+            "backup create --local --to {}",
+            backups.path().display()
+        ))
+        .unwrap();
+    wait_for_text(&browser, "#jobs", |text| {
+        text.contains("backup") && text.contains("STATE")
+    })
+    .await;
+
+    screenshot(&browser, "busy").await;
+    readers.stop().await;
+
+    make_slow_put(&cluster, &raw).await;
+    wait_for_text(&browser, "#slow", |text| text.contains("RawPut")).await;
+    browser
+        .execute("scrollTo(0, document.body.scrollHeight)", Vec::new())
+        .await
+        .unwrap();
+    screenshot(&browser, "activity").await;
+    assert_eq!(browser.title().await.unwrap(), "yadkv");
+    browser.close().await.unwrap();
+}
+
+/// Stops a region's followers during a put. This repeats if the leader has changed just before.
+async fn make_slow_put(cluster: &Cluster, raw: &RawClient) {
+    for _ in 0..10 {
+        let leader = cluster.ctl(&["region", "--key", "slow"])[0]["leader"]["store_id"].clone();
+        let places = (0..3).filter(|place| leader != cluster.store_id(*place));
+        let followers = Vec::from_iter(places.map(|place| &cluster.stores[place]));
+        followers
+            .iter()
+            .for_each(|store| store.signal(Signal::STOP));
+        let resume = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            followers
+                .iter()
+                .for_each(|store| store.signal(Signal::CONT));
+        };
+        tokio::join!(raw.put("slow", "1"), resume).0.unwrap();
+        if cluster
+            .status
+            .iter()
+            .any(|store| http::page(store, "/activity").unwrap().1.contains("RawPut"))
+        {
+            return;
+        }
+    }
+    panic!("no store reports a slow put");
 }

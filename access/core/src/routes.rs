@@ -18,7 +18,8 @@ const CHECKED_BY_HANDLER: [&str; 7] = [
 const PROBES: [&str; 4] = ["/live", "/ready", "/health", "/metrics"];
 
 /// The routes that TiKV's clients read to find PD's leader.
-const DISCOVERY: [&str; 4] = [
+const DISCOVERY: [&str; 5] = [
+    "/pd/api/v1/ping",
     "/pd/api/v1/members",
     "/pd/api/v1/leader",
     "/pd/api/v1/version",

@@ -129,6 +129,10 @@ impl Table {
         self.keyspaces.values()
     }
 
+    pub fn keyspace(&self, id: u32) -> Option<&KeyspaceRecord> {
+        self.keyspaces.get(&id)
+    }
+
     pub fn keyspace_named(&self, name: &str) -> Option<&KeyspaceRecord> {
         self.keyspaces().find(|keyspace| keyspace.name == name)
     }

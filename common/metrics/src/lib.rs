@@ -180,6 +180,19 @@ impl Meters {
     }
 }
 
+/// Returns the upper bound of each bucket of a histogram, and the count up to it. The last bound is infinite.
+pub fn buckets(histogram: &Histogram) -> Vec<(f64, u64)> {
+    let metric = prometheus::core::Metric::metric(histogram);
+    let counts = metric.get_histogram();
+    let finite = counts
+        .get_bucket()
+        .iter()
+        .map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()));
+    finite
+        .chain([(f64::INFINITY, counts.get_sample_count())])
+        .collect()
+}
+
 fn times() -> Result<Vec<f64>, Error> {
     exponential_buckets(0.000_01, 2.0, 22)
 }

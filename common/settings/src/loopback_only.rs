@@ -25,7 +25,8 @@ impl LocalOnly {
         routes.route_layer(middleware::from_fn_with_state(self, check))
     }
 
-    fn authorize(self, request: &Request) -> Result<(), String> {
+    /// Checks one request, for a route on which only some are restricted.
+    pub fn authorize(self, request: &Request) -> Result<(), String> {
         if request.headers().contains_key(header::ORIGIN) {
             return Err("web pages may not use this endpoint\n".into());
         }

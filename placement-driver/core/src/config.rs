@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_proto::codec;
 use yadkv_proto::id::PeerId;
+use yadkv_proto::placementpb::Scheduler;
 
 /// The longest time that a request waits for a leader, a lease or an applied entry before it is
 /// rejected.
@@ -214,6 +215,18 @@ impl Default for ScheduleConfig {
             merge_regions: true,
             merge_pause: Duration::from_secs(5 * 60),
             keep_borders: Duration::from_secs(24 * 3600),
+        }
+    }
+}
+
+impl ScheduleConfig {
+    /// Returns whether the settings let a scheduler run. It may still be paused.
+    pub fn enables(&self, scheduler: Scheduler) -> bool {
+        match scheduler {
+            Scheduler::BalanceLeaders => self.balance_leaders,
+            Scheduler::BalanceData => self.balance_data,
+            Scheduler::BalanceLoad => self.balance_load,
+            Scheduler::EvictLeaders => true,
         }
     }
 }

@@ -4,20 +4,21 @@
 //! a request is rejected, a Raft message is dropped, and a heartbeat waits.
 
 use crate::metrics::{INBOX_FULL, Metrics};
-use bytes::Bytes;
 use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot, watch};
 use yadkv_placement_core::schedule::explain::Explanation;
-use yadkv_placement_core::service::query::overview::append;
+use yadkv_placement_core::service::query::overview::{RegionOverview, append};
 use yadkv_placement_core::{
     AdminCommand, Input, MemberAddress, MemberStatus, OnlineConfig, Overview, RequestError,
 };
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{Index, PeerId, RegionId};
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
+use yadkv_proto::placementpb::Tune;
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::yadkvpb::Envelope;
 
@@ -98,14 +99,29 @@ impl Handle {
 
     /// Fetches the cluster overview with all regions.
     pub async fn overview(&self) -> Result<Overview, RequestError> {
-        let overview = self.call(Input::Overview).await?;
-        let mut regions = Vec::with_capacity(overview.region_count);
-        let mut from = Some(Bytes::new());
-        while let Some(key) = from {
+        let overview = self.summary().await?;
+        Ok(overview.with_regions(self.regions(&KeyRange::default(), usize::MAX).await?))
+    }
+
+    /// Fetches the overview without the regions and the counts that depend on them.
+    pub async fn summary(&self) -> Result<Overview, RequestError> {
+        self.call(Input::Overview).await
+    }
+
+    /// Fetches the first `limit` regions of a range.
+    pub async fn regions(
+        &self,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<Vec<RegionOverview>, RequestError> {
+        let (mut regions, mut from) = (Vec::new(), Some(range.start.clone()));
+        while let Some(key) = from.filter(|key| range.contains(key) && regions.len() < limit) {
             let next = self.call(|reply| Input::Regions(key, reply)).await?;
             from = append(&mut regions, next);
         }
-        Ok(overview.with_regions(regions))
+        regions.retain(|entry| range.overlaps(&KeyRange::of(&entry.region)));
+        regions.truncate(limit);
+        Ok(regions)
     }
 
     async fn call<T: Send + 'static>(
@@ -125,12 +141,11 @@ impl Handle {
     }
 
     pub async fn admin(&self, command: AdminCommand) -> Result<(), RequestError> {
-        let (sender, response) = oneshot::channel();
-        let reply = Box::new(move |result| drop(sender.send(result)));
-        self.send(Input::Admin(command, reply))?;
-        response
-            .await
-            .unwrap_or(Err(RequestError::Unavailable("PD is shutting down")))
+        self.call(|reply| Input::Admin(command, reply)).await
+    }
+
+    pub async fn tune(&self, tune: Tune) -> Result<(), RequestError> {
+        self.call(|reply| Input::Tune(tune, reply)).await
     }
 
     /// Changes the member's settings, and returns once they are effective.

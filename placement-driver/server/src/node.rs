@@ -363,6 +363,7 @@ async fn serve(
         principal: Principal::own(),
         cache: console::OverviewCache::default(),
         history: history::History::default(),
+        activity: Default::default(),
     };
     tasks.spawn(history::watch(http.clone(), stop.clone()));
     macro_rules! limited {

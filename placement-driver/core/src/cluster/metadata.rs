@@ -36,6 +36,7 @@ impl Cluster {
             rules: self.rules.values().cloned().collect(),
             schedules: self.jobs.schedules().cloned().collect(),
             policy: self.access.policy.clone(),
+            tuning: self.tuning.is_in_use().then(|| self.tuning.0.clone()),
         }
     }
 
@@ -61,6 +62,10 @@ impl Cluster {
         }
         if let Some(policy) = metadata.policy {
             cluster.save_policy(policy, &mut batch);
+        }
+        if let Some(tuning) = metadata.tuning {
+            cluster.tuning.0 = tuning;
+            cluster.save_tuning(&mut batch);
         }
         for rule in metadata.rules {
             cluster.set_rule(rule, &mut batch)?;

@@ -27,10 +27,12 @@ pub mod region_load;
 pub mod region_map;
 pub mod reports;
 pub mod slow_store;
+pub mod tuning;
 
 use crate::cluster::jobs::{JobError, Jobs};
 use crate::cluster::record::{FORMAT, LoadError, Records};
 use crate::cluster::region_map::{RegionMap, RegionMapError};
+use crate::cluster::tuning::Tuning;
 use crate::key_text;
 use bytes::Bytes;
 use prost::Message;
@@ -118,6 +120,8 @@ pub enum CommandError {
     KeyspaceEnabled(String),
     #[error("there is no keyspace {0}")]
     NoKeyspace(u32),
+    #[error("store {0} does not exist, or has been removed: list the stores")]
+    NoStore(u64),
     /// An earlier command has made this one obsolete.
     #[error("another request has already made this change")]
     AlreadyDone,
@@ -141,6 +145,7 @@ pub struct Cluster {
     rules: BTreeMap<String, Rule>,
     jobs: Jobs,
     access: AccessRecord,
+    tuning: Tuning,
 }
 
 fn min_entry_version(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
@@ -170,6 +175,7 @@ impl Cluster {
         let Records {
             cluster,
             access,
+            tuning,
             stores,
             regions,
             leaders,
@@ -210,6 +216,7 @@ impl Cluster {
                 .collect(),
             jobs: Jobs::new(jobs, schedules),
             access,
+            tuning: Tuning(tuning),
         })
     }
 
@@ -460,6 +467,7 @@ impl Cluster {
             Operation::SetKeyspaceState(set) => self.set_keyspace_state(&set, batch),
             Operation::DeleteKeyspace(delete) => self.delete_keyspace(delete, batch),
             Operation::ChangeAccess(change) => self.change_access(change, batch),
+            Operation::Tune(tune) => self.tune(&tune, batch),
             Operation::Bootstrap(first) => self.bootstrap(first, batch),
             Operation::ReplaceRegions(replace) => self.replace(replace, batch),
             Operation::NoteLeaders(note) => {
@@ -629,6 +637,7 @@ impl Cluster {
         let mut store = new;
         store.state = old.map_or(StoreState::Up as i32, |old| old.state);
         store.node_state = old.map_or(NodeState::Serving as i32, |old| old.node_state);
+        self.tuning.restore_labels(&mut store);
         self.save_store(store, batch);
         Ok(())
     }
@@ -652,6 +661,9 @@ impl Cluster {
             true => DRAINED,
             false => NodeState::Serving,
         });
+        if set.state() == Tombstone {
+            self.forget_tuning(id, batch);
+        }
         self.save_store(store, batch);
         Ok(())
     }

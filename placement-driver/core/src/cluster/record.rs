@@ -7,6 +7,7 @@
 //! | `meta` | `job/` and the job's id, 8 bytes big-endian | `placementpb.JobRecord` |
 //! | `meta` | `schedule/` and the schedule's name | `placementpb.ScheduleRecord` |
 //! | `meta` | `access` | `placementpb.AccessRecord`: the access policy and its last changes |
+//! | `meta` | `tuning` | `placementpb.TuningRecord`: adjustments of scheduling |
 //! | `meta` | `arrived` | `placementpb.ArrivedRecord`: marks a snapshot whose log reset may be pending |
 //! | `store` | store id, 8 bytes big-endian | `placementpb.StoreRecord` |
 //! | `region` | region id, 8 bytes big-endian | `placementpb.RegionRecord` |
@@ -23,7 +24,7 @@ use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Engine, Family};
 use yadkv_proto::placementpb::{
     AccessRecord, ArrivedRecord, ClusterRecord, Entry, JobRecord, KeyspaceRecord, LeaderRecord,
-    RegionRecord, RuleRecord, ScheduleRecord, StoreRecord,
+    RegionRecord, RuleRecord, ScheduleRecord, StoreRecord, TuningRecord,
 };
 
 /// The column families of the state engine, in order.
@@ -43,6 +44,7 @@ pub(crate) const ALL: [Family; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
 
 pub(crate) const CLUSTER_KEY: &[u8] = b"cluster";
 pub(crate) const ACCESS_KEY: &[u8] = b"access";
+pub(crate) const TUNING_KEY: &[u8] = b"tuning";
 const RULE_PREFIX: &str = "rule/";
 const JOB_PREFIX: &[u8] = b"job/";
 const SCHEDULE_PREFIX: &str = "schedule/";
@@ -106,6 +108,7 @@ versioned!(
     RuleRecord,
     JobRecord,
     ScheduleRecord,
+    TuningRecord,
     Entry
 );
 
@@ -152,6 +155,7 @@ pub(crate) fn schedule_key(name: &str) -> Bytes {
 pub(crate) struct Records {
     pub(crate) cluster: Option<ClusterRecord>,
     pub(crate) access: AccessRecord,
+    pub(crate) tuning: TuningRecord,
     pub(crate) stores: Vec<StoreRecord>,
     pub(crate) regions: Vec<RegionRecord>,
     pub(crate) leaders: Vec<LeaderRecord>,
@@ -190,6 +194,7 @@ impl Records {
         match family {
             META if key == CLUSTER_KEY => self.cluster = Some(decode(family, key, value)?),
             META if key == ACCESS_KEY => self.access = decode(family, key, value)?,
+            META if key == TUNING_KEY => self.tuning = decode(family, key, value)?,
             META if key.starts_with(RULE_PREFIX.as_bytes()) => {
                 self.rules.push(decode(family, key, value)?);
             }

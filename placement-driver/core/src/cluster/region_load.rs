@@ -14,10 +14,21 @@ const WINDOW: Duration = Duration::from_secs(120);
 /// The minimum time for which a region's peak load is remembered.
 const PEAK_PERIOD: Duration = Duration::from_secs(150);
 
+/// The average traffic of a region's leader, per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Flow {
+    pub read_keys: f32,
+    pub read_bytes: f32,
+    /// The number of write commands.
+    pub writes: f32,
+    pub written_bytes: f32,
+}
+
 /// A region's load, in get-equivalents per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RegionLoad {
     mean: Work,
+    flow: Flow,
     /// The time that the mean covers.
     window: Duration,
     /// The leader's peak load in the current and the previous period.
@@ -48,6 +59,14 @@ impl RegionLoad {
         ] {
             *mean += (now / seconds - *mean) * part;
         }
+        for (mean, count) in [
+            (&mut self.flow.read_keys, counts.reads),
+            (&mut self.flow.read_bytes, counts.read_bytes),
+            (&mut self.flow.writes, counts.writes),
+            (&mut self.flow.written_bytes, counts.written_bytes),
+        ] {
+            *mean += ((count as f64 / seconds) as f32 - *mean) * part as f32;
+        }
         self.peaks[0] = self.peaks[0].max(self.mean.leads());
         self
     }
@@ -65,6 +84,10 @@ impl RegionLoad {
     /// Returns the part of the leader's load that is reads.
     pub fn reads(&self) -> u64 {
         self.mean.reads as u64
+    }
+
+    pub fn flow(&self) -> Flow {
+        self.flow
     }
 
     /// Returns the load on each follower.
@@ -102,6 +125,7 @@ mod tests {
         assert_eq!(first.leader_load(), 1000);
         let second = first.updated(&heartbeat_with(4000, 20), true, at(30));
         assert_eq!(second.leader_load(), 3000);
+        assert_eq!(second.flow().read_keys.round(), 3000.0);
         let long = second.updated(&heartbeat_with(0, 60), true, at(90));
         assert_eq!(long.leader_load(), 1000);
         let later = (0..20).fold(long, |load, turn| {

@@ -7,7 +7,7 @@ use super::read;
 use crate::error::RequestError;
 use crate::replica::Replica;
 use crate::service::admin::membership;
-use crate::service::admin::{decommission, region};
+use crate::service::admin::{decommission, region, tuning};
 use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
 use crate::service::gc::barriers;
 use crate::service::query::{members, request_cluster_id, sender, unsupported};
@@ -51,6 +51,7 @@ pub(super) fn dispatch(leader: &mut Leader<'_>, call: Call, deadline: Moment) {
             Err(error) => reply(Err(error)),
         },
         Call::Admin(command, reply) => dispatch_admin(leader, command, reply, deadline),
+        Call::Tune(tune, reply) => tuning::execute(&mut leader.services().1, tune, reply),
         call => read::hold(leader, call),
     }
 }

@@ -7,6 +7,7 @@ use crate::service::call::{
 use bytes::Bytes;
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::id::{Index, PeerId, RegionId};
+use yadkv_proto::placementpb::Tune;
 use yadkv_proto::yadkvpb::Envelope;
 
 pub type ConfigureReply = Box<dyn FnOnce(Result<(), ConfigError>) + Send>;
@@ -31,6 +32,8 @@ pub enum Input {
     Explain(RegionId, ExplainReply),
     /// An admin command.
     Admin(AdminCommand, AdminReply),
+    /// An adjustment of scheduling.
+    Tune(Tune, AdminReply),
     /// New settings for this member. The reply follows once they are effective or rejected.
     Configure(Box<OnlineConfig>, ConfigureReply),
     /// A message to this member could not be delivered.

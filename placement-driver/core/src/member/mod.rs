@@ -96,6 +96,7 @@ impl Member {
             Input::Regions(from, reply) => self.serve(Call::Regions(from, reply), now),
             Input::Explain(region, reply) => self.serve(Call::Explain(region, reply), now),
             Input::Admin(command, reply) => self.serve(Call::Admin(command, reply), now),
+            Input::Tune(tune, reply) => self.serve(Call::Tune(tune, reply), now),
             Input::Unreachable(member) => self.replica.report_unreachable(member),
             Input::Durable(index) => self.replica.on_flushed(index),
             Input::Resign => self.if_leader(now, |leader| leader.replica.resign(now)),

@@ -56,7 +56,7 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
             access::get(ctx, &services.quotas),
         ))),
         Call::Pd(request, _) => ReadResponse::Pd(Box::new(query::read(&ctx.query(), request)?)),
-        Call::Admin(..) => return None,
+        Call::Admin(..) | Call::Tune(..) => return None,
         Call::Explain(id, _) => ReadResponse::Explanation(Box::new(scheduler.explain(ctx, *id))),
         Call::Regions(from, _) => {
             let page = |view: Option<&View<'_>>| {
@@ -100,6 +100,8 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
             .cloned()
             .collect(),
         finished: operators.counts(),
+        tuning: ctx.cluster.tuning().clone(),
+        wall_ms: ctx.now.wall_ms,
         tso_bound_ms: ctx.cluster.tso_bound_ms(),
         v1_owner: ctx.cluster.v1_owner(),
     }

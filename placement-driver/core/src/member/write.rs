@@ -71,6 +71,10 @@ fn complete(leader: &mut Leader<'_>, completion: Completion, result: ApplyResult
             scheduler.recheck_all(ctx.cluster);
             reply(result.map(|()| *response).map_err(invalid));
         }
+        Completion::Tuning(reply) => {
+            scheduler.recheck_all(ctx.cluster);
+            reply(result.map_err(invalid));
+        }
         Completion::Access(reply, response) => reply(result.map(|()| *response).map_err(invalid)),
         Completion::Join(reply, id) => {
             let (_, ctx) = &leader.members();

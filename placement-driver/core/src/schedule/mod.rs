@@ -28,8 +28,10 @@ pub mod topology;
 
 use crate::cluster::region_map::RegionMap;
 use crate::cluster::reports::{Reports, StoreReport, StoreStatus};
+use crate::cluster::tuning::Tuning;
 use crate::config::ScheduleConfig;
-use operator::Operators;
+use operator::rates::{PeerChange, peer_changes};
+use operator::{Operator, Operators};
 use projected_load::ProjectedLoad;
 use rules::{ResolvedRule, Rules};
 use score::{Distribution, Score};
@@ -42,6 +44,7 @@ use topology::Topology;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole, Region, Store};
 use yadkv_proto::pdpb::StoreStats;
+use yadkv_proto::placementpb::Scheduler;
 use yadkv_proto::storagepb::Rule;
 use yadkv_proto::time::Moment;
 
@@ -51,6 +54,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The leader weight of a slow store, low enough to evict even its last leader.
 const SLOW_WEIGHT: f64 = 0.01;
+
+/// Stands in for the weight 0, by which the scores cannot divide.
+const WEIGHT_MIN: f64 = 1e-6;
 
 /// The store load, in get-equivalents per second, below which imbalance is ignored.
 const LOAD_MIN: f64 = 1000.0;
@@ -76,6 +82,14 @@ pub struct StoreView {
     pub is_stable: bool,
     /// The free plus used bytes, which are its weight in data balancing.
     pub capacity: f64,
+    /// True if an operator wants it to have no leaders.
+    pub is_evicted: bool,
+    /// An operator's factor on its share of leaders.
+    pub leader_weight: f64,
+    /// An operator's factor on its share of data.
+    pub data_weight: f64,
+    /// The limits on its replicas per minute, indexed by [`PeerChange`].
+    pub rates: [Option<u32>; 2],
 }
 
 impl StoreView {
@@ -96,6 +110,10 @@ impl StoreView {
                     .is_none_or(|back| now.since(back) >= STABLE_AFTER)
             }),
             capacity: report.map_or(0.0, |report| report.capacity),
+            is_evicted: false,
+            leader_weight: 1.0,
+            data_weight: 1.0,
+            rates: [None; 2],
         }
     }
 
@@ -104,7 +122,11 @@ impl StoreView {
     }
 
     pub fn accepts_leaders(&self) -> bool {
-        self.status == StoreStatus::Up && !self.is_busy && !self.is_slow && self.is_stable
+        self.status == StoreStatus::Up
+            && !self.is_busy
+            && !self.is_slow
+            && !self.is_evicted
+            && self.is_stable
     }
 
     /// Returns whether its replicas must be replaced on other stores.
@@ -194,6 +216,19 @@ impl Stores {
             rules: Rules::new(rules, stores, config),
         }
     }
+
+    /// Applies an operator's adjustments.
+    #[must_use]
+    pub fn tuned(mut self, tuning: &Tuning, now_ms: u64) -> Self {
+        let evicts = tuning.pause(Scheduler::EvictLeaders, now_ms).is_none();
+        for (id, store) in &mut self.by_id {
+            store.is_evicted = evicts && tuning.evicts_leaders(*id);
+            [store.leader_weight, store.data_weight] =
+                tuning.weights(*id).map(|weight| weight.max(WEIGHT_MIN));
+            store.rates = tuning.rates(*id);
+        }
+        self
+    }
 }
 
 /// The inputs of all scheduling decisions.
@@ -222,7 +257,11 @@ impl Totals {
         let sharing = stores.filter(|(_, store)| !store.is_lost());
         let leaders = sharing.clone().map(|(id, store)| {
             let leaders = inputs.projected.store(*id).leaders.len();
-            let weight = if store.is_slow { SLOW_WEIGHT } else { 1.0 };
+            let weight = match (store.is_evicted, store.is_slow) {
+                (true, _) => WEIGHT_MIN,
+                (false, true) => SLOW_WEIGHT * store.leader_weight,
+                (false, false) => store.leader_weight,
+            };
             (*id, leaders as f64, weight)
         });
         let load = sharing.clone().map(|(id, _)| {
@@ -231,7 +270,13 @@ impl Totals {
         });
         let least = LOAD_MIN * sharing.clone().count() as f64;
         let data = sharing.filter(|(_, store)| store.capacity > 0.0);
-        let data = data.map(|(id, store)| (*id, inputs.projected.data(*id), store.capacity));
+        let data = data.map(|(id, store)| {
+            (
+                *id,
+                inputs.projected.data(*id),
+                store.capacity * store.data_weight,
+            )
+        });
         Self {
             leaders: Distribution::new(leaders),
             data: Distribution::new(data),
@@ -268,6 +313,19 @@ impl<'a> View<'a> {
 
     pub fn store(&self, id: StoreId) -> Option<&'a StoreView> {
         self.inputs.stores.by_id.get(&id)
+    }
+
+    /// Returns whether a store's rate limit allows one more change. Nothing delays the removal of replicas
+    /// from a store that is down or being emptied.
+    pub fn is_within_rate(&self, id: StoreId, change: PeerChange) -> bool {
+        let store = self.store(id).filter(|store| !store.is_lost());
+        let rate = store.and_then(|store| store.rates[change as usize]);
+        rate.is_none_or(|rate| self.inputs.operators.recent().count(id, change) < rate as usize)
+    }
+
+    /// Returns whether the rate limits of all its stores allow an operator.
+    pub fn is_within_rates(&self, operator: &Operator) -> bool {
+        peer_changes(&operator.steps).all(|(store, change)| self.is_within_rate(store, change))
     }
 
     /// Scores moving the load `work` between two stores.

@@ -8,6 +8,8 @@
 //! - that many times [`REGION_BYTES_MIN`] of balancing moves as sender or receiver, or
 //!   [`NEARLY_FULL_FACTOR`] as much to relieve a nearly full disk. One move of any size is always
 //!   allowed.
+//!
+//! An operator can also limit a store's replicas per minute ([`super::View::is_within_rate`]).
 
 use super::operator::Operators;
 use super::operator::step::Step;

@@ -5,6 +5,7 @@ use super::projected_load::{ProjectedLoad, ProjectedRegion};
 use super::{Inputs, Stores, View};
 use crate::cluster::region_map::RegionMap;
 use crate::cluster::reports::{Reports, StoreStatus};
+use crate::cluster::tuning::Tuning;
 use crate::config::ScheduleConfig;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use yadkv_proto::metapb::{
     NodeState, Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState,
 };
 use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest, StoreStats};
+use yadkv_proto::placementpb::{Tune, tune};
 use yadkv_proto::storagepb::Rule;
 use yadkv_proto::time::Moment;
 use yadkv_proto::work::Counts;
@@ -40,6 +42,7 @@ pub(crate) struct TestCluster {
     reports: Reports,
     ledger: ProjectedLoad,
     seen: Stores,
+    tuning: Tuning,
 }
 
 /// Creates `count` stores on separate hosts.
@@ -76,6 +79,7 @@ impl TestCluster {
             reports: Reports::new(Moment(0)),
             ledger: ProjectedLoad::default(),
             seen: Stores::default(),
+            tuning: Tuning::default(),
         }
     }
 
@@ -205,7 +209,8 @@ impl TestCluster {
             &self.reports,
             &self.config,
             now,
-        );
+        )
+        .tuned(&self.tuning, 0);
         View::new(Inputs {
             map: &self.map,
             reports: &self.reports,
@@ -214,6 +219,14 @@ impl TestCluster {
             stores: &self.seen,
             config: &self.config,
         })
+    }
+
+    pub(crate) fn tune(&mut self, store_ids: &[u64], change: tune::Change) {
+        self.tuning.apply(&Tune {
+            store_ids: store_ids.into(),
+            now_ms: 0,
+            change: Some(change),
+        });
     }
 
     /// Starts an operator.

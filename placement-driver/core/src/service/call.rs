@@ -8,6 +8,7 @@ use crate::schedule::explain::Explanation;
 use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
+use yadkv_proto::placementpb::Tune;
 
 /// The callback for a response. Like every reply, it is called exactly once.
 pub type Reply = Box<dyn FnOnce(Result<PdResponse, RequestError>) + Send>;
@@ -76,6 +77,7 @@ pub(crate) enum Call {
     Regions(Bytes, RegionsReply),
     Explain(RegionId, ExplainReply),
     Admin(AdminCommand, AdminReply),
+    Tune(Tune, AdminReply),
 }
 
 /// The response to a read, held until leadership is confirmed.
@@ -93,7 +95,7 @@ impl Callback for Call {
             Self::Overview(reply) => reply(Err(error)),
             Self::Regions(_, reply) => reply(Err(error)),
             Self::Explain(_, reply) => reply(Err(error)),
-            Self::Admin(_, reply) => reply(Err(error)),
+            Self::Admin(_, reply) | Self::Tune(_, reply) => reply(Err(error)),
         }
     }
 }

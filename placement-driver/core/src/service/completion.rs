@@ -18,6 +18,7 @@ pub(crate) enum Completion {
     /// A store registration. The flag is true if the request was `Bootstrap`.
     PutStore(Reply, bool),
     StoreState(AdminReply),
+    Tuning(AdminReply),
     Settings(Reply),
     /// A placement rule change, with the response to send on success.
     Rule(Reply, Box<PdResponse>),
@@ -55,7 +56,10 @@ impl Callback for Completion {
             | Self::ClaimV1(reply) => {
                 reply(Err(error));
             }
-            Self::StoreState(reply) | Self::Admission(Some(reply)) | Self::Members(reply) => {
+            Self::StoreState(reply)
+            | Self::Tuning(reply)
+            | Self::Admission(Some(reply))
+            | Self::Members(reply) => {
                 reply(Err(error));
             }
             Self::Barrier(reply) => reply.reject(error),

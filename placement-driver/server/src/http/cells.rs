@@ -35,6 +35,16 @@ impl Cell<'_> {
         self.sum(|region| region.load).saturating_sub(self.reads())
     }
 
+    /// Returns the keyspace in which the cell starts, and whether that part has the transactional keys.
+    pub(super) fn space(&self) -> Option<(u32, bool)> {
+        match self.start()[..] {
+            [mode @ (b'r' | b'x'), 0, high, low, ..] => {
+                Some((u16::from_be_bytes([high, low]).into(), mode == b'x'))
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn show(&self, keys: KeyFormat) -> Value {
         let only = match self.regions {
             [region] => Some(region),
@@ -106,6 +116,7 @@ pub(super) mod tests {
             keys: Some(id),
             load: Some(100 * id),
             reads: Some(60 * id),
+            flow: Default::default(),
             pending: Vec::new(),
             down: Vec::new(),
             weight: 0.0,

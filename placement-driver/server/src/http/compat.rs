@@ -1,4 +1,4 @@
-//! Endpoints that clients of TiKV's PD request at startup: health, version, cluster and settings.
+//! Endpoints that clients of TiKV's PD request at startup: health, version and cluster.
 //!
 //! Names and formats follow that API, including sizes and durations such as `1.2TiB` and `30m0s`.
 //! Fields that do not apply to yadkv are omitted.
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::time::Duration;
-use yadkv_placement_core::{MemberAddress, Overview};
+use yadkv_placement_core::MemberAddress;
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 
@@ -78,38 +78,6 @@ pub(super) async fn leader(http: Http) -> Response {
         Some(leader) => Json(show_member(leader)).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n").into_response(),
     }
-}
-
-/// Returns those of the leader's settings that have a name in TiKV's API.
-pub(super) async fn config(http: Http, headers: HeaderMap, uri: Uri) -> Response {
-    let settings = http.settings.watch();
-    http.render(&headers, &uri, |overview| {
-        let schedule = &settings.borrow().schedule;
-        json!({
-            "cluster-version": release::TIKV,
-            "replication": replication(overview),
-            "schedule": {
-                "max-store-down-time": time(schedule.store_dead_time),
-                "max-snapshot-count": schedule.snapshots_per_store_max,
-                "enable-make-up-replica": schedule.check_replicas,
-                "enable-replace-offline-replica": schedule.check_replicas,
-                "enable-remove-extra-replica": schedule.check_replicas,
-            },
-        })
-    })
-    .await
-}
-
-pub(super) async fn replication_config(http: Http, headers: HeaderMap, uri: Uri) -> Response {
-    http.render(&headers, &uri, replication).await
-}
-
-fn replication(overview: &Overview) -> Value {
-    json!({
-        "max-replicas": overview.replicas,
-        "location-labels": overview.levels.join(","),
-        "enable-placement-rules": "false",
-    })
 }
 
 /// Adapts a store's version and sizes if the caller is TiKV's client library.

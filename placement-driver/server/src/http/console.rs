@@ -5,12 +5,13 @@
 //! | `GET /` | the console |
 //! | `GET /handbook/NAME` | a runbook, as text |
 //! | `GET /pd/api/v1/glance` | a summary of everything except regions |
+//! | `GET /pd/api/v1/activity` | the requests and watches of each store, and the backup jobs |
 //! | `GET /pd/api/v1/map?from=&to=&cells=&history=` | the key space and its load history |
 //! | `GET /pd/api/v1/region/id/ID/replicas` | each store's view of a region |
 //!
 //! All browsers share one overview, which is cached for [`CACHE_TTL`].
 
-use super::{Http, error_response, heat_map, history, replicas, summary};
+use super::{Http, activity, error_response, heat_map, history, replicas, summary};
 use axum::Router;
 use axum::body;
 use axum::extract::Path;
@@ -49,8 +50,9 @@ macro_rules! files {
 }
 
 /// The path, content type and contents of each static file.
-const FILES: [(&str, &str, &str); 8] = files![
+const FILES: [(&str, &str, &str); 9] = files![
     "/": "text/html; charset=utf-8" "index.html",
+    "/activity.js": "text/javascript; charset=utf-8" "activity.js",
     "/console.css": "text/css; charset=utf-8" "console.css",
     "/console.js": "text/javascript; charset=utf-8" "console.js",
     "/keyspace.js": "text/javascript; charset=utf-8" "keyspace.js",
@@ -93,6 +95,7 @@ pub(super) fn routes() -> Router<Http> {
     let mut router = Router::new()
         .route("/handbook/{page}", get(runbook))
         .route("/pd/api/v1/glance", get(summary::show))
+        .route("/pd/api/v1/activity", get(activity::show))
         .route("/pd/api/v1/map", get(heat_map::show))
         .route("/pd/api/v1/map/latest", get(history::latest))
         .route(

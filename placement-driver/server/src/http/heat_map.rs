@@ -3,15 +3,15 @@
 //! ```text
 //! {region_count,
 //!  cells: [{start_key, end_key, region_count, region_id, store_id,
-//!           bytes, keys, reads, writes, newest_id}],
+//!           bytes, keys, reads, writes, newest_id, keyspace: {id, name, txn}}],
 //!  history: {times, reads, writes, all_reads, all_writes}}
 //! ```
 //!
 //! `region_id` and the leader's `store_id` are set if a cell is one region. Ids increase over time,
 //! so `newest_id` shows recent splits. The history has the load of each cell at each of `times`
-//! (Unix seconds), and in `all_*` that of the whole key space.
+//! (Unix seconds), and in `all_*` that of the whole key space. `keyspace` is that of the cell's first region, or null.
 
-use super::cells::{cells, parse_hex};
+use super::cells::{Cell, cells, parse_hex};
 use super::forward::text_error;
 use super::history::History;
 use super::{Http, KeyFormat};
@@ -20,6 +20,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use yadkv_access::Table;
 use yadkv_placement_core::Overview;
 
 #[derive(Deserialize)]
@@ -58,9 +59,9 @@ pub(super) async fn show(
             "only an admin may select a key range",
         );
     }
-    let (keys, history) = (http.keys, &http.history);
+    let (keys, history, table) = (http.keys, &http.history, &session.table);
     http.render_cached(&headers, &uri, |overview| {
-        heat_map(overview, (&from, &to), &wanted, keys, history)
+        heat_map(overview, (&from, &to), &wanted, keys, history, table)
     })
     .await
 }
@@ -71,12 +72,21 @@ fn heat_map(
     wanted: &Params,
     keys: KeyFormat,
     history: &History,
+    table: &Table,
 ) -> Value {
     let cells = cells(&overview.regions, range, wanted.cells);
     let regions: usize = cells.iter().map(|cell| cell.regions.len()).sum();
+    let show = |cell: &Cell<'_>| {
+        let mut shown = cell.show(keys);
+        shown["keyspace"] = json!(cell.space().and_then(|(id, txn)| {
+            let keyspace = table.keyspace(id).filter(|keyspace| !keyspace.deleted)?;
+            Some(json!({ "id": id, "name": keyspace.name, "txn": txn }))
+        }));
+        shown
+    };
     json!({
         "region_count": regions,
-        "cells": cells.iter().map(|cell| cell.show(keys)).collect::<Vec<_>>(),
+        "cells": cells.iter().map(show).collect::<Vec<_>>(),
         "history": wanted.history.then(|| history.show(&cells)),
     })
 }

@@ -2,24 +2,26 @@
 //!
 //! | request | body or response |
 //! |---|---|
-//! | `GET /pd/api/v2/keyspaces` | `{keyspaces: [{id, name, state, created_at, state_changed_at}]}`, in Unix seconds |
+//! | `GET /pd/api/v2/keyspaces?page_token=&limit=` | `{keyspaces: [{id, name, state, created_at, state_changed_at}], next_page_token}`, in Unix seconds |
 //! | `POST /pd/api/v2/keyspaces` | `{"name": "…"}`; returns the keyspace once clients can use it |
-//! | `GET /pd/api/v2/keyspaces/NAME` | one keyspace |
+//! | `GET /pd/api/v2/keyspaces/NAME`, `/id/ID` | one keyspace |
 //! | `DELETE /pd/api/v2/keyspaces/NAME` | deletes a keyspace that is not enabled, with its keys; returns `{id, name}` |
 //! | `PUT /pd/api/v2/keyspaces/NAME/state` | `{"state": "DISABLED"}`, or `ENABLED`, `ARCHIVED`, `TOMBSTONE`; returns the keyspace |
 //!
 //! An invalid request gets status 400, and an unknown keyspace 404.
 
-use super::Http;
 use super::forward::{HttpResult, json_or_error, parse_json, text_error};
+use super::parameters::{Parameters, invalid};
+use super::{Http, parse_id};
 use axum::Json;
 use axum::extract::Path;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use yadkv_proto::keyspacepb::get_all_keyspaces_request::StartKeyspace;
 use yadkv_proto::keyspacepb::keyspace_meta::Keyspace;
 use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace as Wanted;
 use yadkv_proto::keyspacepb::{
@@ -36,6 +38,8 @@ use yadkv_proto::yadkvpb::{
 #[serde(deny_unknown_fields)]
 struct CreateBody {
     name: String,
+    /// pd-ctl always sends this.
+    config: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Deserialize)]
@@ -44,16 +48,39 @@ struct StateBody {
     state: String,
 }
 
-pub(super) async fn list(http: Http) -> Response {
-    let all = http.call::<_, GetAllKeyspacesResponse>(GetAllKeyspacesRequest {
-        header: http.header(),
-        ..Default::default()
-    });
-    let entry = all.await.map(|all| {
-        let keyspaces: Vec<_> = all.keyspaces.iter().map(show).collect();
-        Json(json!({ "keyspaces": keyspaces })).into_response()
-    });
-    entry.unwrap_or_else(|page| *page)
+pub(super) async fn list(http: Http, uri: Uri) -> Response {
+    let page = async {
+        let parameters = Parameters::of(&uri);
+        let (start, limit) = (
+            parameters.one("page_token")?,
+            parameters.one::<u32>("limit")?.filter(|limit| *limit > 0),
+        );
+        let mut keyspaces = http
+            .keyspaces_from(
+                start.unwrap_or(0),
+                limit.map_or(0, |limit| limit.saturating_add(1)),
+            )
+            .await?;
+        let is_longer = limit.is_some_and(|limit| keyspaces.len() > limit as usize);
+        let next = keyspaces
+            .pop_if(|_| is_longer)
+            .map(|next| keyspace_id(&next).to_string());
+        Ok(
+            json!({ "keyspaces": Vec::from_iter(keyspaces.iter().map(show)), "next_page_token": next.unwrap_or_default() }),
+        )
+    };
+    json_or_error(page.await)
+}
+
+pub(super) async fn by_id(http: Http, Path(id): Path<String>) -> Response {
+    json_or_error(
+        async {
+            Ok(show(
+                &http.keyspace_with_id(parse_id("keyspace", &id)?).await?.1,
+            ))
+        }
+        .await,
+    )
 }
 
 pub(super) async fn one(http: Http, Path(name): Path<String>) -> Response {
@@ -64,7 +91,12 @@ pub(super) async fn one(http: Http, Path(name): Path<String>) -> Response {
 
 pub(super) async fn create(http: Http, body: Bytes) -> Response {
     let made = async {
-        let CreateBody { name } = parse_json(&body, r#"{"name": "tenant"}"#)?;
+        let CreateBody { name, config } = parse_json(&body, r#"{"name": "tenant"}"#)?;
+        if config.is_some_and(|config| !config.is_empty()) {
+            return Err(invalid(
+                "a keyspace has no config: leave it out, and see `yadkv ctl keyspace quota` for limits",
+            ));
+        }
         let header = http.header();
         let response: MakeKeyspaceResponse =
             http.call(MakeKeyspaceRequest { header, name }).await?;
@@ -116,17 +148,37 @@ impl Http {
 
     /// Returns the names of the keyspaces by id.
     pub(super) async fn keyspace_names(&self) -> HttpResult<BTreeMap<u32, String>> {
-        let all: GetAllKeyspacesResponse = self
-            .call(GetAllKeyspacesRequest {
-                header: self.header(),
-                ..Default::default()
-            })
-            .await?;
+        let all = self.keyspaces_from(0, 0).await?;
         Ok(all
-            .keyspaces
             .into_iter()
             .map(|one| (keyspace_id(&one), one.name))
             .collect())
+    }
+
+    pub(super) async fn keyspace_with_id(&self, id: u64) -> HttpResult<(u32, KeyspaceMeta)> {
+        let next = self
+            .keyspaces_from(u32::try_from(id).unwrap_or(u32::MAX), 1)
+            .await?
+            .pop();
+        let found = next
+            .map(|one| (keyspace_id(&one), one))
+            .filter(|(own, _)| u64::from(*own) == id);
+        found
+            .ok_or_else(|| text_error(StatusCode::NOT_FOUND, &format!("there is no keyspace {id}")))
+    }
+
+    /// Returns the keyspaces from an id on. The limit 0 means all.
+    async fn keyspaces_from(&self, id: u32, limit: u32) -> HttpResult<Vec<KeyspaceMeta>> {
+        let request = GetAllKeyspacesRequest {
+            header: self.header(),
+            start_keyspace: Some(StartKeyspace::StartId(id)),
+            limit,
+            namespace: None,
+        };
+        Ok(self
+            .call::<_, GetAllKeyspacesResponse>(request)
+            .await?
+            .keyspaces)
     }
 
     async fn keyspace(&self, name: String) -> HttpResult<KeyspaceMeta> {

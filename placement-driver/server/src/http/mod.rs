@@ -6,8 +6,7 @@
 //! |---|---|
 //! | `/regions`, `/region/id/ID` | `{count, regions: [{id, start_key, end_key, epoch, peers, leader, down_peers, pending_peers, …}]}`, or one region; `approximate_size` is in MiB |
 //! | `/stores`, `/store/ID` | `{count, stores: [{store: {id, address, state_name, …}, status: {region_count, leader_count, capacity, available, …}}]}`, or one store; sizes are bytes, or strings such as `1.2TiB` with `X-Caller-ID`; unreported values are null |
-//! | `/config/replicate` | `{max-replicas, …}` |
-//! | `/config` | `{replication, schedule, cluster-version}`: the leader's settings under TiKV's names |
+//! | `/config`, `/schedulers`, `/hotspot` and the other routes of pd-ctl | see [`pd_ctl`] |
 //! | `/members`, `/leader` | `{header: {cluster_id}, members: [{name, member_id, client_urls, peer_urls, is_learner}], leader}`, or only the leader |
 //! | `/health` | all members, each with the result of its own `/health` |
 //! | `/version`, `/cluster` | `{version}`, `{id, max_peer_count}` |
@@ -17,7 +16,7 @@
 //! | `/operators`, `/store/ID`, `/members/id/ID`, `/leader/transfer/NAME` | see [`admin`] |
 //! | `/rules` | see [`rules`] |
 //! | `/access`, `/quotas` | see [`access`] and [`quotas`] |
-//! | `/glance`, `/map` | see [`console`] |
+//! | `/glance`, `/map`, `/activity` | see [`console`] |
 //!
 //! | path | response |
 //! |---|---|
@@ -30,6 +29,7 @@
 //! | `/metrics` | Prometheus metrics |
 
 mod access;
+pub(crate) mod activity;
 mod admin;
 mod backup;
 mod balance;
@@ -41,6 +41,8 @@ mod gc;
 mod heat_map;
 pub(crate) mod history;
 mod keyspaces;
+mod parameters;
+mod pd_ctl;
 mod quotas;
 mod regions;
 mod replicas;
@@ -95,6 +97,7 @@ pub struct Http {
     pub principal: Principal,
     pub(crate) cache: console::OverviewCache,
     pub(crate) history: history::History,
+    pub(crate) activity: activity::ActivityCache,
 }
 
 /// Gives a handler the shared state as its caller may see it.
@@ -146,15 +149,11 @@ pub fn routes(http: Http) -> Router {
             put(rules::set).delete(rules::remove),
         )
         .route("/pd/api/v1/stores", get(stores::list))
+        .route("/pd/api/v1/stores/check", get(stores::check))
         .route(
             "/pd/api/v1/store/{store}",
             get(stores::get).delete(admin::remove_store),
         )
-        .route(
-            "/pd/api/v1/config/replicate",
-            get(compat::replication_config),
-        )
-        .route("/pd/api/v1/config", get(compat::config))
         .route(
             "/pd/api/v1/config/cluster-version",
             get(compat::cluster_version),
@@ -197,6 +196,7 @@ pub fn routes(http: Http) -> Router {
             "/pd/api/v2/keyspaces/{name}",
             get(keyspaces::one).delete(keyspaces::delete),
         )
+        .route("/pd/api/v2/keyspaces/id/{id}", get(keyspaces::by_id))
         .route(
             "/pd/api/v2/keyspaces/{name}/state",
             put(keyspaces::set_state),
@@ -208,7 +208,9 @@ pub fn routes(http: Http) -> Router {
         .merge(access::routes())
         .merge(quotas::routes())
         .merge(console::routes())
+        .merge(pd_ctl::routes(&http))
         .merge(settings)
+        .route_layer(axum::middleware::from_fn(parameters::refuse_unsupported))
         .method_not_allowed_fallback(method_not_allowed)
         .with_state(http)
 }

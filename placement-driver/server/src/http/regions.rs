@@ -40,9 +40,11 @@ pub(super) async fn get(
     .await
 }
 
-fn show_region(entry: &RegionOverview, keys: KeyFormat) -> Value {
+pub(super) fn show_region(entry: &RegionOverview, keys: KeyFormat) -> Value {
     let region = &entry.region;
     let epoch = region.region_epoch.unwrap_or_default();
+    // TiKV reports the traffic since its last heartbeat, a minute earlier.
+    let per_minute = |rate: f32| (60.0 * rate) as u64;
     json!({
         "id": region.id,
         "start_key": keys.show(&region.start_key),
@@ -57,6 +59,9 @@ fn show_region(entry: &RegionOverview, keys: KeyFormat) -> Value {
         "approximate_keys": entry.keys,
         "load": entry.load,
         "read_load": entry.reads,
+        "read_bytes": per_minute(entry.flow.read_bytes),
+        "read_keys": per_minute(entry.flow.read_keys),
+        "written_bytes": per_minute(entry.flow.written_bytes),
         "down_peers": entry.down.iter().map(show_down).collect::<Vec<_>>(),
         "pending_peers": entry.pending.iter().map(show_peer).collect::<Vec<_>>(),
     })

@@ -62,6 +62,7 @@ pub(super) async fn set(http: Http, Path(name): Path<String>, body: Bytes) -> Re
             leaders: selectors(wanted.leaders),
             learners: wanted.learners,
             learner_stores: selectors(wanted.learner_stores),
+            origin: String::new(),
         };
         let request = SetRuleRequest {
             header: http.header(),

@@ -1,5 +1,6 @@
 //! The store endpoints. An unknown id gets status 404.
 
+use super::parameters::{Parameters, invalid};
 use super::{Http, balance, compat, parse_id};
 use crate::clock;
 use axum::extract::Path;
@@ -9,19 +10,60 @@ use humantime_serde::re::humantime::format_rfc3339_seconds;
 use serde_json::{Value, json};
 use std::time::{Duration, UNIX_EPOCH};
 use yadkv_placement_core::Overview;
+use yadkv_placement_core::cluster::reports::StoreStatus;
 use yadkv_placement_core::service::query::overview::StoreOverview;
+use yadkv_proto::id::StoreId;
+use yadkv_proto::metapb::StoreState;
 use yadkv_proto::pdpb::StoreStats;
 use yadkv_proto::release;
 
+/// Lists the stores, or those with one of the numbers in `state`.
 pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
+    let states = match Parameters::of(&uri).all::<i32>("state") {
+        Ok(states)
+            if states
+                .iter()
+                .all(|state| StoreState::try_from(*state).is_ok()) =>
+        {
+            states
+        }
+        _ => return *invalid("a state is 0 for Up, 1 for Offline or 2 for Tombstone"),
+    };
+    list_some(http, headers, uri, |entry| {
+        states.is_empty() || states.contains(&entry.store.state)
+    })
+    .await
+}
+
+/// Lists the stores whose `state_name` is one of those in `state`.
+pub(super) async fn check(http: Http, headers: HeaderMap, uri: Uri) -> Response {
+    use StoreStatus::{Disconnected, Down, Draining, Offline, Tombstone, Up};
+    let named = |name: &String| {
+        [Up, Disconnected, Down, Draining, Offline, Tombstone]
+            .into_iter()
+            .find(|status| status.name().eq_ignore_ascii_case(name))
+    };
+    let names: Vec<String> = Parameters::of(&uri).all("state").unwrap_or_default();
+    let Some(states) = names.iter().map(named).collect::<Option<Vec<_>>>() else {
+        return *invalid("a state is Up, Disconnected, Down, Draining, Offline or Tombstone");
+    };
+    list_some(http, headers, uri, |entry| {
+        states.is_empty() || states.contains(&entry.status)
+    })
+    .await
+}
+
+async fn list_some(
+    http: Http,
+    headers: HeaderMap,
+    uri: Uri,
+    is_wanted: impl Fn(&StoreOverview) -> bool,
+) -> Response {
     http.render(&headers, &uri, |overview| {
-        let entry = overview
-            .stores
-            .iter()
-            .map(|store| show_store(overview, store));
-        let stores: Vec<_> = entry
-            .map(|store| compat::for_caller(store, &headers))
-            .collect();
+        let stores = overview.stores.iter().filter(|entry| is_wanted(entry));
+        let stores = Vec::from_iter(
+            stores.map(|entry| compat::for_caller(show_store(overview, entry), &headers)),
+        );
         json!({ "count": stores.len(), "stores": stores })
     })
     .await
@@ -54,6 +96,7 @@ pub(super) fn show_store(overview: &Overview, entry: &StoreOverview) -> Value {
     let reported = |field: fn(&StoreStats) -> u64| stats.map(field);
     let interval = stats.and_then(|stats| stats.interval);
     let store = &entry.store;
+    let [leader_weight, region_weight] = overview.tuning.weights(StoreId(store.id));
     json!({
         "store": {
             "id": store.id,
@@ -71,6 +114,9 @@ pub(super) fn show_store(overview: &Overview, entry: &StoreOverview) -> Value {
             "region_count": entry.regions,
             "peer_count": reported(|stats| stats.region_count.into()),
             "leader_count": entry.leaders,
+            "leader_weight": leader_weight,
+            "region_weight": region_weight,
+            "evicts_leaders": overview.tuning.evicts_leaders(StoreId(store.id)),
             "leader_share": entry.leader_share,
             "data_share": entry.data_share,
             "load": entry.load,
@@ -99,7 +145,7 @@ pub(super) fn show_store(overview: &Overview, entry: &StoreOverview) -> Value {
 }
 
 /// Formats a Unix time such as `2026-01-31T12:00:00Z`.
-fn format_time(since_epoch: Duration) -> String {
+pub(super) fn format_time(since_epoch: Duration) -> String {
     // No real time overflows, but a store may report any value.
     let time = UNIX_EPOCH.checked_add(since_epoch).unwrap_or(UNIX_EPOCH);
     format_rfc3339_seconds(time).to_string()

@@ -254,6 +254,7 @@ mod tests {
             size_bytes: None,
             load: None,
             reads: None,
+            flow: Default::default(),
             keys: None,
             pending: Vec::new(),
             down: Vec::new(),

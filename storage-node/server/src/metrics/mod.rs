@@ -4,6 +4,7 @@
 //! from closed sets, and the hot path looks nothing up by name.
 
 pub mod access;
+pub mod activity;
 pub mod apply;
 pub mod raft;
 pub mod regions;

@@ -1,8 +1,10 @@
 //! Latency and error metrics of client requests.
 
+use super::activity::{Activity, Rates, Reading, SLOW, SlowRequest};
 use super::transactions::TxnMetrics;
+use crate::clock;
 use std::time::Duration;
-use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, Meters, about};
+use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, Meters, about, buckets};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::region_error::{self, KINDS};
 
@@ -11,6 +13,7 @@ pub struct RequestMetrics {
     /// Indexed by [`StoreRequest::number`].
     seconds: Vec<Histogram>,
     errors: IntCounterVec,
+    pub activity: Activity,
     pub transactions: TxnMetrics,
     pub lease_reads: IntCounter,
     pub index_reads: IntCounter,
@@ -48,6 +51,7 @@ impl RequestMetrics {
         Ok(Self {
             seconds: seconds.collect(),
             errors,
+            activity: Activity::default(),
             transactions: TxnMetrics::new(meters)?,
             lease_reads: meters.counter(lease_reads)?,
             index_reads: meters.counter(index_reads)?,
@@ -55,16 +59,55 @@ impl RequestMetrics {
     }
 
     /// Records a response. `call` is the request's [`StoreRequest::number`].
-    pub fn record(&self, call: usize, took: Duration, response: &StoreResponse) {
+    pub fn record(&self, call: usize, region_id: u64, took: Duration, response: &StoreResponse) {
         if let Some(seconds) = self.seconds.get(call) {
             seconds.observe(took.as_secs_f64());
         }
-        if let Some(error) = response.region_error() {
-            let kind = region_error::kind(error);
+        let error = response.region_error().map(region_error::kind);
+        if let Some(kind) = error {
             self.errors.with_label_values(&[kind]).inc();
+        }
+        if took >= SLOW
+            && let Some(call) = StoreRequest::NAMES
+                .get(call)
+                .filter(|name| is_data_call(name))
+        {
+            self.activity.add_slow(SlowRequest {
+                at: clock::moment(),
+                call,
+                region_id,
+                took,
+                error,
+            });
         }
         self.transactions.record(response);
     }
+
+    /// Returns the recent rates of the data requests.
+    pub fn rates(&self) -> Option<Rates> {
+        let calls = StoreRequest::NAMES.iter().zip(&self.seconds);
+        let calls = calls.filter(|(name, _)| is_data_call(name));
+        let sum = calls
+            .map(|(_, seconds)| buckets(seconds))
+            .reduce(|mut sum, one| {
+                sum.iter_mut()
+                    .zip(one)
+                    .for_each(|(sum, one)| sum.1 += one.1);
+                sum
+            });
+        let errors = KINDS
+            .iter()
+            .map(|kind| (*kind, self.errors.with_label_values(&[kind]).get()));
+        self.activity.rates(Reading {
+            at: clock::moment(),
+            buckets: sum?,
+            errors: errors.collect(),
+        })
+    }
+}
+
+fn is_data_call(name: &str) -> bool {
+    name.starts_with("Raw") || name.starts_with("Kv")
 }
 
 #[cfg(test)]
@@ -88,13 +131,13 @@ mod tests {
             region_error: Some(Box::new(region_error::busy("full"))),
             ..Default::default()
         };
-        calls.record(put, took, &StoreResponse::RawPut(busy));
+        calls.record(put, 1, took, &StoreResponse::RawPut(busy));
         let elsewhere = RawScanResponse {
             region_error: Some(Box::new(region_error::not_leader(RegionId(1), None))),
             ..Default::default()
         };
-        calls.record(scan, took, &StoreResponse::RawScan(elsewhere));
-        calls.record(put, took, &StoreResponse::RawPut(Default::default()));
+        calls.record(scan, 1, took, &StoreResponse::RawScan(elsewhere));
+        calls.record(put, 1, took, &StoreResponse::RawPut(Default::default()));
         let locked = KeyError {
             locked: Some(Box::new(LockInfo::default())),
             ..Default::default()
@@ -107,7 +150,7 @@ mod tests {
             pairs: vec![KvPair::default(), pair.clone(), pair],
             ..Default::default()
         };
-        calls.record(scan, took, &StoreResponse::KvScan(locked));
+        calls.record(scan, 1, took, &StoreResponse::KvScan(locked));
         let text = meters.text().expect("text");
         for line in [
             "yadkv_test_request_seconds_count{call=\"RawPut\"} 2",

@@ -186,6 +186,7 @@ impl Node {
         status::StatusState {
             store: StoreId(self.record.store_id),
             meters: self.meters.clone(),
+            requests: self.handler.metrics.requests.clone(),
             feed: self.feed.clone(),
             kv: Arc::downgrade(&self.data.kv),
             router: self.router.clone(),

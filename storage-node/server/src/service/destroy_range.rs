@@ -90,7 +90,10 @@ impl Destroyer {
         };
         let counted = StoreResponse::UnsafeDestroyRange(response.clone());
         let took = clock::moment().since(began);
-        self.handler.metrics.requests.record(call, took, &counted);
+        self.handler
+            .metrics
+            .requests
+            .record(call, 0, took, &counted);
         response
     }
 

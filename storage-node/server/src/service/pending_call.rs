@@ -124,7 +124,8 @@ impl<D: Deliver> Caller for PendingCall<D> {
         let large = self.large.into_inner();
         let (response, held) = self.budget.charge(response, read, large);
         let time = clock::moment().since(self.at);
-        self.metrics.record(self.call, time, &response);
+        let region = self.routed.map_or(0, |(_, region)| region);
+        self.metrics.record(self.call, region, time, &response);
         self.deliver.deliver(response, held);
     }
 

@@ -8,9 +8,11 @@
 //! | `GET /regions/ID` | the status of the local replica |
 //! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
 //! | `GET /watches` | the watches, and the key ranges that record their history |
+//! | `GET /activity` | recent throughput, p99 and errors, slow requests, and the watches that lag most |
 //! | `GET /access` | the version of the access policy, and the refusals |
 //! | `GET /config`, `PUT /config` | reads or changes the effective settings |
 
+mod activity;
 mod live;
 mod regions;
 pub mod resources;
@@ -18,6 +20,7 @@ mod watches;
 
 use crate::feed::FeedHandle;
 use crate::lifecycle::Lifecycle;
+use crate::metrics::requests::RequestMetrics;
 use crate::online_config::Settings;
 use crate::router::Router as Workers;
 use crate::transport::snapshot::send::SnapshotProgress;
@@ -26,7 +29,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 use std::future::Future;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use yadkv_access_server::Gate;
 use yadkv_engine::Engine;
 use yadkv_metrics::Meters;
@@ -41,6 +44,7 @@ use yadkv_tls::{Caller, Incoming};
 pub struct StatusState {
     pub store: StoreId,
     pub meters: Meters,
+    pub requests: Arc<RequestMetrics>,
     pub feed: FeedHandle,
     /// Weak, so that an open connection cannot keep the data directory locked.
     pub kv: Weak<dyn Engine>,
@@ -65,6 +69,7 @@ pub async fn serve(
     let app = Router::new()
         .route("/metrics", get(metrics))
         .route("/ready", get(ready))
+        .route("/activity", get(activity::show))
         .route("/watches", get(watches::list))
         .with_state(state.clone())
         .merge(live::routes(state.clone()))

@@ -32,7 +32,7 @@ pub(super) async fn list(
         .map_err(|_| busy())?;
     let mut recorded =
         recorded.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let mut watches: Vec<_> = sessions.iter().map(describe).collect();
+    let mut watches: Vec<_> = sessions.iter().map(|one| describe(one, escape)).collect();
     if state.gate.session(&principal).is_restricted() {
         for entry in watches.iter_mut().chain(&mut recorded) {
             (entry["start"], entry["end"]) = ("?".into(), "?".into());
@@ -43,12 +43,12 @@ pub(super) async fn list(
     ))
 }
 
-fn describe(session: &SessionStatus) -> Value {
+pub(super) fn describe(session: &SessionStatus, show_key: impl Fn(&[u8]) -> String) -> Value {
     json!({
         "id": format!("{:016x}", session.id),
         "transactional": session.options.kind().is_txn(),
-        "start": escape(&session.range.start),
-        "end": escape(&session.range.end),
+        "start": show_key(&session.range.start),
+        "end": show_key(&session.range.end),
         "ranges": session.spans,
         "catching_up": session.catching_up,
         "queued_bytes": session.bytes,

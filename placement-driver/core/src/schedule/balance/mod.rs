@@ -13,6 +13,7 @@ pub mod hot_leader;
 pub mod hot_split;
 
 use super::operator::Operator;
+use super::operator::rates::PeerChange;
 use super::operator::step::learner;
 use super::operator::step::{Step, replacement};
 use super::projected_load::rotate_after;
@@ -36,6 +37,8 @@ pub enum Rejection {
     /// The store rejects writes or has an apply backlog.
     Busy,
     Slow,
+    /// An operator wants it to have no leaders.
+    Evicted,
     /// The store has recently reconnected or restarted.
     RecentlyReconnected,
     /// Its replica is lagging, down, corrupt or not a voter.
@@ -50,6 +53,8 @@ pub enum Rejection {
     Rule(String),
     /// This store, the sender or the target, has reached its store limit.
     StoreLimit(StoreId),
+    /// This store has gained or lost as many replicas in the last minute as an operator allows.
+    RateLimit(StoreId),
 }
 
 impl fmt::Display for Rejection {
@@ -58,6 +63,12 @@ impl fmt::Display for Rejection {
             Self::State(status) => write!(f, "it is {}", status.name()),
             Self::Busy => write!(f, "it is busy"),
             Self::Slow => write!(f, "its disk is much slower than the others"),
+            Self::Evicted => write!(f, "evict-leader-scheduler keeps leaders off it"),
+            Self::RateLimit(store) => write!(
+                f,
+                "store {} has reached its limit of replicas per minute",
+                store.0
+            ),
             Self::RecentlyReconnected => {
                 write!(f, "it reconnected or restarted less than 30 s ago")
             }
@@ -194,7 +205,8 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
         let is_promising = view
             .data
             .may_be_worthwhile(*from, emptiest, projected.mean_weight());
-        if !is_promising || search.done[DATA].contains(from) || !totals.knows_data() {
+        let may_give = totals.knows_data() && view.is_within_rate(*from, PeerChange::Remove);
+        if !is_promising || search.done[DATA].contains(from) || !may_give {
             continue;
         }
         let (mut best, mut ratio) = (None, 0.0);
@@ -239,7 +251,10 @@ pub(super) fn can_receive(view: &View<'_>, to: StoreId, urgent: bool) -> bool {
     let within_limit = view
         .in_flight
         .allows_move(to, 0, urgent, view.inputs.config);
-    accepts && within_limit && view.inputs.projected.store(to).knows_data()
+    accepts
+        && within_limit
+        && view.is_within_rate(to, PeerChange::Add)
+        && view.inputs.projected.store(to).knows_data()
 }
 
 /// Returns the move to the emptiest eligible store, if it beats `ratio`. This runs for every region
@@ -401,6 +416,7 @@ pub fn filter_transfer(view: &View<'_>, region: &RegionView, to: StoreId) -> Opt
         () if store.status != StoreStatus::Up => Rejection::State(store.status),
         () if store.is_busy => Rejection::Busy,
         () if store.is_slow => Rejection::Slow,
+        () if store.is_evicted => Rejection::Evicted,
         () if !store.is_stable => Rejection::RecentlyReconnected,
         () if region.transferee(to).is_none() => Rejection::UnhealthyPeer,
         () if let Some(rule) = view.forbids_leader(region, to) => {
@@ -454,6 +470,8 @@ pub fn filter_move(
             let shared = topology.closest(&after);
             Rejection::Isolation(shared.map(|shared| shared.to_string()).unwrap_or_default())
         }
+        () if !view.is_within_rate(to, PeerChange::Add) => Rejection::RateLimit(to),
+        () if !view.is_within_rate(from, PeerChange::Remove) => Rejection::RateLimit(from),
         () => return busy.map(Rejection::StoreLimit),
     })
 }

@@ -4,8 +4,12 @@ use super::hot_leader;
 use super::*;
 use crate::schedule::test_cluster::{DISK_BYTES, TestCluster};
 use proptest::prelude::*;
+use std::time::Duration;
 use yadkv_proto::api::LOG_SYNC;
 use yadkv_proto::pdpb::RecordPair;
+use yadkv_proto::placementpb::tune::Change;
+use yadkv_proto::placementpb::{Rates, Weights};
+use yadkv_proto::time::Moment;
 
 const MIB: u64 = 1 << 20;
 
@@ -35,6 +39,86 @@ fn leaders_of(cluster: &mut TestCluster) -> Vec<usize> {
     let view = cluster.view();
     let count = |id: &StoreId| view.inputs.projected.store(*id).leaders.len();
     view.inputs.stores.by_id.keys().map(count).collect()
+}
+
+#[test]
+fn leaders_follow_weights_and_evictions() {
+    let mut cluster = TestCluster::new(3);
+    for _ in 0..8 {
+        cluster.add_region(&[1, 2, 3], Some(1));
+    }
+    let weight = |leaders| {
+        Change::Weights(Weights {
+            leaders,
+            data: 1_000_000,
+        })
+    };
+    for (store, change, expected) in [
+        (2, weight(2_000_000), [2, 4, 2]),
+        (2, weight(0), [4, 0, 4]),
+        (1, Change::EvictLeaders(true), [0, 0, 8]),
+    ] {
+        cluster.tune(&[store], change);
+        converge(&mut cluster);
+        assert_eq!(leaders_of(&mut cluster), expected);
+    }
+}
+
+/// Builds three stores with all the data, and an empty fourth.
+fn scaled_out() -> TestCluster {
+    let mut cluster = TestCluster::new(4);
+    for _ in 0..40 {
+        cluster.add_region(&[1, 2, 3], Some(64 * MIB));
+    }
+    cluster
+}
+
+#[test]
+fn a_store_without_data_weight_stays_empty() {
+    let mut cluster = scaled_out();
+    cluster.tune(
+        &[4],
+        Change::Weights(Weights {
+            leaders: 1_000_000,
+            data: 0,
+        }),
+    );
+    converge(&mut cluster);
+    assert_eq!(
+        cluster
+            .view()
+            .inputs
+            .projected
+            .store(StoreId(4))
+            .regions
+            .len(),
+        0
+    );
+}
+
+#[test]
+fn rate_limits_pace_the_moves_of_a_minute() {
+    for (stores, add, remove, expected) in [(&[4][..], Some(2), None, 2), (&[], None, Some(1), 3)] {
+        let mut cluster = scaled_out();
+        cluster.tune(stores, Change::Rates(Rates { add, remove }));
+        let moves_at = |cluster: &mut TestCluster, seconds| {
+            let now = Moment(0).after(Duration::from_secs(seconds));
+            cluster.operators.expire(&cluster.config, now);
+            let mut moves = 0;
+            while let Some(operator) = next(cluster) {
+                moves += usize::from(operator.new_replica_store().is_some());
+                cluster.execute(&operator);
+                let region = operator.region;
+                cluster.operators.add(operator, now);
+                cluster.operators.cancel(region);
+            }
+            moves
+        };
+        assert_eq!(
+            [0, 59, 60].map(|seconds| moves_at(&mut cluster, seconds)),
+            [expected, 0, expected]
+        );
+    }
 }
 
 #[test]

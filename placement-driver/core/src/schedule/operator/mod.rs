@@ -13,11 +13,13 @@
 //! limits in [`super::store_limit`]. The last [`HISTORY_MAX`] finished operators, and each region's last
 //! successful one, are kept for diagnostics.
 
+pub mod rates;
 pub mod step;
 
 use crate::cluster::id_allocator::IdAllocator;
 use crate::cluster::region_map::epoch_of;
 use crate::config::ScheduleConfig;
+use rates::RecentChanges;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use step::{Instruction, Progress, Reported, Step};
@@ -186,6 +188,7 @@ pub struct Operators {
     changed: Vec<RegionId>,
     finished: VecDeque<Operator>,
     counts: FinishedCounts,
+    recent: RecentChanges,
     /// True if an operator has finished since this flag was last taken.
     any_finished: bool,
 }
@@ -216,6 +219,7 @@ impl Operators {
             "operator started"
         );
         operator.step_started = now;
+        self.recent.record(&operator.steps, now);
         self.changed.push(operator.region);
         self.running.insert(operator.region, operator);
         true
@@ -246,6 +250,10 @@ impl Operators {
     /// Returns the regions whose operators started or finished since the last call.
     pub fn take_changed(&mut self) -> Vec<RegionId> {
         std::mem::take(&mut self.changed)
+    }
+
+    pub fn recent(&self) -> &RecentChanges {
+        &self.recent
     }
 
     pub fn counts(&self) -> FinishedCounts {
@@ -322,8 +330,9 @@ impl Operators {
         std::mem::take(&mut self.any_finished)
     }
 
-    /// Times out overdue operators.
+    /// Times out overdue operators, and forgets the changes of more than a minute ago.
     pub fn expire(&mut self, config: &ScheduleConfig, now: Moment) {
+        self.recent.expire(now);
         let overdue =
             |operator: &&Operator| now.since(operator.step_started) > operator.timeout(config);
         let regions: Vec<_> = self

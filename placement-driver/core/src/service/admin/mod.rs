@@ -3,3 +3,4 @@
 pub(crate) mod decommission;
 pub(crate) mod membership;
 pub(crate) mod region;
+pub(crate) mod tuning;

@@ -9,7 +9,9 @@
 
 use super::QueryContext;
 use super::backups::BackupOverview;
+use crate::cluster::region_load::Flow;
 use crate::cluster::reports::StoreStatus;
+use crate::cluster::tuning::Tuning;
 use crate::config::MemberAddress;
 use crate::schedule::View;
 use crate::schedule::operator::{FinishedCounts, Operator};
@@ -110,6 +112,7 @@ pub struct RegionOverview {
     pub load: Option<u64>,
     /// The part of `load` that is reads.
     pub reads: Option<u64>,
+    pub flow: Flow,
     /// The peers that the leader reports as lagging.
     pub pending: Vec<Peer>,
     /// The peers that the leader reports as down.
@@ -184,6 +187,9 @@ pub struct Overview {
     pub operators: Vec<Operator>,
     /// The number of operators that have finished in this leader's term.
     pub finished: FinishedCounts,
+    pub tuning: Tuning,
+    /// The cluster clock, in milliseconds since the Unix epoch.
+    pub wall_ms: u64,
     /// The exclusive upper bound of all issued timestamps, in milliseconds since the Unix epoch.
     pub tso_bound_ms: u64,
     pub v1_owner: V1Owner,
@@ -293,6 +299,7 @@ pub(crate) fn regions(
             keys: report.map(|report| report.keys),
             load: report.map(|report| report.load.leader_load()),
             reads: report.map(|report| report.load.reads()),
+            flow: report.map(|report| report.load.flow()).unwrap_or_default(),
             pending: ctx.pending(region),
             down: ctx.down(region),
             weight: projected.weight_of(id),

@@ -101,7 +101,7 @@ impl Scheduler {
         }
     }
 
-    /// Queues every region for checking, after bootstrap or a placement rule change.
+    /// Queues every region for checking, after bootstrap or a change of the rules or the tuning.
     pub(crate) fn recheck_all(&mut self, cluster: &Cluster) {
         for id in cluster.regions().ids() {
             self.projection.mark_dirty(id);
@@ -196,4 +196,5 @@ fn current_stores(ctx: &Context<'_>) -> Stores {
         &ctx.config.schedule,
         ctx.now.moment,
     )
+    .tuned(ctx.cluster.tuning(), ctx.now.wall_ms)
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 use yadkv_proto::id::RegionId;
+use yadkv_proto::placementpb::Scheduler as Kind;
 
 /// The part of that limit available to the patrol, so that changed regions do not wait behind it.
 const PATROL_PER_PASS: usize = CHECKS_PER_PASS / 2;
@@ -53,6 +54,15 @@ pub(super) enum Stage {
     Totals,
     /// Balances the stores and splits a hot region.
     Balance,
+}
+
+fn is_running(ctx: &Context<'_>, scheduler: Kind) -> bool {
+    ctx.config.schedule.enables(scheduler)
+        && ctx
+            .cluster
+            .tuning()
+            .pause(scheduler, ctx.now.wall_ms)
+            .is_none()
 }
 
 impl Scheduler {
@@ -243,6 +253,10 @@ impl Scheduler {
             else {
                 return;
             };
+            // The patrol queues the region again.
+            if !view.is_within_rates(&operator) {
+                continue;
+            }
             let new = operator.steps.iter().filter(|step| step.needs_peer_id());
             let new = new.count() as u64;
             match ctx.ids.allocate(new) {
@@ -262,19 +276,14 @@ impl Scheduler {
             let view = self
                 .projection
                 .view(ctx, self.controller.operators(), stores);
-            let leaders = ctx
-                .config
-                .schedule
-                .balance_leaders
-                .then(|| balance::leaders(&view, &mut search));
+            let leaders =
+                is_running(ctx, Kind::BalanceLeaders).then(|| balance::leaders(&view, &mut search));
             let operator = leaders.flatten().or_else(|| {
-                let data = ctx.config.schedule.balance_data;
-                data.then(|| balance::data(&view, &mut search, new_id))
-                    .flatten()
+                is_running(ctx, Kind::BalanceData)
+                    .then(|| balance::data(&view, &mut search, new_id))?
             });
             let operator = operator.or_else(|| {
-                let load = ctx.config.schedule.balance_load;
-                load.then(|| hot_leader::load(&view, new_id)).flatten()
+                is_running(ctx, Kind::BalanceLoad).then(|| hot_leader::load(&view, new_id))?
             });
             if !operator.is_some_and(|operator| self.start(ctx, operator)) {
                 break;
@@ -285,7 +294,7 @@ impl Scheduler {
 
     fn split_hot_region(&mut self, ctx: &Context<'_>, stores: &Stores) {
         self.hot_splits.prune(ctx.cluster.regions(), ctx.now.moment);
-        if !ctx.config.schedule.balance_load {
+        if !is_running(ctx, Kind::BalanceLoad) {
             return;
         }
         let view = self

@@ -1,8 +1,9 @@
-// Polls PD and renders the console. `GET /pd/api/v1/glance` has everything but the key space.
+// Polls PD and renders the console. `GET /pd/api/v1/glance` has everything but the key space and the activity.
 
 import uPlot from "./uplot.js";
+import { requestCells, showActivity } from "./activity.js";
 import { KeySpace } from "./keyspace.js";
-import { formatKey, count, duration, element, percent, patchChildren, size, table } from "./words.js";
+import { formatKey, count, duration, element, percent, patchChildren, size, table, utc } from "./words.js";
 
 const POLL_INTERVAL_MS = 3000;
 // The history changes once a minute, so only every tenth poll fetches it.
@@ -52,24 +53,24 @@ function showTotal({ regions, bytes, keys, reads, writes }, backup) {
     element("div", {}, element("dt", {}, name), element("dd", {}, value))));
 }
 
-function showStores({ stores, even }) {
+function showStores({ stores, even }, activity) {
   at("even").textContent = `Imbalance: leaders ${percent(even.leaders)}, data ${percent(even.data)}, load ${percent(even.load)}`;
   const rows = stores.map(({ store, status }) => {
     const used = status.capacity == null ? null : 1 - status.available / status.capacity;
     const fill = element("meter", { min: 0, max: 1, high: 0.9, value: used ?? 0, title: percent(used), "aria-label": "used" }, percent(used));
     const disk = status.is_slow ? "slow" : status.is_busy ? "rejecting writes" : "healthy";
     const leaving = status.leaving ? `, ${duration(status.leaving.seconds_left)} left` : "";
-    const state = element("span", store.state_name === "Up" ? {} : { class: "bad" }, store.state_name + leaving);
+    const evicted = status.evicts_leaders ? ", leaders evicted" : "";
+    const state = element("span", store.state_name === "Up" ? {} : { class: "bad" }, store.state_name + leaving + evicted);
     return [
       String(store.id), store.address, state, fill, size(status.available), count(status.region_count), count(status.leader_count),
-      count(status.load), element("span", disk === "healthy" ? {} : { class: "bad" }, disk),
+      count(status.load), ...requestCells(activity.stores.find((one) => one.store_id === store.id)),
+      element("span", disk === "healthy" ? {} : { class: "bad" }, disk),
     ];
   });
-  const names = ["STORE", "ADDRESS", "STATE", "DISK", "FREE", "REPLICAS", "LEADERS", "GETS/S", "HEALTH"];
+  const names = ["STORE", "ADDRESS", "STATE", "DISK", "FREE", "REPLICAS", "LEADERS", "LOAD", "REQUESTS/S", "P99", "ERRORS/S", "HEALTH"];
   patchChildren(at("stores"), table(names, rows));
 }
-
-const utc = (seconds) => new Date(seconds * 1000).toISOString().replace("T", " ").replace(".000", "");
 
 function showBackups(backup) {
   const rows = (backup?.windows ?? []).map((one) => {
@@ -77,8 +78,8 @@ function showBackups(backup) {
     const state = element("span", one.state === "gap" ? { class: "bad" } : {}, one.state);
     return [one.destination, state, utc(one.from), utc(one.to), duration(one.to - one.from), names.join(", ")];
   });
-  at("backups").hidden = rows.length === 0;
-  patchChildren(at("windows"), table(["DESTINATION", "STATE", "FROM", "TO", "LENGTH", "KEY SPACES"], rows));
+  at("windows").hidden = rows.length === 0;
+  patchChildren(at("windows"), element("h3", {}, "Restorable times"), table(["DESTINATION", "STATE", "FROM", "TO", "LENGTH", "KEY SPACES"], rows));
 }
 
 function showOperators({ operators, operator_count }) {
@@ -162,10 +163,13 @@ const work = new LoadChart();
 async function poll(number) {
   try {
     const withHistory = number % HISTORY_EVERY === 0 || keySpace.history === null;
-    const [cluster, picture] = await Promise.all([fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory)]);
+    // A leader of an earlier release has no activity, and the rest is still worth showing.
+    const asked = fetchJson("pd/api/v1/activity").catch(() => null);
+    const [cluster, picture, activity] = await Promise.all([fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory), asked]);
     showState(cluster);
     showTotal(cluster.total, cluster.backup);
-    showStores(cluster);
+    showStores(cluster, activity ?? { stores: [] });
+    if (activity) showActivity(activity);
     showBackups(cluster.backup);
     showOperators(cluster);
     showTransactions(cluster);

@@ -1,10 +1,11 @@
 // The key-space heat map: regions from left to right, above their load history with the newest row last.
 
-import { formatKey, count, element, duration, range, patchChildren, size, table } from "./words.js";
+import { formatKey, count, element, duration, keyspaceNames, range, patchChildren, size, table } from "./words.js";
 
 const CELLS = 256;
 // Brightness increases with the value, so the map is readable without colour vision.
-const COLOURS = [[22, 28, 38], [38, 52, 92], [88, 62, 128], [168, 70, 110], [232, 120, 70], [252, 220, 130]];
+// The lowest value is lighter than the page, so that an idle region is still visible.
+const COLOURS = [[62, 84, 122], [104, 88, 160], [176, 82, 122], [232, 120, 70], [252, 220, 130]];
 
 function colour(part) {
   const at = Math.min(Math.max(part, 0), 1) * (COLOURS.length - 1);
@@ -12,18 +13,35 @@ function colour(part) {
   return COLOURS[low].map((from, index) => Math.round(from + (COLOURS[low + 1][index] - from) * (at - low)));
 }
 
-/** Paints values in rows, one pixel each; the browser scales them up. */
+/** Paints values in rows, with a gap after each cell. The browser scales them up. */
 function paint(canvas, rows, most) {
-  canvas.width = Math.max(rows[0]?.length ?? 1, 1);
+  const cells = Math.max(rows[0]?.length ?? 1, 1);
+  const width = Math.max(Math.floor(canvas.clientWidth / cells), 2);
+  canvas.width = cells * width;
   canvas.height = Math.max(rows.length, 1);
   const context = canvas.getContext("2d");
-  const image = context.createImageData(canvas.width, canvas.height);
   rows.forEach((row, y) => row.forEach((value, x) => {
     // Most cells have little load, which a logarithmic scale still distinguishes.
-    const part = most > 0 ? Math.log1p(value) / Math.log1p(most) : 0;
-    image.data.set([...colour(part), 255], 4 * (y * canvas.width + x));
+    context.fillStyle = `rgb(${colour(most > 0 ? Math.log1p(value) / Math.log1p(most) : 0)})`;
+    context.fillRect(x * width, y, width - 1, 1);
   }));
-  context.putImageData(image, 0, 0);
+}
+
+/** Returns one label for each run of cells in the same keyspace, as wide as the run. */
+function spaceLabels(cells) {
+  const runs = [];
+  for (const cell of cells) {
+    const name = cell.keyspace ? `${cell.keyspace.name} ${cell.keyspace.txn ? "txn" : "raw"}` : "API V1";
+    if (runs.at(-1)?.name !== name) runs.push({ name, cells: 0, regions: 0, bytes: 0 });
+    const run = runs.at(-1);
+    run.cells += 1;
+    run.regions += cell.region_count;
+    run.bytes += cell.bytes;
+  }
+  return runs.map(({ name, cells, regions, bytes }) => {
+    const facts = `${regions} ${regions === 1 ? "region" : "regions"}, ${size(bytes)}`;
+    return element("div", { style: `flex: ${cells}`, title: `${name}: ${facts}` }, element("b", {}, name), element("span", {}, facts));
+  });
 }
 
 /** The heat map. Its range, selected region and metric are in the URL, so a view can be shared. */
@@ -34,6 +52,8 @@ export class KeySpace {
     this.heat = document.getElementById("heat");
     this.place = document.getElementById("place");
     this.region = document.getElementById("region");
+    this.scale = document.getElementById("scale");
+    this.spaces = document.getElementById("spaces");
     this.out = document.getElementById("out");
     this.choice = document.getElementById("choice");
     this.cells = [];
@@ -122,29 +142,37 @@ export class KeySpace {
     const wanted = new URLSearchParams({ from: this.from, to: this.to, cells: CELLS, history: withHistory });
     const found = await this.fetchJson(`pd/api/v1/map?${wanted}`);
     this.cells = found.cells;
+    for (const { keyspace } of this.cells) if (keyspace) keyspaceNames.set(keyspace.id, keyspace.name);
     if (found.history !== null) this.history = found.history;
     this.draw();
     return found;
   }
 
   draw() {
-    const by = this.choice.elements.by.value;
+    const chosen = this.choice.elements.by.value;
+    const isIdle = ["reads", "writes"].includes(chosen) && this.cells.every((cell) => cell[chosen] === 0);
+    const by = isIdle ? "bytes" : chosen;
     const values = this.cells.map((cell) => cell[by] ?? 0);
+    const most = Math.max(...values, 0);
+    const scale = { bytes: most > 0 ? `size, from 0 to ${size(most)}` : "size, and all regions are empty", newest_id: "the order of the splits, from oldest to newest" }[by]
+      ?? `${by}, from 0 to ${count(most)} per second`;
+    this.scale.textContent = `${isIdle ? `There are no ${chosen} now. ` : ""}The colour shows ${scale}.`;
+    patchChildren(this.spaces, ...spaceLabels(this.cells));
     if (by === "newest_id") {
       // Colour by rank rather than by id.
       const ids = [...new Set(values)].sort((one, other) => one - other);
       const ranks = new Map(ids.map((id, rank) => [id, Math.expm1(5 * rank / ids.length)]));
       paint(this.map, [values.map((id) => ranks.get(id))], Math.expm1(5));
     } else {
-      paint(this.map, [values], Math.max(...values, 1));
+      paint(this.map, [values], most);
     }
-    const rows = (by === "writes" ? this.history?.writes : this.history?.reads) ?? [];
+    const rows = (chosen === "writes" ? this.history?.writes : this.history?.reads) ?? [];
     const fits = rows.filter((row) => row.length === this.cells.length);
-    this.heat.hidden = fits.length === 0;
+    this.heat.hidden = fits.every((row) => row.every((value) => value === 0));
     paint(this.heat, fits, Math.max(...fits.flat(), 1));
     const times = this.history?.times ?? [];
     const first = times.length > 0 ? duration(Date.now() / 1000 - times[0]) : "0 s";
-    const what = by === "writes" ? "Writes" : "Reads";
+    const what = chosen === "writes" ? "Writes" : "Reads";
     const busiest = this.busiest(fits);
     this.heat.setAttribute("aria-label", `${what} per key range over the last ${first}, newest at the bottom` +
       (busiest === null ? "" : `; hottest range: ${busiest}`));

@@ -36,6 +36,19 @@ export function duration(seconds) {
   return `${Math.floor(seconds / 3600)} h ${Math.round((seconds % 3600) / 60)} min`;
 }
 
+/** 0.0042: 4.2 ms */
+export function latency(seconds) {
+  if (seconds == null) return "–";
+  if (seconds >= 10) return duration(seconds);
+  return seconds >= 1 ? `${seconds.toFixed(1)} s` : `${(1000 * seconds).toFixed(seconds < 0.01 ? 1 : 0)} ms`;
+}
+
+/** Formats a Unix time. */
+export const utc = (seconds) => new Date(seconds * 1000).toISOString().replace("T", " ").replace(".000", "");
+
+/** The names of the keyspaces that the map has shown, by id. */
+export const keyspaceNames = new Map([[0, "DEFAULT"]]);
+
 /** Parses hexadecimal digits. */
 function bytes(hex) {
   return hex.match(/../g)?.map((pair) => parseInt(pair, 16)) ?? [];
@@ -79,7 +92,8 @@ export function formatKey(hex) {
     return key.length > 0 && key.every((byte) => byte === 255) ? "above all keys" : text(key);
   }
   const id = middle * 256 + low;
-  const keyspace = id === 0 ? "DEFAULT" : `keyspace ${id}`;
+  if (rest.length === 0 && !keyspaceNames.has(id) && keyspaceNames.has(id - 1)) return `end of ${kind} ${keyspaceNames.get(id - 1)}`;
+  const keyspace = keyspaceNames.get(id) ?? `keyspace ${id}`;
   return rest.length === 0 ? `start of ${kind} ${keyspace}` : `${kind} ${keyspace}: ${text(rest)}`;
 }
 

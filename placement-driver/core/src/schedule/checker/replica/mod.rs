@@ -5,7 +5,7 @@
 //! | condition | action |
 //! |---|---|
 //! | joint configuration | leave it |
-//! | leader on a draining store, or against its rule | transfer leadership |
+//! | leader on a draining or evicted store, or against its rule | transfer leadership |
 //! | learner on a lost store | remove it |
 //! | voter on a lost store, and surplus voters | remove it |
 //! | voter on a lost store | replace it through a learner |
@@ -26,9 +26,10 @@
 use crate::cluster::reports::StoreStatus;
 use crate::planted::{self, Planted};
 use crate::schedule::operator::Operator;
+use crate::schedule::operator::rates::PeerChange;
 use crate::schedule::operator::step::{Step, learner, replacement};
 use crate::schedule::topology::Colocation;
-use crate::schedule::{RegionView, View};
+use crate::schedule::{RegionView, StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
@@ -60,7 +61,10 @@ pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> CheckResult 
         Ok(Some((steps, reason))) => {
             let mut operator = Operator::new(id, &region.region, steps, reason);
             operator.bytes = checker.bytes();
-            CheckResult::Repair(operator)
+            match view.is_within_rates(&operator) {
+                true => CheckResult::Repair(operator),
+                false => CheckResult::Throttled,
+            }
         }
         Ok(None) => CheckResult::Healthy,
         Err(result) => result,
@@ -306,25 +310,31 @@ impl Checker<'_, '_> {
         let to = targets
             .into_iter()
             .map(|(_, store)| store)
+            .filter(|store| self.view.is_within_rate(*store, PeerChange::Add))
             .find(within_limit);
         to.filter(|_| within_limit(&self.region.leader))
             .ok_or(CheckResult::Throttled)
     }
 
-    /// Transfers leadership off a draining store. This comes first because it copies no data.
+    /// Transfers leadership off a draining or evicted store. This comes first because it copies no data.
     fn evict_leader(&self) -> Result<Option<Plan>, CheckResult> {
         let from = self.region.leader;
-        let leaves = |store: &&crate::schedule::StoreView| store.status.is_draining();
-        if self.view.store(from).filter(leaves).is_none() {
-            return Ok(None);
-        }
-        let is_slow = |id: &StoreId| self.view.store(*id).is_some_and(|one| one.is_slow);
+        let (is_draining, reason) = match self.view.store(from) {
+            Some(store) if store.status.is_draining() => (true, "is being emptied"),
+            Some(store) if store.is_evicted => (false, "is in evict-leader-scheduler"),
+            _ => return Ok(None),
+        };
         let mut emptiest = self.view.leaders.by_fullness();
-        emptiest.sort_by_key(|(_, id)| is_slow(id));
-        let transferees = emptiest.into_iter().filter(|(_, id)| {
+        emptiest.sort_by_key(|(_, id)| {
             self.view
                 .store(*id)
-                .is_some_and(|one| one.status == StoreStatus::Up)
+                .map(|one| (one.is_evicted, one.is_slow))
+        });
+        let transferees = emptiest.into_iter().filter(|(_, id)| {
+            // A store that is leaving may pass its leaders even to an evicted one.
+            let takes =
+                |one: &StoreView| one.status == StoreStatus::Up && (is_draining || !one.is_evicted);
+            self.view.store(*id).is_some_and(takes)
         });
         let Some(to) = transferees
             .filter_map(|(_, id)| self.region.transferee(id))
@@ -336,7 +346,7 @@ impl Checker<'_, '_> {
         match self.view.in_flight.allows_transfer(from, config) {
             true => Ok(Some((
                 vec![Step::TransferLeader { from, to }],
-                format!("store {} is being emptied", from.0),
+                format!("store {} {reason}", from.0),
             ))),
             false => Err(CheckResult::Throttled),
         }
@@ -538,8 +548,10 @@ impl Checker<'_, '_> {
             return Err(CheckResult::Stuck(self.no_target()));
         }
         let config = self.view.inputs.config;
-        let free =
-            |(_, store): &(Colocation, StoreId)| self.view.in_flight.allows_repair(*store, config);
+        let free = |(_, store): &(Colocation, StoreId)| {
+            self.view.in_flight.allows_repair(*store, config)
+                && self.view.is_within_rate(*store, PeerChange::Add)
+        };
         // Wait for a store with the best isolation, or the replica would have to move again.
         let best = targets[0].0.clone();
         let as_good = targets

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::schedule::test_cluster::TestCluster;
+use yadkv_proto::placementpb::Rates;
+use yadkv_proto::placementpb::tune::Change;
 
 /// Builds a region led by store 1, with peers on consecutive stores. Stores with higher ids are
 /// fuller.
@@ -34,6 +36,40 @@ fn steps(result: CheckResult) -> Vec<String> {
 
 fn repair_steps(roles: &[PeerRole], stores: &[StoreStatus]) -> Vec<String> {
     steps(check_first(&mut cluster_with(roles, stores)))
+}
+
+#[test]
+fn an_evicted_leader_goes_only_to_a_store_that_is_not_evicted() {
+    let mut cluster = cluster_with(&[PeerRole::Voter; 3], &[StoreStatus::Up; 3]);
+    cluster.tune(&[1, 2], Change::EvictLeaders(true));
+    assert_eq!(
+        steps(check_first(&mut cluster)),
+        ["transfer the leader from store 1 to store 3"]
+    );
+    cluster.tune(&[3], Change::EvictLeaders(true));
+    assert_eq!(check_first(&mut cluster), CheckResult::Healthy);
+}
+
+#[test]
+fn a_repair_avoids_a_store_at_its_rate_limit_or_waits_for_it() {
+    use StoreStatus::{Down, Up};
+    let mut cluster = cluster_with(&[PeerRole::Voter; 3], &[Up, Up, Down, Up, Up]);
+    cluster.tune(
+        &[],
+        Change::Rates(Rates {
+            add: Some(1),
+            remove: Some(1),
+        }),
+    );
+    for store in [4, 5] {
+        let CheckResult::Repair(operator) = check_first(&mut cluster) else {
+            panic!("no repair on store {store}");
+        };
+        assert_eq!(operator.new_replica_store(), Some(StoreId(store)));
+        cluster.start(operator);
+        cluster.operators.cancel(RegionId(1));
+    }
+    assert_eq!(check_first(&mut cluster), CheckResult::Throttled);
 }
 
 #[test]

@@ -1,0 +1,48 @@
+//! Validates and proposes an operator's [adjustments of scheduling](crate::cluster::tuning).
+
+use crate::error::RequestError;
+use crate::service::call::AdminReply;
+use crate::service::completion::Completion;
+use crate::service::context::Context;
+use yadkv_proto::metapb::StoreLabel;
+use yadkv_proto::placementpb::Tune;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::tune::Change;
+
+/// The command level that introduced `Tune`.
+const COMMAND_LEVEL: u32 = 10;
+const LABEL_BYTES_MAX: usize = 253;
+
+pub(crate) fn execute(ctx: &mut Context<'_>, tune: Tune, reply: AdminReply) {
+    if let Some(Change::Relabel(change)) = &tune.change {
+        let check = |label| check_label(label, &ctx.config.schedule.levels);
+        if let Err(reason) = change.labels.iter().try_for_each(check) {
+            return reply(Err(RequestError::Invalid(reason)));
+        }
+    }
+    if !ctx.cluster.tuning().is_in_use() && !ctx.replica.all_members_support(COMMAND_LEVEL) {
+        let reason = "this is unavailable until every PD member runs this release";
+        return reply(Err(RequestError::Unavailable(reason)));
+    }
+    let now_ms = ctx.now.wall_ms;
+    ctx.propose(
+        Operation::Tune(Tune { now_ms, ..tune }),
+        Completion::Tuning(reply),
+    );
+}
+
+fn check_label(StoreLabel { key, value }: &StoreLabel, levels: &[String]) -> Result<(), String> {
+    if !value.is_empty() && !levels.contains(key) {
+        return Err(format!(
+            "{key:?} is not one of the location labels {}: add it to schedule.levels (location-labels) first",
+            levels.join(", ")
+        ));
+    }
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_./".contains(letter);
+    match key.len().max(value.len()) <= LABEL_BYTES_MAX && value.chars().all(is_allowed) {
+        true => Ok(()),
+        false => Err(format!(
+            "a label has at most {LABEL_BYTES_MAX} letters, digits and \"-_./\""
+        )),
+    }
+}
