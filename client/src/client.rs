@@ -209,6 +209,14 @@ async fn load_keyspace(pd: &PdClient, budget: &mut RetryBudget, name: &str) -> R
                 _ => Err(budget.refused(format!("keyspace {name:?} has no usable id"))),
             }
         }
+        // PD reports a keyspace that is not enabled as missing, because some clients ignore the state.
+        Err(error) if error.message == format!("keyspace {name} is DISABLED") => Err(budget
+            .refused(format!(
+                "keyspace {name} is disabled: an admin can run `yadkv ctl keyspace enable {name}`"
+            ))),
+        Err(error) if error.message == format!("keyspace {name} is ARCHIVED") => {
+            Err(budget.refused(format!("keyspace {name} is archived: use another one")))
+        }
         Err(error) if error.r#type() == pdpb::ErrorType::EntryNotFound => {
             Err(Error::UnknownKeyspace(name.to_owned()))
         }

@@ -2,6 +2,24 @@
 
 use std::time::Duration;
 
+/// The start of an attempt's error if a live transaction holds a lock.
+pub(crate) const LOCKED: &str = "another transaction holds a lock";
+
+fn advice(last: &str) -> &'static str {
+    match last.starts_with(LOCKED) {
+        true => "Try again once that transaction has ended",
+        false => "Check the cluster, then try again",
+    }
+}
+
+/// Quotes a key for a message, with escapes for whatever is not printable.
+pub(crate) fn quote(key: &[u8]) -> String {
+    match std::str::from_utf8(key) {
+        Ok(text) if !text.contains(char::is_control) => format!("{text:?}"),
+        _ => format!("\"{}\"", key.escape_ascii()),
+    }
+}
+
 /// An error of a client call.
 ///
 /// ```no_run
@@ -21,7 +39,8 @@ use std::time::Duration;
 pub enum Error {
     /// The call timed out and had **no effect**. It is safe to retry.
     #[error(
-        "{call}: timed out with no effect after {waited:?} ({attempts} attempts); last error: {last}. Check the cluster, then try again"
+        "{call}: timed out with no effect after {waited:.1?} ({attempts} attempts); last error: {last}. {}",
+        advice(last)
     )]
     Unavailable {
         /// The name of the call.

@@ -48,6 +48,9 @@ pub trait Observer: Debug + Send + Sync + 'static {
 
     /// Reports a finished request to a store or PD. `problem` names the kind of failure, if any.
     fn requested(&self, request: &'static str, took: Duration, problem: Option<&'static str>);
+
+    /// Reports that a call, which began `waited` ago, keeps waiting for the lock that `reason` describes.
+    fn blocked(&self, _call: &'static str, _waited: Duration, _reason: &str) {}
 }
 
 /// A runtime whose requests are observed.

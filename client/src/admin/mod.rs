@@ -18,6 +18,7 @@ use crate::runtime::Runtime;
 use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_proto::api::{GetRegionById, PdRequest, StoreResponse};
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{CheckRegionRequest, CheckRegionResponse};
 use yadkv_proto::{codec, kvrpcpb, metapb, pdpb};
 
@@ -272,8 +273,15 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn locks(&self, limit: usize) -> Result<Vec<kvrpcpb::LockInfo>> {
+        self.locks_in(KeyRange::default(), limit).await
+    }
+
+    /// Returns the locks in the regions of a range of routing keys. This serves yadkv's own tools, and may
+    /// change in any release.
+    #[doc(hidden)]
+    pub async fn locks_in(&self, range: KeyRange, limit: usize) -> Result<Vec<kvrpcpb::LockInfo>> {
         let mut budget = self.router.budget("locks", Effect::Read);
-        let (mut locks, mut start_key, mut place) = (Vec::new(), Bytes::new(), Bytes::new());
+        let (mut locks, mut start_key, mut place) = (Vec::new(), Bytes::new(), range.start.clone());
         while locks.len() < limit {
             let page =
                 u32::try_from(limit - locks.len()).map_or(LOCKS_MAX, |rest| rest.min(LOCKS_MAX));
@@ -302,7 +310,7 @@ impl AdminClient {
                 }
                 None => (Bytes::new(), route.range().end.clone()),
             };
-            if place.is_empty() {
+            if place.is_empty() || !range.contains(&place) {
                 break;
             }
             budget.renew(&self.options);

@@ -217,6 +217,13 @@ impl RetryBudget {
         self.last.clone_from(&retry.text);
     }
 
+    /// Tells the observer that the call is about to wait for a lock.
+    pub(crate) fn report_lock(&self, reason: &str) {
+        if let Some(observer) = &self.observer {
+            observer.blocked(self.call, self.elapsed(), reason);
+        }
+    }
+
     /// Records that part of the call has succeeded, and resets the backoff.
     pub(crate) fn progress(&mut self, options: &Options) {
         self.partly_done = true;

@@ -1,6 +1,6 @@
 //! Transaction errors, classified by what the application should do next.
 
-use crate::error::Error;
+use crate::error::{Error, quote};
 use bytes::Bytes;
 use yadkv_proto::kvrpcpb::KeyError;
 
@@ -27,14 +27,17 @@ use yadkv_proto::kvrpcpb::KeyError;
 pub enum TransactionError {
     /// Another transaction wrote a key after this one started, or rolled this one back after its
     /// locks expired. Nothing was committed. Retry in a new transaction.
-    #[error("the transaction conflicts with another one at key {key:?}: retry the transaction")]
+    #[error(
+        "the transaction conflicts with another one at key {}: retry the transaction",
+        quote(key)
+    )]
     Conflict {
         /// One of the conflicting keys.
         key: Bytes,
     },
     /// The transaction was aborted to break a deadlock, and its locks are released. Retry in a new
     /// transaction.
-    #[error("deadlock while waiting for key {key:?}: retry the transaction")]
+    #[error("deadlock while waiting for key {}: retry the transaction", quote(key))]
     Deadlock {
         /// The key that the transaction was waiting for.
         key: Bytes,
@@ -47,7 +50,7 @@ pub enum TransactionError {
         reason: String,
     },
     /// An inserted key already exists. Nothing was committed.
-    #[error("key {key:?} already exists")]
+    #[error("key {} already exists", quote(key))]
     AlreadyExists {
         /// The key.
         key: Bytes,

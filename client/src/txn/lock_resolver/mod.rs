@@ -9,7 +9,7 @@
 mod async_commit;
 
 use super::Shared;
-use crate::error::Result;
+use crate::error::{LOCKED, Result, quote};
 use crate::planted::{self, Planted};
 use crate::routing::retry::{Backoff, Retry, RetryBudget};
 use async_commit::AsyncStatus;
@@ -268,10 +268,12 @@ impl Shared {
             .await?;
         if resolution == Resolution::Alive {
             let text = format!(
-                "transaction {} of another client holds key {:?}",
+                "{LOCKED} on key {} (start_ts {}, primary key {})",
+                quote(&self.user_key(lock.key.clone())),
                 lock.lock_version,
-                self.user_key(lock.key.clone())
+                quote(&self.user_key(lock.primary_lock.clone()))
             );
+            budget.report_lock(&text);
             budget
                 .backoff(Retry::not_executed(Backoff::Exponential, text))
                 .await?;
