@@ -77,6 +77,8 @@ enum Command {
     Migrate(commands::migrate::MigrateArgs),
     /// Inspect and administer a running cluster.
     Ctl(commands::ctl::CtlArgs),
+    /// Check that a running cluster keeps its guarantees, also while its servers and network fail.
+    Verify(commands::verify::VerifyArgs),
     /// Create a certificate authority, and issue certificates for servers and clients.
     Certificate(commands::certificate::CertificateArgs),
     /// Measure the throughput and latency of yadkv and other systems.
@@ -169,6 +171,7 @@ fn prepare(
         Command::Restore(args) => Box::pin(commands::backup::restore::run(args)),
         Command::Migrate(args) => Box::pin(commands::migrate::run(args)),
         Command::Ctl(args) => Box::pin(commands::ctl::run(args)),
+        Command::Verify(args) => Box::pin(commands::verify::run(args)),
         Command::Certificate(args) => Box::pin(async move { commands::certificate::run(args) }),
         Command::Bench(args) => Box::pin(commands::bench::run(args)),
         Command::Completions { shell } => Box::pin(async move {

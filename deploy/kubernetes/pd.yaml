@@ -125,7 +125,7 @@ spec:
               app.kubernetes.io/component: pd
       containers:
         - name: pd
-          image: yadkv:0.1.0
+          image: yadkv:0.3.0
           imagePullPolicy: IfNotPresent
           args:
             - pd

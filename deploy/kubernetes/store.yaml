@@ -109,7 +109,7 @@ spec:
               app.kubernetes.io/component: store
       containers:
         - name: store
-          image: yadkv:0.1.0
+          image: yadkv:0.3.0
           imagePullPolicy: IfNotPresent
           args:
             - store

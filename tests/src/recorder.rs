@@ -1,5 +1,4 @@
-//! A raw KV workload that records its history and checks it with the simulation's linearizability
-//! checker.
+//! Runs the register workload while a test injects faults, and checks its history.
 //!
 //! Each worker records the start, end and result of random operations. An operation that certainly
 //! failed is omitted, and a write with an unknown outcome stays open. The SDK never resends a
@@ -13,15 +12,15 @@
 #![allow(clippy::print_stdout)]
 
 use crate::eventually;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
-use yadkv_client::{Client, Error, Options, RawClient};
-use yadkv_simulation::check::linearizable::{self, Verdict};
-use yadkv_simulation::history::{Key, Kind, Operation, Outcome};
+use yadkv_client::{Client, Error, Options};
 use yadkv_simulation::random::Random;
+use yadkv_verify::history::{Key, Kind, Operation, Outcome};
+use yadkv_verify::linearizable::{self, Verdict};
+use yadkv_verify::register::{self, Writes};
 
 /// The number of keys in use at a time.
 pub const KEYS: usize = 8;
@@ -91,10 +90,13 @@ impl Recorder {
             let worker = Worker {
                 shared: shared.clone(),
                 seed,
-                raw: connected.expect("the cluster is available").raw(),
+                register: register::Worker::new(
+                    connected.expect("the cluster is available").raw(),
+                    client,
+                    Writes::All,
+                ),
                 client,
                 random: Random::derived(seed, [client as u64, 0, 0]),
-                known: BTreeMap::new(),
             };
             running.push(tokio::spawn(worker.work()));
         }
@@ -155,11 +157,9 @@ fn writes(kind: &Kind) -> bool {
 struct Worker {
     shared: Arc<Shared>,
     seed: u64,
-    raw: RawClient,
+    register: register::Worker,
     client: usize,
     random: Random,
-    /// The last value seen for each key, which compare-and-swap uses as its expected value.
-    known: BTreeMap<Key, Option<bytes::Bytes>>,
 }
 
 impl Worker {
@@ -172,24 +172,10 @@ impl Worker {
         };
         let mut last = Instant::now();
         while !self.shared.stop.load(Ordering::Relaxed) {
-            let key = self.key();
-            let number = worked.operations.len();
-            let kind = self.kind(&key, number);
-            worked.operations.push(Operation {
-                client: self.client,
-                key: key.clone(),
-                kind: kind.clone(),
-                started: self.now(),
-                ended: u64::MAX,
-                outcome: Outcome::Unknown,
-                copies: Vec::new(),
-            });
-            let response = self.call(&key, kind).await;
-            match response {
-                Ok(outcome) => {
-                    let operation = &mut worked.operations[number];
-                    operation.ended = self.now();
-                    operation.outcome = outcome;
+            let (key, began) = (self.key(), self.shared.began);
+            let now = move || began.elapsed().as_nanos() as u64;
+            match self.register.call(&key, self.random.below(100), now).await {
+                Ok(()) => {
                     self.shared.answered.fetch_add(1, Ordering::Relaxed);
                     worked.gap = worked.gap.max(last.elapsed());
                     last = Instant::now();
@@ -197,17 +183,13 @@ impl Worker {
                 Err(error @ Error::OutcomeUnknown { .. }) => worked.last_error = Some(error),
                 Err(error @ Error::Unavailable { .. }) => {
                     worked.last_error = Some(error);
-                    worked.operations.pop();
                     worked.failed += 1;
                 }
                 Err(error) => panic!("client {}: {error}", self.client),
             }
         }
+        worked.operations = self.register.operations;
         worked
-    }
-
-    fn now(&self) -> u64 {
-        self.shared.began.elapsed().as_nanos() as u64
     }
 
     /// Picks one of the active keys, which are spread over the key space.
@@ -223,49 +205,5 @@ impl Worker {
         let mut key = vec![first];
         key.extend(format!("recorded-{}-{age}", self.seed).into_bytes());
         (true, key.into())
-    }
-
-    fn kind(&mut self, key: &Key, number: usize) -> Kind {
-        let value = bytes::Bytes::from(format!("{}.{number}", self.client));
-        match self.random.below(100) {
-            0..=44 => Kind::Get,
-            45..=74 => Kind::Put(value, 0),
-            75..=81 => Kind::Delete,
-            _ => Kind::Swap(self.known.get(key).cloned().flatten(), Some(value)),
-        }
-    }
-
-    async fn call(&mut self, key: &Key, kind: Kind) -> Result<Outcome, Error> {
-        let name = key.1.to_vec();
-        let (outcome, seen) = match kind {
-            Kind::Get => {
-                let found = self.raw.get(name).await?;
-                (Outcome::Value(found.clone()), found)
-            }
-            Kind::Put(value, _) => {
-                self.raw.put(name, value.clone()).await?;
-                (Outcome::Done, Some(value))
-            }
-            Kind::Delete => {
-                self.raw.delete(name).await?;
-                (Outcome::Done, None)
-            }
-            Kind::Swap(expected, new) => {
-                let new = new.unwrap_or_default();
-                let swap = self
-                    .raw
-                    .compare_and_swap(name, expected, new.clone())
-                    .await?;
-                let seen = if swap.swapped {
-                    Some(new)
-                } else {
-                    swap.previous.clone()
-                };
-                (Outcome::Swapped(swap.swapped, swap.previous), seen)
-            }
-            Kind::Exists => unreachable!("never drawn"),
-        };
-        self.known.insert(key.clone(), seen);
-        Ok(outcome)
     }
 }

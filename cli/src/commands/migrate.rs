@@ -2,8 +2,8 @@
 
 use super::{ApiVersion, KeyspaceArgs, job};
 use crate::connection::Endpoints;
+use crate::connection::args::ClusterArgs;
 use crate::error::CliResult;
-use crate::tls::TlsArgs;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use yadkv_backup::Limits;
@@ -18,11 +18,8 @@ use yadkv_proto::backuppb::job_spec::Kind;
                         is closed to clients until a pass with --final, so stop the source's writers before that one."
 )]
 pub(crate) struct MigrateArgs {
-    /// Copy into the cluster with these PD addresses, separated by commas.
-    #[arg(long, default_value = "127.0.0.1:2379")]
-    pd: String,
     #[command(flatten)]
-    tls: TlsArgs,
+    cluster: ClusterArgs,
     #[command(flatten)]
     space: KeyspaceArgs,
     /// Copy from the cluster with these PD addresses, separated by commas.
@@ -87,9 +84,7 @@ pub(crate) async fn run(args: MigrateArgs) -> CliResult {
         ca,
         identity: args.from_tls_cert.zip(args.from_tls_key),
     });
-    let target = Endpoints::new(&args.pd, args.tls.files()?)?
-        .connect(args.space.api()?)
-        .await?;
+    let target = args.cluster.endpoints()?.connect(args.space.api()?).await?;
     let source = Source {
         client: Endpoints::new(&args.from_pd, from_tls)?
             .connect(from.api()?)

@@ -10,6 +10,7 @@ pub(crate) mod offline;
 pub(crate) mod raw;
 mod transfer;
 pub(crate) mod txn;
+pub(crate) mod verify;
 mod watch;
 
 use clap::{Args, ValueEnum};

@@ -17,6 +17,8 @@ use serde_json::Value;
 use std::time::Duration;
 use yadkv_tls::{Connector, error_text, host_and_port};
 
+pub(crate) const KEYSPACES: &str = "/pd/api/v2/keyspaces";
+
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the initial probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);

@@ -1,5 +1,6 @@
 //! Connections to a running cluster, through the SDK or over [`http`].
 
+pub(crate) mod args;
 pub(crate) mod http;
 pub(crate) mod wait_notice;
 

@@ -1,9 +1,11 @@
-//! Tells an interactive user what a slow command is waiting for.
+//! Tells the user what a slow command is waiting for.
 
 use std::fmt::Display;
 use std::io::IsTerminal;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use yadkv_client::observer::Observer;
 
 const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
@@ -16,4 +18,24 @@ pub(crate) async fn with_notice<T>(what: impl Display, work: impl Future<Output 
         Err(_) => {}
     }
     work.await
+}
+
+/// Says once which lock a command is waiting for. A script's log gets that too, because the wait can last 20 s.
+#[derive(Debug, Default)]
+pub(crate) struct LockNotice(AtomicBool);
+
+impl Observer for LockNotice {
+    fn blocked(&self, _: &'static str, waited: Duration, reason: &str) {
+        if waited >= NOTICE_DELAY && !self.0.swap(true, Ordering::Relaxed) {
+            eprintln!("yadkv: waiting, because {reason}; `yadkv ctl locks` lists the locks");
+        }
+    }
+
+    fn called(&self, _: &'static str, _: Duration) {}
+
+    fn attempt_failed(&self, _: &'static str) {}
+
+    fn gave_up(&self, _: &'static str) {}
+
+    fn requested(&self, _: &'static str, _: Duration, _: Option<&'static str>) {}
 }

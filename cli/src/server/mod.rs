@@ -14,6 +14,7 @@ mod profile;
 mod rebuild_pd;
 mod scheduling;
 pub(crate) mod store;
+mod system;
 
 use crate::error::{CliResult, Context};
 use crate::tls::TlsArgs;

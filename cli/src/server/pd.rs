@@ -2,7 +2,7 @@
 
 use super::debug_routes::{LogFilter, routes};
 use super::rebuild_pd::RecoverArgs;
-use super::{ServerArgs, bind, shutdown};
+use super::{ServerArgs, bind, shutdown, system};
 use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
@@ -51,7 +51,8 @@ pub(crate) async fn run(args: PdArgs, log: LogFilter) -> CliResult {
     }
     let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.pd.data_dir.clone();
-    let routes = routes(log, online::local_only(&config));
+    let routes = routes(log, online::local_only(&config))
+        .merge(system::routes(data_dir.clone(), config.pd.memory.as_u64()));
     node::run(config, listener, routes, (signals.leave, signals.stop))
         .await
         .context(format!("placement driver at {}", data_dir.display()))

@@ -4,7 +4,7 @@
 //! restarts itself with `exec`, which keeps its process id.
 
 use super::debug_routes::{LogFilter, routes};
-use super::{ServerArgs, bind, scheduling, shutdown};
+use super::{ServerArgs, bind, scheduling, shutdown, system};
 use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
@@ -38,7 +38,10 @@ pub(crate) async fn run(args: ServerArgs, config: CliResult<Config>, log: LogFil
     };
     let signals = shutdown(args.stop_with_stdin)?;
     let data_dir = config.store.data_dir.clone();
-    let routes = routes(log, online_config::local_only(&config));
+    let routes = routes(log, online_config::local_only(&config)).merge(system::routes(
+        data_dir.clone(),
+        config.store.memory.as_u64(),
+    ));
     let ended = node::run(
         config,
         listener,

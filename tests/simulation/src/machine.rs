@@ -8,8 +8,8 @@ pub const PD_MEMBERS: usize = 3;
 /// The true wall clock at the start of a run, in Unix milliseconds.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// The maximum error of a store's wall clock.
-pub const SKEW_MAX_MS: i64 = 2500;
+/// The maximum error of a store's wall clock, which is all that the checker allows.
+pub const SKEW_MAX_MS: i64 = yadkv_verify::linearizable::SKEW_MAX_MS;
 
 /// A simulated machine, numbered from 0 within its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -26,6 +26,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
         "yadkv-backup",
         &["yadkv-client", "yadkv-proto"],
     ),
+    ("verify", "yadkv-verify", &["yadkv-client"]),
     ("backup/storage", "yadkv-backup-storage", &["yadkv-backup"]),
     (
         "backup/recovery",
@@ -107,6 +108,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
             "yadkv-proto",
             "yadkv-recovery",
             "yadkv-storage-core",
+            "yadkv-verify",
         ],
     ),
     (
@@ -133,6 +135,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
             "yadkv-settings",
             "yadkv-storage-node",
             "yadkv-tls",
+            "yadkv-verify",
         ],
     ),
     ("tests/clock", "yadkv-test-clock", &[]),
@@ -150,6 +153,7 @@ const MAY_USE: &[(&str, &str, &[&str])] = &[
             "yadkv-simulation",
             "yadkv-storage-core",
             "yadkv-tls",
+            "yadkv-verify",
         ],
     ),
     ("benches/slow-disk", "yadkv-slow-disk", &[]),

@@ -12,10 +12,9 @@ mod show;
 mod time;
 
 use super::job;
-use crate::connection::Endpoints;
+use crate::connection::args::ClusterArgs;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
-use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use destination::{LocalArgs, SelectionArgs, follow_unless};
 use std::time::Duration;
@@ -34,11 +33,8 @@ pub(crate) struct BackupArgs {
 /// Flags shared by all `backup` commands and by `restore`.
 #[derive(Args, Debug)]
 struct CommonArgs {
-    /// Connect to these PD addresses, separated by commas.
-    #[arg(long, default_value = "127.0.0.1:2379", global = true)]
-    pd: String,
     #[command(flatten)]
-    tls: TlsArgs,
+    cluster: ClusterArgs,
     /// Print one JSON object per line.
     #[arg(long, global = true)]
     json: bool,
@@ -46,9 +42,7 @@ struct CommonArgs {
 
 impl CommonArgs {
     async fn connect(&self) -> CliResult<Client> {
-        Endpoints::new(&self.pd, self.tls.files()?)?
-            .connect(Api::default())
-            .await
+        self.cluster.endpoints()?.connect(Api::default()).await
     }
 }
 

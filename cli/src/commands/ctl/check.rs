@@ -5,7 +5,7 @@
 //! merge the region that now contains that key is checked. The command fails at the end if any
 //! replicas differ or could not be compared.
 
-use super::key_encoding::describe_escaped;
+use super::key_encoding::KeyspaceNames;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
@@ -30,14 +30,14 @@ pub(super) async fn run(pd: &Endpoints, region: Option<u64>, json: bool) -> CliR
         ..Options::default()
     };
     let admin = pd.connect_with(options).await?.admin();
-    let (mut checked, mut bad) = (0, 0);
+    let (keyspaces, mut checked, mut bad) = (KeyspaceNames::load(pd).await, 0, 0);
     for region in regions(&admin, region).await? {
         let report = admin.check_region(region.start_key).await;
         let report = report.context(format!("region {}", region.id))?;
         let row = row(&report);
         match json {
             true => print_line(&row)?,
-            false => print_line(line(&decode_keys(row)))?,
+            false => print_line(line(&decode_keys(row, &keyspaces)))?,
         }
         checked += 1;
         bad += usize::from(report.difference.is_some() || !report.silent.is_empty());
@@ -64,9 +64,9 @@ async fn regions(admin: &AdminClient, id: Option<u64>) -> CliResult<Vec<Region>>
 }
 
 /// Decodes the differing key for human-readable output.
-fn decode_keys(mut row: Value) -> Value {
+fn decode_keys(mut row: Value, keyspaces: &KeyspaceNames) -> Value {
     if let Some(key) = row["difference"]["key"].as_str() {
-        row["difference"]["key"] = describe_escaped(key).into();
+        row["difference"]["key"] = keyspaces.describe_escaped(key).into();
     }
     row
 }

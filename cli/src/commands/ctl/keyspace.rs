@@ -1,17 +1,17 @@
 //! `yadkv ctl keyspace`: manages API V2 keyspaces, which separate tenants, through PD's
 //! `/pd/api/v2/keyspaces`.
 
-use super::{pd_api, propagation};
+use super::pd_api::{self, encoded};
+use super::propagation;
+use crate::connection::http::KEYSPACES;
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
 use crate::table::{self, Output, bytes, columns, date_time};
 use bytesize::ByteSize;
 use clap::Subcommand;
 use hyper::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-const PATH: &str = "/pd/api/v2/keyspaces";
 const QUOTAS: &str = "/pd/api/v1/quotas";
 
 #[derive(Debug, Subcommand)]
@@ -55,7 +55,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
         let changed = http::request_json(
             pd,
             Method::PUT,
-            &format!("{PATH}/{}/state", encoded(name)),
+            &format!("{KEYSPACES}/{}/state", encoded(name)),
             wanted,
         )
         .await?;
@@ -63,10 +63,10 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
         CliResult::Ok(changed)
     };
     let rows = match action {
-        None => pd_api::items(&mut pd_api::get(pd, PATH).await?["keyspaces"]),
+        None => pd_api::keyspaces(pd).await?,
         Some(KeyspaceAction::Create { name }) => {
             let wanted = Some(json!({ "name": name }));
-            vec![http::request_json(pd, Method::POST, PATH, wanted).await?]
+            vec![http::request_json(pd, Method::POST, KEYSPACES, wanted).await?]
         }
         Some(KeyspaceAction::Disable { name }) => vec![state(name, "DISABLED").await?],
         Some(KeyspaceAction::Enable { name }) => vec![state(name, "ENABLED").await?],
@@ -74,7 +74,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
             let row = http::request_json(
                 pd,
                 Method::DELETE,
-                &format!("{PATH}/{}", encoded(name)),
+                &format!("{KEYSPACES}/{}", encoded(name)),
                 None,
             )
             .await?;
@@ -108,10 +108,6 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
     Ok(Output::both(rows, human_lines))
 }
 
-fn encoded(name: &str) -> String {
-    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
-}
-
 async fn wait_for_stores(pd: &Endpoints) {
     // The change is made. An earlier PD cannot report on it, and neither can one that has failed since.
     let _ = propagation::wait(pd).await;
@@ -121,7 +117,7 @@ async fn quotas(pd: &Endpoints, name: Option<&str>) -> CliResult<Output> {
     let mut rows = pd_api::items(&mut pd_api::get(pd, QUOTAS).await?["quotas"]);
     if let Some(name) = name {
         // Fails if there is no such keyspace.
-        pd_api::get(pd, &format!("{PATH}/{}", encoded(name))).await?;
+        pd_api::keyspace(pd, name).await?;
         rows.retain(|row| row["keyspace"] == name);
     }
     let cells = |row: &Value| {

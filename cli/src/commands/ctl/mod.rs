@@ -8,6 +8,7 @@ mod access;
 mod check;
 mod cluster;
 mod config;
+mod diagnose;
 mod gc;
 mod health;
 mod key_encoding;
@@ -27,34 +28,32 @@ mod transactions;
 mod watch;
 mod why;
 
-use super::ApiVersion;
+use crate::connection::args::ClusterArgs;
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
 use crate::recovery::LossArgs;
 use crate::table::Output;
-use crate::tls::TlsArgs;
 use access::AccessAction;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
 use gc::GcAction;
 use health::RegionProblem;
 use hyper::Method;
+use key_encoding::SpaceArgs;
 use keyspace::KeyspaceAction;
 use member::MemberAction;
 use profile::ProfileArgs;
 use rule::RuleAction;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 use yadkv_client::Api;
 use yadkv_client::Client;
 
 /// Flags shared by all `ctl` commands.
 #[derive(Args, Debug)]
 pub(crate) struct CtlArgs {
-    /// Connect to these PD addresses, separated by commas.
-    #[arg(long, default_value = "127.0.0.1:2379", global = true)]
-    pd: String,
     #[command(flatten)]
-    tls: TlsArgs,
+    cluster: ClusterArgs,
     /// Print one JSON object per line.
     #[arg(long, global = true)]
     json: bool,
@@ -67,6 +66,15 @@ enum CtlCommand {
     /// Show cluster health: stores, unhealthy regions and running operators.
     #[command(visible_alias = "status")]
     Cluster,
+    /// Check clocks, disks, limits, versions, replication, GC and backups, and say what to do. The command fails
+    /// if a finding is an error.
+    Doctor,
+    /// Write the cluster's state, settings and metrics to one file for a bug report, without keys or values.
+    DebugBundle {
+        /// Write this new file instead of yadkv-debug-TIME.json.
+        #[arg(long, short, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
     /// List PD members, change PD's membership or transfer its leadership.
     Member {
         #[command(subcommand)]
@@ -80,19 +88,19 @@ enum CtlCommand {
         /// Show the details of this store.
         id: Option<u64>,
     },
-    /// List, inspect, split, merge, move or check regions.
+    /// List, inspect, split, merge, move or check regions. --keyspace and --txn apply to --key, or filter the list.
     #[command(args_conflicts_with_subcommands = true)]
     Region {
         #[command(subcommand)]
         action: Option<RegionAction>,
         /// Show the details of this region.
+        #[arg(conflicts_with_all = ["api", "keyspace", "txn"])]
         id: Option<u64>,
         /// Show the region that contains this key (with escapes) or region boundary.
         #[arg(long, conflicts_with = "id")]
         key: Option<String>,
-        /// Set the API version of --key, as for `region split`; the default is v2.
-        #[arg(long, value_enum, requires = "key")]
-        api: Option<ApiVersion>,
+        #[command(flatten)]
+        space: SpaceArgs,
         /// List only regions with a peer on this store.
         #[arg(long, conflicts_with_all = ["id", "key"])]
         store: Option<u64>,
@@ -108,6 +116,12 @@ enum CtlCommand {
     /// List the locks of unfinished transactions. The next reader of a key resolves its expired
     /// lock.
     Locks {
+        /// List only the locks in this keyspace.
+        #[arg(long, value_name = "NAME")]
+        keyspace: Option<String>,
+        /// Has no effect, because only transactional keys have locks.
+        #[arg(long)]
+        txn: bool,
         /// List at most this many locks.
         #[arg(long, default_value_t = 100)]
         limit: usize,
@@ -116,9 +130,8 @@ enum CtlCommand {
     Mvcc {
         /// Specify the key, with escapes.
         key: String,
-        /// Set the API version of the key, as for `txn --api`.
-        #[arg(long, value_enum, default_value = "v2")]
-        api: ApiVersion,
+        #[command(flatten)]
+        space: SpaceArgs,
     },
     /// Show and change the access policy: grants, tokens and enforcement.
     Access {
@@ -203,11 +216,8 @@ enum RegionAction {
         /// `ctl region --json`.
         #[arg(required = true)]
         keys: Vec<String>,
-        /// Set the API version of the keys, as for `raw --api`. With v1 they are used verbatim;
-        /// with v2 they are encoded as raw keys of keyspace DEFAULT. The default is v2, except for
-        /// arguments that start like an encoded region boundary.
-        #[arg(long, value_enum)]
-        api: Option<ApiVersion>,
+        #[command(flatten)]
+        space: SpaceArgs,
         /// Fail unless all keys are in this region.
         #[arg(long)]
         region: Option<u64>,
@@ -292,13 +302,16 @@ impl RegionAction {
 }
 
 pub(crate) async fn run(args: CtlArgs) -> CliResult {
-    let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
+    let pd = args.cluster.endpoints()?;
     if let CtlCommand::Region {
         action: Some(RegionAction::Check { region }),
         ..
     } = args.command
     {
         return check::run(&pd, region, args.json).await;
+    }
+    if let CtlCommand::Doctor = args.command {
+        return diagnose::doctor(&pd, args.json).await;
     }
     if let CtlCommand::Config { action } = &args.command {
         let result = config::run(&pd, action).await?;
@@ -326,24 +339,37 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
             ..
         } => why::show(pd, *region).await,
         CtlCommand::Region {
+            action:
+                Some(RegionAction::Split {
+                    keys,
+                    space,
+                    region,
+                }),
+            ..
+        } => region::split(pd, space, keys, *region).await,
+        CtlCommand::Region {
             action: Some(action),
             ..
-        } => match action.order() {
-            Some(order) => operator::order(pd, order).await.map(Output::rows),
-            None => split(pd, action).await,
-        },
+        } => operator::order(pd, action.order().unwrap_or_default())
+            .await
+            .map(Output::rows),
         CtlCommand::Region { id: Some(id), .. } => region_detail::show(pd, *id).await,
         CtlCommand::Region {
             key: Some(key),
-            api,
+            space,
             ..
-        } => {
-            let holder = region::id_by_key(pd, &key_encoding::key(key, *api)?).await?;
-            region_detail::show(pd, holder).await
-        }
-        CtlCommand::Region { store, state, .. } => region::list(pd, *store, *state).await,
-        CtlCommand::Locks { limit } => transactions::locks(pd, *limit).await,
-        CtlCommand::Mvcc { key, api } => transactions::mvcc(pd, key, *api).await,
+        } => region_detail::show(pd, region::id_by_key(pd, space, key).await?).await,
+        CtlCommand::Region {
+            space,
+            store,
+            state,
+            ..
+        } => region::list(pd, space, *store, *state).await,
+        CtlCommand::Locks {
+            keyspace, limit, ..
+        } => transactions::locks(pd, keyspace.clone(), *limit).await,
+        CtlCommand::Mvcc { key, space } => transactions::mvcc(pd, space, key).await,
+        CtlCommand::DebugBundle { output } => diagnose::bundle::write(pd, output.as_deref()).await,
         CtlCommand::Access { action } => access::run(pd, action.as_ref()).await,
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
         CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
@@ -356,7 +382,8 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
             log(&server, filter.as_deref()).await.map(Output::rows)
         }
         CtlCommand::Member { action } => member::run(pd, action.as_ref()).await.map(Output::rows),
-        CtlCommand::Tso | CtlCommand::Config { .. } => {
+        CtlCommand::Config { .. } | CtlCommand::Doctor => unreachable!("`run` has handled it"),
+        CtlCommand::Tso => {
             let client = pd.connect(Api::V1).await?;
             Ok(Output::rows(vec![timestamp(&client).await?]))
         }
@@ -369,30 +396,6 @@ async fn log(server: &Endpoints, filter: Option<&str>) -> CliResult<Vec<Value>> 
     Ok(vec![
         http::request_json(server, method, "/log", wanted).await?,
     ])
-}
-
-/// Splits regions and returns a table of the resulting regions.
-async fn split(pd: &Endpoints, action: &RegionAction) -> CliResult<Output> {
-    let RegionAction::Split { keys, api, region } = action else {
-        return Ok(Output::rows(Vec::new()));
-    };
-    let keys = keys.iter().map(|key| key_encoding::key(key, *api));
-    let keys: Vec<bytes::Bytes> = keys.collect::<Result<_, _>>()?;
-    let admin = pd.connect(Api::V1).await?.admin();
-    let regions = admin.split_regions(keys.clone(), *region).await;
-    let regions = regions.map_err(|error| {
-        // Stores report encoded keys, so decode them in the error message.
-        let decode_keys = |result: String, key: &bytes::Bytes| {
-            result.replace(
-                &key.escape_ascii().to_string(),
-                &key_encoding::describe(key),
-            )
-        };
-        CliError(keys.iter().fold(format!("split: {error}"), decode_keys))
-    })?;
-    Ok(region::table(
-        regions.iter().map(region::split_row).collect(),
-    ))
 }
 
 async fn timestamp(client: &Client) -> CliResult<Value> {

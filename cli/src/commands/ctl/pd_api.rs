@@ -4,9 +4,10 @@
 //! release that lacks it.
 
 use crate::connection::Endpoints;
-use crate::connection::http::request_json;
+use crate::connection::http::{KEYSPACES, request_json};
 use crate::error::CliResult;
 use hyper::Method;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 /// Returns all stores, each as an object with `store` and `status`.
@@ -18,12 +19,35 @@ pub(super) async fn regions(pd: &Endpoints) -> CliResult<Vec<Value>> {
     list(pd, "/pd/api/v1/regions", "regions").await
 }
 
+/// Returns a keyspace's raw regions, and then its transactional ones.
+pub(super) async fn regions_of_keyspace(pd: &Endpoints, id: u32) -> CliResult<Vec<Value>> {
+    list(
+        pd,
+        &format!("/pd/api/v1/regions/keyspace/id/{id}?limit=0"),
+        "regions",
+    )
+    .await
+}
+
 pub(super) async fn region(pd: &Endpoints, id: u64) -> CliResult<Value> {
     get(pd, &format!("/pd/api/v1/region/id/{id}")).await
 }
 
 pub(super) async fn store(pd: &Endpoints, id: u64) -> CliResult<Value> {
     get(pd, &format!("/pd/api/v1/store/{id}")).await
+}
+
+pub(super) async fn keyspaces(pd: &Endpoints) -> CliResult<Vec<Value>> {
+    list(pd, KEYSPACES, "keyspaces").await
+}
+
+pub(super) async fn keyspace(pd: &Endpoints, name: &str) -> CliResult<Value> {
+    get(pd, &format!("{KEYSPACES}/{}", encoded(name))).await
+}
+
+/// Escapes a name for a path.
+pub(super) fn encoded(name: &str) -> String {
+    utf8_percent_encode(name, NON_ALPHANUMERIC).to_string()
 }
 
 /// Returns the target number of voters per region.

@@ -1,11 +1,11 @@
-//! `yadkv ctl region`: lists regions with their ranges, leaders and peers.
+//! `yadkv ctl region`: lists regions with their ranges, leaders and peers, and splits them.
 //!
 //! `--json` output has at least
 //! `id start_key end_key epoch leader peers[] {id store_id store_state role}`, with region
 //! boundaries as escaped bytes. Human-readable output decodes them ([`super::key_encoding`]).
 
 use super::health::{HealthChecker, RegionProblem};
-use super::key_encoding;
+use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
@@ -16,9 +16,10 @@ use serde_json::{Value, json};
 use yadkv_client::Api;
 use yadkv_proto::metapb::{PeerRole, Region};
 
-/// Lists regions, optionally filtered by store and by problem.
+/// Lists regions, optionally filtered by key space, store and problem.
 pub(super) async fn list(
     pd: &Endpoints,
+    space: &SpaceArgs,
     store: Option<u64>,
     problem: Option<RegionProblem>,
 ) -> CliResult<Output> {
@@ -34,34 +35,87 @@ pub(super) async fn list(
         let mut peers = region["peers"].as_array().into_iter().flatten();
         peers.any(|peer| peer["store_id"] == id)
     };
-    let regions = pd_api::regions(pd).await?.into_iter();
-    let wanted = regions.filter(|region| {
+    let regions = selected(pd, space).await?;
+    let wanted = regions.into_iter().filter(|region| {
         store.is_none_or(|id| on(region, id))
             && problem.is_none_or(|problem| checker.has(region, problem))
     });
-    Ok(table(wanted.map(|region| row(&region, &checker)).collect()))
+    Ok(table(pd, wanted.map(|region| row(&region, &checker)).collect()).await)
 }
 
-pub(super) fn table(rows: Vec<Value>) -> Output {
+/// Returns all regions, or those of `--keyspace`. `--txn` leaves out its raw ones.
+async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Value>> {
+    if !args.is_given() {
+        return pd_api::regions(pd).await;
+    }
+    let space = args.resolve(pd).await?;
+    let id = space
+        .keyspace()
+        .ok_or_else(|| CliError("--api v1 applies only to --key".into()))?;
+    let mut regions = pd_api::regions_of_keyspace(pd, id).await?;
+    if args.txn {
+        let starts: Result<Vec<_>, _> = regions
+            .iter()
+            .map(|region| hex::decode(text(&region["start_key"])))
+            .collect();
+        let starts = starts
+            .map_err(|_| CliError("--txn needs the regions' keys, which PD has redacted".into()))?;
+        regions.drain(..starts.partition_point(|start| !space.all().contains(start)));
+    }
+    Ok(regions)
+}
+
+async fn table(pd: &Endpoints, rows: Vec<Value>) -> Output {
+    let keyspaces = KeyspaceNames::load(pd).await;
     let names = [
         "ID", "START", "END", "EPOCH", "LEADER", "SIZE", "KEYS", "PEERS",
     ];
-    let cells: Vec<_> = rows.iter().map(cells).collect();
+    let cells: Vec<_> = rows.iter().map(|row| cells(row, &keyspaces)).collect();
     let human_lines = columns(&names, &cells);
     Output::both(rows, human_lines)
 }
 
-/// Returns the id of the region that contains an encoded key.
-pub(super) async fn id_by_key(pd: &Endpoints, key: &Bytes) -> CliResult<u64> {
-    let client = pd.connect(Api::V1).await?;
-    let found = client.admin().region_by_key(key.clone()).await;
+/// Returns the id of the region that contains a key.
+pub(super) async fn id_by_key(pd: &Endpoints, space: &SpaceArgs, typed: &str) -> CliResult<u64> {
+    let key = space.resolve(pd).await?.routing_key(typed)?;
+    let found = pd.connect(Api::V1).await?.admin().region_by_key(key).await;
     let found = found.context("region")?.and_then(|found| found.region);
-    found.map(|region| region.id).ok_or_else(|| {
-        CliError(format!(
-            "key {}: no region contains it yet",
-            key_encoding::describe(key)
-        ))
-    })
+    found
+        .map(|region| region.id)
+        .ok_or_else(|| CliError(format!("key {typed}: no region contains it yet")))
+}
+
+/// Splits regions and returns a table of the resulting regions.
+pub(super) async fn split(
+    pd: &Endpoints,
+    space: &SpaceArgs,
+    typed: &[String],
+    region: Option<u64>,
+) -> CliResult<Output> {
+    let space = space.resolve(pd).await?;
+    let keys: Vec<_> = typed
+        .iter()
+        .map(|key| space.routing_key(key))
+        .collect::<Result<_, _>>()?;
+    match pd
+        .connect(Api::V1)
+        .await?
+        .admin()
+        .split_regions(keys.clone(), region)
+        .await
+    {
+        Ok(regions) => Ok(table(pd, regions.iter().map(split_row).collect()).await),
+        Err(error) => {
+            // Stores report encoded keys, so decode them in the error message.
+            let keyspaces = KeyspaceNames::load(pd).await;
+            let decode = |text: String, key: &Bytes| {
+                text.replace(&key.escape_ascii().to_string(), &keyspaces.describe(key))
+            };
+            Err(CliError(
+                keys.iter().fold(format!("split: {error}"), decode),
+            ))
+        }
+    }
 }
 
 /// Converts a region from PD's JSON to an output row.
@@ -106,7 +160,7 @@ fn peer_row(peer: &Value, region: &Value, checker: &HealthChecker) -> Value {
 }
 
 /// Returns the row of a newly split region, for which only the descriptor is known.
-pub(super) fn split_row(region: &Region) -> Value {
+fn split_row(region: &Region) -> Value {
     let epoch = region.region_epoch.unwrap_or_default();
     let peers = region.peers.iter().map(|peer| {
         let role = PeerRole::try_from(peer.role).map_or("Unknown", |role| role.as_str_name());
@@ -129,15 +183,6 @@ pub(super) fn key(shown: &Value) -> Value {
     hex::decode(digits).map_or(Value::Null, |bytes| escape(&bytes).into())
 }
 
-/// Decodes a row's boundary key for human-readable output.
-pub(super) fn boundary(shown: &Value) -> Value {
-    match shown.as_str() {
-        Some(boundary) => key_encoding::describe_escaped(boundary).into(),
-        // PD hides keys if `pd.redact` is set.
-        None => "hidden".into(),
-    }
-}
-
 /// Formats a region epoch as `conf_ver.version`.
 pub(super) fn epoch(row: &Value) -> String {
     let epoch = &row["epoch"];
@@ -157,7 +202,7 @@ pub(super) fn peer_state(peer: &Value) -> String {
 
 /// Formats a table row. A healthy voter appears as its store id, `2`; any other peer is annotated,
 /// `2 (Learner, pending)`.
-fn cells(row: &Value) -> Vec<String> {
+fn cells(row: &Value, keyspaces: &KeyspaceNames) -> Vec<String> {
     let leader = row["leader"]["store_id"].as_u64();
     let peers = row["peers"].as_array().into_iter().flatten().map(|peer| {
         let mut marks = Vec::new();
@@ -174,8 +219,8 @@ fn cells(row: &Value) -> Vec<String> {
     });
     vec![
         text(&row["id"]),
-        truncated(&boundary(&row["start_key"])),
-        truncated(&boundary(&row["end_key"])),
+        truncated(&keyspaces.boundary(&row["start_key"])),
+        truncated(&keyspaces.boundary(&row["end_key"])),
         epoch(row),
         leader.map_or("-".into(), |store| format!("store {store}")),
         bytes(&row["approximate_bytes"]),
@@ -195,12 +240,5 @@ mod tests {
         for bad in [json!("6"), json!("zz"), json!("6é6")] {
             assert_eq!(key(&bad), Value::Null, "{bad}");
         }
-    }
-
-    #[test]
-    fn redacted_boundary_differs_from_unbounded() {
-        let shown = |digits: &str| boundary(&key(&json!(digits)));
-        assert_eq!(shown("?"), "hidden");
-        assert_ne!(shown(""), "hidden");
     }
 }

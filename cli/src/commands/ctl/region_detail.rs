@@ -6,6 +6,7 @@
 //! respond, and `error` if it responds with an error.
 
 use super::health::HealthChecker;
+use super::key_encoding::KeyspaceNames;
 use super::pd_api;
 use super::region;
 use crate::connection::Endpoints;
@@ -40,7 +41,7 @@ pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
     if let Some(leader) = &leader {
         apply_leader_state(&mut row, leader);
     }
-    let human_lines = describe(&row);
+    let human_lines = describe(&row, &KeyspaceNames::load(pd).await);
     Ok(Output::both(vec![row], human_lines))
 }
 
@@ -125,7 +126,7 @@ fn apply_leader_state(row: &mut Value, leader: &Value) {
     }
 }
 
-fn describe(row: &Value) -> Vec<String> {
+fn describe(row: &Value, keyspaces: &KeyspaceNames) -> Vec<String> {
     let leader = &row["leader"];
     let led = match leader["id"].as_u64() {
         Some(id) => format!(
@@ -137,8 +138,8 @@ fn describe(row: &Value) -> Vec<String> {
     };
     let mut lines = vec![
         format!("region:  {}", text(&row["id"])),
-        format!("from:    {}", text(&region::boundary(&row["start_key"]))),
-        format!("to:      {}", text(&region::boundary(&row["end_key"]))),
+        format!("from:    {}", text(&keyspaces.boundary(&row["start_key"]))),
+        format!("to:      {}", text(&keyspaces.boundary(&row["end_key"]))),
         format!("epoch:   {} (conf_ver.version)", region::epoch(row)),
         format!("leader:  {led}"),
         format!(

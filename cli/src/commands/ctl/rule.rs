@@ -1,14 +1,14 @@
 //! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
-use super::{key_encoding, pd_api, region};
-use crate::commands::ApiVersion;
+use super::key_encoding::{KeyspaceNames, SpaceArgs};
+use super::{pd_api, region};
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult};
 use crate::table::{Output, columns, text};
 use clap::{Args, Subcommand};
 use hyper::Method;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
+use yadkv_proto::key::KeyRange;
 
 const PATH: &str = "/pd/api/v1/rules";
 
@@ -17,7 +17,7 @@ pub(super) enum RuleAction {
     /// List placement rules and the number of regions that still violate each.
     List,
     /// Create or replace a placement rule. The key ranges of rules must not overlap.
-    Set(RuleArgs),
+    Set(Box<RuleArgs>),
     /// Remove a placement rule and return its regions to the default placement.
     Remove {
         /// Specify the rule name.
@@ -30,15 +30,14 @@ pub(super) struct RuleArgs {
     /// Specify the rule name.
     name: String,
     /// Start the rule's range at this key (inclusive, with escapes). Without --from and --to the
-    /// rule covers all keys.
+    /// rule covers the key space of --keyspace or --txn, or else all keys.
     #[arg(long, requires = "to")]
     from: Option<String>,
-    /// End the rule's range before this key.
+    /// End the rule's range before this key, or at the end of the key space if it is empty.
     #[arg(long, requires = "from")]
     to: Option<String>,
-    /// Set the API version of the keys, as for `region split`; the default is v2.
-    #[arg(long, value_enum, requires = "from")]
-    api: Option<ApiVersion>,
+    #[command(flatten)]
+    space: SpaceArgs,
     /// Keep this many voters instead of `schedule.replicas`.
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     replicas: u32,
@@ -60,13 +59,17 @@ pub(super) struct RuleArgs {
 }
 
 pub(super) async fn run(pd: &Endpoints, action: Option<&RuleAction>) -> CliResult<Output> {
-    let path = |name: &str| format!("{PATH}/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
+    let path = |name: &str| format!("{PATH}/{}", pd_api::encoded(name));
     match action {
         None | Some(RuleAction::List) => list(pd).await,
         Some(RuleAction::Set(args)) => {
-            let (path, wanted) = (path(&args.name), Some(args.wanted()?));
+            let range = args.range(pd).await?;
+            let (path, wanted) = (path(&args.name), Some(args.wanted(&range)?));
             let set = http::request_json(pd, Method::PUT, &path, wanted).await?;
-            Ok(Output::rows(vec![set]))
+            Ok(Output::both(
+                vec![set],
+                coverage(&args.name, &range, &KeyspaceNames::load(pd).await),
+            ))
         }
         Some(RuleAction::Remove { name }) => {
             let removed = http::request_json(pd, Method::DELETE, &path(name), None).await?;
@@ -76,17 +79,23 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&RuleAction>) -> CliResul
 }
 
 impl RuleArgs {
-    fn wanted(&self) -> CliResult<Value> {
-        let boundary = |key: &Option<String>| -> CliResult<String> {
-            let Some(key) = key else {
-                return Ok(String::new());
-            };
-            let boundary = key_encoding::key(key, self.api)?;
-            Ok(boundary.iter().map(|byte| format!("{byte:02X}")).collect())
-        };
+    /// Returns the routing keys that the rule covers.
+    async fn range(&self, pd: &Endpoints) -> CliResult<KeyRange> {
+        let space = self.space.resolve(pd).await?;
+        match self.from.as_ref().zip(self.to.as_ref()) {
+            Some((from, to)) => space.range(from, to),
+            None if !self.space.is_given() => Ok(KeyRange::default()),
+            None if space.keyspace().is_some() => Ok(space.all()),
+            None => Err(CliError(
+                "--api v1 needs --from and --to, because its keys surround the keyspaces".into(),
+            )),
+        }
+    }
+
+    fn wanted(&self, range: &KeyRange) -> CliResult<Value> {
         Ok(json!({
-            "start_key": boundary(&self.from)?,
-            "end_key": boundary(&self.to)?,
+            "start_key": hex::encode_upper(&range.start),
+            "end_key": hex::encode_upper(&range.end),
             "replicas": self.replicas,
             "stores": constraints(self.stores.as_deref())?,
             "leaders": constraints(self.leaders.as_deref())?,
@@ -95,6 +104,24 @@ impl RuleArgs {
             "anyway": self.anyway,
         }))
     }
+}
+
+/// Says which keys a rule covers. A keyspace's raw and transactional keys are far apart, which is easy to miss.
+fn coverage(name: &str, range: &KeyRange, keyspaces: &KeyspaceNames) -> Vec<String> {
+    if *range == KeyRange::default() {
+        return vec![format!("rule {name} covers all keys")];
+    }
+    let [from, to] = [&range.start, &range.end].map(|key| keyspaces.describe(key));
+    let mut lines = vec![format!(
+        "rule {name} covers the keys from \"{from}\" to \"{to}\""
+    )];
+    if yadkv_proto::codec::keyspaces(b'r').covers(range) {
+        lines.push(
+            "these are raw keys only: set another rule with --txn for the transactional ones"
+                .into(),
+        );
+    }
+    lines
 }
 
 /// Parses label constraints such as `zone=a|b,rack=1` into the allowed values of each label.
@@ -138,11 +165,12 @@ async fn list(pd: &Endpoints) -> CliResult<Output> {
         "REGIONS",
         "VIOLATING",
     ];
-    let cells: Vec<_> = rules.iter().map(cells).collect();
+    let keyspaces = KeyspaceNames::load(pd).await;
+    let cells: Vec<_> = rules.iter().map(|rule| cells(rule, &keyspaces)).collect();
     Ok(Output::both(rules, columns(&names, &cells)))
 }
 
-fn cells(rule: &Value) -> Vec<String> {
+fn cells(rule: &Value, keyspaces: &KeyspaceNames) -> Vec<String> {
     let constraints = |constraints: &Value| {
         let constraints = constraints.as_object().into_iter().flatten();
         let place = |(level, values): (&String, &Value)| {
@@ -164,8 +192,8 @@ fn cells(rule: &Value) -> Vec<String> {
     };
     vec![
         text(&rule["name"]),
-        text(&region::boundary(&rule["start_key"])),
-        text(&region::boundary(&rule["end_key"])),
+        text(&keyspaces.boundary(&rule["start_key"])),
+        text(&keyspaces.boundary(&rule["end_key"])),
         replicas,
         constraints(&rule["stores"]),
         constraints(&rule["leaders"]),

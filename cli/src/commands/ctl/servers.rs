@@ -74,7 +74,7 @@ pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliRes
     }
 }
 
-async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
+pub(super) async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
     let response = pd_api::get(pd, "/pd/api/v1/members").await?;
     let members = response["members"].as_array().into_iter().flatten();
     let server = |member: &serde_json::Value| Server {
@@ -91,7 +91,11 @@ async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
 }
 
 pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
-    let shown = pd_api::stores(pd).await?;
+    Ok(of_stores(&pd_api::stores(pd).await?))
+}
+
+/// Takes the stores in the JSON format of PD's HTTP API.
+pub(super) fn of_stores(shown: &[serde_json::Value]) -> Vec<Server> {
     let here = shown
         .iter()
         .map(|shown| &shown["store"])
@@ -106,5 +110,5 @@ pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
     };
     let mut stores: Vec<_> = here.map(server).collect();
     stores.sort_by_key(|server| server.id);
-    Ok(stores)
+    stores
 }

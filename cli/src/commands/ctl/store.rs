@@ -13,9 +13,12 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 /// The status fields that PD derives from heartbeats.
-const STATUS: [&str; 23] = [
+const STATUS: [&str; 26] = [
     "region_count",
     "leader_count",
+    "leader_weight",
+    "region_weight",
+    "evicts_leaders",
     "leader_share",
     "data_share",
     "load",
@@ -153,6 +156,15 @@ fn describe(row: &Value) -> Vec<String> {
         ("regions", text(&row["region_count"])),
         ("leaders", text(&row["leader_count"])),
         ("share of leaders", share(&row["leader_share"])),
+        ("leaders evicted", text(&row["evicts_leaders"])),
+        (
+            "weights of leaders and data",
+            format!(
+                "{}, {}",
+                text(&row["leader_weight"]),
+                text(&row["region_weight"])
+            ),
+        ),
         ("share of data", share(&row["data_share"])),
         ("load", load(&row["load"])),
         ("share of load", share(&row["load_share"])),

@@ -3,28 +3,19 @@
 //! Both commands are read-only and resolve no locks. They print keys in the form that `yadkv txn`
 //! accepts.
 
-use crate::commands::ApiVersion;
+use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
 use crate::table::{Output, columns, date_time, duration, truncated};
-use crate::text::{escape, show, unescape};
+use crate::text::{escape, show};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use yadkv_client::Api;
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{LockInfo, MvccInfo, MvccLock, MvccWrite, Op};
 
-/// The transactional key prefix of keyspace DEFAULT.
-const DEFAULT: &[u8] = b"x\0\0\0";
 /// The width of the logical part of a TSO timestamp.
 const LOGICAL_BITS: u32 = 18;
-
-/// Returns the printable user key and its API version.
-fn shown(key: &[u8]) -> (String, &'static str) {
-    match key.strip_prefix(DEFAULT) {
-        Some(key) => (show(key), "v2"),
-        None => (show(key), "v1"),
-    }
-}
 
 fn seconds(ts: u64) -> u64 {
     (ts >> LOGICAL_BITS) / 1000
@@ -40,18 +31,38 @@ fn kind(op: i32) -> &'static str {
     }
 }
 
-/// Lists up to `limit` locks across the cluster.
-pub(super) async fn locks(pd: &Endpoints, limit: usize) -> CliResult<Output> {
+/// Lists up to `limit` locks of one keyspace, or of the whole cluster.
+pub(super) async fn locks(
+    pd: &Endpoints,
+    keyspace: Option<String>,
+    limit: usize,
+) -> CliResult<Output> {
+    let space = SpaceArgs {
+        keyspace,
+        ..SpaceArgs::default()
+    };
+    let range = match space.is_given() {
+        true => space.resolve_txn(pd).await?.all(),
+        false => KeyRange::default(),
+    };
     let client = pd.connect(Api::V1).await?;
     let now = client.timestamp().await.context("timestamp")?.version();
-    let locks = client.admin().locks(limit).await.context("locks")?;
-    let rows: Vec<Value> = locks.iter().map(|lock| lock_row(lock, now)).collect();
+    let locks = client
+        .admin()
+        .locks_in(range, limit)
+        .await
+        .context("locks")?;
+    let keyspaces = KeyspaceNames::load(pd).await;
+    let rows: Vec<Value> = locks
+        .iter()
+        .map(|lock| lock_row(lock, now, &keyspaces))
+        .collect();
     let cells: Vec<_> = rows.iter().map(lock_cells).collect();
     let mut human_lines = match rows.is_empty() {
         true => vec!["no locks".to_owned()],
         false => columns(
             &[
-                "KEY", "API", "TYPE", "START_TS", "STARTED", "TTL LEFT", "PRIMARY",
+                "KEY", "KEYSPACE", "TYPE", "START_TS", "STARTED", "TTL LEFT", "PRIMARY",
             ],
             &cells,
         ),
@@ -62,18 +73,22 @@ pub(super) async fn locks(pd: &Endpoints, limit: usize) -> CliResult<Output> {
     Ok(Output::both(rows, human_lines))
 }
 
-fn lock_row(lock: &LockInfo, now: u64) -> Value {
-    let ((key, api), (primary, _)) = (shown(&lock.key), shown(&lock.primary_lock));
+fn lock_row(lock: &LockInfo, now: u64, keyspaces: &KeyspaceNames) -> Value {
+    let ((keyspace, key), (_, primary)) = (
+        keyspaces.split(&lock.key),
+        keyspaces.split(&lock.primary_lock),
+    );
     let ends = (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl);
     json!({
-        "key": key,
-        "api": api,
+        "key": show(key),
+        "api": if keyspace.is_some() { "v2" } else { "v1" },
+        "keyspace": keyspace,
         "kind": kind(lock.lock_type),
         "start_ts": lock.lock_version,
         "began": seconds(lock.lock_version),
         "ttl_ms": lock.lock_ttl,
         "seconds_left": ends.saturating_sub(now >> LOGICAL_BITS) as f64 / 1000.0,
-        "primary": primary,
+        "primary": show(primary),
         "keys": lock.txn_size,
     })
 }
@@ -85,7 +100,7 @@ fn lock_cells(row: &Value) -> Vec<String> {
     };
     vec![
         truncated(&row["key"]),
-        truncated(&row["api"]),
+        row["keyspace"].as_str().unwrap_or("API V1").to_owned(),
         truncated(&row["kind"]),
         truncated(&row["start_ts"]),
         date_time(&row["began"]),
@@ -95,15 +110,15 @@ fn lock_cells(row: &Value) -> Vec<String> {
 }
 
 /// Shows the lock and the write records of a key.
-pub(super) async fn mvcc(pd: &Endpoints, typed: &str, api: ApiVersion) -> CliResult<Output> {
-    let key = unescape(typed)?;
-    let key: Bytes = match api {
-        ApiVersion::V1 => key.into(),
-        ApiVersion::V2 => [DEFAULT, &key].concat().into(),
-    };
+pub(super) async fn mvcc(pd: &Endpoints, space: &SpaceArgs, typed: &str) -> CliResult<Output> {
+    let key = space.resolve_txn(pd).await?.wire_key(typed)?;
     let admin = pd.connect(Api::V1).await?.admin();
     let info = admin.versions(key).await.context(typed)?;
-    let locked = info.lock.iter().map(|lock| locked_row(lock, &info));
+    let keyspaces = KeyspaceNames::load(pd).await;
+    let locked = info
+        .lock
+        .iter()
+        .map(|lock| locked_row(lock, &info, &keyspaces));
     let ended = info.writes.iter().map(|write| version_row(write, &info));
     let rows: Vec<Value> = locked.chain(ended).collect();
     let human_lines = match rows.is_empty() {
@@ -128,7 +143,7 @@ fn value(op: i32, start_ts: u64, short: &Bytes, info: &MvccInfo) -> Option<Strin
     Some(escape(long.map_or(short, |long| &long.value)))
 }
 
-fn locked_row(lock: &MvccLock, info: &MvccInfo) -> Value {
+fn locked_row(lock: &MvccLock, info: &MvccInfo, keyspaces: &KeyspaceNames) -> Value {
     json!({
         "kind": kind(lock.r#type),
         "start_ts": lock.start_ts,
@@ -136,7 +151,7 @@ fn locked_row(lock: &MvccLock, info: &MvccInfo) -> Value {
         "committed": null,
         "value": value(lock.r#type, lock.start_ts, &lock.short_value, info),
         "ttl_ms": lock.ttl,
-        "primary": shown(&lock.primary).0,
+        "primary": show(keyspaces.split(&lock.primary).1),
     })
 }
 

@@ -1,6 +1,6 @@
 //! `yadkv ctl watch`: collects `/watches` from every store.
 
-use super::key_encoding::describe_escaped;
+use super::key_encoding::KeyspaceNames;
 use super::pd_api::{self, items};
 use super::servers::{self, Server};
 use crate::connection::Endpoints;
@@ -24,6 +24,7 @@ const COLUMNS: [&str; 9] = [
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let stores = servers::stores(pd).await?;
+    let keyspaces = KeyspaceNames::load(pd).await;
     let ask = async |store: &Server| {
         pd_api::get(
             &pd.at(&store.address.clone().map_err(CliError)?),
@@ -42,7 +43,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         table.extend(
             items(&mut page["watches"])
                 .iter()
-                .map(|watch| cells(store.id, watch)),
+                .map(|watch| cells(store.id, watch, &keyspaces)),
         );
         recorded.extend(items(&mut page["recorded"]));
     }
@@ -51,15 +52,11 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     } else {
         columns(&COLUMNS, &table)
     };
-    lines.extend(recorded_ranges(recorded).chain(notes));
+    lines.extend(recorded_ranges(recorded, &keyspaces).chain(notes));
     Ok(Output::both(rows, lines))
 }
 
-fn key(escaped: &Value) -> String {
-    text(&describe_escaped(escaped.as_str().unwrap_or_default()).into())
-}
-
-fn cells(store: u64, watch: &Value) -> Vec<String> {
+fn cells(store: u64, watch: &Value, keyspaces: &KeyspaceNames) -> Vec<String> {
     vec![
         store.to_string(),
         if watch["transactional"] == true {
@@ -68,8 +65,8 @@ fn cells(store: u64, watch: &Value) -> Vec<String> {
             "raw"
         }
         .into(),
-        key(&watch["start"]),
-        key(&watch["end"]),
+        text(&keyspaces.boundary(&watch["start"])),
+        text(&keyspaces.boundary(&watch["end"])),
         text(&watch["ranges"]),
         text(&watch["catching_up"]),
         bytes(&watch["queued_bytes"]),
@@ -79,7 +76,10 @@ fn cells(store: u64, watch: &Value) -> Vec<String> {
 }
 
 /// Describes each run of adjacent regions once, although every replica reports them.
-fn recorded_ranges(mut regions: Vec<Value>) -> impl Iterator<Item = String> {
+fn recorded_ranges(
+    mut regions: Vec<Value>,
+    keyspaces: &KeyspaceNames,
+) -> impl Iterator<Item = String> {
     regions
         .sort_by_cached_key(|region| unescape(region["start"].as_str().unwrap_or_default()).ok());
     regions.dedup_by(|next, last| next["start"] == last["start"]);
@@ -93,8 +93,8 @@ fn recorded_ranges(mut regions: Vec<Value>) -> impl Iterator<Item = String> {
     regions.into_iter().map(|range| {
         format!(
             "recording history from {} to {}",
-            key(&range["start"]),
-            key(&range["end"])
+            text(&keyspaces.boundary(&range["start"])),
+            text(&keyspaces.boundary(&range["end"]))
         )
     })
 }

@@ -10,11 +10,10 @@ use super::KeyspaceArgs;
 use super::transfer::tsv::line;
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
-use crate::connection::Endpoints;
+use crate::connection::args::ClusterArgs;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::{ignore_broken_pipe, print_line};
 use crate::text::{show, unescape, unescape_bytes};
-use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use std::ffi::OsString;
@@ -32,11 +31,8 @@ use yadkv_client::raw::{ScanOptions, Ttl};
                         printed with escapes too, but stored verbatim unless --escaped is given."
 )]
 pub(crate) struct RawArgs {
-    /// Connect to these PD addresses, separated by commas.
-    #[arg(long, default_value = "127.0.0.1:2379", global = true)]
-    pd: String,
     #[command(flatten)]
-    tls: TlsArgs,
+    cluster: ClusterArgs,
     #[command(flatten)]
     space: KeyspaceArgs,
     #[command(subcommand)]
@@ -161,7 +157,7 @@ enum RawCommand {
 }
 
 pub(crate) async fn run(args: RawArgs) -> CliResult {
-    let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
+    let pd = args.cluster.endpoints()?;
     let client = pd.connect(args.space.api()?).await?;
     let raw = client.raw();
     let reader = |stale| if stale { raw.stale() } else { raw.clone() };

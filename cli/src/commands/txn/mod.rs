@@ -11,20 +11,21 @@ use super::KeyspaceArgs;
 use super::raw::value::{self, EscapeArgs};
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
-use crate::connection::{Endpoints, wait_notice};
+use crate::connection::args::ClusterArgs;
+use crate::connection::wait_notice;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
 use crate::text::{show, unescape};
-use crate::tls::TlsArgs;
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use statement::show_key;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
-use yadkv_client::{Pair, TransactionClient, TransactionResult};
+use yadkv_client::{Options, Pair, TransactionClient, TransactionResult};
 
 /// The longest wait for background commits and rollbacks. The SDK gives up on each of them after 20
 /// s.
@@ -39,11 +40,8 @@ const STALE_AGE: Duration = Duration::from_secs(5);
                         escapes: \\t \\n \\r \\\\ and \\xNN for other bytes."
 )]
 pub(crate) struct TxnArgs {
-    /// Connect to these PD addresses, separated by commas.
-    #[arg(long, default_value = "127.0.0.1:2379", global = true)]
-    pd: String,
     #[command(flatten)]
-    tls: TlsArgs,
+    cluster: ClusterArgs,
     #[command(flatten)]
     space: KeyspaceArgs,
     #[command(subcommand)]
@@ -122,8 +120,13 @@ enum TxnCommand {
 }
 
 pub(crate) async fn run(args: TxnArgs) -> CliResult {
-    let pd = Endpoints::new(&args.pd, args.tls.files()?)?;
-    let connection = pd.connect(args.space.api()?).await?;
+    let pd = args.cluster.endpoints()?;
+    let options = Options {
+        api: args.space.api()?,
+        observer: Some(Arc::new(wait_notice::LockNotice::default())),
+        ..Options::default()
+    };
+    let connection = pd.connect_with(options).await?;
     let (client, keys) = (
         connection.transactions(),
         Keys::new(&connection, &args.space.name(), KeyKind::Txn),

@@ -24,9 +24,10 @@ pub mod counters;
 pub mod cycles;
 pub mod durability;
 pub mod invariants;
-pub mod linearizable;
 pub mod mirror;
 pub mod replicas;
 pub mod rules;
 pub mod snapshot_isolation;
 pub mod unique_insert;
+
+pub use yadkv_verify::linearizable;

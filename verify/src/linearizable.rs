@@ -26,10 +26,12 @@
 //!   hides nothing.
 
 use crate::history::{Key, Kind, Operation, Outcome};
-use crate::machine::SKEW_MAX_MS;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+/// The error of a store's wall clock that a history with TTLs may show.
+pub const SKEW_MAX_MS: i64 = 2500;
 
 /// The maximum number of placements tried per key.
 pub const STEPS_MAX: u64 = 3_000_000;
@@ -323,6 +325,8 @@ impl Search<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rand::rngs::StdRng;
+    use rand::{Rng, SeedableRng};
 
     fn operation(started: u64, ended: u64, kind: Kind, outcome: Outcome) -> Operation {
         let key = (false, Bytes::from_static(b"k"));
@@ -527,7 +531,7 @@ mod tests {
     /// Compares the checker with a brute-force search on small random histories.
     #[test]
     fn pruned_search_matches_exhaustive_search() {
-        let mut random = crate::random::Random::new(1);
+        let mut random = StdRng::seed_from_u64(1);
         let mut verdicts = [0, 0];
         for _ in 0..30_000 {
             let operations = random_history(&mut random);
@@ -554,18 +558,23 @@ mod tests {
         assert!(matches!(check(&history), Verdict::Violated(_)));
     }
 
-    fn random_history(random: &mut crate::random::Random) -> Vec<Operation> {
+    fn random_history(random: &mut StdRng) -> Vec<Operation> {
         const VALUES: [&str; 3] = ["a", "b", "c"];
         let bytes = |value: &'static str| Bytes::from_static(value.as_bytes());
-        let one = |random: &mut crate::random::Random| {
-            let started = random.below(12);
-            let ended = started + 1 + random.below(5);
-            let some = |random: &mut crate::random::Random| {
-                random.chance(700).then(|| bytes(random.pick(&VALUES)))
+        let one = |random: &mut StdRng| {
+            let started = random.random_range(0..12_u64);
+            let ended = started + 1 + random.random_range(0..5_u64);
+            let some = |random: &mut StdRng| {
+                random
+                    .random_bool(0.7)
+                    .then(|| bytes(VALUES[random.random_range(0..3)]))
             };
-            let (kind, outcome) = match random.below(6) {
+            let (kind, outcome) = match random.random_range(0..6_u64) {
                 0..=1 => (Kind::Get, Outcome::Value(some(random))),
-                2..=3 => (Kind::Put(bytes(random.pick(&VALUES)), 0), Outcome::Done),
+                2..=3 => (
+                    Kind::Put(bytes(VALUES[random.random_range(0..3)]), 0),
+                    Outcome::Done,
+                ),
                 4 => (Kind::Delete, Outcome::Done),
                 _ => {
                     let (expected, new) = (some(random), some(random));
@@ -573,11 +582,11 @@ mod tests {
                     (Kind::Swap(expected, new), outcome)
                 }
             };
-            let lost = kind != Kind::Get && random.chance(400);
+            let lost = kind != Kind::Get && random.random_bool(0.4);
             let operation = operation(started, ended, kind, outcome);
             if lost { unknown(operation) } else { operation }
         };
-        let count = random.between(3, 8);
+        let count = random.random_range(3..=8);
         (0..count).map(|_| one(random)).collect()
     }
 

@@ -1,0 +1,169 @@
+//! `yadkv ctl debug-bundle`: one JSON file with the cluster's state, settings and metrics.
+//!
+//! Keys, values and secrets must stay out, also those in fields that a later server adds. Text is therefore
+//! removed unless its field is known to be harmless. The servers' logs are left out, because they can quote keys.
+
+use super::checks;
+use super::facts::{self, CONCURRENCY, ServerFacts};
+use crate::commands::ctl::pd_api;
+use crate::connection::Endpoints;
+use crate::error::{CliResult, Context};
+use crate::table::Output;
+use futures::{StreamExt, stream};
+use serde_json::{Value, json};
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+const REMOVED: &str = "(removed)";
+/// The fields whose text is an address, a name of the cluster's own parts, or one of a fixed set of words.
+const HARMLESS: [&str; 19] = [
+    "address",
+    "call",
+    "client_urls",
+    "file_system",
+    "kind",
+    "last_heartbeat_ts",
+    "name",
+    "peer_urls",
+    "reason",
+    "role_name",
+    "start_ts",
+    "state",
+    "state_name",
+    "status",
+    "status_address",
+    "step",
+    "steps",
+    "uptime",
+    "version",
+];
+/// The field with a store's location labels, which are kept whole.
+const LABELS: &str = "labels";
+
+pub(in crate::commands::ctl) async fn write(
+    pd: &Endpoints,
+    output: Option<&Path>,
+) -> CliResult<Output> {
+    let (facts, now) = (facts::collect(pd).await?, jiff::Timestamp::now());
+    let mut bundle = json!({
+        "time": now.to_string(),
+        "command_version": env!("CARGO_PKG_VERSION"),
+        "doctor": checks::all(&facts),
+    });
+    for name in ["members", "operators", "rules", "activity", "stores/limit"] {
+        let response = pd_api::get(pd, &format!("/pd/api/v1/{name}")).await;
+        bundle[name] = response.map_or(Value::Null, scrub);
+    }
+    bundle["servers"] = stream::iter(&facts.servers)
+        .map(|one| server(pd, one))
+        .buffered(CONCURRENCY)
+        .collect::<Vec<_>>()
+        .await
+        .into();
+    if let Ok(cluster) = facts.cluster {
+        let (stores, regions) = (cluster.stores.into(), cluster.regions.into());
+        for (name, value) in [
+            ("stores", stores),
+            ("regions", regions),
+            ("balance", cluster.balance),
+            ("gc", cluster.gc),
+            ("backup", cluster.backup),
+        ] {
+            bundle[name] = scrub(value);
+        }
+    }
+    let path = output.map_or_else(
+        || PathBuf::from(now.strftime("yadkv-debug-%Y%m%d-%H%M%S.json").to_string()),
+        Path::to_owned,
+    );
+    save(&path, &bundle).context(path.display())?;
+    let (path, silent) = (
+        path.display().to_string(),
+        facts.servers.iter().filter(|one| one.system.is_err()),
+    );
+    let silent = Vec::from_iter(silent.map(|one| one.server.name()));
+    let mut lines = vec![format!(
+        "wrote {path}, which has addresses, names, settings and metrics, but no keys, values or logs"
+    )];
+    lines.extend(
+        silent
+            .iter()
+            .map(|name| format!("{name} has not responded, and is missing")),
+    );
+    Ok(Output::both(
+        vec![json!({ "file": path, "missing": silent })],
+        lines,
+    ))
+}
+
+async fn server(pd: &Endpoints, facts: &ServerFacts) -> Value {
+    let server = &facts.server;
+    let system = match &facts.system {
+        Ok(system) => scrub(system.clone()),
+        Err(reason) => return json!({ "server": server.name(), "error": reason }),
+    };
+    let settings = pd_api::items(
+        &mut facts::fetch_json(pd, server, "/config")
+            .await
+            .unwrap_or_default()["settings"],
+    );
+    let metrics = facts::fetch(pd, server, "/metrics")
+        .await
+        .unwrap_or_default();
+    let metrics = String::from_utf8_lossy(&metrics);
+    json!({
+        "server": server.name(),
+        "system": system,
+        "settings": serde_json::Map::from_iter(settings.iter().filter_map(setting)),
+        "metrics": Vec::from_iter(metrics.lines().filter(|line| !line.starts_with('#'))),
+    })
+}
+
+/// Returns a setting's name and value. Split keys are user data, and a destination's URL may have a secret.
+fn setting(row: &Value) -> Option<(String, Value)> {
+    let name = row["name"].as_str()?;
+    let is_private =
+        name == "bootstrap.borders" || (name.starts_with("backup.") && name != "backup.rate");
+    Some((
+        name.to_owned(),
+        if is_private {
+            REMOVED.into()
+        } else {
+            row["value"].clone()
+        },
+    ))
+}
+
+fn scrub(value: Value) -> Value {
+    scrub_field("", value)
+}
+
+fn scrub_field(field: &str, value: Value) -> Value {
+    match value {
+        _ if field == LABELS => value,
+        Value::String(text) if !text.is_empty() && !HARMLESS.contains(&field) => REMOVED.into(),
+        Value::Array(items) => items
+            .into_iter()
+            .map(|item| scrub_field(field, item))
+            .collect(),
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, value)| (name.clone(), scrub_field(&name, value)))
+            .collect(),
+        other => other,
+    }
+}
+
+fn save(path: &Path, bundle: &Value) -> std::io::Result<()> {
+    let mut file = BufWriter::new(
+        File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?,
+    );
+    serde_json::to_writer_pretty(&mut file, bundle)?;
+    file.flush()
+}

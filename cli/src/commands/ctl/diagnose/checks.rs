@@ -1,0 +1,599 @@
+//! The checks of `yadkv ctl doctor`. An **error** endangers data or availability now, and a **warning** may later.
+
+use super::facts::{ClusterFacts, Facts, ServerFacts};
+use crate::commands::ctl::health::{HealthChecker, RegionProblem};
+use crate::table::{bytes, duration, text};
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The clock error from which raw TTLs visibly expire early or late.
+const SKEW_MS_MAX: i64 = 500;
+/// The limit on open files that a store with terabytes and thousands of clients needs.
+const OPEN_FILES_MIN: u64 = 65_536;
+const BACKUP_AGE_S_MAX: u64 = 7 * 24 * 3600;
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Level {
+    Ok,
+    Warning,
+    Error,
+}
+
+impl Level {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Warning => "warning",
+            Self::Error => "error",
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Finding {
+    pub(super) check: &'static str,
+    pub(super) level: Level,
+    pub(super) message: String,
+    pub(super) advice: Option<&'static str>,
+}
+
+/// The findings of one check.
+#[derive(Default)]
+struct Report(Vec<(Level, String, &'static str)>);
+
+impl Report {
+    fn warn(&mut self, message: String, advice: &'static str) {
+        self.0.push((Level::Warning, message, advice));
+    }
+
+    fn error(&mut self, message: String, advice: &'static str) {
+        self.0.push((Level::Error, message, advice));
+    }
+}
+
+/// Runs every check. One that finds nothing says what it has seen.
+pub(super) fn all(facts: &Facts) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut run = |check, inspect: &dyn Fn(&mut Report) -> String| {
+        let mut report = Report::default();
+        let message = inspect(&mut report);
+        if report.0.is_empty() {
+            findings.push(Finding {
+                check,
+                level: Level::Ok,
+                message,
+                advice: None,
+            });
+        }
+        findings.extend(
+            report
+                .0
+                .into_iter()
+                .map(|(level, message, advice)| Finding {
+                    check,
+                    level,
+                    message,
+                    advice: Some(advice),
+                }),
+        );
+    };
+    run("servers", &|report| servers(facts, report));
+    run("versions", &|report| versions(facts, report));
+    run("clocks", &|report| clocks(&facts.servers, report));
+    run("disks", &|report| disks(facts, report));
+    run("limits", &|report| limits(facts, report));
+    if let Ok(cluster) = &facts.cluster {
+        run("replication", &|report| replication(cluster, report));
+        run("scheduling", &|report| scheduling(cluster, report));
+        run("gc", &|report| gc(&cluster.gc, report));
+        run("backups", &|report| backups(&cluster.backup, report));
+    }
+    findings
+}
+
+/// Returns the servers that have described their system.
+fn systems(facts: &Facts) -> impl Iterator<Item = (&ServerFacts, String, &Value)> {
+    let known = facts
+        .servers
+        .iter()
+        .filter_map(|one| Some((one, one.server.name(), one.system.as_ref().ok()?)));
+    known.filter(|(.., system)| !system.is_null())
+}
+
+fn servers(facts: &Facts, report: &mut Report) -> String {
+    if let Err(reason) = &facts.cluster {
+        report.error(
+            format!("the cluster's state is unavailable: {reason}"),
+            "Start a majority of PD's members, and check the network between them.",
+        );
+    }
+    for one in &facts.servers {
+        if let Err(reason) = &one.system {
+            report.error(
+                format!("{} cannot be asked: {reason}", one.server.name()),
+                "Start it or read its log, and check that this machine may reach its status port.",
+            );
+        }
+    }
+    let members = facts.servers.iter().filter(|one| !one.is_store()).count();
+    if members < 3 {
+        report.warn(
+            format!("surviving the loss of a PD member takes 3, and the cluster has {members}"),
+            "Add members with `yadkv pd --join`.",
+        );
+    }
+    format!(
+        "{members} PD members and {} stores respond",
+        facts.servers.len() - members
+    )
+}
+
+fn versions(facts: &Facts, report: &mut Report) -> String {
+    let mut versions = BTreeMap::<_, Vec<_>>::new();
+    for one in &facts.servers {
+        if let Ok(system) = &one.system {
+            versions
+                .entry(system["version"].as_str().unwrap_or("0.2 or earlier"))
+                .or_default()
+                .push(one.server.name());
+        }
+    }
+    if versions.len() > 1 {
+        let each = Vec::from_iter(
+            versions
+                .iter()
+                .map(|(version, names)| format!("{version} on {}", names.join(", "))),
+        );
+        report.warn(
+            each.join("; "),
+            "Finish the rolling upgrade. New features and GC wait for it.",
+        );
+    }
+    format!(
+        "all servers run {}",
+        versions.into_keys().next().unwrap_or("an unknown version")
+    )
+}
+
+fn clocks(servers: &[ServerFacts], report: &mut Report) -> String {
+    let mut known = Vec::from_iter(
+        servers
+            .iter()
+            .filter_map(|one| Some((one.clock?, one.server.name()))),
+    );
+    known.sort();
+    let Some(((median_least, median_most), _)) = known.get(known.len() / 2).cloned() else {
+        return "no server reports its clock".into();
+    };
+    // Only an error that the round trips cannot explain counts.
+    for ((least, most), name) in &known {
+        for (error_ms, direction) in [
+            (least.saturating_sub(median_most), "ahead of"),
+            (median_least.saturating_sub(*most), "behind"),
+        ] {
+            if error_ms > SKEW_MS_MAX {
+                let error = duration(&(error_ms as f64 / 1000.0).into());
+                report.warn(format!("the clock of {name} is {error} {direction} the others"), "Synchronize it, for example with chrony. Raw TTLs expire by the leader's clock.");
+            }
+        }
+    }
+    format!("no clock is more than {SKEW_MS_MAX} ms from the others")
+}
+
+fn disks(facts: &Facts, report: &mut Report) -> String {
+    let mut fullest = 0;
+    for (_, name, system) in systems(facts) {
+        let (available, capacity) = (
+            system["available"].as_u64().unwrap_or(0),
+            system["capacity"].as_u64().unwrap_or(0),
+        );
+        let used = 100_u64.saturating_sub(
+            available
+                .saturating_mul(100)
+                .checked_div(capacity)
+                .unwrap_or(100),
+        );
+        let message = format!(
+            "the disk of {name} is {used} % full, with {} free",
+            bytes(&system["available"])
+        );
+        match used {
+            95.. => report.error(
+                message,
+                "Free space or add a store now. A full disk rejects writes.",
+            ),
+            80.. => report.warn(
+                message,
+                "Free space or add a store. Compactions need temporary space.",
+            ),
+            _ => fullest = fullest.max(used),
+        }
+        let kind = text(&system["file_system"]);
+        let message = format!("the data of {name} is on {kind}");
+        match kind.as_str() {
+            "tmpfs" => report.error(
+                message,
+                "Move it to a disk. A restart of the machine erases it.",
+            ),
+            "overlay" => report.warn(
+                message,
+                "Mount a volume there. The data disappears with the container.",
+            ),
+            "nfs" | "smb" | "fuse" | "btrfs" | "zfs" => report.warn(
+                message,
+                "Use ext4 or XFS on a local disk. Every write waits for an fsync.",
+            ),
+            _ => {}
+        }
+    }
+    for store in facts.cluster.iter().flat_map(|cluster| &cluster.stores) {
+        let (id, status) = (&store["store"]["id"], &store["status"]);
+        if status["is_hung"] == true {
+            report.error(
+                format!("the disk of store {id} is stalled"),
+                "Check the device and the kernel log, and replace the store if it has failed.",
+            );
+        } else if status["is_slow"] == true {
+            report.warn(
+                format!("the disk of store {id} is much slower than the others"),
+                "Check the device, and what else uses it.",
+            );
+        } else if status["is_busy"] == true && store["store"]["state_name"] == "Up" {
+            report.warn(
+                format!("store {id} is rejecting writes"),
+                "Read its log, which names the cause.",
+            );
+        }
+    }
+    format!("the fullest disk is {fullest} % full")
+}
+
+fn limits(facts: &Facts, report: &mut Report) -> String {
+    for (one, name, system) in systems(facts) {
+        // No number means no limit.
+        let (open, most) = (
+            system["open_files"].as_u64().unwrap_or(0),
+            system["open_files_max"].as_u64().unwrap_or(u64::MAX),
+        );
+        let (message, advice) = (
+            format!("{name} has {open} of at most {most} files open"),
+            "Raise LimitNOFILE or `ulimit -n` to 1048576, and restart it.",
+        );
+        if open > most / 10 * 9 {
+            report.error(message, advice);
+        } else if one.is_store() && most < OPEN_FILES_MIN {
+            report.warn(message, advice);
+        }
+        let (setting, memory) = (&system["memory_setting"], &system["memory_bytes"]);
+        if setting.as_u64() > memory.as_u64().map(|memory| memory / 4 * 3) {
+            report.warn(format!("{name} is set to use {} of its {} of memory", bytes(setting), bytes(memory)), "Lower store.memory or pd.memory to half, because requests and compactions come on top.");
+        }
+    }
+    "the limits on open files and memory are sufficient".into()
+}
+
+fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
+    let checker = HealthChecker::new(&cluster.stores, cluster.replicas);
+    let count = |problem| {
+        Some(
+            cluster
+                .regions
+                .iter()
+                .filter(|region| checker.has(region, problem))
+                .count(),
+        )
+        .filter(|count| *count > 0)
+    };
+    let stores = cluster.stores.iter().map(|store| &store["store"]);
+    for store in stores
+        .clone()
+        .filter(|store| store["state_name"] == "Disconnected" || store["state_name"] == "Down")
+    {
+        report.error(
+            format!("store {} is {}", store["id"], text(&store["state_name"])),
+            "Start it, or remove it with `yadkv ctl store remove` if it is lost.",
+        );
+    }
+    if let Some(count) = count(RegionProblem::NoLeader) {
+        report.error(format!("{count} regions have no leader"), "Start the stores that `yadkv ctl region --state no-leader` shows, or see `yadkv ctl recover` if they are lost.");
+    }
+    if let Some(count) = count(RegionProblem::Down) {
+        report.warn(
+            format!("{count} regions have an unresponsive replica"),
+            "See `yadkv ctl region --state down`.",
+        );
+    }
+    if let Some(count) = count(RegionProblem::Undersized) {
+        report.warn(
+            format!("{count} regions have too few replicas"),
+            "See `yadkv ctl operator list` for the repairs.",
+        );
+    }
+    if let Some(first) = cluster.balance["stuck"].get(0) {
+        let (count, reason) = (&cluster.balance["stuck_count"], text(&first["reason"]));
+        report.error(
+            format!(
+                "{count} regions cannot be repaired; region {}: {reason}",
+                first["region_id"]
+            ),
+            "See `yadkv ctl region why ID`.",
+        );
+    }
+    let hosts = BTreeSet::from_iter(
+        stores
+            .filter(|store| store["state_name"] != "Tombstone")
+            .map(host),
+    );
+    if cluster.replicas < 3 {
+        report.warn(
+            format!(
+                "surviving the loss of a replica takes 3, and regions have {}",
+                cluster.replicas
+            ),
+            "Run `yadkv ctl config set schedule.replicas=3`.",
+        );
+    } else if hosts.len() < 3 {
+        report.warn(
+            format!(
+                "surviving the loss of a host takes 3, and the stores are on {}",
+                hosts.len()
+            ),
+            "Add stores on other hosts.",
+        );
+    }
+    format!(
+        "all {} regions have a leader and their replicas",
+        cluster.regions.len()
+    )
+}
+
+/// Returns a store's `host` label, or else the host of its address.
+fn host(store: &Value) -> String {
+    let label = store["labels"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|label| label["key"] == "host");
+    let address = text(&store["address"]);
+    match (label, address.parse::<std::net::SocketAddr>()) {
+        (Some(label), _) => text(&label["value"]),
+        (None, Ok(address)) if address.ip().is_loopback() => "localhost".into(),
+        (None, _) => address.rsplit_once(':').unwrap_or_default().0.into(),
+    }
+}
+
+fn scheduling(cluster: &ClusterFacts, report: &mut Report) -> String {
+    for store in cluster
+        .stores
+        .iter()
+        .filter(|store| store["status"]["evicts_leaders"] == true)
+    {
+        report.warn(
+            format!("leaders are evicted from store {}", store["store"]["id"]),
+            "After its maintenance, run `pd-ctl scheduler remove evict-leader-scheduler-ID`.",
+        );
+    }
+    for name in &cluster.paused {
+        report.warn(
+            format!("{} is paused", text(name)),
+            "Wait, or run `pd-ctl scheduler resume NAME`.",
+        );
+    }
+    "no scheduler is paused, and no store's leaders are evicted".into()
+}
+
+fn gc(gc: &Value, report: &mut Report) -> String {
+    let age = format!("the GC safe point is {} old", duration(&gc["age_s"]));
+    match &gc["held_by"] {
+        Value::Null if gc["safe_point"].as_u64().unwrap_or(0) == 0 => {
+            return "GC has no safe point yet".into();
+        }
+        Value::Null => {}
+        Value::Object(held) => report.warn(
+            format!(
+                "{age}, because of barrier {}",
+                held.get("barrier").unwrap_or(&Value::Null)
+            ),
+            "If its program has gone, run `yadkv ctl gc barrier remove NAME`.",
+        ),
+        _ => report.warn(
+            age.clone(),
+            "Look for old transactions with `yadkv ctl locks`, and for regions without a leader.",
+        ),
+    }
+    age
+}
+
+fn backups(backup: &Value, report: &mut Report) -> String {
+    const STATUS: &str = "See `yadkv backup status`.";
+    let age = format!("the newest backup is {} old", duration(&backup["age_s"]));
+    match backup["age_s"].as_u64() {
+        _ if backup["overdue"] == true => {
+            report.error("a scheduled backup is overdue".into(), STATUS)
+        }
+        None => report.warn(
+            "there is no backup".into(),
+            "Add one with `yadkv backup schedule`. Replication does not undo a wrong write.",
+        ),
+        Some(BACKUP_AGE_S_MAX..) => report.warn(
+            age.clone(),
+            "Take them regularly with `yadkv backup schedule`.",
+        ),
+        Some(_) => {}
+    }
+    if backup["lagging"] == true {
+        report.error(
+            format!(
+                "a continuous backup is {} behind",
+                duration(&backup["lag_s"])
+            ),
+            STATUS,
+        );
+    }
+    if backup["recent_gaps"].as_u64() > Some(0) {
+        report.warn(
+            "a continuous backup has a new gap".into(),
+            "See `yadkv backup list --windows`.",
+        );
+    }
+    for id in backup["stalled_jobs"].as_array().into_iter().flatten() {
+        report.error(format!("job {id} has left a key range fenced"), STATUS);
+    }
+    age
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::commands::ctl::servers::{Kind, Server};
+    use serde_json::json;
+
+    fn healthy() -> Facts {
+        let server = |(kind, id)| ServerFacts {
+            server: Server {
+                kind,
+                id,
+                address: Ok(String::new()),
+            },
+            system: Ok(json!({
+                "version": "0.3.0", "memory_bytes": 100, "memory_setting": 50, "open_files": 950, "open_files_max": 1 << 20,
+                "file_system": "ext4", "capacity": 100, "available": 21,
+            })),
+            clock: Some((-5, 5)),
+        };
+        let store = |id| json!({ "store": { "id": id, "address": format!("h{id}:1"), "state_name": "Up" }, "status": {} });
+        let peers = [1, 2, 3].map(|id| json!({ "id": id, "store_id": id, "role_name": "Voter" }));
+        Facts {
+            servers: [Kind::Member, Kind::Store]
+                .into_iter()
+                .flat_map(|kind| [1, 2, 3].map(|id| (kind, id)))
+                .map(server)
+                .collect(),
+            cluster: Ok(ClusterFacts {
+                stores: [1, 2, 3].map(store).into(),
+                regions: vec![json!({ "leader": peers[0], "peers": peers })],
+                replicas: 3,
+                gc: json!({ "safe_point": 1, "age_s": 600 }),
+                backup: json!({ "age_s": 60 }),
+                ..ClusterFacts::default()
+            }),
+        }
+    }
+
+    fn problems(change: impl FnOnce(&mut Facts)) -> Vec<String> {
+        let mut facts = healthy();
+        change(&mut facts);
+        let found = all(&facts)
+            .into_iter()
+            .filter(|finding| finding.level != Level::Ok);
+        found
+            .map(|one| format!("{} {}", one.level.name(), one.check))
+            .collect()
+    }
+
+    #[test]
+    fn each_fault_of_a_server_is_one_finding() {
+        assert_eq!(problems(|_| {}), [""; 0]);
+        for (field, value, expected) in [
+            ("version", json!("0.4.0"), "warning versions"),
+            ("available", json!(20), "warning disks"),
+            ("available", json!(5), "error disks"),
+            ("file_system", json!("tmpfs"), "error disks"),
+            ("file_system", json!("nfs"), "warning disks"),
+            ("open_files_max", json!(4096), "warning limits"),
+            ("open_files_max", json!(1024), "error limits"),
+            ("memory_setting", json!(80), "warning limits"),
+        ] {
+            assert_eq!(
+                problems(|facts| facts.servers[3].system.as_mut().unwrap()[field] = value),
+                [expected],
+                "{field}"
+            );
+        }
+        assert_eq!(
+            problems(|facts| facts.servers[0].system = Ok(Value::Null)),
+            ["warning versions"]
+        );
+        assert_eq!(
+            problems(|facts| facts.servers[0].system = Err("down".into())),
+            ["error servers"]
+        );
+        assert_eq!(
+            problems(|facts| facts.cluster = Err("no leader".into())),
+            ["error servers"]
+        );
+    }
+
+    #[test]
+    fn a_slow_response_is_not_a_wrong_clock() {
+        for (clock, count) in [
+            ((-900, -800), 1),
+            ((800, 900), 1),
+            ((-4000, 0), 0),
+            ((0, 4000), 0),
+        ] {
+            assert_eq!(
+                problems(|facts| facts.servers[1].clock = Some(clock)),
+                vec!["warning clocks"; count]
+            );
+        }
+    }
+
+    #[test]
+    fn each_fault_of_the_cluster_is_one_finding() {
+        type Fault = fn(&mut ClusterFacts);
+        let faults: [(Fault, &str); 12] = [
+            (
+                |cluster| cluster.stores[1]["status"]["is_hung"] = true.into(),
+                "error disks",
+            ),
+            (
+                |cluster| cluster.stores[1]["store"]["state_name"] = "Disconnected".into(),
+                "error replication",
+            ),
+            (
+                |cluster| cluster.stores[1]["store"]["address"] = "h1:2".into(),
+                "warning replication",
+            ),
+            (
+                |cluster| cluster.regions[0]["leader"] = Value::Null,
+                "error replication",
+            ),
+            (|cluster| cluster.replicas = 5, "warning replication"),
+            (|cluster| cluster.replicas = 1, "warning replication"),
+            (
+                |cluster| cluster.paused.push("balance-leader-scheduler".into()),
+                "warning scheduling",
+            ),
+            (
+                |cluster| cluster.gc["held_by"] = json!({ "barrier": "b" }),
+                "warning gc",
+            ),
+            (
+                |cluster| cluster.backup["age_s"] = Value::Null,
+                "warning backups",
+            ),
+            (
+                |cluster| cluster.backup["age_s"] = BACKUP_AGE_S_MAX.into(),
+                "warning backups",
+            ),
+            (
+                |cluster| cluster.backup["overdue"] = true.into(),
+                "error backups",
+            ),
+            (
+                |cluster| cluster.backup["stalled_jobs"] = json!([4]),
+                "error backups",
+            ),
+        ];
+        for (fault, expected) in faults {
+            assert_eq!(
+                problems(|facts| fault(facts.cluster.as_mut().unwrap())),
+                [expected]
+            );
+        }
+    }
+}

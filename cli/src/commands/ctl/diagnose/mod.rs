@@ -1,0 +1,33 @@
+//! `yadkv ctl doctor` and `yadkv ctl debug-bundle`, which both start from the [`facts`] of all servers.
+
+pub(super) mod bundle;
+mod checks;
+mod facts;
+
+use crate::connection::Endpoints;
+use crate::error::{CliError, CliResult};
+use crate::table::Output;
+use checks::{Finding, Level};
+use serde_json::json;
+
+pub(super) async fn doctor(pd: &Endpoints, json: bool) -> CliResult {
+    let findings = checks::all(&facts::collect(pd).await?);
+    let lines = |finding: &Finding| {
+        let (level, check) = (finding.level.name(), finding.check);
+        let advice = finding.advice.map(|advice| format!("{:22}{advice}", ""));
+        [format!("{level:9}{check:13}{}", finding.message)]
+            .into_iter()
+            .chain(advice)
+    };
+    let rows = findings.iter().map(|finding| json!(finding)).collect();
+    Output::both(rows, findings.iter().flat_map(lines).collect()).print(json)?;
+    match findings
+        .iter()
+        .filter(|finding| finding.level == Level::Error)
+        .count()
+    {
+        0 => Ok(()),
+        1 => Err(CliError("one finding is an error".into())),
+        errors => Err(CliError(format!("{errors} findings are errors"))),
+    }
+}

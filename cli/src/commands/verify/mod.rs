@@ -1,0 +1,163 @@
+//! `yadkv verify`: runs the register and bank workloads on a cluster, and reports whether it kept its guarantees.
+//!
+//! It uses only calls that TiKV serves too. Its keys lie in a scratch keyspace under a prefix of their own, and
+//! are deleted afterwards unless they show a violation.
+
+mod tally;
+mod workloads;
+
+use crate::connection::args::ClusterArgs;
+use crate::connection::{Endpoints, http};
+use crate::error::{CliError, CliResult, Context};
+use crate::table::{Output, columns};
+use clap::Args;
+use hyper::Method;
+use serde_json::json;
+use std::time::Duration;
+use tally::{Tally, Verdict};
+use yadkv_client::{Api, Client, Options};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::pdpb::{SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse};
+use yadkv_verify::bank::Bank;
+use yadkv_verify::{PARTITIONS, prefix};
+
+/// The deadline of a call. It covers an election, so that only a longer outage shows as failed calls.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Args, Debug)]
+#[command(
+    after_help = "Kill servers or cut the network while it runs. Failed calls are allowed, and wrong results are not."
+)]
+pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Run for this long, or until Ctrl-C.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
+    /// Write to this keyspace, which is created if necessary. Its other keys are not touched.
+    #[arg(long, value_name = "NAME", default_value = "yadkv-verify")]
+    keyspace: String,
+    /// Print one JSON object per workload.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(args: VerifyArgs) -> CliResult {
+    let client = connect(&args.cluster.endpoints()?, &args.keyspace).await?;
+    if let Err(error) = partition(&client).await {
+        eprintln!("yadkv: the keys may all be in one region: {error}");
+    }
+    let run = client.timestamp().await.context("timestamp")?.version();
+    let bank = Bank::new(client.transactions(), run);
+    bank.open().await.context("cannot create the accounts")?;
+    eprintln!(
+        "yadkv: verifying for {} s in keyspace {}, with keys under */{run}/",
+        args.seconds, args.keyspace
+    );
+    let tallies = workloads::run(
+        &client,
+        &bank,
+        run,
+        Duration::from_secs(args.seconds.into()),
+    )
+    .await;
+    let verdict = tallies
+        .iter()
+        .map(Tally::verdict)
+        .max()
+        .unwrap_or(Verdict::Inconclusive);
+    if verdict != Verdict::Violated
+        && let Err(error) = clean_up(&client, &bank, run).await
+    {
+        eprintln!("yadkv: some keys of this run remain: {error}");
+    }
+    report(&tallies).print(args.json)?;
+    match verdict {
+        Verdict::Kept => Ok(()),
+        Verdict::Inconclusive => Err(CliError("the result is inconclusive: repair the cluster, and run this again".into())),
+        Verdict::Violated => Err(CliError("the cluster has broken a guarantee: report this output with `yadkv ctl debug-bundle`; the keys are kept".into())),
+    }
+}
+
+async fn connect(pd: &Endpoints, keyspace: &str) -> CliResult<Client> {
+    let options = Options {
+        api: Api::V2 {
+            keyspace: keyspace.to_owned(),
+        },
+        timeout: CALL_TIMEOUT,
+        repeat_lost_writes: false,
+        ..Options::default()
+    };
+    let first = match pd.connect_with(options.clone()).await {
+        Ok(client) => return Ok(client),
+        Err(error) => error,
+    };
+    let created = http::request_json(
+        pd,
+        Method::POST,
+        http::KEYSPACES,
+        Some(json!({ "name": keyspace })),
+    )
+    .await;
+    created.context(format!("{first}; creating the keyspace"))?;
+    pd.connect_with(options).await
+}
+
+/// Gives each partition a region, so that transactions span regions and the leaders lie on several stores.
+async fn partition(client: &Client) -> yadkv_client::Result<()> {
+    let keys = [false, true].into_iter().flat_map(|txn| {
+        let space = client.space(client.own_space(txn));
+        (1..PARTITIONS).map(move |number| {
+            space
+                .routing_range(&KeyRange::prefix(number.to_string()))
+                .start
+        })
+    });
+    let keys = Vec::from_iter(keys);
+    let request = |header| {
+        SplitAndScatterRegionsRequest {
+            header,
+            split_keys: keys.clone(),
+            ..Default::default()
+        }
+        .into()
+    };
+    client
+        .admin()
+        .ask::<SplitAndScatterRegionsResponse>("split", request)
+        .await
+        .map(drop)
+}
+
+async fn clean_up(client: &Client, bank: &Bank, run: u64) -> CliResult {
+    for partition in 0..PARTITIONS {
+        let KeyRange { start, end } = KeyRange::prefix(prefix(partition, run));
+        client
+            .raw()
+            .delete_range(start, end)
+            .await
+            .context("registers")?;
+    }
+    bank.close().await.context("accounts")?;
+    client
+        .transactions()
+        .wait_for_background(CALL_TIMEOUT)
+        .await
+        .context("accounts")
+}
+
+fn report(tallies: &[Tally]) -> Output {
+    let names = [
+        "WORKLOAD",
+        "CHECKS",
+        "SUCCEEDED",
+        "CONFLICTS",
+        "FAILED",
+        "UNKNOWN",
+        "LONGEST STALL",
+        "RESULT",
+    ];
+    let mut lines = columns(&names, &Vec::from_iter(tallies.iter().map(Tally::cells)));
+    lines.extend(tallies.iter().flat_map(Tally::notes));
+    Output::both(tallies.iter().map(Tally::to_json).collect(), lines)
+}

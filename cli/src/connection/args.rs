@@ -1,0 +1,32 @@
+//! The flags with which a client command finds its cluster.
+
+use super::Endpoints;
+use crate::error::CliResult;
+use crate::tls::TlsArgs;
+use clap::Args;
+
+const DEFAULT_PD: &str = "127.0.0.1:2379";
+
+#[derive(Args, Debug)]
+pub(crate) struct ClusterArgs {
+    /// Connect to these PD addresses, separated by commas. The default is $YADKV_PD, or else 127.0.0.1:2379.
+    #[arg(long, global = true)]
+    pd: Option<String>,
+    #[command(flatten)]
+    tls: TlsArgs,
+}
+
+impl ClusterArgs {
+    pub(crate) fn endpoints(&self) -> CliResult<Endpoints> {
+        let named = || {
+            std::env::var("YADKV_PD")
+                .ok()
+                .filter(|list| !list.trim().is_empty())
+        };
+        let addresses = self.pd.clone().or_else(named);
+        Endpoints::new(
+            addresses.as_deref().unwrap_or(DEFAULT_PD),
+            self.tls.files()?,
+        )
+    }
+}
