@@ -22,7 +22,7 @@ pub struct Certificates {
 
 impl Certificates {
     /// Creates a CA, and a server and a client certificate for `hosts`.
-    pub(crate) fn new(folder: PathBuf, hosts: Vec<String>) -> Self {
+    pub fn new(folder: PathBuf, hosts: Vec<String>) -> Self {
         std::fs::create_dir_all(&folder).expect("a folder");
         let all = Self {
             folder,

@@ -8,10 +8,21 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a GET request and returns the status code and body.
 pub fn page(address: &str, path: &str) -> Result<(u16, String)> {
+    send(address, &format!("GET {path}"), "")
+}
+
+/// Sends a request such as `POST /path` with a JSON body, and returns the status code and body.
+pub fn send(address: &str, request: &str, body: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     // HTTP/1.0 rules out a chunked response.
-    let request = format!("GET {path} HTTP/1.0\r\nHost: server\r\nConnection: close\r\n\r\n");
+    let content = match body.len() {
+        0 => String::new(),
+        bytes => format!("Content-Type: application/json\r\nContent-Length: {bytes}\r\n"),
+    };
+    let request = format!(
+        "{request} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n{content}\r\n{body}"
+    );
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;

@@ -1,7 +1,7 @@
 //! Tests of `deploy/compose.yaml`.
 //!
-//! [`File`] and [`Service`] accept only the Compose fields that the file uses. The specification's
-//! reference loader validates it too.
+//! [`File`] and [`Service`] accept only the Compose fields that the file uses. Docker Compose
+//! validates it too.
 
 use crate::files::{below, one_yaml, output_text, root, run, string, strings, text, version};
 use crate::settings::{Start, given};
@@ -133,12 +133,12 @@ fn the_file_is_sound() {
 }
 
 #[test]
-fn the_reference_loader_accepts_the_file() {
-    let output = run("compose-spec", &[PATH]);
+fn docker_compose_accepts_the_file() {
+    let output = run("compose-v2", &["--file", PATH, "config"]);
     assert!(output.status.success(), "{}", output_text(&output));
     let broken = format!("{}/compose.yaml", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&broken, text(PATH).replace("read_only", "readonly")).unwrap();
-    let output = run("compose-spec", &[&broken]);
+    let output = run("compose-v2", &["--file", &broken, "config"]);
     assert!(!output.status.success());
     assert!(
         output_text(&output).contains("readonly"),
