@@ -16,7 +16,7 @@ SKIP :=
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground test test-long lint setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground build-tests test test-long lint lint-clients lint-rust setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # A quick release build that optimises the request path and omits the upstream TiKV client, which
 # only `yadkv bench` uses.
@@ -25,22 +25,27 @@ playground: rocksdb
 	./target/release/yadkv playground
 
 # Binaries and tests are built together, so that they share one feature set of each dependency.
-test: setup-test
+build-tests: setup-test
 	cargo build --workspace --lib --bins --tests
+
+test: build-tests
 	cargo test --workspace --no-fail-fast -- $(addprefix --skip ,$(SKIP))
 	cargo xtask tidy
 
 # Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation.
-test-long: setup-test
-	cargo build --workspace --lib --bins --tests
+test-long: build-tests
 	cargo test --workspace --test mixed_clients --test backup -- --ignored
 	$(MAKE) planted-bugs
 
-lint: rocksdb
+lint: lint-clients lint-rust
+
+lint-clients:
 	@xtask/scripts/test-tools go protoc ruff
 	@files=$$(gofmt -l tests/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
 	cd tests/clients/go && go generate ./... && go vet ./...
 	cd tests/clients/python && ruff check --no-cache --exclude walk.py
+
+lint-rust: rocksdb
 	cargo clippy --workspace --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
