@@ -124,6 +124,24 @@ impl Distribution {
         sorted
     }
 
+    /// Returns all stores, best target for a move of `size` first. That is not always the emptiest, because an
+    /// empty store with a tiny share would be overfull at once.
+    pub fn targets(&self, size: f64) -> Vec<StoreId> {
+        let mut sorted = Vec::from_iter(self.shares.keys().copied());
+        sorted.sort_by(|one, other| {
+            self.target_rank(*one, size)
+                .total_cmp(&self.target_rank(*other, size))
+        });
+        sorted
+    }
+
+    /// Returns a number that is lower for a better target of a move: its amount per weight, halfway through.
+    pub fn target_rank(&self, store: StoreId, size: f64) -> f64 {
+        self.shares
+            .get(&store)
+            .map_or(0.0, |(amount, weight)| (amount + size / 2.0) / weight)
+    }
+
     /// Returns `U`, which is 1 when every store has its share.
     pub fn imbalance(&self) -> f64 {
         if self.total <= 0.0 {

@@ -138,7 +138,7 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
         is_supported && view.in_flight.allows_transfer(store, view.inputs.config)
     };
     let accepts = |store: StoreId| view.store(store).is_some_and(StoreView::accepts_leaders);
-    let mut targets = all.iter().map(|(_, store)| *store);
+    let mut targets = view.leaders.targets(1.0).into_iter();
     let emptiest = targets.find(|store| accepts(*store) && within_limit(*store))?;
     for (_, from) in all.iter().rev() {
         let count = view.leaders.score(*from, emptiest, 1.0, 1.0);
@@ -191,12 +191,8 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
     let nearly_full =
         |store: &StoreId| view.store(*store).is_some_and(|store| store.is_nearly_full);
     let urgent = all.iter().any(|(_, store)| nearly_full(store));
-    let accepts = |(_, store): &&(f64, StoreId)| can_receive(view, *store, urgent);
-    let targets: Vec<StoreId> = all
-        .iter()
-        .filter(accepts)
-        .map(|(_, store)| *store)
-        .collect();
+    let mut targets = view.data.targets(projected.mean_weight());
+    targets.retain(|store| can_receive(view, *store, urgent));
     let emptiest = *targets.first()?;
     let (first, then): (Vec<&(f64, StoreId)>, Vec<_>) =
         all.iter().rev().partition(|one| nearly_full(&one.1));

@@ -64,9 +64,9 @@ fn leaders_follow_weights_and_evictions() {
     }
 }
 
-/// Builds three stores with all the data, and an empty fourth.
-fn scaled_out() -> TestCluster {
-    let mut cluster = TestCluster::new(4);
+/// Builds three stores with all the data, and further empty ones.
+fn scaled_out(stores: u64) -> TestCluster {
+    let mut cluster = TestCluster::new(stores);
     for _ in 0..40 {
         cluster.add_region(&[1, 2, 3], Some(64 * MIB));
     }
@@ -74,8 +74,8 @@ fn scaled_out() -> TestCluster {
 }
 
 #[test]
-fn a_store_without_data_weight_stays_empty() {
-    let mut cluster = scaled_out();
+fn a_store_without_data_weight_stays_empty_and_blocks_no_other() {
+    let mut cluster = scaled_out(5);
     cluster.tune(
         &[4],
         Change::Weights(Weights {
@@ -84,22 +84,15 @@ fn a_store_without_data_weight_stays_empty() {
         }),
     );
     converge(&mut cluster);
-    assert_eq!(
-        cluster
-            .view()
-            .inputs
-            .projected
-            .store(StoreId(4))
-            .regions
-            .len(),
-        0
-    );
+    let view = cluster.view();
+    let [without, other] = [4, 5].map(|id| view.inputs.projected.store(StoreId(id)).regions.len());
+    assert!(without == 0 && other >= 25, "{without} {other}");
 }
 
 #[test]
 fn rate_limits_pace_the_moves_of_a_minute() {
     for (stores, add, remove, expected) in [(&[4][..], Some(2), None, 2), (&[], None, Some(1), 3)] {
-        let mut cluster = scaled_out();
+        let mut cluster = scaled_out(4);
         cluster.tune(stores, Change::Rates(Rates { add, remove }));
         let moves_at = |cluster: &mut TestCluster, seconds| {
             let now = Moment(0).after(Duration::from_secs(seconds));

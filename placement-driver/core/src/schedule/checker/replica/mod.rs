@@ -204,9 +204,9 @@ impl Checker<'_, '_> {
         if stores.contains(&from) {
             return Ok(None);
         }
-        let emptiest = self.view.leaders.by_fullness().into_iter();
-        let mut transferees = emptiest.filter(|(_, id)| stores.contains(id));
-        let Some(to) = transferees.find_map(|(_, id)| self.region.transferee(id)) else {
+        let emptiest = self.view.leaders.targets(1.0).into_iter();
+        let mut transferees = emptiest.filter(|id| stores.contains(id));
+        let Some(to) = transferees.find_map(|id| self.region.transferee(id)) else {
             return Ok(None);
         };
         match self
@@ -324,20 +324,20 @@ impl Checker<'_, '_> {
             Some(store) if store.is_evicted => (false, "is in evict-leader-scheduler"),
             _ => return Ok(None),
         };
-        let mut emptiest = self.view.leaders.by_fullness();
-        emptiest.sort_by_key(|(_, id)| {
+        let mut emptiest = self.view.leaders.targets(1.0);
+        emptiest.sort_by_key(|id| {
             self.view
                 .store(*id)
                 .map(|one| (one.is_evicted, one.is_slow))
         });
-        let transferees = emptiest.into_iter().filter(|(_, id)| {
+        let transferees = emptiest.into_iter().filter(|id| {
             // A store that is leaving may pass its leaders even to an evicted one.
             let takes =
                 |one: &StoreView| one.status == StoreStatus::Up && (is_draining || !one.is_evicted);
             self.view.store(*id).is_some_and(takes)
         });
         let Some(to) = transferees
-            .filter_map(|(_, id)| self.region.transferee(id))
+            .filter_map(|id| self.region.transferee(id))
             .next()
         else {
             return Ok(None);
@@ -504,7 +504,10 @@ impl Checker<'_, '_> {
         let mut targets: Vec<_> = fits
             .map(|(id, _)| {
                 let with: Vec<_> = remains.iter().chain([id]).copied().collect();
-                let full = self.view.data.fullness(*id).unwrap_or(0.0);
+                let full = self
+                    .view
+                    .data
+                    .target_rank(*id, self.view.inputs.projected.mean_weight());
                 (known.topology.colocation(&with), full, *id)
             })
             .collect();
