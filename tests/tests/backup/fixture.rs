@@ -208,13 +208,25 @@ pub(crate) async fn assert_fenced(cluster: &Cluster, key: &'static str) {
         .await
         .unwrap()
         .raw();
-    let (get, put) = tokio::join!(raw.get(key), raw.put(key, "intruder"));
-    for error in [get.unwrap_err(), put.unwrap_err()] {
-        assert!(
-            matches!(&error, Error::Unavailable { last, .. } if last.contains("is fenced")),
-            "{error}"
-        );
+    for _ in 0..10 {
+        let (get, put) = tokio::join!(raw.get(key), raw.put(key, "intruder"));
+        let errors = [get.unwrap_err(), put.unwrap_err()];
+        // The deadline may cut the last attempt short, and the error then does not show the store's answer.
+        if errors
+            .iter()
+            .any(|error| error.to_string().contains("no response within"))
+        {
+            continue;
+        }
+        for error in errors {
+            assert!(
+                matches!(&error, Error::Unavailable { last, .. } if last.contains("is fenced")),
+                "{error}"
+            );
+        }
+        return;
     }
+    panic!("the stores do not answer in time");
 }
 
 /// Returns the raw and the transactional keys of a keyspace.
