@@ -16,7 +16,7 @@ SKIP :=
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground build-tests test test-long lint lint-clients lint-rust setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground build-tests test test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # A quick release build that optimises the request path and omits the upstream TiKV client, which
 # only `yadkv bench` uses.
@@ -36,6 +36,15 @@ test: build-tests
 test-long: build-tests
 	cargo test --workspace --test mixed_clients --test backup -- --ignored
 	$(MAKE) planted-bugs
+
+# Tests the last commit, not the working tree.
+test-install: rocksdb
+	@xtask/scripts/test-tools cargo-deb
+	xtask/scripts/test-install
+
+dist: rocksdb
+	cargo build --release --locked --package yadkv
+	xtask/scripts/dist target/release/yadkv target/dist
 
 lint: lint-clients lint-rust
 
