@@ -2,6 +2,7 @@
 //!
 //! Stores count keys for reads and commands for writes, so reads have no query rate and writes no key rate.
 
+use super::regions::is_leader;
 use super::reply::{Reply, not_found};
 use crate::http::Http;
 use crate::http::parameters::Parameters;
@@ -69,16 +70,12 @@ impl Kind {
             .iter()
             .flat_map(|entry| entry.region.peers.iter().map(move |peer| (entry, peer)))
         {
-            if is_leader(&replica) || (self == Self::Write && !only_leaders) {
+            if is_leader(replica.0, replica.1) || (self == Self::Write && !only_leaders) {
                 stores.entry(replica.1.store_id).or_default().push(replica);
             }
         }
         stores
     }
-}
-
-fn is_leader((entry, peer): &Replica<'_>) -> bool {
-    entry.leader.is_some_and(|leader| leader.id == peer.id)
 }
 
 pub(super) async fn regions(http: Http, Path(kind): Path<String>, uri: Uri) -> Reply {
@@ -118,7 +115,7 @@ fn show_store(kind: Kind, mut replicas: Vec<Replica<'_>>) -> Value {
         json!({
             "store_id": peer.store_id,
             "stores": Vec::from_iter(entry.region.peers.iter().map(|peer| peer.store_id)),
-            "is_leader": is_leader(replica),
+            "is_leader": is_leader(entry, peer),
             "is_learner": peer.role() == PeerRole::Learner,
             "region_id": entry.region.id,
             "flow_bytes": bytes,

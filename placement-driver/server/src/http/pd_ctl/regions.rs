@@ -161,7 +161,7 @@ async fn on_store(http: Http, Path(store): Path<String>, uri: Uri) -> Reply {
     list(&http, overview.regions.iter().filter(is_here))
 }
 
-fn is_leader(entry: &RegionOverview, peer: &Peer) -> bool {
+pub(super) fn is_leader(entry: &RegionOverview, peer: &Peer) -> bool {
     entry.leader.is_some_and(|leader| leader.id == peer.id)
 }
 
