@@ -1,4 +1,4 @@
-//! What the stores and the backup jobs are doing: `GET /pd/api/v1/activity`.
+//! `GET /pd/api/v1/activity`: the stores' request rates, slow requests and watches, and the backup jobs.
 //!
 //! ```text
 //! {stores: [{store_id, rates, slow, watch_count, watches}, or {store_id, error}],   as in a store's /activity
