@@ -120,7 +120,7 @@ fn servers(facts: &Facts, report: &mut Report) -> String {
     let members = facts.servers.iter().filter(|one| !one.is_store()).count();
     if members < 3 {
         report.warn(
-            format!("surviving the loss of a PD member takes 3, and the cluster has {members}"),
+            format!("PD needs 3 members to survive a failure, but has {members}"),
             "Add members with `yadkv pd --join`.",
         );
     }
@@ -288,7 +288,6 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
     };
     let stores = cluster.stores.iter().map(|store| &store["store"]);
     for store in stores
-        .clone()
         .filter(|store| store["state_name"] == "Disconnected" || store["state_name"] == "Down")
     {
         report.error(
@@ -321,6 +320,16 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
             "See `yadkv ctl region why ID`.",
         );
     }
+    redundancy(cluster, report);
+    format!(
+        "all {} regions have a leader and their replicas",
+        cluster.regions.len()
+    )
+}
+
+/// Checks that the cluster can survive the loss of a host.
+fn redundancy(cluster: &ClusterFacts, report: &mut Report) {
+    let stores = cluster.stores.iter().map(|store| &store["store"]);
     let hosts = BTreeSet::from_iter(
         stores
             .filter(|store| store["state_name"] != "Tombstone")
@@ -329,7 +338,7 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
     if cluster.replicas < 3 {
         report.warn(
             format!(
-                "surviving the loss of a replica takes 3, and regions have {}",
+                "regions need 3 replicas to survive a failure, but have {}",
                 cluster.replicas
             ),
             "Run `yadkv ctl config set schedule.replicas=3`.",
@@ -337,16 +346,12 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
     } else if hosts.len() < 3 {
         report.warn(
             format!(
-                "surviving the loss of a host takes 3, and the stores are on {}",
+                "the cluster needs 3 hosts to survive a failure, but the stores are on {}",
                 hosts.len()
             ),
             "Add stores on other hosts.",
         );
     }
-    format!(
-        "all {} regions have a leader and their replicas",
-        cluster.regions.len()
-    )
 }
 
 /// Returns a store's `host` label, or else the host of its address.
