@@ -45,7 +45,7 @@ pub(crate) struct VerifyArgs {
 pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     let client = connect(&args.cluster.endpoints()?, &args.keyspace).await?;
     if let Err(error) = partition(&client).await {
-        eprintln!("yadkv: the keys may all be in one region: {error}");
+        eprintln!("yadkv: the keys may be in fewer regions than planned: {error}");
     }
     let run = client.timestamp().await.context("timestamp")?.version();
     let bank = Bank::new(client.transactions(), run);
@@ -104,7 +104,7 @@ async fn connect(pd: &Endpoints, keyspace: &str) -> CliResult<Client> {
 }
 
 /// Gives each partition a region, so that transactions span regions and the leaders lie on several stores.
-async fn partition(client: &Client) -> yadkv_client::Result<()> {
+async fn partition(client: &Client) -> CliResult {
     let keys = [false, true].into_iter().flat_map(|txn| {
         let space = client.space(client.own_space(txn));
         (1..PARTITIONS).map(move |number| {
@@ -122,11 +122,17 @@ async fn partition(client: &Client) -> yadkv_client::Result<()> {
         }
         .into()
     };
-    client
+    let response: SplitAndScatterRegionsResponse = client
         .admin()
-        .ask::<SplitAndScatterRegionsResponse>("split", request)
+        .ask("split", request)
         .await
-        .map(drop)
+        .context("split")?;
+    match response.split_finished_percentage {
+        100.. => Ok(()),
+        done => Err(CliError(format!(
+            "only {done} % of the splits have finished"
+        ))),
+    }
 }
 
 async fn clean_up(client: &Client, bank: &Bank, run: u64) -> CliResult {
