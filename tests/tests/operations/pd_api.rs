@@ -115,7 +115,7 @@ fn an_eviction_and_the_tuning_of_stores_survive_restarts() {
         json!(["balance-region-scheduler"])
     );
 
-    // A paused balancer leaves the store empty after the eviction has ended.
+    // Ending the eviction ends its pause too, and the three balancers stay paused.
     ok(&cluster, "POST v1/schedulers/all", json!({ "delay": 3600 }));
     ok(
         &cluster,
