@@ -10,7 +10,7 @@
 use crate::keys::{InsertTracker, KeyChooser, Keys};
 use crate::values::Values;
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -326,7 +326,7 @@ impl Search<'_> {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn operation(started: u64, ended: u64, kind: Kind, outcome: Outcome) -> Operation {
         let key = (false, Bytes::from_static(b"k"));

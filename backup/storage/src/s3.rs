@@ -42,8 +42,6 @@ impl Bucket<'_> {
         let endpoint = or_variable(self.endpoint, "AWS_ENDPOINT_URL");
         let region = or_variable(self.region, "AWS_REGION");
         check_server(&endpoint, &region)?;
-        // An error means that a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let is_plain = endpoint.starts_with("http://");
         let mut options = ClientOptions::new()
             .with_timeout(REQUEST_TIMEOUT)
@@ -118,13 +116,13 @@ fn is_name(text: &str) -> bool {
 }
 
 fn check_server(endpoint: &str, region: &str) -> Result<()> {
-    let is_plain = |url: reqwest::Url| {
+    let is_plain = |url: url::Url| {
         ["http", "https"].contains(&url.scheme())
             && (url.username(), url.password(), url.query(), url.fragment())
                 == ("", None, None, None)
     };
     let is_ascii = endpoint.bytes().all(|byte| byte.is_ascii_graphic());
-    let is_url = is_ascii && reqwest::Url::parse(endpoint).is_ok_and(is_plain);
+    let is_url = is_ascii && url::Url::parse(endpoint).is_ok_and(is_plain);
     let reason = if !endpoint.is_empty() && !is_url {
         "an S3 endpoint is http://HOST:PORT or https://HOST:PORT, without credentials"
     } else if !is_name(region) {

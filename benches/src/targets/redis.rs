@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncCommands, Client, RedisResult};
+use redis::{AsyncCommands, AsyncConnectionConfig, Client, RedisResult};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -43,10 +43,15 @@ impl Redis {
         let server = Process::start(&mut command, PROGRAM)?;
         let client = Client::open(format!("redis://127.0.0.1:{port}/"));
         let client = client.map_err(|error| failed(NAME, error))?;
+        // The default of 500 ms would turn a slow fsync into an error.
+        let config = AsyncConnectionConfig::new().set_response_timeout(None);
         let deadline = Instant::now() + READY_TIMEOUT;
         let mut connections = Vec::new();
         while connections.len() < CONNECTIONS {
-            match client.get_multiplexed_async_connection().await {
+            match client
+                .get_multiplexed_async_connection_with_config(&config)
+                .await
+            {
                 Ok(connection) => connections.push(connection),
                 Err(error) if Instant::now() >= deadline => return Err(failed(NAME, error)),
                 Err(_) => tokio::time::sleep(POLL).await,

@@ -181,7 +181,6 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
         let bytes = bytes_max / SHARDS;
         let shard = || {
             let rows = Cache::with(
-                bytes / (1 << 10),
                 bytes as u64,
                 RowWeighter,
                 hasher.clone(),

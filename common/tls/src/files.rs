@@ -186,7 +186,7 @@ fn pair(settings: &Settings) -> Result<(Arc<CertifiedKey>, SystemTime), LoadErro
         Some(leaf) => check_dates(cert, leaf)?,
         None => return Err(malformed(cert, "it is empty")),
     };
-    let pair = CertifiedKey::from_der(chain, private, &ring::default_provider());
+    let pair = CertifiedKey::from_der(chain, private, &provider());
     let pair = pair.map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => LoadError::KeyMismatch {
             key: key.clone(),
@@ -218,8 +218,14 @@ fn check_dates(path: &Path, leaf: &CertificateDer<'_>) -> Result<SystemTime, Loa
     Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
+/// Returns the provider that the process has installed, or else ring.
+///
+/// rustls deprecates ring for its lack of post-quantum key exchange, so the `yadkv` binary installs AWS-LC. The SDK
+/// must not enable that: rustls panics in an application that relies on exactly one provider being compiled in.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    #[allow(deprecated)]
+    let fallback = || Arc::new(ring::default_provider());
+    CryptoProvider::get_default().map_or_else(fallback, Arc::clone)
 }
 
 /// Disables session resumption, so that every connection is verified against the current files.

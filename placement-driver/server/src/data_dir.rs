@@ -16,9 +16,8 @@
 //! chosen at creation or when this release first opens it, by which the other members detect a lost
 //! directory.
 
-use fs4::fs_std::FileExt;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::Write;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -332,9 +331,10 @@ fn io(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError {
 fn lock(root: &Path) -> Result<File, OpenError> {
     let path = root.join("LOCK");
     let lock = File::create(&path).map_err(io(&path))?;
-    match lock.try_lock_exclusive().map_err(io(&path))? {
-        true => Ok(lock),
-        false => Err(OpenError::InUse(root.display().to_string())),
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => Err(OpenError::InUse(root.display().to_string())),
+        Err(TryLockError::Error(error)) => Err(io(&path)(error)),
     }
 }
 

@@ -14,9 +14,8 @@
 //! the file and offset.
 
 use crate::config::Config;
-use fs4::fs_std::FileExt;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::hash::RandomState;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -150,9 +149,10 @@ pub(crate) fn lock(
 ) -> Result<File, OpenError> {
     let path = root.join("LOCK");
     let lock = open(path.clone()).map_err(io(&path))?;
-    match lock.try_lock_exclusive().map_err(io(&path))? {
-        true => Ok(lock),
-        false => Err(OpenError::InUse(root.display().to_string())),
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => Err(OpenError::InUse(root.display().to_string())),
+        Err(TryLockError::Error(error)) => Err(io(&path)(error)),
     }
 }
 
