@@ -102,6 +102,8 @@ fn main() -> ExitCode {
     let log = LogFilter::new(subscriber.reload_handle());
     subscriber.init();
     abort_on_panic();
+    // This fails only if a provider is installed already.
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut runtime = Builder::new_multi_thread();
     let task = prepare(cli.command, log, &mut runtime);
     let runtime = match runtime.enable_all().build() {

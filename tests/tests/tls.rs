@@ -1,8 +1,13 @@
 //! A cluster with mutual TLS on every port.
 #![allow(clippy::unwrap_used)]
 
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, NamedGroup, RootCertStore};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 use tikv_client::{Config, RawClient};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -47,6 +52,39 @@ fn error_of(args: &[&str], flags: &[String]) -> Option<String> {
         .unwrap();
     let message = String::from_utf8_lossy(&output.stderr).into_owned();
     (!output.status.success()).then_some(message)
+}
+
+#[test]
+fn servers_agree_on_a_post_quantum_key() {
+    let cluster = start();
+    let files = cluster.certificates.as_ref().unwrap().files("client");
+    let (cert, key) = files.identity.unwrap();
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(files.ca).unwrap())
+        .unwrap();
+    let provider = CryptoProvider {
+        kx_groups: vec![aws_lc_rs::kx_group::X25519MLKEM768],
+        ..aws_lc_rs::default_provider()
+    };
+    let config = ClientConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_client_auth_cert(
+            vec![CertificateDer::from_pem_file(cert).unwrap()],
+            PrivateKeyDer::from_pem_file(key).unwrap(),
+        )
+        .unwrap();
+    let config = Arc::new(config);
+    for address in [&cluster.endpoints[0], cluster.stores[0].address()] {
+        let host = "127.0.0.1".try_into().unwrap();
+        let mut connection = ClientConnection::new(config.clone(), host).unwrap();
+        let mut socket = std::net::TcpStream::connect(yadkv_tls::host_and_port(address)).unwrap();
+        connection.complete_io(&mut socket).unwrap();
+        let group = connection.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), NamedGroup::X25519MLKEM768, "{address}");
+    }
 }
 
 #[tokio::test]
