@@ -411,3 +411,60 @@ async fn cancelled_lock_wait_releases_held_locks() {
     one.put("account/50", "7").unwrap();
     one.commit().await.unwrap();
 }
+
+/// Each holds a key that the other needs, and the deadlock detector sees only the pessimistic wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_optimistic_commit_yields_to_a_pessimistic_transaction() {
+    let cluster = cluster();
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let client = client.await.unwrap();
+    let pessimistic = client.transactions().begin().await.unwrap();
+    pessimistic.get_for_update("account/50").await.unwrap();
+    let optimistic = client.transactions().begin().await.unwrap();
+    optimistic.put("account/01", "1").unwrap();
+    optimistic.put("account/50", "1").unwrap();
+    let commit = tokio::spawn(optimistic.commit());
+    while client.admin().locks(2).await.unwrap().len() < 2 && !commit.is_finished() {
+        tokio::task::yield_now().await;
+    }
+    let locked = pessimistic.get_for_update("account/01").await;
+    let key = "account/50".into();
+    assert_eq!(
+        commit.await.unwrap(),
+        Err(TransactionError::Conflict { key })
+    );
+    assert_eq!(locked, Ok(None));
+    pessimistic.commit().await.unwrap();
+}
+
+/// Two commits that each prewrite one key first would otherwise wait for each other.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_optimistic_commit_yields_to_a_younger_one() {
+    let cluster = cluster();
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let client = client.await.unwrap();
+    let older = client.transactions().begin().await.unwrap();
+    older.get("account/01").await.unwrap();
+    let key = bytes::Bytes::from("x\0\0\0account/50");
+    let (mut tikv, context) = connect_to_leader(&client, &key).await;
+    let younger = tikv.kv_prewrite(PrewriteRequest {
+        context,
+        mutations: vec![Mutation {
+            key: key.clone(),
+            ..Default::default()
+        }],
+        primary_lock: key,
+        start_version: client.timestamp().await.unwrap().version(),
+        lock_ttl: 600_000,
+        ..Default::default()
+    });
+    let younger = younger.await.unwrap().into_inner();
+    assert_eq!((younger.region_error, younger.errors), (None, Vec::new()));
+    older.put("account/01", "1").unwrap();
+    older.put("account/50", "1").unwrap();
+    let key = "account/50".into();
+    assert_eq!(
+        older.commit().await,
+        Err(TransactionError::Conflict { key })
+    );
+}

@@ -12,6 +12,9 @@
 //! If the response to a request that can commit the transaction is lost, the result is
 //! [`TransactionError::Undetermined`] and nothing is rolled back. A write conflict is final even if
 //! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
+//!
+//! The deadlock detector does not see a prewrite that backs off. A transaction that holds locks
+//! therefore limits its own waits ([`Committer::patience`]).
 
 use super::change::Change;
 use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
@@ -29,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, CommitResponse, Context, KeyError, Mutation, Op,
+    BatchRollbackRequest, CommitRequest, CommitResponse, Context, KeyError, LockInfo, Mutation, Op,
     PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use yadkv_proto::time::Moment;
@@ -43,8 +46,7 @@ const KEYS_MAX: usize = 256;
 /// The limit on the total size of those keys.
 const KEYS_BYTES_MAX: usize = 8 << 10;
 
-/// The longest wait of a prewrite for a live lock while its transaction holds pessimistic locks. The holder may be waiting for one of
-/// those, and the deadlock detector does not see a client that backs off.
+/// The longest wait of a prewrite that may be part of a deadlock with pessimistic locks.
 const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(1);
 
 const PREWRITE: &str = "transaction prewrite";
@@ -246,7 +248,7 @@ impl Committer {
                     },
                 ));
             }
-            self.handle_key_errors(budget, &mut others, response.errors)
+            self.handle_key_errors(budget, &mut others, response.errors, true)
                 .await?;
         }
     }
@@ -264,12 +266,29 @@ impl Committer {
         Ok(commit.map(|commit| Committed::Async(Timestamp::from_version(commit))))
     }
 
+    /// Returns how long a prewrite may wait for a live lock before it reports a conflict. Unlimited waits hold no lock, or
+    /// are for an older transaction's prewrite, so they cannot form a cycle. client-go yields to younger transactions too.
+    fn patience(&self, lock: &LockInfo, is_only_prewrite: bool) -> Duration {
+        if !self.held.is_empty() {
+            WAIT_WITH_LOCKS_MAX
+        } else if is_only_prewrite {
+            Duration::MAX
+        } else if lock.lock_type() == Op::PessimisticLock {
+            WAIT_WITH_LOCKS_MAX
+        } else if lock.lock_version > self.start {
+            Duration::ZERO
+        } else {
+            Duration::MAX
+        }
+    }
+
     /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
     async fn handle_key_errors(
         &self,
         prewrites: &RetryBudget,
         budget: &mut RetryBudget,
         errors: Vec<KeyError>,
+        is_only_prewrite: bool,
     ) -> TransactionResult<()> {
         let mut dealt_with = BTreeSet::new();
         for error in errors {
@@ -291,10 +310,9 @@ impl Committer {
                 .await
                 .map_err(without_effect)?;
             // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
-            let may_yield = !self.held.is_empty() && !prewrites.may_have_executed();
             if resolution == Resolution::Alive
-                && may_yield
-                && budget.elapsed() >= WAIT_WITH_LOCKS_MAX
+                && !prewrites.may_have_executed()
+                && budget.elapsed() >= self.patience(lock, is_only_prewrite)
             {
                 let key = self.shared.user_key(lock.key.clone());
                 return Err(TransactionError::Conflict { key });
@@ -380,7 +398,7 @@ impl Committer {
                 match response.errors.is_empty() {
                     true => times.push(response.min_commit_ts),
                     false => {
-                        self.handle_key_errors(budget, &mut others, response.errors)
+                        self.handle_key_errors(budget, &mut others, response.errors, false)
                             .await?;
                         again.extend(sent);
                     }
