@@ -19,6 +19,8 @@ use yadkv_proto::time::Moment;
 const QUICK_RETRIES_MAX: u32 = 3;
 /// An attempt with less time would probably time out, and hide why the earlier ones failed.
 const ATTEMPT_MIN: Duration = Duration::from_millis(10);
+/// The limit of [`RetryBudget::reserve`].
+const RESERVE_MAX: Duration = Duration::from_millis(500);
 
 // ANCHOR: effect
 /// The consequence of executing a request twice.
@@ -96,6 +98,9 @@ pub(crate) struct RetryBudget {
     started: Moment,
     deadline: Moment,
     attempt_timeout: Duration,
+    /// The time that must be left after a backoff, a tenth of the timeout. A write that the deadline cuts short turns a
+    /// certain failure into an unknown outcome.
+    reserve: Duration,
     /// Doubles the attempt timeout after each lost response.
     timeout_grows: bool,
     next_backoff: Duration,
@@ -129,6 +134,7 @@ impl RetryBudget {
             started,
             deadline: started.after(options.timeout),
             attempt_timeout: options.attempt_timeout,
+            reserve: (options.timeout / 10).clamp(ATTEMPT_MIN, RESERVE_MAX),
             timeout_grows: false,
             next_backoff: options.backoff_min,
             backoff_max: options.backoff_max,
@@ -197,7 +203,7 @@ impl RetryBudget {
         let half = backoff / 2;
         let jitter = u64::try_from(half.as_nanos()).unwrap_or(u64::MAX).max(1);
         let backoff = half + Duration::from_nanos(self.runtime.random() % jitter);
-        if backoff + ATTEMPT_MIN >= self.left() {
+        if backoff + self.reserve >= self.left() {
             return Err(self.give_up());
         }
         self.has_waited = true;

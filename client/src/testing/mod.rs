@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     /// Stores that accept connections but never respond.
     pub(crate) hanging_stores: Vec<u64>,
     pub(crate) checksum_time: Duration,
+    /// The time that a store takes to report that it is busy.
+    pub(crate) busy_time: Duration,
     pub(crate) dead_members: Vec<usize>,
     pub(crate) leader_member: Option<usize>,
     pub(crate) faults: Vec<Fault>,
@@ -309,8 +311,10 @@ impl Runtime for Fake {
                     LATENCY,
                 ),
                 Some(Fault::Denied) => (Ok(store::denied(request)), LATENCY),
-                Some(Fault::Busy) if LATENCY < timeout => (Ok(store::busy(request)), LATENCY),
-                Some(Fault::Busy) => (Err(CallError::Lost("timed out".into())), timeout),
+                Some(Fault::Busy) => match LATENCY + cluster.busy_time {
+                    time if time < timeout => (Ok(store::busy(request)), time),
+                    _ => (Err(CallError::Lost("timed out".into())), timeout),
+                },
                 None => {
                     let time = match request {
                         StoreRequest::RawChecksum(_) => LATENCY + cluster.checksum_time,

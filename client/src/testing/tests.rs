@@ -511,6 +511,27 @@ fn errors_say_what_the_application_can_rely_on() {
 }
 
 #[test]
+fn the_deadline_does_not_hide_why_a_slow_store_refuses() {
+    for seed in 0..50 {
+        let fake = Fake::new(&[], seed);
+        let options = Options {
+            timeout: Duration::from_secs(3),
+            ..v1()
+        };
+        let raw = fake.client(options).raw();
+        fake.with(|cluster| {
+            cluster.busy_time = Duration::from_millis(100);
+            cluster.faults.extend([Fault::Busy; 100]);
+        });
+        let result = fake.run(raw.put("a", "1"));
+        assert!(
+            matches!(&result, Err(Error::Unavailable { last, .. }) if last.contains("busy")),
+            "seed {seed}: {result:?}"
+        );
+    }
+}
+
+#[test]
 fn placement_drivers_fail_over() {
     let fake = Fake::new(&[], 1);
     let client = fake.client(v1());

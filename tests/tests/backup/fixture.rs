@@ -211,7 +211,7 @@ pub(crate) async fn assert_fenced(cluster: &Cluster, key: &'static str) {
     for _ in 0..10 {
         let (get, put) = tokio::join!(raw.get(key), raw.put(key, "intruder"));
         let errors = [get.unwrap_err(), put.unwrap_err()];
-        // The deadline may cut the last attempt short, and the error then does not show the store's answer.
+        // On a loaded machine an attempt may time out, and the error then does not show the store's answer.
         if errors
             .iter()
             .any(|error| error.to_string().contains("no response within"))
