@@ -16,12 +16,28 @@ use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_proto::api::{CUTS_MAX, StoreResponse};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::kvrpcpb;
 use yadkv_proto::metapb::Region;
+use yadkv_proto::{kvrpcpb, pdpb};
 
 const CALL: &str = "split regions";
 
 impl AdminClient {
+    /// Asks PD to split at routing keys and to scatter the new regions, and returns the percentage of finished splits.
+    /// This serves yadkv's own tools, and may change in any release.
+    #[doc(hidden)]
+    pub async fn split_and_scatter(&self, keys: &[Bytes]) -> Result<u64> {
+        let request = |header| {
+            pdpb::SplitAndScatterRegionsRequest {
+                header,
+                split_keys: keys.to_vec(),
+                ..Default::default()
+            }
+            .into()
+        };
+        let response: pdpb::SplitAndScatterRegionsResponse = self.ask("pre-split", request).await?;
+        Ok(response.split_finished_percentage)
+    }
+
     /// Splits regions at the given routing keys, which may be in any order, and returns the
     /// resulting regions in key order. With `region_id`, all keys must lie in that region.
     ///

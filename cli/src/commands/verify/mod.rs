@@ -17,7 +17,6 @@ use std::time::Duration;
 use tally::{Tally, Verdict};
 use yadkv_client::{Api, Client, Options};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::pdpb::{SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse};
 use yadkv_verify::bank::Bank;
 use yadkv_verify::{PARTITIONS, prefix};
 
@@ -114,20 +113,8 @@ async fn partition(client: &Client) -> CliResult {
         })
     });
     let keys = Vec::from_iter(keys);
-    let request = |header| {
-        SplitAndScatterRegionsRequest {
-            header,
-            split_keys: keys.clone(),
-            ..Default::default()
-        }
-        .into()
-    };
-    let response: SplitAndScatterRegionsResponse = client
-        .admin()
-        .ask("split", request)
-        .await
-        .context("split")?;
-    match response.split_finished_percentage {
+    let finished = client.admin().split_and_scatter(&keys).await;
+    match finished.context("split")? {
         100.. => Ok(()),
         done => Err(CliError(format!(
             "only {done} % of the splits have finished"

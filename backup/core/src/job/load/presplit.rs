@@ -10,7 +10,6 @@ use yadkv_client::Client;
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Region, StoreState};
-use yadkv_proto::pdpb::{SplitAndScatterRegionsRequest, SplitAndScatterRegionsResponse};
 
 /// The stores' default region size, for a cluster whose stores have not reported theirs yet.
 const DEFAULT_SIZE: (u64, u64) = (256 << 20, 2_500_000);
@@ -27,18 +26,8 @@ pub(super) async fn run(client: &Client, parts: &[Part], balance_wait: Duration)
     };
     let keys = split_keys(client, parts, size);
     for keys in keys.chunks(KEYS_PER_REQUEST) {
-        let request = |header| {
-            SplitAndScatterRegionsRequest {
-                header,
-                split_keys: keys.to_vec(),
-                ..Default::default()
-            }
-            .into()
-        };
         for _ in 0..REQUESTS_MAX {
-            let response: SplitAndScatterRegionsResponse =
-                client.admin().ask("pre-split", request).await?;
-            if response.split_finished_percentage == 100 {
+            if client.admin().split_and_scatter(keys).await? == 100 {
                 break;
             }
         }
