@@ -20,6 +20,7 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{Peer, Region, Store, StoreLabel};
 use yadkv_proto::pdpb::{AllocIdRequest, PutStoreRequest, RequestHeader, TsoRequest};
+use yadkv_proto::placementpb::{Tune, tune};
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberRequest, MemberPlace};
 
@@ -443,13 +444,15 @@ impl Harness {
     }
 
     pub fn admin(&mut self, id: u64, command: AdminCommand) -> Result<(), RequestError> {
-        let slot: Slot<Result<(), RequestError>> = Slot::default();
-        let fill = slot.clone();
-        let reply = Box::new(move |response| {
-            fill.lock().expect("one thread").replace(response);
-        });
-        self.input(id, Input::Admin(command, reply));
-        self.wait(&slot)
+        self.query(id, |reply| Input::Admin(command, reply))
+    }
+
+    pub fn tune(&mut self, id: u64, change: tune::Change) -> Result<(), RequestError> {
+        let tune = Tune {
+            change: Some(change),
+            ..Tune::default()
+        };
+        self.query(id, |reply| Input::Tune(tune, reply))
     }
 
     pub fn overview(&mut self, id: u64) -> Result<Overview, RequestError> {

@@ -10,6 +10,7 @@ use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb;
+use yadkv_proto::placementpb::{PauseSchedulers, Scheduler, tune};
 
 impl Script {
     /// Changes one member's settings online.
@@ -126,6 +127,20 @@ impl Script {
         }
         self.rig().run(50);
         Ok(output)
+    }
+
+    /// `pause-balancing SECONDS` pauses leader balancing, and 0 resumes it.
+    pub(super) fn pause_balancing(
+        &mut self,
+        target: u64,
+        args: &mut ArgumentConsumer<'_>,
+    ) -> Output {
+        let pause = PauseSchedulers {
+            schedulers: vec![Scheduler::BalanceLeaders.into()],
+            seconds: args.next_pos().ok_or("seconds")?.parse()?,
+        };
+        self.rig().tune(target, tune::Change::Pause(pause))?;
+        Ok("ok".to_owned())
     }
 
     /// `admin add-peer|remove-peer|transfer-leader REGION STORE`, `admin move-peer REGION FROM TO`,

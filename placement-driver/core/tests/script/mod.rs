@@ -97,6 +97,7 @@ impl Script {
             "operators" => return self.operators(target),
             "configure" => return self.configure(target, args),
             "admin" => return self.admin(target, args),
+            "pause-balancing" => return self.pause_balancing(target, args),
             "join" => {
                 let address = args.next_pos().ok_or("an address")?.to_owned();
                 let incarnation = args.take_key("incarnation").unwrap_or("900").parse()?;
