@@ -78,9 +78,9 @@ fn servers_agree_on_a_post_quantum_key() {
         .unwrap();
     let config = Arc::new(config);
     for address in [&cluster.endpoints[0], cluster.stores[0].address()] {
-        let host = "127.0.0.1".try_into().unwrap();
+        let mut socket = std::net::TcpStream::connect(address).unwrap();
+        let host = socket.peer_addr().unwrap().ip().into();
         let mut connection = ClientConnection::new(config.clone(), host).unwrap();
-        let mut socket = std::net::TcpStream::connect(yadkv_tls::host_and_port(address)).unwrap();
         connection.complete_io(&mut socket).unwrap();
         let group = connection.negotiated_key_exchange_group().unwrap();
         assert_eq!(group.name(), NamedGroup::X25519MLKEM768, "{address}");
