@@ -52,6 +52,12 @@ pub(crate) fn upgrade() -> Vec<Measurement> {
     });
     cluster.wait_for_leader_balance();
     let had_transactions = transact(&cluster);
+    // The data balancer would compete with `exchange_replicas` for the new store. Release 0.1 has neither it nor
+    // transactions.
+    if had_transactions {
+        let stopped = cluster.command("ctl config set schedule.balance_data=false");
+        stopped.expect("the setting changes");
+    }
     let results = restart_all(&mut cluster, "upgraded", |cluster, restarted| {
         if restarted == 1 {
             exchange_replicas(cluster);
