@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::time::timeout;
 use tonic::transport::Channel;
 use yadkv_client::{Client, Options, TransactionClient, TransactionError};
 use yadkv_proto::kvrpcpb::{ApiVersion, CommitRequest, Context, Mutation, PrewriteRequest};
@@ -16,6 +17,7 @@ use yadkv_tests::{Cluster, seed, txn_split_key};
 
 const ACCOUNTS: u64 = 60;
 const FIRST: u64 = 1000;
+const WAIT: Duration = Duration::from_secs(60);
 
 async fn connect(cluster: &Cluster) -> TransactionClient {
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
@@ -139,7 +141,7 @@ async fn interrupted_commit_is_atomic() {
         );
         // Cancelling also prevents the background commit of the secondaries, unless it has already
         // started.
-        let _ = tokio::time::timeout(life, transaction.commit()).await;
+        let _ = timeout(life, transaction.commit()).await;
         let started = Instant::now();
         let found = others.begin().await.unwrap().batch_get(keys).await.unwrap();
         slowest = slowest.max(started.elapsed());
@@ -254,9 +256,15 @@ async fn connect_to_leader(
     key: &[u8],
 ) -> (TikvClient<Channel>, Option<Box<Context>>) {
     let admin = client.admin();
-    let found = admin.region_by_key(yadkv_proto::codec::encode(key)).await;
-    let found = found.unwrap().unwrap();
-    let (region, leader) = (found.region.unwrap(), found.leader.unwrap());
+    let found = timeout(WAIT, async {
+        loop {
+            let found = admin.region_by_key(yadkv_proto::codec::encode(key)).await;
+            if let Some(known) = found.unwrap().and_then(|one| one.region.zip(one.leader)) {
+                break known;
+            }
+        }
+    });
+    let (region, leader) = found.await.expect("the region has a leader");
     let (store, _) = admin.store(leader.store_id).await.unwrap().unwrap();
     let mut context = Context {
         region_id: region.id,
@@ -401,10 +409,10 @@ async fn cancelled_lock_wait_releases_held_locks() {
     one.get_for_update("account/01").await.unwrap();
     two.get_for_update("account/50").await.unwrap();
     let time_limit = Duration::from_millis(100);
-    let waited = tokio::time::timeout(time_limit, two.get_for_update("account/01")).await;
+    let waited = timeout(time_limit, two.get_for_update("account/01")).await;
     assert!(waited.is_err(), "the key is held");
     // The lock is released well before its TTL expires.
-    let free = tokio::time::timeout(Duration::from_secs(2), one.get_for_update("account/50"));
+    let free = timeout(Duration::from_secs(2), one.get_for_update("account/50"));
     assert_eq!(free.await.expect("the lock was released").unwrap(), None);
     let ended = two.commit().await.unwrap_err().to_string();
     assert!(ended.contains("has ended"), "{ended}");
@@ -446,20 +454,32 @@ async fn an_optimistic_commit_yields_to_a_younger_one() {
     let older = client.transactions().begin().await.unwrap();
     older.get("account/01").await.unwrap();
     let key = bytes::Bytes::from("x\0\0\0account/50");
-    let (mut tikv, context) = connect_to_leader(&client, &key).await;
-    let younger = tikv.kv_prewrite(PrewriteRequest {
-        context,
+    let mut younger = PrewriteRequest {
         mutations: vec![Mutation {
             key: key.clone(),
             ..Default::default()
         }],
-        primary_lock: key,
+        primary_lock: key.clone(),
         start_version: client.timestamp().await.unwrap().version(),
         lock_ttl: 600_000,
         ..Default::default()
+    };
+    // The leaders are still moving after the splits.
+    let prewritten = timeout(WAIT, async {
+        loop {
+            let (mut tikv, context) = connect_to_leader(&client, &key).await;
+            younger.context = context;
+            let response = tikv
+                .kv_prewrite(younger.clone())
+                .await
+                .unwrap()
+                .into_inner();
+            if response.region_error.is_none() {
+                break response.errors;
+            }
+        }
     });
-    let younger = younger.await.unwrap().into_inner();
-    assert_eq!((younger.region_error, younger.errors), (None, Vec::new()));
+    assert_eq!(prewritten.await.unwrap(), []);
     older.put("account/01", "1").unwrap();
     older.put("account/50", "1").unwrap();
     let key = "account/50".into();
