@@ -14,7 +14,7 @@
 //! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
 //!
 //! The deadlock detector does not see a prewrite that backs off. A transaction that holds locks
-//! therefore limits its own waits ([`Committer::patience`]).
+//! therefore limits its own waits ([`Committer::lock_wait_limit`]).
 
 use super::change::Change;
 use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
@@ -266,12 +266,14 @@ impl Committer {
         Ok(commit.map(|commit| Committed::Async(Timestamp::from_version(commit))))
     }
 
-    /// Returns how long a prewrite may wait for a live lock before it reports a conflict. Unlimited waits hold no lock, or
-    /// are for an older transaction's prewrite, so they cannot form a cycle. client-go yields to younger transactions too.
-    fn patience(&self, lock: &LockInfo, is_only_prewrite: bool) -> Duration {
+    /// Returns how long a prewrite may wait for a live lock before it reports a conflict.
+    ///
+    /// Only two waits are unlimited, and neither can form a cycle: that of an optimistic 1PC, which holds no lock, and that
+    /// for an older transaction's prewrite. client-go also reports a conflict for a younger transaction's lock.
+    fn lock_wait_limit(&self, lock: &LockInfo, is_one_phase: bool) -> Duration {
         if !self.held.is_empty() {
             WAIT_WITH_LOCKS_MAX
-        } else if is_only_prewrite {
+        } else if is_one_phase {
             Duration::MAX
         } else if lock.lock_type() == Op::PessimisticLock {
             WAIT_WITH_LOCKS_MAX
@@ -288,7 +290,7 @@ impl Committer {
         prewrites: &RetryBudget,
         budget: &mut RetryBudget,
         errors: Vec<KeyError>,
-        is_only_prewrite: bool,
+        is_one_phase: bool,
     ) -> TransactionResult<()> {
         let mut dealt_with = BTreeSet::new();
         for error in errors {
@@ -312,7 +314,7 @@ impl Committer {
             // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
             if resolution == Resolution::Alive
                 && !prewrites.may_have_executed()
-                && budget.elapsed() >= self.patience(lock, is_only_prewrite)
+                && budget.elapsed() >= self.lock_wait_limit(lock, is_one_phase)
             {
                 let key = self.shared.user_key(lock.key.clone());
                 return Err(TransactionError::Conflict { key });
