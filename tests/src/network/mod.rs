@@ -3,31 +3,22 @@
 //! [`crate::Cluster::start_with_proxies`] puts a proxy in front of each server. A proxy forwards
 //! each connection with one thread per direction, and closes both sides when either ends.
 //!
-//! To identify a connection's source, the proxy finds the socket's inode in `/proc/net/tcp` and
-//! searches the open files of the processes whose data is in the cluster's directory. Any other
-//! source is [`CLIENT`].
-//!
 //! A partition silently holds back the bytes of one direction, whichever side opened the
 //! connection. They are delivered after healing, as TCP would retransmit them. The proxy buffers at
 //! most 64 KiB per direction in addition to the socket buffers.
 
+mod source;
+
 use crate::listeners;
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::{Shutdown, TcpStream};
+use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
 
 /// The name of every process that is not a server of the cluster.
 pub const CLIENT: &str = "client";
-/// A connection belongs to a client after this many lookups have found no server that owns it.
-const LOOKUPS_MIN: usize = 3;
-/// A connection whose source is still unknown after this many lookups is dropped.
-const LOOKUPS_MAX: usize = 30;
-const LOOKUP_INTERVAL: Duration = Duration::from_millis(5);
 
 type BlockedLinks = BTreeSet<(String, String)>;
 
@@ -96,8 +87,8 @@ impl Network {
     }
 
     fn connect(&self, near: TcpStream, (name, listens): (String, String), folder: &Path) {
-        let Some(from) = near.peer_addr().ok().and_then(|peer| source(peer, folder)) else {
-            // The peer will reconnect.
+        let Some(from) = source::name(&near, folder) else {
+            // The peer has closed the connection already.
             return;
         };
         let (there, back) = ((from.clone(), name.clone()), (name, from));
@@ -130,77 +121,4 @@ impl Network {
         // Either end may be gone already.
         let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
     }
-}
-
-/// Returns the name of the socket's owner, or `None` if it cannot be determined.
-///
-/// The lookup is repeated because the kernel's table can skip a row while it changes, and can list
-/// a socket before it appears among the process's open files.
-fn source(socket: SocketAddr, folder: &Path) -> Option<String> {
-    let mut misses = 0;
-    for _ in 0..LOOKUPS_MAX {
-        if let Some(inode) = inode(socket).filter(|inode| *inode != 0) {
-            if let Some(server) = owner(inode, folder) {
-                return Some(server);
-            }
-            misses += 1;
-            if misses == LOOKUPS_MIN {
-                return Some(CLIENT.to_owned());
-            }
-        }
-        thread::sleep(LOOKUP_INTERVAL);
-    }
-    None
-}
-
-/// Returns the server that has the socket open.
-fn owner(inode: u64, folder: &Path) -> Option<String> {
-    let file = format!("socket:[{inode}]");
-    let has = |process: &PathBuf| {
-        let files = fs::read_dir(process.join("fd")).ok()?;
-        let links = files
-            .flatten()
-            .filter_map(|file| fs::read_link(file.path()).ok());
-        links
-            .into_iter()
-            .any(|link| link.as_os_str() == file.as_str())
-            .then_some(())
-    };
-    let processes = fs::read_dir("/proc")
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path());
-    let mut servers = processes.filter_map(|process| Some((server(&process, folder)?, process)));
-    let found = servers.find(|(_, process)| has(process).is_some());
-    found.map(|(name, _)| name)
-}
-
-/// Returns the server name of a process whose data directory is in `folder`.
-fn server(process: &Path, folder: &Path) -> Option<String> {
-    let line = fs::read(process.join("cmdline")).ok()?;
-    let words = line.split(|byte| *byte == 0);
-    let words: Vec<_> = words.map(String::from_utf8_lossy).collect();
-    let data = words.iter().position(|word| word == "--data-dir")?;
-    let data = Path::new(words.get(data + 1)?.as_ref());
-    let own = data.parent() == Some(folder);
-    own.then(|| {
-        data.file_name()
-            .map(|name| name.to_string_lossy().into_owned())
-    })?
-}
-
-/// Returns the inode of the socket with this local address.
-fn inode(socket: SocketAddr) -> Option<u64> {
-    let SocketAddr::V4(v4) = socket else {
-        return None;
-    };
-    let address = u32::from_ne_bytes(v4.ip().octets());
-    let wanted = format!("{address:08X}:{:04X}", v4.port());
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    // NUMBER: LOCAL REMOTE STATE QUEUES TIMER RETRIES UID TIMEOUT INODE …
-    let mut rows = table.lines().map(|line| line.split_whitespace());
-    rows.find_map(|mut row| {
-        (row.nth(1)? == wanted).then_some(())?;
-        row.nth(7)?.parse().ok()
-    })
 }
