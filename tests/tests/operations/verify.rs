@@ -15,15 +15,34 @@ impl Run {
     fn start(cluster: &Cluster) -> Self {
         let mut command = Command::new(binary());
         command.args(["verify", "--json", "--seconds=600", "--pd", &cluster.pd()]);
-        let run = Self(Some(
+        let mut run = Self(Some(
             command
                 .stdout(Stdio::piped())
                 .stderr(Stdio::piped())
                 .spawn()
                 .unwrap(),
         ));
-        wait_for_transfers(cluster);
+        run.wait_for_transfers(cluster);
         run
+    }
+
+    fn wait_for_transfers(&mut self, cluster: &Cluster) {
+        let child = self.0.as_mut().unwrap();
+        let mut count = || {
+            assert_eq!(child.try_wait().unwrap(), None, "the run has ended early");
+            let counters = scan(cluster, "txn")?
+                .into_iter()
+                .filter(|(key, _)| key.contains("teller"));
+            Some(
+                counters
+                    .map(|(_, value)| value.parse::<u64>().unwrap())
+                    .sum::<u64>(),
+            )
+        };
+        let first = eventually("the accounts are readable", WAIT, &mut count);
+        eventually("transfers commit", WAIT, || {
+            count().filter(|count| *count >= first + 50)
+        });
     }
 
     fn interrupt(&self) {
@@ -46,7 +65,7 @@ impl Drop for Run {
     fn drop(&mut self) {
         if let Some(mut child) = self.0.take() {
             child.kill().unwrap();
-            child.wait().unwrap();
+            eprintln!("--- verify\n{:?}", child.wait_with_output().unwrap());
         }
     }
 }
@@ -62,39 +81,22 @@ fn scan(cluster: &Cluster, mode: &str) -> Option<Vec<(String, String)>> {
     )
 }
 
-fn wait_for_transfers(cluster: &Cluster) {
-    let count = || {
-        let counters = scan(cluster, "txn")?
-            .into_iter()
-            .filter(|(key, _)| key.contains("teller"));
-        Some(
-            counters
-                .map(|(_, value)| value.parse::<u64>().unwrap())
-                .sum::<u64>(),
-        )
-    };
-    let first = eventually("the accounts are readable", WAIT, count);
-    eventually("transfers commit", WAIT, || {
-        count().filter(|count| *count >= first + 50)
-    });
-}
-
 #[test]
 fn the_guarantees_hold_while_servers_fail() {
     let mut cluster = Cluster::start_with_proxies(&[]);
-    let run = Run::start(&cluster);
+    let mut run = Run::start(&cluster);
     cluster
         .command(&format!("raw {SCRATCH} put mine 1"))
         .unwrap();
     cluster.stores[0].kill();
     cluster.pds[0].kill();
-    wait_for_transfers(&cluster);
+    run.wait_for_transfers(&cluster);
     cluster.stores[0].start();
     cluster.pds[0].start();
     let network = cluster.network.as_ref().unwrap();
     network.partition("store-1", "store-0");
     network.partition("store-1", "store-2");
-    wait_for_transfers(&cluster);
+    run.wait_for_transfers(&cluster);
     network.heal();
     run.interrupt();
 
