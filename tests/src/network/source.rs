@@ -123,27 +123,27 @@ mod tests {
 
     /// Returns the connecting and the accepted end of a connection from `local`.
     fn connect_from(local: SocketAddr, listener: &TcpListener) -> (TcpStream, TcpStream) {
-        let client = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
-        sockopt::set_socket_reuseaddr(&client, true).unwrap();
-        bind(&client, &local).unwrap();
-        connect(&client, &listener.local_addr().unwrap()).unwrap();
-        (client.into(), listener.accept().unwrap().0)
+        let client = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+        sockopt::set_socket_reuseaddr(&client, true).expect("an open socket");
+        bind(&client, &local).expect("a local port");
+        connect(&client, &listener.local_addr().expect("bound")).expect("a listener");
+        (client.into(), listener.accept().expect("a connection").0)
     }
 
     #[test]
     fn connections_from_one_port_are_told_apart() {
         let listeners = listeners(2);
         let first = connect_from((Ipv4Addr::LOCALHOST, 0).into(), &listeners[0]);
-        let second = connect_from(first.0.local_addr().unwrap(), &listeners[1]);
+        let second = connect_from(first.0.local_addr().expect("bound"), &listeners[1]);
         for (client, accepted) in [first, second] {
-            let inode = rustix::fs::fstat(&client).unwrap().st_ino;
+            let inode = rustix::fs::fstat(&client).expect("an open socket").st_ino;
             assert_eq!(peer_inode(&accepted).map(u64::from), Some(inode));
         }
     }
 
     #[test]
     fn a_closed_connection_has_no_source() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = tempfile::tempdir().expect("a temporary folder");
         let (client, accepted) = connect_from((Ipv4Addr::LOCALHOST, 0).into(), &listeners(1)[0]);
         assert_eq!(name(&accepted, folder.path()).as_deref(), Some(CLIENT));
         drop(client);
