@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_from_one_port_are_told_apart() {
+    fn connections_that_share_a_port_have_their_own_inodes() {
         let listeners = listeners(2);
         let first = connect_from((Ipv4Addr::LOCALHOST, 0).into(), &listeners[0]);
         let second = connect_from(first.0.local_addr().expect("bound"), &listeners[1]);
