@@ -1,5 +1,4 @@
 //! Property tests of the memcomparable encoding and of boundary rounding.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

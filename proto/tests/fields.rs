@@ -1,5 +1,4 @@
 //! Holds the tables in `fields/` against the `.proto` files: no field of a served request may be left without a decision.
-#![allow(clippy::unwrap_used)]
 
 use prost_types::field_descriptor_proto::Type;
 use prost_types::{DescriptorProto, FileDescriptorProto};

@@ -1,5 +1,4 @@
 //! Key ranges and epochs against naive models over a small key space.
-#![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
 use std::cmp::Ordering;

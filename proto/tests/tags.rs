@@ -1,6 +1,5 @@
 //! Compares every name, number and type in the `.proto` files with `tags.txt`. A wrong field number
 //! would make clients misread responses without any error.
-#![allow(clippy::unwrap_used)]
 
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{

@@ -1,9 +1,6 @@
 //! Optimisations for busy groups: batched follower apply, skipped heartbeats and cheap ticks.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::{Cluster, kind_number, parse_change};
+use crate::harness::{Cluster, kind_number, parse_change};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,7 +4,6 @@
 //! numbers in the messages are close to its own, so many pass validation. They are arbitrary, so
 //! agreement cannot be checked. The replica must only survive, deliver committed entries in order,
 //! and reopen its log.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

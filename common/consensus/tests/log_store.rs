@@ -1,9 +1,6 @@
 //! Tests of the stored log: writes, checks at open, and corruption.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::{Cluster, GROUP};
+use crate::harness::{Cluster, GROUP};
 use std::sync::Arc;
 use yadkv_consensus::{
     Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, OpenError, Role, Start, StepError,

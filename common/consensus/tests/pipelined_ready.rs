@@ -1,9 +1,6 @@
 //! Pipelined Ready rounds, which start before earlier ones are durable.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Cluster;
+use crate::harness::Cluster;
 use yadkv_consensus::{Ready, ReadyNumber};
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::PeerId;

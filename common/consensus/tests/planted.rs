@@ -1,12 +1,8 @@
 //! Each injected bug violates a safety property in a scenario that passes without it.
 //!
-//! `cargo test -p yadkv-consensus --features planted-bugs --test planted`
-#![cfg(feature = "planted-bugs")]
-#![allow(clippy::unwrap_used)]
+//! `cargo test -p yadkv-consensus --features planted-bugs planted::`
 
-mod harness;
-
-use harness::{Cluster, kind_number};
+use crate::harness::{Cluster, kind_number};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use yadkv_consensus::planted::{self, Planted};
 use yadkv_engine::WriteBatch;

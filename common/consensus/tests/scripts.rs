@@ -17,12 +17,9 @@
 //! | `snapshot`, `snapshot lost` | delivers or drops the oldest snapshot |
 //! | `trace on`, `trace off` | toggles the printing of messages |
 //! | `status`, `log N` | prints the nodes' state, or one log |
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
+use crate::harness::{Cluster, kind_number};
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
-use harness::{Cluster, kind_number};
 use std::error::Error;
 use std::fmt::Write as _;
 use yadkv_consensus::Node;
@@ -132,7 +129,7 @@ impl Script {
                     words.push(word.to_owned());
                 }
                 let text = words.join(" ");
-                let change = harness::parse_change(text.as_bytes());
+                let change = crate::harness::parse_change(text.as_bytes());
                 let node = cluster.node(id);
                 let proposal = node.propose_conf_change(&change, text.into(), now)?;
                 let _ = writeln!(cluster.log, "{id} proposes {}", proposal.index);

@@ -1,5 +1,4 @@
 //! An uninitialized peer votes once per term, across restarts and its own creation.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 use yadkv_consensus::{

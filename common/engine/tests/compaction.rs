@@ -1,6 +1,4 @@
 //! Tests of compaction filters, blob files, space reclamation and write pressure in RocksDB.
-#![cfg(feature = "rocks")]
-#![allow(clippy::unwrap_used)]
 
 #[path = "../build/prebuilt.rs"]
 mod prebuilt;

@@ -1,6 +1,5 @@
 //! Tests of the journal: equivalence with the in-memory engine, crash recovery and corruption
 //! detection.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
 //! Recovery of both journal formats when stored values are themselves well-formed records.
 //!
 //! The tests encode format 1 by themselves, so they also pin what earlier releases wrote.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestRunner};

@@ -1,6 +1,5 @@
 //! Tests that simulated corruption stays undetected until a read, and persists until the file is
 //! deleted.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use std::ops::ControlFlow;

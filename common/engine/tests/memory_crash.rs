@@ -1,5 +1,4 @@
 //! Tests the in-memory engine's crash behaviour against a naive model that records every state.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use proptest::prelude::*;

@@ -1,6 +1,4 @@
 //! Tests of the RocksDB engine with killed processes, torn and corrupt files, and failed writes.
-#![cfg(feature = "rocks")]
-#![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader, Write};
 use std::ops::ControlFlow;
@@ -159,7 +157,7 @@ fn a_killed_process_leaves_a_prefix() {
     for _ in 0..3 {
         let directory = tempfile::tempdir().unwrap();
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "write_until_killed"])
+            .args(["--exact", "rocks::write_until_killed"])
             .args(["--ignored", "--nocapture"])
             .env(KILLED_DIRECTORY, directory.path())
             .stdout(Stdio::piped())

@@ -10,7 +10,6 @@
 //! - `sync`: makes all writes durable.
 //! - `crash`: restarts the process, which loses all unsynced writes.
 //! - `stage NAME K=V…`, `ingest NAME`, `discard NAME`, `staged`: bulk ingestion.
-#![allow(clippy::unwrap_used)]
 
 use goldenscript::{Command, Context};
 use std::collections::BTreeMap;

@@ -1,11 +1,8 @@
 //! Tests that the status of a gRPC call explains a TLS failure.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{CertDir, authority, pair};
 use std::net::SocketAddr;
 use std::time::Duration;
-use support::{CertDir, authority, pair};
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::transport::Server;
@@ -40,7 +37,7 @@ async fn a_status_says_what_is_wrong() {
     let (dir, ca, other) = (
         CertDir::new(),
         authority(),
-        Authority::new("another CA", support::DAY).unwrap(),
+        Authority::new("another CA", crate::support::DAY).unwrap(),
     );
     let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let server = Tls::server(&settings).unwrap();
@@ -81,7 +78,7 @@ async fn a_rejection_before_the_first_call_is_remembered() {
     let (dir, ca, other) = (
         CertDir::new(),
         authority(),
-        Authority::new("another CA", support::DAY).unwrap(),
+        Authority::new("another CA", crate::support::DAY).unwrap(),
     );
     let settings = dir.settings("server", &ca.pem(), Some(&pair(&ca)));
     let address = serve(&Tls::server(&settings).unwrap()).await;

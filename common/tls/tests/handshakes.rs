@@ -1,10 +1,7 @@
 //! Tests of accepted and rejected handshakes, and of their error messages.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{CertDir, DAY, authority, pair, serve, talk, until};
 use std::time::{Duration, Instant};
-use support::{CertDir, DAY, authority, pair, serve, talk, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use yadkv_tls::authority::Authority;
@@ -176,7 +173,7 @@ async fn idle_connections_block_no_handshake_and_time_out() {
     );
     for mut stream in silent {
         let mut byte = [0];
-        let read = tokio::time::timeout(support::TIMEOUT, stream.read(&mut byte));
+        let read = tokio::time::timeout(crate::support::TIMEOUT, stream.read(&mut byte));
         assert!(matches!(read.await.unwrap(), Ok(0) | Err(_)));
     }
     talk(&tls, address).await.unwrap();

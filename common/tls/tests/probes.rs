@@ -1,12 +1,9 @@
 //! Tests that clients without a certificate can use only the probe endpoints.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{CertDir, authority, pair};
 use axum::Router;
 use axum::routing::get;
 use std::net::SocketAddr;
-use support::{CertDir, authority, pair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tonic::service::Routes;
@@ -75,7 +72,7 @@ async fn a_client_without_a_certificate_reaches_only_probes() {
     let (dir, ca, other) = (
         CertDir::new(),
         authority(),
-        Authority::new("another CA", support::DAY).unwrap(),
+        Authority::new("another CA", crate::support::DAY).unwrap(),
     );
     let settings = Settings {
         client_auth: ClientAuth::ExceptProbes,

@@ -1,10 +1,7 @@
 //! Tests of certificate rotation and of invalid certificate files.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{CertDir, DAY, authority, pair, serve, talk, until};
 use std::time::Duration;
-use support::{CertDir, DAY, authority, pair, serve, talk, until};
 use yadkv_tls::Tls;
 use yadkv_tls::authority::Authority;
 

@@ -1,9 +1,6 @@
 //! PD refuses to remove or drain a live store that a placement rule needs.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 use yadkv_placement_core::{AdminCommand, StoreCommand};
 use yadkv_proto::id::StoreId;
 use yadkv_proto::storagepb::{Place, Rule};

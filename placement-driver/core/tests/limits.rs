@@ -1,9 +1,6 @@
 //! Requests beyond a limit are rejected with an error.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::Store;

@@ -1,9 +1,6 @@
 //! Request fields that PD's own stores and SDK do not use are honoured or refused, as `proto/fields/pd.txt` says.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 use yadkv_placement_core::RequestError;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::apipb::KeyspaceIdentity;

@@ -1,9 +1,6 @@
 //! No request can move the GC safe point or a barrier into the future, and `UpdateGCSafePoint` promises no history that GC removes.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::job::HISTORY_BARRIER;

@@ -1,10 +1,6 @@
 //! Runs the golden scripts in `tests/scenarios` against a whole PD cluster.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-mod script;
-
-use script::Script;
+use crate::script::Script;
 
 #[test]
 fn scenarios() {

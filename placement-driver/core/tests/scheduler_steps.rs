@@ -1,9 +1,6 @@
 //! With many regions, the scheduler works in steps and requests are served in between.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 use yadkv_placement_core::{Input, Member};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};

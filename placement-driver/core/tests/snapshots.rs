@@ -1,9 +1,6 @@
 //! Snapshot transfers under message faults, and crashes during installation.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::{CrashPoint, Harness};
+use crate::harness::{CrashPoint, Harness};
 use std::sync::{Arc, Mutex};
 use yadkv_consensus::LogStore;
 use yadkv_placement_core::{GROUP, Input, SnapshotStats};

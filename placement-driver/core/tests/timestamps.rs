@@ -1,9 +1,6 @@
 //! Timestamps keep increasing despite crashes, partitions, pauses and clock skew.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Harness;
+use crate::harness::Harness;
 use proptest::prelude::*;
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;

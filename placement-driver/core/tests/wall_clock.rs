@@ -1,9 +1,6 @@
 //! Timestamps and GC barriers while wall clocks are wrong, across failovers and restarts.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::{EPOCH_MS, Harness};
+use crate::harness::{EPOCH_MS, Harness};
 use yadkv_proto::pdpb::SetGcBarrierRequest;
 
 const HOUR_MS: i64 = 3_600_000;

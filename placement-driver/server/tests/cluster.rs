@@ -1,10 +1,7 @@
 //! Tests of a PD cluster through gRPC, with real sockets and disks.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{Cluster, header, http, put_store, until};
 use std::time::Duration;
-use support::{Cluster, header, http, put_store, until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -397,7 +394,7 @@ async fn operators_are_pushed_into_the_heartbeat_stream() {
         };
         reports.send(report).await.unwrap();
     }
-    let operator = tokio::time::timeout(support::TIMEOUT, operators.message())
+    let operator = tokio::time::timeout(crate::support::TIMEOUT, operators.message())
         .await
         .unwrap()
         .unwrap()

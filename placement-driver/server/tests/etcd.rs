@@ -1,9 +1,6 @@
 //! etcd's `Range` call, through which Go clients read the GC safe point.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
-use support::{Cluster, header, until};
+use crate::support::{Cluster, header, until};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use yadkv_proto::etcdserverpb::RangeRequest;

@@ -1,11 +1,8 @@
 //! Tests of the HTTP API at the leader and at followers, including invalid input.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{Cluster, header, http, http_as, http_with, until};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
-use support::{Cluster, header, http, http_as, http_with, until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use yadkv_proto::metapb::Region;
@@ -364,7 +361,7 @@ async fn heartbeat_statistics_are_shown() {
         assert_eq!((down.len(), &down[0]["peer"]["id"]), (1, &json!(second.id)));
         let seconds = down[0]["down_seconds"].as_u64().unwrap();
         assert!(
-            (7..7 + support::TIMEOUT.as_secs()).contains(&seconds),
+            (7..7 + crate::support::TIMEOUT.as_secs()).contains(&seconds),
             "{shown}"
         );
         let lag: Vec<_> = shown["pending_peers"].as_array().unwrap().iter().collect();

@@ -1,10 +1,7 @@
 //! A member survives malformed and huge messages, and rejects wrong data directories.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{Cluster, Server, bind, config, header, until};
 use bytes::{Buf, BufMut, Bytes};
-use support::{Cluster, Server, bind, config, header, until};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Request, Status};
 use yadkv_placement_driver::NodeError;

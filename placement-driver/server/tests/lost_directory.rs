@@ -1,11 +1,8 @@
 //! A member that restarts with an empty directory stays out of Raft until it is readmitted. Uses
 //! real sockets and disks.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{Cluster, Server, header, http, http_with, until};
 use std::time::{Duration, Instant};
-use support::{Cluster, Server, header, http, http_with, until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use yadkv_proto::pdpb::*;

@@ -1,13 +1,10 @@
 //! Membership changes while a client requests timestamps. Uses real sockets and disks.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
+use crate::support::{Cluster, Server, bind, config, header, http, http_with, until};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use support::{Cluster, Server, bind, config, header, http, http_with, until};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use yadkv_placement_driver::NodeError;

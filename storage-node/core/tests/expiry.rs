@@ -1,9 +1,6 @@
 //! Compaction may drop a value only when its own region's durable clock has passed its expiry.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Cluster;
+use crate::harness::Cluster;
 use std::sync::Arc;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::id::RegionId;

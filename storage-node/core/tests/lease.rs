@@ -1,9 +1,6 @@
 //! Tests of the published read lease.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Cluster;
+use crate::harness::Cluster;
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;

@@ -1,9 +1,6 @@
 //! Log compaction by size counts entry bytes, including those of deletions.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::Cluster;
+use crate::harness::Cluster;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::kvrpcpb::{ApiVersion, RawBatchDeleteRequest};
 use yadkv_storage_core::config::Config;

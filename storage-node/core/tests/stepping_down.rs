@@ -1,9 +1,6 @@
 //! A leader steps down while its proposals are in flight.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::{Cluster, ResponseSlot};
+use crate::harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb::Error;
 use yadkv_proto::id::RegionId;

@@ -1,10 +1,7 @@
 //! Transactions on three replicas: region-wide commands, 1PC, lock waits and deadlocks.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
+use crate::harness::{Cluster, ResponseSlot};
 use bytes::Bytes;
-use harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;

@@ -2,7 +2,7 @@
 //!
 //! It checks at every step that at most one node has a valid lease, that all nodes apply the same
 //! entries, and that each term has one leader.
-#![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

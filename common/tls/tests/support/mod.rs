@@ -1,5 +1,4 @@
 //! Test certificates, an echo server and its client.
-#![allow(clippy::unwrap_used, dead_code)]
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

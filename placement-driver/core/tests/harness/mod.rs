@@ -3,7 +3,7 @@
 //!
 //! Each simulated millisecond delivers the due messages and ticks, and then runs every member's
 //! driver loop until it is idle.
-#![allow(dead_code, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

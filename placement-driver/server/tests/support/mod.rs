@@ -1,5 +1,5 @@
 //! In-process PD servers on ephemeral ports.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
+#![allow(unreachable_pub)]
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! A single-threaded test cluster with in-memory engines, an instant network and a mock PD.
-#![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
+#![allow(unreachable_pub)]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};

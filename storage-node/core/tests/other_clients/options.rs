@@ -1,7 +1,7 @@
 //! Request options that the recorded TiKV responses do not cover.
 
 use crate::harness::Cluster;
-use crate::{key, mutation, ts};
+use crate::other_clients::{key, mutation, ts};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_storage_core::txn::timestamp_check;
@@ -18,7 +18,7 @@ fn a_failed_force_lock_has_no_result_for_the_sdk_of_the_first_release() {
             ..cluster.lock_request(ts(1), "a", "a")
         });
         cluster.ticks(10);
-        let done: PessimisticLockResponse = crate::response(&pending);
+        let done: PessimisticLockResponse = crate::other_clients::response(&pending);
         assert!(done.errors[0].locked.is_some());
         let results: Vec<_> = done.results.iter().map(|result| result.r#type()).collect();
         assert_eq!(results, expected);

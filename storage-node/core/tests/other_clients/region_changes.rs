@@ -1,7 +1,7 @@
 //! Requests that wait for a thread while their region changes its membership and then splits.
 
 use crate::harness::{Cluster, ResponseSlot, Running};
-use crate::{key, response, ts};
+use crate::other_clients::{key, response, ts};
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;

@@ -1,7 +1,7 @@
 //! No client's lock resolver may tear a transaction, whatever status it reaches.
 
 use crate::harness::Cluster;
-use crate::{TTL_MS, key, mutation, response, ts};
+use crate::other_clients::{TTL_MS, key, mutation, response, ts};
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::*;
 

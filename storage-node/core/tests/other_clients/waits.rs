@@ -1,7 +1,7 @@
 //! Every request gets its response in time, and a commit gets its true outcome.
 
 use crate::harness::{Cluster, ResponseSlot};
-use crate::{response, ts};
+use crate::other_clients::{response, ts};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
 

@@ -1,6 +1,6 @@
 //! Builds the request of a script's step.
 
-use crate::symbols::{self, Symbols};
+use crate::tikv_responses::symbols::{self, Symbols};
 use bytes::Bytes;
 use serde_json::Value;
 use yadkv_proto::api::StoreRequest;

@@ -1,6 +1,6 @@
 //! Normalizes a response into the form in which TiKV's responses were recorded.
 
-use crate::symbols::{Symbols, key_symbol, ttl_symbol, value_symbol};
+use crate::tikv_responses::symbols::{Symbols, key_symbol, ttl_symbol, value_symbol};
 use serde_json::{Value, json};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::*;

@@ -1,16 +1,13 @@
 //! Command sequences that TiKV's clients send and the SDK does not, on three replicas of two
 //! regions.
-#![allow(clippy::unwrap_used)]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod options;
 mod region_changes;
 mod resolvers;
 mod waits;
 
+use crate::harness::{Cluster, ResponseSlot};
 use bytes::Bytes;
-use harness::{Cluster, ResponseSlot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::*;

@@ -1,6 +1,6 @@
 //! Prints the region size last reported to PD.
 
-use crate::{Failure, Script};
+use crate::script::{Failure, Script};
 use goldenscript::ArgumentConsumer;
 
 impl Script {

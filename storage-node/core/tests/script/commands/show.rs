@@ -1,6 +1,6 @@
 //! Formats responses for the golden scripts.
 
-use crate::text;
+use crate::script::text;
 use std::fmt::Write as _;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;

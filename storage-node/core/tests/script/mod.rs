@@ -43,15 +43,13 @@
 //!   replicas.
 //! - `reported R` and `size [R]` print the last PD heartbeat.
 //! - `sent` and `compared` count snapshots and consistency checks.
-#![allow(clippy::unwrap_used)]
-
-mod commands;
-mod harness;
 
 use bytes::Bytes;
+mod commands;
+
+use crate::harness::{Cluster, ResponseSlot};
 use commands::show::{regions, show};
 use goldenscript::{ArgumentConsumer, Command, Context as ScriptContext, Runner};
-use harness::{Cluster, ResponseSlot};
 use std::error::Error;
 use std::fmt::Write as _;
 use std::ops::ControlFlow;
@@ -349,7 +347,7 @@ impl Script {
     /// Prints the log range of a region on each store.
     fn logs(&self, args: &mut ArgumentConsumer<'_>) -> Result<String, Failure> {
         let region = RegionId(args.next_pos().unwrap_or("1").parse()?);
-        let log = |(id, store): (&u64, &harness::Store)| {
+        let log = |(id, store): (&u64, &crate::harness::Store)| {
             let node = store.running.as_ref()?.worker.peer(region)?.node();
             Some(format!(
                 "{id}: {}..={}",

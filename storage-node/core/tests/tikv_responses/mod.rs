@@ -4,17 +4,14 @@
 //! Every class of difference must be listed in `differences.txt`, under a cause that the user
 //! documentation explains.
 //!
-//! `SCRIPTS=11-13,11-14 cargo test -p yadkv-storage-core --test tikv_responses -- --nocapture`
+//! `SCRIPTS=11-13,11-14 cargo test -p yadkv-storage-core tikv_responses:: -- --nocapture`
 //! prints those scripts.
-#![allow(clippy::unwrap_used)]
 
-#[path = "../harness/mod.rs"]
-mod harness;
 mod request;
 mod response;
 mod symbols;
 
-use harness::Cluster;
+use crate::harness::Cluster;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;

@@ -1,6 +1,6 @@
 //! Script commands that inject disk faults.
 
-use crate::{Failure, Script, operand};
+use crate::script::{Failure, Script, operand};
 use goldenscript::ArgumentConsumer;
 use std::sync::atomic::Ordering;
 use yadkv_engine::{CorruptFile, Durability, LogEngine, WriteBatch};

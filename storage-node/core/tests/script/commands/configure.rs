@@ -1,6 +1,6 @@
 //! The script command for online configuration changes.
 
-use crate::{Failure, Script, take};
+use crate::script::{Failure, Script, take};
 use goldenscript::ArgumentConsumer;
 use std::time::Duration;
 use yadkv_storage_core::raftstore::message::Input;
