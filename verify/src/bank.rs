@@ -10,11 +10,10 @@
 
 use crate::prefix;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use yadkv_client::{TransactionClient, TransactionError};
+use yadkv_client::{Transaction, TransactionClient, TransactionError};
 
-pub const ACCOUNTS: usize = 32;
-pub const TELLERS: usize = 4;
 const INITIAL_BALANCE: u64 = 100;
 const AMOUNT_MAX: u64 = 20;
 
@@ -33,16 +32,54 @@ impl From<TransactionError> for Failure {
     }
 }
 
+/// The size of a bank.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout {
+    /// At least two.
+    pub accounts: usize,
+    pub tellers: usize,
+    /// The length to which a balance is padded with zeros.
+    pub balance_bytes: usize,
+}
+
+impl Default for Layout {
+    fn default() -> Self {
+        Self {
+            accounts: 32,
+            tellers: 4,
+            balance_bytes: 0,
+        }
+    }
+}
+
 /// The keys of one run.
 #[derive(Clone)]
 pub struct Bank {
     client: TransactionClient,
     run: u64,
+    layout: Layout,
 }
 
 impl Bank {
     pub fn new(client: TransactionClient, run: u64) -> Self {
-        Self { client, run }
+        Self::with_layout(client, run, Layout::default())
+    }
+
+    pub fn with_layout(client: TransactionClient, run: u64, layout: Layout) -> Self {
+        assert!(layout.accounts >= 2, "a transfer needs two accounts");
+        Self {
+            client,
+            run,
+            layout,
+        }
+    }
+
+    fn balance(&self, amount: u64) -> String {
+        format!("{amount:0width$}", width = self.layout.balance_bytes)
+    }
+
+    fn accounts(&self) -> impl Iterator<Item = String> {
+        (0..self.layout.accounts).map(|number| self.account(number))
     }
 
     fn account(&self, number: usize) -> String {
@@ -53,16 +90,19 @@ impl Bank {
         format!("{}teller{teller}", prefix(teller, self.run))
     }
 
-    fn initial_values(&self) -> impl Iterator<Item = (String, u64)> {
-        let accounts = (0..ACCOUNTS).map(|number| (self.account(number), INITIAL_BALANCE));
-        accounts.chain((0..TELLERS).map(|teller| (self.counter(teller), 0)))
+    fn initial_values(&self) -> impl Iterator<Item = (String, String)> {
+        let accounts = self
+            .accounts()
+            .map(|key| (key, self.balance(INITIAL_BALANCE)));
+        let counters = (0..self.layout.tellers).map(|teller| (self.counter(teller), "0".into()));
+        accounts.chain(counters)
     }
 
     /// Creates the keys.
     pub async fn open(&self) -> Result<(), TransactionError> {
         let transaction = self.client.begin().await?;
         self.initial_values()
-            .try_for_each(|(key, value)| transaction.put(key, value.to_string()))?;
+            .try_for_each(|(key, value)| transaction.put(key, value))?;
         transaction.commit().await.map(drop)
     }
 
@@ -77,30 +117,42 @@ impl Bank {
     /// Checks the total of one snapshot.
     pub async fn audit(&self) -> Result<(), Failure> {
         let transaction = self.client.begin().await?;
-        let keys = Vec::from_iter((0..ACCOUNTS).map(|number| self.account(number)));
-        let mut total = 0_u64;
-        for (key, value) in keys.iter().zip(transaction.batch_get(keys.clone()).await?) {
-            total = total.saturating_add(number(key, value)?);
-        }
-        let (expected, ts) = (
-            ACCOUNTS as u64 * INITIAL_BALANCE,
-            transaction.start().await?.version(),
-        );
-        match total == expected {
-            true => Ok(()),
-            false => Err(Failure::Violation(format!(
-                "the accounts have a total of {total} instead of {expected} at timestamp {ts}"
-            ))),
+        let values = transaction.batch_get(self.accounts()).await?;
+        let found = self.accounts().zip(values);
+        let snapshot = found.filter_map(|(key, value)| Some((key.into(), value?)));
+        let ts = transaction.start().await?.version();
+        match self.check_total(&snapshot.collect()) {
+            Err(Failure::Violation(reason)) => {
+                Err(Failure::Violation(format!("{reason} at timestamp {ts}")))
+            }
+            result => result,
         }
     }
 
+    /// Checks the total of a snapshot that the caller has read, for example from a restored cluster.
+    pub fn check_total(&self, snapshot: &BTreeMap<Bytes, Bytes>) -> Result<(), Failure> {
+        let mut total = 0_u64;
+        for key in self.accounts() {
+            let value = snapshot.get(key.as_bytes()).cloned();
+            total = total.saturating_add(number(&key, value)?);
+        }
+        let expected = self.layout.accounts as u64 * INITIAL_BALANCE;
+        if total != expected {
+            return Err(Failure::Violation(format!(
+                "the accounts have a total of {total} instead of {expected}"
+            )));
+        }
+        Ok(())
+    }
+
     /// Returns the tellers, which may work concurrently.
-    pub fn tellers(&self) -> [Teller; TELLERS] {
-        std::array::from_fn(|number| Teller {
+    pub fn tellers(&self) -> Vec<Teller> {
+        let teller = |number| Teller {
             bank: self.clone(),
             counter: self.counter(number),
             commits: Commits(0..=0),
-        })
+        };
+        (0..self.layout.tellers).map(teller).collect()
     }
 }
 
@@ -127,9 +179,20 @@ pub struct Teller {
 impl Teller {
     /// Makes the transfer that `random` selects.
     pub async fn transfer(&mut self, random: u64) -> Result<(), Failure> {
-        let [from, step, amount, mode, ..] = random.to_le_bytes().map(usize::from);
-        let to = from + 1 + step % (ACCOUNTS - 1);
-        let [from, to] = [from, to].map(|number| self.bank.account(number % ACCOUNTS));
+        self.transfer_with(random, |_, _| Ok(())).await
+    }
+
+    /// Makes a transfer to which `extend` adds its own writes. It gets the transfer's three keys.
+    pub async fn transfer_with(
+        &mut self,
+        random: u64,
+        extend: impl FnOnce(&Transaction, [&str; 3]) -> Result<(), TransactionError>,
+    ) -> Result<(), Failure> {
+        let [from, step, amount, mode] =
+            [0, 16, 32, 48].map(|shift| usize::from((random >> shift) as u16));
+        let accounts = self.bank.layout.accounts;
+        let to = from + 1 + step % (accounts - 1);
+        let [from, to] = [from, to].map(|number| self.bank.account(number % accounts));
         let transaction = self.bank.client.begin().await?;
         let read = async |key: &String| {
             let value = match mode % 2 {
@@ -142,12 +205,19 @@ impl Teller {
         self.commits.observe(&self.counter, count)?;
         let (source, target) = (read(&from).await?, read(&to).await?);
         let amount = source.min(1 + amount as u64 % AMOUNT_MAX);
-        transaction.put(from, (source - amount).to_string())?;
-        transaction.put(to, target.saturating_add(amount).to_string())?;
+        extend(&transaction, [&from, &to, &self.counter])?;
+        transaction.put(from, self.bank.balance(source - amount))?;
+        transaction.put(to, self.bank.balance(target.saturating_add(amount)))?;
         transaction.put(self.counter.clone(), (count + 1).to_string())?;
         let result = transaction.commit().await.map(drop);
         self.commits.record(count + 1, &result);
         Ok(result?)
+    }
+
+    /// Accepts any value of the counter at the next transfer, so that the teller can continue after
+    /// a violation.
+    pub fn resume(&mut self) {
+        self.commits = Commits(0..=u64::MAX);
     }
 
     /// Checks the counter after the last transfer.
