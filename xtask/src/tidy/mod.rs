@@ -1,13 +1,8 @@
 //! Runs all repository checks and prints their complaints.
-//!
-//! Long files and functions are listed but do not fail the run, because length alone does not show
-//! that a file has two jobs.
 
-mod crates;
 mod cycles;
 mod docs;
 mod files;
-mod long;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -27,17 +22,12 @@ pub(crate) fn run() -> ExitCode {
     collect(root, root, &mut sources);
     sources.sort_by(|left, right| left.path.cmp(&right.path));
     let mut complaints = Vec::new();
-    let mut long = Vec::new();
     for source in &sources {
         files::check(source, &mut complaints);
-        long::list(source, &mut long);
     }
     cycles::check(&sources, &mut complaints);
-    crates::check(root, &mut complaints);
+    files::check_tests_are_declared(&sources, &mut complaints);
     docs::check(root, &mut complaints);
-    for line in &long {
-        eprintln!("long: {line}");
-    }
     for complaint in &complaints {
         eprintln!("{complaint}");
     }
