@@ -1,8 +1,8 @@
-# Two commands matter: `make playground` runs a cluster, `make test` checks everything. Each sets up what it
-# needs on Debian; without root it prints the line to run and stops.
+# Two commands matter: `make playground` runs a cluster, and `make test` tests it. Each sets up what it needs on
+# Debian; without root it prints the line to run and stops. CONTRIBUTING.md describes the other test tiers.
 
 PACKAGES := build-essential ca-certificates clang curl libclang-dev pkg-config
-TEST_PACKAGES := strace e2fsprogs util-linux shellcheck prometheus tzdata
+TEST_PACKAGES := age procps strace tzdata util-linux
 BENCH_PACKAGES := etcd-server redis-server
 # The mdBook version that builds the manual.
 MDBOOK_VERSION := 0.5.4
@@ -10,13 +10,20 @@ MDBOOK_VERSION := 0.5.4
 # The binary that `make bench` measures. After `make optimised`, use PROGRAM=target/optimised/yadkv.
 PROGRAM := target/release/yadkv
 
-# Parts of the names of tests to leave out. Without root, use `make test SKIP=a_disk_that`.
+# Parts of the names of tests to leave out. Without root, use `make test-ecosystem SKIP=a_disk_that`.
 SKIP :=
+# The tests of real processes wait much of the time, so at least four run at once.
+THREADS := $(shell cores=$$(nproc); echo $$((cores > 4 ? cores : 4)))
+TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
+
+# The crates that build without RocksDB.
+CORES := yadkv-access yadkv-backup yadkv-client yadkv-consensus yadkv-engine yadkv-placement-core yadkv-proto \
+	yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-verify
 
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground build-tests test test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground check build-tests test test-ecosystem test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # A quick release build that optimises the request path and omits the upstream TiKV client, which
 # only `yadkv bench` uses.
@@ -24,17 +31,24 @@ playground: rocksdb
 	cargo build --release --config .cargo/playground.toml --package yadkv --no-default-features
 	./target/release/yadkv playground
 
-# Binaries and tests are built together, so that they share one feature set of each dependency.
-build-tests: setup-test
-	cargo build --workspace --lib --bins --tests
-
-test: build-tests
-	cargo test --workspace --no-fail-fast -- $(addprefix --skip ,$(SKIP))
+check:
+	YADKV_SEEDS=few cargo test $(addprefix --package ,$(CORES)) --no-fail-fast -- $(TEST_FLAGS)
 	cargo xtask tidy
 
+# Binaries and tests are built together, so that they share one feature set of each dependency.
+build-tests: setup-test
+	cargo build --workspace --lib --bins --examples --tests
+
+test: build-tests
+	cargo test --workspace --no-fail-fast -- $(TEST_FLAGS)
+	cargo xtask tidy
+
+test-ecosystem: setup-ecosystem build-tests
+	cargo test --workspace --test ecosystem -- $(TEST_FLAGS)
+
 # Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation.
-test-long: build-tests
-	cargo test --workspace --test mixed_clients --test backup -- --ignored
+test-long: setup-ecosystem build-tests
+	cargo test --workspace --test ecosystem -- --ignored mixed_clients:: backup::
 	$(MAKE) planted-bugs
 
 # Tests the last commit, not the working tree.
@@ -50,23 +64,29 @@ lint: lint-clients lint-rust
 
 lint-clients:
 	@xtask/scripts/test-tools go protoc ruff
-	@files=$$(gofmt -l tests/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
-	cd tests/clients/go && go generate ./... && go vet ./...
-	cd tests/clients/python && ruff check --no-cache --exclude walk.py
+	@files=$$(gofmt -l tests/ecosystem/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
+	cd tests/ecosystem/clients/go && go generate ./... && go vet ./...
+	cd tests/ecosystem/clients/python && ruff check --no-cache --exclude walk.py
 
 lint-rust: rocksdb
 	cargo clippy --workspace --all-targets -- -D warnings
+	cargo clippy --workspace --test ecosystem -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 setup:
-	@xtask/scripts/install-packages $(PACKAGES) $(TEST_PACKAGES)
+	@xtask/scripts/install-packages $(PACKAGES)
 
 # Compiles RocksDB and jemalloc once, for all later cargo commands.
 rocksdb: setup
 	@printf '%s\n' xtask/scripts/jemalloc xtask/scripts/rocksdb | xargs -P 2 -n 1 env
 
-setup-test: rocksdb
+# The packages come first, so that a user without root sees the whole command at once.
+setup-test:
+	@xtask/scripts/install-packages $(PACKAGES) $(TEST_PACKAGES)
 	@xtask/scripts/package-lists
+	@$(MAKE) --no-print-directory rocksdb
+
+setup-ecosystem:
 	@xtask/scripts/test-tools
 
 setup-bench: rocksdb
@@ -91,21 +111,18 @@ rolling-upgrade: rocksdb
 	OLDER="$(OLDER)" ./target/release/figures rolling-upgrade
 
 soak: rocksdb
-	cargo build --release --package yadkv --package yadkv-tests --package yadkv-test-clock
+	cargo build --release --package yadkv --package yadkv-cluster-tests --package yadkv-test-clock
 	./target/release/soak
 
 planted-bugs: setup
 	cargo test --package yadkv-simulation --features planted-bugs --test planted_bugs
 
-# Tests with TiKV applications that take too long to build for `make test`.
-programs: rocksdb
-	cargo build --package yadkv
-	cargo test --package yadkv-tests --test programs -- --ignored
+# Tests with TiKV applications that take too long to build for `make test-ecosystem`.
+programs: build-tests
+	cargo test --workspace --test ecosystem -- --ignored programs::
 
-demo-data: rocksdb
-	@xtask/scripts/package-lists
-	cargo build --package yadkv
-	cargo test --package yadkv-tests --test demo_data -- --nocapture
+demo-data: build-tests
+	cargo test --workspace --test cluster -- --nocapture demo_data::
 
 optimised: rocksdb
 	xtask/scripts/optimise

@@ -4,8 +4,8 @@ use super::Measurement;
 use futures::future::join_all;
 use std::time::{Duration, Instant};
 use yadkv_client::{Api, Client, Options, RawClient};
-use yadkv_tests::access::Secured;
-use yadkv_tests::process::cpu_seconds;
+use yadkv_test_kit::access::Secured;
+use yadkv_test_kit::process::cpu_seconds;
 
 const PAIRS: usize = 7;
 const RUN: Duration = Duration::from_secs(5);

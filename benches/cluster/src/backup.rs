@@ -12,9 +12,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use yadkv_tests::process::resident_mib;
-use yadkv_tests::regions::connect;
-use yadkv_tests::{Cluster, binary, eventually, random_value};
+use yadkv_test_kit::process::resident_mib;
+use yadkv_test_kit::regions::connect;
+use yadkv_test_kit::{Cluster, binary, eventually, random_value};
 
 const RECORD_BYTES: u64 = 1024;
 const KEY_BYTES: usize = 14;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, NODES, eventually, presplit_setting};
+use yadkv_test_kit::{Cluster, NODES, eventually, presplit_setting};
 
 const REGIONS: u32 = 200;
 /// This gives 8 MiB per region.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use std::process::{Command, Stdio};
-use yadkv_tests::binary;
+use yadkv_test_kit::binary;
 
 /// The results of one run.
 #[derive(Clone, Copy, Debug)]

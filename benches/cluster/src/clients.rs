@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::process::resident_mib;
-use yadkv_tests::{Cluster, presplit_setting};
+use yadkv_test_kit::process::resident_mib;
+use yadkv_test_kit::{Cluster, presplit_setting};
 
 const APPLICATIONS: usize = 64;
 /// The levels of concurrency per application.

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
 use tokio::runtime::Runtime;
-use yadkv_tests::process::cpu_seconds;
-use yadkv_tests::regions::TIMEOUT;
-use yadkv_tests::scatter::key;
-use yadkv_tests::{Cluster, NODES, Process, Setup, eventually};
+use yadkv_test_kit::poll::TIMEOUT;
+use yadkv_test_kit::process::cpu_seconds;
+use yadkv_test_kit::scatter::key;
+use yadkv_test_kit::{Cluster, NODES, Process, Setup, eventually};
 
 /// Single runs vary by more than the difference, so the releases take turns.
 const PAIRS: usize = 9;

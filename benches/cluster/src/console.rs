@@ -6,9 +6,9 @@ use fantoccini::Client;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_tests::browser::{Driver, wait_for_text};
-use yadkv_tests::mock_stores::MockCluster;
-use yadkv_tests::process::cpu_seconds;
+use yadkv_test_kit::browser::{Driver, wait_for_text};
+use yadkv_test_kit::mock_stores::MockCluster;
+use yadkv_test_kit::process::cpu_seconds;
 
 const STORES: u64 = 99;
 const REGIONS: u64 = 10_000;

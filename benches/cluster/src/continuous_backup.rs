@@ -11,8 +11,8 @@ use yadkv_benches::targets::Target;
 use yadkv_benches::targets::transactions::{ReadMode, Transactions};
 use yadkv_client::AdminClient;
 use yadkv_proto::job::physical_ms;
-use yadkv_tests::regions::connect;
-use yadkv_tests::{Cluster, eventually, random_value};
+use yadkv_test_kit::regions::connect;
+use yadkv_test_kit::{Cluster, eventually, random_value};
 
 const RECORDS: u64 = 50_000;
 const VALUE_BYTES: usize = 1024;

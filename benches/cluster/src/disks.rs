@@ -6,9 +6,9 @@
 use crate::Measurement;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use yadkv_tests::disk::Disk;
-use yadkv_tests::recorder::{Recorder, Summary};
-use yadkv_tests::{Cluster, DiskFactory, Setup, eventually, presplit_setting, seed};
+use yadkv_test_kit::disk::Disk;
+use yadkv_test_kit::recorder::{Recorder, Summary};
+use yadkv_test_kit::{Cluster, DiskFactory, Setup, eventually, presplit_setting, seed};
 
 const CLIENTS: usize = 64;
 const DISK_MIB: u64 = 1200;

@@ -4,8 +4,8 @@ use crate::Measurement;
 use futures::{StreamExt, stream};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_tests::regions::connect;
-use yadkv_tests::{Cluster, Process, eventually, random_value};
+use yadkv_test_kit::regions::connect;
+use yadkv_test_kit::{Cluster, Process, eventually, random_value};
 
 const DATA_BYTES: u64 = 120 << 20;
 const VALUE_BYTES: usize = 1024;

@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, RawClient};
 use yadkv_proto::metapb::PeerRole;
-use yadkv_tests::{Cluster, eventually};
+use yadkv_test_kit::{Cluster, eventually};
 
 const VALUE_BYTES: usize = 16 << 10;
 const LOADERS: u32 = 8;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, TransactionClient};
-use yadkv_tests::{Cluster, eventually};
+use yadkv_test_kit::{Cluster, eventually};
 
 const KEYS: u32 = 10_000;
 const TIMES: u32 = 200;

@@ -13,7 +13,7 @@ use crate::gc::{is_collected, overwritten, set_gc_life};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_tests::Cluster;
+use yadkv_test_kit::Cluster;
 
 const LOAD: Load = Load {
     clients: 16,

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 use yadkv_client::{Client, Options};
-use yadkv_tests::Cluster;
-use yadkv_tests::scatter::{boundary, key, leaders, split_and_scatter, wait_until_balanced};
+use yadkv_test_kit::Cluster;
+use yadkv_test_kit::scatter::{boundary, key, leaders, split_and_scatter, wait_until_balanced};
 
 pub(crate) const REGIONS: usize = 10_000;
 pub(crate) const BATCH: usize = 1000;

@@ -5,8 +5,8 @@ use crate::Measurement;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::hot_region::{Readers, busiest};
-use yadkv_tests::{Cluster, eventually};
+use yadkv_test_kit::hot_region::{Readers, busiest};
+use yadkv_test_kit::{Cluster, eventually};
 
 const CLIENTS: u64 = 64;
 const RECORDS: u64 = 50_000;

@@ -2,9 +2,9 @@
 
 use crate::Measurement;
 use std::time::{Duration, Instant};
-use yadkv_tests::Cluster;
-use yadkv_tests::presplit_setting;
-use yadkv_tests::process::{cpu_seconds, resident_mib};
+use yadkv_test_kit::Cluster;
+use yadkv_test_kit::presplit_setting;
+use yadkv_test_kit::process::{cpu_seconds, resident_mib};
 
 const REGIONS: u32 = 100;
 const RESIDENT_MIB_MAX: f64 = 150.0;

@@ -5,7 +5,7 @@ use crate::Measurement;
 use std::fmt::Write;
 use std::fs;
 use std::time::Instant;
-use yadkv_tests::{Cluster, presplit_setting};
+use yadkv_test_kit::{Cluster, presplit_setting};
 
 const RECORDS: u64 = 1_000_000;
 const REGIONS: u32 = 8;

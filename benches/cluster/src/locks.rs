@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, txn_split_key};
+use yadkv_test_kit::{Cluster, txn_split_key};
 
 /// These keys span three regions.
 const KEYS: [&str; 5] = ["a", "b", "h", "i", "q"];

@@ -21,7 +21,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
 use yadkv_simulation::random::Random;
-use yadkv_tests::{Cluster, eventually};
+use yadkv_test_kit::{Cluster, eventually};
 
 /// The store's default. With the harness's smaller setting, flushes and compactions would mask the
 /// effect.

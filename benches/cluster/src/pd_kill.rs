@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, eventually, presplit_setting};
+use yadkv_test_kit::{Cluster, eventually, presplit_setting};
 
 const KILLS: usize = 10;
 const OUTAGE_SECONDS_MAX: f64 = 3.0;

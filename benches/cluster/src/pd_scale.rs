@@ -3,8 +3,8 @@
 
 use crate::Measurement;
 use std::time::{Duration, Instant};
-use yadkv_tests::mock_stores::MockCluster;
-use yadkv_tests::process::{cpu_seconds, resident_mib};
+use yadkv_test_kit::mock_stores::MockCluster;
+use yadkv_test_kit::process::{cpu_seconds, resident_mib};
 
 const STORES: u64 = 1000;
 const REGIONS: u64 = 1_000_000;

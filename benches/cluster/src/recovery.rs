@@ -5,8 +5,8 @@ use crate::Measurement;
 use crate::foreground::TIMEOUT;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::Instant;
-use yadkv_tests::regions::connect;
-use yadkv_tests::{Cluster, Process, eventually, presplit_setting, random_value};
+use yadkv_test_kit::regions::connect;
+use yadkv_test_kit::{Cluster, Process, eventually, presplit_setting, random_value};
 
 const REGIONS: u32 = 1000;
 const WRITERS: usize = 64;

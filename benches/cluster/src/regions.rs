@@ -8,8 +8,8 @@ use crate::Measurement;
 use std::time::{Duration, Instant};
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{Api, Client, Options};
-use yadkv_tests::Cluster;
-use yadkv_tests::process::{cpu_seconds, resident_mib};
+use yadkv_test_kit::Cluster;
+use yadkv_test_kit::process::{cpu_seconds, resident_mib};
 
 const RECORDS: u64 = 200_000;
 const BATCH: u64 = 512;

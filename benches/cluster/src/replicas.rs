@@ -10,7 +10,7 @@ use crate::foreground::{Foreground, Load, TIMEOUT, fill, is_idle, mib, wait_unti
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::{Cluster, eventually, presplit_setting};
+use yadkv_test_kit::{Cluster, eventually, presplit_setting};
 
 const REGIONS: u32 = 200;
 /// This gives 1 GiB in total, about 5 MiB per region.

@@ -7,7 +7,7 @@ use crate::Measurement;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::{Cluster, presplit_setting};
+use yadkv_test_kit::{Cluster, presplit_setting};
 
 const REGIONS: u32 = 500;
 const RECORDS: u32 = 1_000_000;

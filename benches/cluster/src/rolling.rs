@@ -13,9 +13,9 @@ use rustix::process::Signal;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_tests::http::page;
-use yadkv_tests::watch::assert_watches_work;
-use yadkv_tests::{Cluster, NODES, Process, Setup, eventually, presplit_setting};
+use yadkv_test_kit::http::page;
+use yadkv_test_kit::watch::assert_watches_work;
+use yadkv_test_kit::{Cluster, NODES, Process, Setup, eventually, presplit_setting};
 
 const REGIONS: u32 = 32;
 const GAP_SECONDS_MAX: f64 = 1.5;

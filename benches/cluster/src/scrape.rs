@@ -2,8 +2,8 @@
 
 use crate::Measurement;
 use std::time::{Duration, Instant};
-use yadkv_tests::http::page;
-use yadkv_tests::{Cluster, presplit_setting};
+use yadkv_test_kit::http::page;
+use yadkv_test_kit::{Cluster, presplit_setting};
 
 const REGIONS: u32 = 1000;
 const MILLIS_MAX: f64 = 50.0;

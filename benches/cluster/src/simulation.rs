@@ -2,7 +2,7 @@
 
 use crate::Measurement;
 use std::process::{Command, Stdio};
-use yadkv_tests::binary;
+use yadkv_test_kit::binary;
 
 const SEEDS: &str = "60";
 const SEEDS_A_MINUTE_MIN: f64 = 20.0;

@@ -6,9 +6,9 @@
 use crate::Measurement;
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
-use yadkv_tests::process::resident_mib;
-use yadkv_tests::recorder::Recorder;
-use yadkv_tests::{Cluster, presplit_setting, repair, seed};
+use yadkv_test_kit::process::resident_mib;
+use yadkv_test_kit::recorder::Recorder;
+use yadkv_test_kit::{Cluster, presplit_setting, repair, seed};
 
 const CLIENTS: usize = 64;
 const REGIONS: u32 = 16;

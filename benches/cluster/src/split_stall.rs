@@ -6,8 +6,8 @@ use crate::Measurement;
 use futures::{StreamExt, stream};
 use tokio::runtime::Runtime;
 use yadkv_client::RawClient;
-use yadkv_tests::regions::{connect, merge_at, split_at};
-use yadkv_tests::{Cluster, random_value};
+use yadkv_test_kit::regions::{connect, merge_at, split_at};
+use yadkv_test_kit::{Cluster, random_value};
 
 /// With 1 GiB of memory, a store flushes its memtables at 168 MiB.
 const SETTINGS: [&str; 3] = [

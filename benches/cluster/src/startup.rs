@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Instant;
-use yadkv_tests::binary;
+use yadkv_test_kit::binary;
 
 const READY_SECONDS_MAX: f64 = 10.0;
 const BINARY_MB_MAX: f64 = 60.0;

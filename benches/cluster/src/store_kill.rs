@@ -5,7 +5,7 @@
 
 use super::writers::Writers;
 use crate::Measurement;
-use yadkv_tests::{Cluster, NODES, presplit_setting};
+use yadkv_test_kit::{Cluster, NODES, presplit_setting};
 
 const REGIONS: u32 = 32;
 const KILLS: usize = 10;

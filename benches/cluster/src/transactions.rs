@@ -7,7 +7,7 @@ use crate::foreground::{Foreground, Load, fill};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
-use yadkv_tests::Cluster;
+use yadkv_test_kit::Cluster;
 
 const COMPARISONS: [Comparison; 5] = [
     comparison(

@@ -16,8 +16,8 @@ use yadkv_benches::targets::{CallResult, Target, etcd::Etcd, yadkv::Yadkv};
 use yadkv_benches::workload::{Request, Shape, Workload};
 use yadkv_benches::{Keys, Options};
 use yadkv_client::watch::{Event, WatchBuilder};
-use yadkv_tests::regions::connect;
-use yadkv_tests::{Cluster, Process, Setup};
+use yadkv_test_kit::regions::connect;
+use yadkv_test_kit::{Cluster, Process, Setup};
 
 const TIME: Duration = Duration::from_secs(5);
 /// The puts per second while latency is measured.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::{Cluster, eventually};
+use yadkv_test_kit::{Cluster, eventually};
 
 const WRITERS: u32 = 64;
 /// The number of acknowledged writes after which a writer counts as recovered.

@@ -1,5 +1,4 @@
 //! Tests that every panel and rule has a valid query.
-#![allow(clippy::unwrap_used)]
 
 use yadkv_monitoring::catalogue::descriptions;
 use yadkv_monitoring::expression::{Known, QueryError, without_variables};

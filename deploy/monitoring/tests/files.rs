@@ -1,5 +1,4 @@
 //! Tests that the generated files are current and that the dashboards are well formed.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
 use yadkv_monitoring::dashboards::{self, PANELS_MAX};

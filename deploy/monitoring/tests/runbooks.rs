@@ -1,5 +1,4 @@
 //! Tests that alerts and runbooks correspond, and that runbooks name existing panels and metrics.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_monitoring::rules::{self, Alert, RUNBOOKS, Severity};

@@ -7,7 +7,7 @@ use yadkv_proto::time::{Moment, Now};
 /// Reads both clocks. `CLOCK_BOOTTIME` includes time spent suspended, so a lease cannot outlive a
 /// suspend.
 pub fn now() -> Now {
-    // The standard library calls the C library, where tests can replace the wall clock (`tests/clock`); rustix bypasses it.
+    // The standard library calls the C library, where tests can replace the wall clock (`tests/kit/clock`); rustix bypasses it.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     Now {
         moment: Moment(nanos(clock_gettime(ClockId::Boottime))),

@@ -7,7 +7,7 @@ use yadkv_proto::time::{Moment, Now};
 /// Returns the monotonic time and the wall time.
 pub fn now() -> Now {
     // The standard library calls the C library, where tests can replace the wall clock
-    // (`tests/clock`); rustix bypasses it.
+    // (`tests/kit/clock`); rustix bypasses it.
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     Now {
         moment: moment(),

@@ -1,4 +1,4 @@
-//! The bytes of a repository's objects. The golden repositories in `tests/data` pin them.
+//! The bytes of a repository's objects. The golden repositories in `tests/cluster/data` pin them.
 //!
 //! Rows are stored in [`data_file`]s, and everything else in [`record`]s. Both parsers take untrusted
 //! input: they check every length against a limit before they allocate.

@@ -40,6 +40,7 @@ helm.sh/chart: {{ printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace 
 {{- define "yadkv.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
+# A graceful stop takes at most 10 s. The rest is a margin for a slow disk.
 terminationGracePeriodSeconds: {{ .values.terminationGracePeriodSeconds }}
 {{- with .root.Values.imagePullSecrets }}
 imagePullSecrets:

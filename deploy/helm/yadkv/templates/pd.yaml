@@ -18,7 +18,7 @@ spec:
       port: 2379
       targetPort: pd
 ---
-# The service for clients.
+# The service for clients, through which they discover members, regions and stores.
 apiVersion: v1
 kind: Service
 metadata:
@@ -34,6 +34,7 @@ spec:
       port: 2379
       targetPort: pd
 ---
+# A node drain evicts one member at a time, which preserves the quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -46,6 +47,8 @@ spec:
     matchLabels:
       {{- include "yadkv.selector" $part | nindent 6 }}
 ---
+# The placement driver. `replicas` cannot change after the first start, because each member persists
+# the initial member list.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -57,6 +60,7 @@ spec:
   serviceName: {{ $name }}-pd
   # Pods start in parallel, because a member is ready only once a quorum has elected a leader.
   podManagementPolicy: Parallel
+  # A rolling update continues once the restarted pod has been ready for `minReadySeconds`.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: {{ .Values.pd.minReadySeconds }}
@@ -94,6 +98,7 @@ spec:
           ports:
             - name: pd
               containerPort: 2379
+          # Recovery after a crash may be slow. The other probes wait for this one.
           startupProbe:
             httpGet:
               path: /live

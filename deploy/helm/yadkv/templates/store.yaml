@@ -21,6 +21,7 @@ spec:
       port: 20180
       targetPort: status
 ---
+# A node drain evicts one store at a time, so every region keeps its quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -33,6 +34,9 @@ spec:
     matchLabels:
       {{- include "yadkv.selector" $part | nindent 6 }}
 ---
+# The storage nodes. To scale out, raise `replicas`. To scale in, run `yadkv ctl store remove ID`
+# for the pod with the highest ordinal, wait until it is gone from `yadkv ctl store`, and then lower
+# `replicas`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -85,6 +89,7 @@ spec:
               containerPort: 20160
             - name: status
               containerPort: 20180
+          # Recovery after a crash may take minutes. The other probes wait for this one.
           startupProbe:
             httpGet:
               path: /live

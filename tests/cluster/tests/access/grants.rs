@@ -1,0 +1,258 @@
+//! Grants on keys: open connections, watches, backups, region boundaries and restarts.
+
+use crate::access::{TIMEOUT, assert_fails};
+use futures::{StreamExt, TryStreamExt};
+use yadkv_client::{Client, Error, ScanOptions};
+use yadkv_proto::kvrpcpb::RawGetRequest;
+use yadkv_proto::tikvpb::tikv_client::TikvClient;
+use yadkv_proto::watchpb::WatchRequest;
+use yadkv_proto::watchpb::watch_client::WatchClient;
+use yadkv_test_kit::access::{Secured, http};
+use yadkv_test_kit::certificates::NODE;
+use yadkv_test_kit::eventually;
+use yadkv_test_kit::poll::wait_for;
+use yadkv_test_kit::regions::{locate, split_at};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_reaches_open_connections_and_watches_and_outlasts_pd() {
+    let grant = "app write --keyspace shop --prefix a/";
+    let mut cluster = Secured::start(
+        &[],
+        &[
+            "keyspace create shop",
+            &format!("access grant {grant}"),
+            "access grant keeper read --keyspace shop",
+        ],
+    );
+    let (app, keeper) = (
+        cluster.connect("app", "shop").await,
+        cluster.connect("keeper", "shop").await,
+    );
+    let (raw, lacks_write) = (app.raw(), "lacks the write role in keyspace shop");
+    raw.put("a/1", "one").await.unwrap();
+    assert!(matches!(
+        raw.put("b/1", "one").await,
+        Err(Error::Refused { .. })
+    ));
+    assert_fails(keeper.raw().delete("a/1").await, lacks_write);
+    assert_fails(
+        cluster
+            .connect("app", "DEFAULT")
+            .await
+            .raw()
+            .get("a/1")
+            .await,
+        "lacks the read role in keyspace DEFAULT",
+    );
+    let scan = async |end| {
+        raw.scan("a/", end, ScanOptions::default())
+            .try_collect::<Vec<_>>()
+            .await
+    };
+    assert_eq!(scan("a0").await.unwrap().len(), 1);
+    assert_fails(scan("").await, "for the key \"a0\"");
+
+    assert_fails(raw.watch("", "").await.map(drop), "lacks the read role");
+    let mut watch = raw.watch("a/", "a0").await.unwrap();
+    let mut service = WatchClient::new(cluster.channel("app", cluster.stores[0].address()));
+    let request = |prefix: &'static str| WatchRequest {
+        keyspace: "shop".into(),
+        prefix: prefix.into(),
+        ..Default::default()
+    };
+    assert_fails(service.watch(request("a")).await, "lacks the read role");
+    let mut stream = service.watch(request("a/")).await.unwrap().into_inner();
+    raw.put("a/2", "two").await.unwrap();
+    while stream.message().await.unwrap().unwrap().events.is_empty() {}
+
+    let revoked = cluster.admin(&format!("access revoke {grant}"));
+    assert_eq!(revoked[0]["unconfirmed"], serde_json::json!([]));
+    assert_fails(raw.put("a/1", "late").await, lacks_write);
+    cluster
+        .connect(NODE, "shop")
+        .await
+        .raw()
+        .put("a/3", "secret")
+        .await
+        .unwrap();
+    let events = Vec::from_iter(
+        watch
+            .by_ref()
+            .collect::<Vec<_>>()
+            .await
+            .iter()
+            .map(|event| format!("{event:?}")),
+    );
+    assert!(
+        events.last().unwrap().contains("lacks the read role")
+            && !events.concat().contains("secret"),
+        "{events:?}"
+    );
+    let refusal = loop {
+        match stream.message().await {
+            Ok(response) => assert!(!format!("{:?}", response.unwrap()).contains("secret")),
+            Err(status) => break status,
+        }
+    };
+    assert_eq!(refusal.code(), tonic::Code::PermissionDenied);
+    check_restarts(&mut cluster, &keeper).await;
+}
+
+/// A store that is down is named, and one that restarts without PD still has the policy.
+async fn check_restarts(cluster: &mut Secured, keeper: &Client) {
+    let id = cluster.store_id(0);
+    cluster.stores[0].kill();
+    assert_eq!(
+        cluster.admin("access grant other operator")[0]["unconfirmed"],
+        serde_json::json!([format!("store {id}")])
+    );
+    assert_eq!(keeper.raw().get("a/1").await.unwrap().unwrap(), "one");
+    cluster.pds.iter_mut().for_each(|pd| pd.kill());
+    cluster.stores[0].start();
+    let mut store = TikvClient::new(cluster.channel("app", cluster.stores[0].address()));
+    let get = async || store.raw_get(RawGetRequest::default()).await.ok();
+    let response = wait_for("the store serves", get).await.into_inner();
+    assert!(
+        response
+            .region_error
+            .unwrap()
+            .message
+            .contains("lacks the read role")
+    );
+
+    // So does a PD that is rebuilt from the stores.
+    let stores = Vec::from_iter(cluster.stores.iter().map(|store| store.address())).join(",");
+    let (address, folder) = (
+        cluster.endpoints[0].clone(),
+        cluster.folder.path().join("rebuilt"),
+    );
+    let command = [
+        "pd",
+        "--addr",
+        &address,
+        "--data-dir",
+        folder.to_str().unwrap(),
+        "--recover",
+        "--stores",
+        &stores,
+    ];
+    cluster.pds[0].set_command(command.map(String::from).into());
+    cluster.pds[0].start();
+    cluster.endpoints.truncate(1);
+    let policy = eventually("the new PD serves", TIMEOUT, || cluster.rows(&["access"])).remove(0);
+    assert_eq!(
+        (&policy["mode"], &policy["grants"][0]["principal"]),
+        (&"enforce".into(), &"keeper".into())
+    );
+    assert_fails(
+        cluster.run_as("keeper", "ctl store"),
+        "lacks the operator role",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_backs_up_and_restores_only_its_own_keyspace() {
+    let commands = [
+        "keyspace create shop",
+        "access grant app write --keyspace shop",
+        "access grant app barrier",
+        "access grant reader read --keyspace shop",
+        "access grant reader barrier",
+        "access grant watcher operator",
+    ];
+    let cluster = Secured::start(&[], &commands);
+    let [own, all] =
+        ["own", "all"].map(|name| cluster.folder.path().join(name).display().to_string());
+    let run = |principal, command: &str| cluster.run_as(principal, command);
+    run("app", "raw put --keyspace shop key raw").unwrap();
+    run("app", "txn put --keyspace shop key transactional").unwrap();
+    run(
+        "reader",
+        &format!("backup create --local --to {own} --keyspace shop"),
+    )
+    .unwrap();
+    assert_fails(
+        run(
+            "reader",
+            &format!("backup create --local --to {own} --keyspace DEFAULT"),
+        ),
+        "DEFAULT",
+    );
+    assert_fails(
+        run("app", "backup create --to nightly --keyspace shop"),
+        "only an admin",
+    );
+
+    run("app", "raw put --keyspace shop key changed").unwrap();
+    let restore = format!("restore --local --from {own} --keyspace shop --replace");
+    assert_fails(run("reader", &restore), "need the write role");
+    run("app", &restore).unwrap();
+    assert_eq!(
+        run("reader", "raw get --keyspace shop key").unwrap(),
+        "raw\n"
+    );
+    assert_eq!(
+        run("reader", "txn get --keyspace shop key").unwrap(),
+        "transactional\n"
+    );
+    assert_fails(
+        run("app", &format!("{restore} --into DEFAULT")),
+        "access refused",
+    );
+    run(NODE, &format!("backup create --local --to {all}")).unwrap();
+    let jobs = |principal| {
+        run(principal, "backup status --json")
+            .unwrap()
+            .lines()
+            .count()
+    };
+    assert!(
+        jobs("stranger") == 0 && jobs("app") < jobs("watcher") && jobs("watcher") == jobs(NODE)
+    );
+
+    // Region boundaries are keys, which other tenants and operators do not see.
+    let node = cluster.connect(NODE, "DEFAULT").await;
+    split_at(&node.admin(), "secret").await;
+    let (region, _) = locate(&node.admin(), "secret").await;
+    let seen = async |principal| {
+        let admin = cluster.connect(principal, "shop").await.admin();
+        format!(
+            "{:?} {:?}",
+            admin.regions("", 100).await.unwrap(),
+            admin.region_by_id(region.id).await.unwrap()
+        )
+    };
+    // The first four bytes of the key share a group of the encoding with the keyspace prefix.
+    let hexadecimal = yadkv_tls::hex(b"secr");
+    assert!(seen(NODE).await.contains("secr") && !seen("app").await.contains("secr"));
+    for address in &cluster.endpoints {
+        for path in ["regions", "map"] {
+            let request = format!("GET /pd/api/v1/{path}");
+            let page =
+                async |principal| http(&cluster.tls(Some(principal)), address, &request, "").await;
+            wait_for("the split is shown", async || {
+                page(NODE).await.1.contains(&hexadecimal).then_some(())
+            })
+            .await;
+            let (code, redacted) = page("watcher").await;
+            assert!(
+                code == 200 && !redacted.contains(&hexadecimal),
+                "{redacted}"
+            );
+        }
+    }
+    for command in [
+        "cluster",
+        "store",
+        "region",
+        "member",
+        "keyspace",
+        "keyspace quota",
+        "gc",
+        "rule",
+        "watch",
+        "operator list",
+    ] {
+        run("watcher", &format!("ctl {command}")).unwrap();
+    }
+}

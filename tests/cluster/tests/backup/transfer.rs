@@ -1,0 +1,123 @@
+//! Export and import of transactional keys and of TTLs, and bulk import.
+
+use std::fs;
+use std::io::Write;
+use yadkv_test_kit::backup::*;
+use yadkv_test_kit::eventually;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactional_keys_round_trip_through_a_file() {
+    let cluster = empty_cluster(&[]);
+    let file = path(cluster.folder.path(), "keys.tsv");
+    let mut pairs = sample(3000, 40);
+    pairs.extend(sample(10, 1000));
+    put_txn(&connect(&cluster, Some("DEFAULT")).await, &pairs).await;
+    run(&cluster, &format!("txn export --out {file}"));
+    assert_eq!(
+        run(&cluster, "txn export"),
+        fs::read_to_string(&file).unwrap()
+    );
+    assert_eq!(
+        run(&cluster, "txn export key000001 key000003")
+            .lines()
+            .count(),
+        2
+    );
+    assert_eq!(cluster.ctl(&["gc"])[0]["barriers"], serde_json::json!([]));
+    for (keyspace, option) in [("live", ""), ("bulk", " --bulk")] {
+        run(&cluster, &format!("ctl keyspace create {keyspace}"));
+        assert_eq!(
+            run(
+                &cluster,
+                &format!("txn import {file} --keyspace {keyspace}{option}")
+            ),
+            "3000 records imported\n"
+        );
+        let client = connect(&cluster, Some(keyspace)).await;
+        assert!(txn_pairs(&client).await == pairs && raw_pairs(&client).await.is_empty());
+    }
+    let spreadsheet = "\u{feff}\"größe\"\t\"a \"\"b\"\"\"\r\n"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes);
+    fs::write(&file, Vec::from_iter(spreadsheet)).unwrap();
+    run(&cluster, &format!("txn import {file}"));
+    assert_eq!(run(&cluster, "txn get größe"), "a \"b\"\n");
+    fs::write(&file, "a\t1\nx\\x00b\t2\n").unwrap();
+    fails(
+        &cluster,
+        &format!("txn import {file} --api v1 --bulk"),
+        "line 2: key \"x\\x00b\" has the prefix",
+    );
+}
+
+#[test]
+fn ttls_round_trip_through_a_file() {
+    let cluster = empty_cluster(&[]);
+    let file = path(cluster.folder.path(), "keys.tsv");
+    run(&cluster, "raw put forever value");
+    run(&cluster, "raw put hour value --ttl 3600");
+    assert_eq!(run(&cluster, "raw export"), "forever\tvalue\nhour\tvalue\n");
+    run(&cluster, &format!("raw export --ttl --out {file}"));
+    fails(&cluster, &format!("raw import {file}"), "pass --ttl");
+    fs::File::options()
+        .append(true)
+        .open(&file)
+        .unwrap()
+        .write_all(b"short\tvalue\t3\n")
+        .unwrap();
+    for (keyspace, option) in [("live", ""), ("bulk", " --bulk")] {
+        run(&cluster, &format!("ctl keyspace create {keyspace}"));
+        run(
+            &cluster,
+            &format!("raw import {file} --ttl --keyspace {keyspace}{option}"),
+        );
+        let ttl = |key| {
+            try_run(
+                &cluster.pd(),
+                &format!("raw ttl {key} --keyspace {keyspace}"),
+            )
+            .map(|ttl| ttl.trim().parse::<u64>().unwrap())
+        };
+        assert_eq!(ttl("forever"), Ok(0));
+        assert!((3400..=3602).contains(&ttl("hour").unwrap()));
+        eventually("the short TTL runs out", TIMEOUT, || ttl("short").err());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_import_sorts_presplits_and_touches_only_its_range() {
+    const RECORDS: u64 = 30_000;
+    let cluster = empty_cluster(&["region.split_size=2MiB"]);
+    let file = path(cluster.folder.path(), "keys.tsv");
+    let line = |number: u64| format!("m{:05}\t{number:0300}\n", number * 7919 % RECORDS);
+    fs::write(
+        &file,
+        String::from_iter((0..RECORDS).map(line)) + "m00000\tlast\n",
+    )
+    .unwrap();
+    for key in ["a", "m00005+", "z"] {
+        run(&cluster, &format!("raw put {key} old"));
+    }
+    let (import, regions) = (
+        format!("raw import {file} --bulk"),
+        cluster.ctl(&["region"]).len(),
+    );
+    fails(&cluster, &import, "include \"m00005+\"");
+    assert_eq!(
+        cluster.ctl(&["region"]).len(),
+        regions,
+        "the refusal has split nothing"
+    );
+    assert_eq!(
+        run(&cluster, &format!("{import} --replace")),
+        format!("{RECORDS} records imported\n")
+    );
+    assert!(cluster.ctl(&["region"]).len() >= regions + 4);
+    let pairs = raw_pairs(&connect(&cluster, Some("DEFAULT")).await).await;
+    assert_eq!(pairs.len() as u64, RECORDS + 2);
+    assert_eq!(
+        ["a", "m00000", "z"].map(|key| pairs[key.as_bytes()].clone()),
+        ["old", "last", "old"]
+    );
+    assert_eq!(pairs[&b"m07919"[..]], format!("{:0300}", 1));
+}

@@ -1,0 +1,175 @@
+//! PD balances replicas and load across zones and across added, drained and lost stores, while
+//! clients keep running.
+
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use yadkv_client::{Client, Options};
+use yadkv_test_kit::hot_region::{Readers, busiest};
+use yadkv_test_kit::load::Load;
+use yadkv_test_kit::{Cluster, eventually, presplit_setting};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn spread(writer: u64, number: u64) -> String {
+    let first = (writer * 31 + number * 7) as u8 as char;
+    format!("{first}-{writer}-{number}")
+}
+
+/// Returns the output of `ctl store ID`.
+fn store(cluster: &Cluster, id: &str) -> Value {
+    cluster.rows(&["store", id]).unwrap().swap_remove(0)
+}
+
+/// Returns the human-readable output and errors of a `ctl` command.
+fn ctl_text(cluster: &Cluster, args: &[&str]) -> String {
+    let pd = cluster.pd();
+    let output = cluster.yadkv(&[&["ctl", "--pd", &pd], args].concat());
+    let ctl_text = [output.stdout, output.stderr].concat();
+    String::from_utf8(ctl_text).unwrap()
+}
+
+/// Succeeds if replica counts differ by at most two and no operator is running.
+fn is_balanced(cluster: &Cluster) -> Option<()> {
+    let stores = cluster.rows(&["store"])?;
+    let up = stores.iter().filter(|store| store["state"] == "Up");
+    let counts: Option<Vec<u64>> = up.map(|store| store["region_count"].as_u64()).collect();
+    let counts = counts?;
+    let operators = cluster.rows(&["operator", "list"])?;
+    let still = operators.iter().all(|one| one["status"] != "RUNNING");
+    (still && counts.iter().max()? - counts.iter().min()? <= 2).then_some(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_move_to_new_stores_and_off_drained_ones() {
+    let regions = presplit_setting(12);
+    let mut cluster = Cluster::start(&[&regions, "schedule.interval=200ms"]);
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let load = Load::start(&client.await.unwrap().raw(), 8, spread);
+    let first = cluster.store_id(0).to_string();
+    let refused = ctl_text(&cluster, &["store", "drain", &first]);
+    assert!(refused.contains("add a store first"), "{refused}");
+
+    let new: Vec<usize> = (0..2).map(|_| cluster.add_store()).collect();
+    let new: Vec<String> = new
+        .into_iter()
+        .map(|new| cluster.store_id(new).to_string())
+        .collect();
+    eventually("the new stores have their share", TIMEOUT, || {
+        let has = |id: &String| store(&cluster, id)["region_count"].as_u64() > Some(5);
+        new.iter().all(has).then(|| is_balanced(&cluster))?
+    });
+    load.wait_for_progress(300, "while data moved");
+    let operators = ctl_text(&cluster, &["operator", "list"]);
+    assert!(operators.contains("balance data: store "), "{operators}");
+    let moved = cluster.rows(&["region", "--store", &new[0]]).unwrap();
+    let why = ctl_text(&cluster, &["region", "why", &moved[0]["id"].to_string()]);
+    assert!(
+        why.contains("  placed: ") && why.contains(": balance "),
+        "{why}"
+    );
+    assert!(why.contains("benefit/cost "), "{why}");
+
+    cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "drain", &first]);
+    eventually("the drained store is empty", TIMEOUT, || {
+        let store = store(&cluster, &first);
+        let empty = store["region_count"] == 0 && store["peer_count"] == 0;
+        (empty && store["state"] == "Draining").then_some(())
+    });
+    let shown = ctl_text(&cluster, &["store", &first]);
+    assert!(shown.contains("drain complete"), "{shown}");
+    // The Draining state survives a restart.
+    cluster.stores[0].kill();
+    cluster.stores[0].start();
+    load.wait_for_progress(300, "without the drained store");
+    assert_eq!(store(&cluster, &first)["state"], "Draining");
+
+    cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "keep", &first]);
+    eventually("the store gets replicas again", TIMEOUT, || {
+        let count = store(&cluster, &first)["region_count"].as_u64();
+        (count > Some(5)).then(|| is_balanced(&cluster))?
+    });
+    println!("{} writes", load.stop().await);
+}
+
+#[test]
+fn replicas_spread_over_zones_and_follow_placement_rules() {
+    let settings = [
+        "schedule.interval=200ms",
+        "schedule.store_disconnect_time=5s",
+        "schedule.store_dead_time=5s",
+    ];
+    let mut cluster = Cluster::start(&[&[presplit_setting(4).as_str()], &settings[..]].concat());
+    let wrong = cluster.add_store();
+    cluster.store_id(wrong);
+    cluster.stores[wrong].kill();
+    cluster.stores[wrong].set("store.labels=room=7");
+    cluster.stores[wrong].start();
+    assert!(!cluster.stores[wrong].wait(TIMEOUT), "the label is unknown");
+    let log = cluster.stores[wrong].log();
+    assert!(
+        log.contains("room=7") && log.contains("zone, rack, host"),
+        "{log}"
+    );
+
+    let mut zones = std::collections::BTreeMap::new();
+    for (place, zone) in ["a", "a", "b", "c"].into_iter().enumerate() {
+        zones.insert(cluster.store_id(place).to_string(), zone);
+        cluster.stores[place].kill();
+        cluster.stores[place].set(&format!("store.labels=zone={zone}"));
+        cluster.stores[place].start();
+    }
+    let in_three_zones = |cluster: &Cluster| {
+        let apart = |region: &Value| {
+            let peers = region["peers"].as_array().into_iter().flatten();
+            let live = peers.filter(|peer| peer["store_state"] == "Up");
+            let zones = live.filter_map(|peer| zones.get(&peer["store_id"].to_string()));
+            zones.collect::<BTreeSet<_>>().len() == 3
+        };
+        cluster.rows(&["region"])?.iter().all(apart).then_some(())
+    };
+    eventually("every region is in three zones", TIMEOUT, || {
+        in_three_zones(&cluster)
+    });
+    // A placement rule overrides the default for a key range.
+    let refused = ctl_text(&cluster, &["rule", "set", "far", "--stores", "zone=z"]);
+    assert!(refused.contains("only 0 stores match"), "{refused}");
+    let near = "rule set near --from k --to m --replicas 1 --stores zone=b";
+    cluster.ctl(&near.split(' ').collect::<Vec<_>>());
+    eventually("their only replica is in zone b", TIMEOUT, || {
+        let region = cluster.rows(&["region", "--key", "k"])?.swap_remove(0);
+        let peers = region["peers"].as_array()?;
+        let there = zones.get(&peers[0]["store_id"].to_string()) == Some(&"b");
+        let rule = cluster.rows(&["rule"])?.swap_remove(0);
+        let obeyed = rule["region_count"] == 1 && rule["astray_count"] == 0;
+        (peers.len() == 1 && there && obeyed).then_some(())
+    });
+    cluster.ctl(&["rule", "remove", "near"]);
+    eventually("default placement is restored", TIMEOUT, || {
+        in_three_zones(&cluster)
+    });
+    // The other store in the same zone takes over the replicas of a lost store.
+    cluster.stores[0].kill();
+    eventually("the lost replicas are replaced", TIMEOUT, || {
+        in_three_zones(&cluster)
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hot_region_is_split_and_its_load_balanced() {
+    let cluster = Cluster::start(&["schedule.interval=200ms"]);
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let raw = client.await.unwrap().raw();
+    let before = cluster.rows(&["region"]).unwrap().len();
+    let readers = Readers::start(&raw, 32, 5000).await;
+    eventually("no store answers half of all gets", TIMEOUT, || {
+        (busiest(&cluster, Duration::from_secs(1)) < 0.5).then_some(())
+    });
+    assert!(cluster.rows(&["region"]).unwrap().len() > before);
+    let busy = |store: &Value| store["load"].as_u64().unwrap() > 100;
+    // A new leader measures its load for a few seconds before reporting it.
+    eventually("the load of every store is shown", TIMEOUT, || {
+        cluster.rows(&["store"])?.iter().all(busy).then_some(())
+    });
+    readers.stop().await;
+}

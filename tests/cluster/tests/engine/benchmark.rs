@@ -1,0 +1,92 @@
+//! `yadkv bench --data-set` reports every phase, and needs nothing that TiKV lacks.
+
+use super::scrape;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::process::Command;
+use yadkv_test_kit::{Cluster, binary};
+
+fn phases(flags: &[&str]) -> Vec<Value> {
+    let common = "bench --json --data-set 2MiB --seconds 1 --clients 8 --overwrite 0";
+    let output = Command::new(binary())
+        .args(common.split(' '))
+        .args(flags)
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let lines = String::from_utf8(output.stdout).unwrap();
+    let phases: Vec<Value> = lines
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect();
+    let names: Vec<_> = phases.iter().map(|phase| &phase["workload"]).collect();
+    assert_eq!(names, ["load", "a", "b", "c", "e", "overwrite"]);
+    assert!(phases.iter().all(|phase| phase["errors"] == 0), "{lines}");
+    phases
+}
+
+#[test]
+fn a_playground_is_measured_from_outside() {
+    let load = &phases(&[])[0];
+    let puts = load["per_second"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(Value::as_u64);
+    assert_eq!(puts.sum::<Option<u64>>(), Some((2 << 20) / (20 + 1024)));
+    for ratio in [
+        "written_per_byte",
+        "disk_per_live_byte",
+        "peak_disk_per_live_byte",
+    ] {
+        assert!(
+            load[ratio].as_f64() > Some(0.66),
+            "a quorum has logged every byte: {load}"
+        );
+    }
+    assert!(load["peak_memory_bytes"].as_u64() > Some(8 << 20), "{load}");
+    assert!(
+        load["thread_us_per_op"]["worker-0"].as_f64() > Some(0.0),
+        "{load}"
+    );
+}
+
+#[test]
+fn a_running_cluster_gets_only_calls_of_tikv() {
+    let cluster = Cluster::start(&[]);
+    for target in ["yadkv", "yadkv-txn"] {
+        let load = &phases(&["--pd", &cluster.pd(), "--target", target])[0];
+        assert!(load.get("peak_memory_bytes").is_none(), "{load}");
+    }
+    let mut calls = BTreeSet::new();
+    for (series, count) in cluster.status.iter().flat_map(|store| scrape(store)) {
+        let call = series
+            .strip_prefix("yadkv_store_request_seconds_count{call=\"")
+            .filter(|_| count > 0.0);
+        calls.extend(call.map(|call| call.trim_end_matches("\"}").to_owned()));
+    }
+    let needed = [
+        "RawPut",
+        "RawGet",
+        "RawScan",
+        "KvPrewrite",
+        "KvGet",
+        "KvScan",
+    ];
+    assert!(needed.iter().all(|call| calls.contains(*call)), "{calls:?}");
+    let on_conflict = [
+        "KvCommit",
+        "KvBatchRollback",
+        "KvCheckTxnStatus",
+        "KvCheckSecondaryLocks",
+        "KvResolveLock",
+    ];
+    // The stores send this GC command to themselves.
+    calls.remove("Sweep");
+    calls.retain(|call| !needed.contains(&&**call) && !on_conflict.contains(&&**call));
+    assert!(calls.is_empty(), "{calls:?}");
+}

@@ -1,0 +1,6 @@
+//! Backups with an S3 server, a mounted disk and a browser.
+
+mod console;
+mod full_disk;
+mod point_in_time;
+mod s3;

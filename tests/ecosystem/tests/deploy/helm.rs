@@ -1,0 +1,295 @@
+//! Tests of the Helm chart.
+//!
+//! The values file, its schema and the templates must name the same values. The plain manifests are
+//! the chart with its default values, without [`OWN_LABELS`].
+
+use crate::deploy::files::{below, documents, one_yaml, output_text, root, run, text, version};
+use crate::deploy::manifests::{FOLDER, fit};
+use crate::deploy::settings;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use yadkv_test_kit::outcome;
+
+const CHART: &str = "deploy/helm/yadkv";
+/// The labels that only the chart adds.
+const OWN_LABELS: &[&str] = &[
+    "helm.sh/chart",
+    "app.kubernetes.io/managed-by",
+    "app.kubernetes.io/version",
+];
+/// Values that the templates copy without naming their fields.
+const OPAQUE: &[&str] = &[
+    "settings",
+    "extraArgs",
+    "extraVolumes",
+    "extraVolumeMounts",
+    "resources",
+    "nodeSelector",
+    "tolerations",
+    "podAnnotations",
+    "imagePullSecrets",
+];
+
+fn values() -> Value {
+    one_yaml(&format!("{CHART}/values.yaml"))
+}
+
+/// Collects the dotted paths of all values.
+fn places(value: &Value, place: &str, found: &mut BTreeSet<String>) {
+    let last = place.rsplit('.').next().unwrap_or_default();
+    match value {
+        Value::Object(fields) if !OPAQUE.contains(&last) => {
+            for (key, value) in fields {
+                let place = format!("{place}.{key}");
+                places(value, place.trim_start_matches('.'), found);
+            }
+        }
+        _ => drop(found.insert(place.into())),
+    }
+}
+
+/// Returns the value paths that templates use. A helper's `.values` counts for both PD and stores.
+fn named(templates: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    let ends = |c: char| !(c.is_ascii_alphanumeric() || c == '.');
+    for (mark, parts) in [(".Values.", &[""][..]), (".values.", &["pd.", "store."])] {
+        for rest in templates.split(mark).skip(1) {
+            let place = rest.split(ends).next().unwrap_or_default();
+            found.extend(parts.iter().map(|part| format!("{part}{place}")));
+        }
+    }
+    // These two are passed to helpers as a whole.
+    found.retain(|place| place != "pd" && place != "store");
+    found
+}
+
+/// Collects the differences between the schema and the values file.
+fn schema_complaints(schema: &Value, value: &Value, place: &str, found: &mut Vec<String>) {
+    let kind = match value {
+        Value::Object(_) => "object",
+        Value::Array(_) => "array",
+        Value::String(_) => "string",
+        Value::Number(_) => "integer",
+        Value::Bool(_) => "boolean",
+        Value::Null => "null",
+    };
+    if schema["type"] != kind {
+        found.push(format!("{place}: {kind} is not {}", schema["type"]));
+    }
+    let (Some(fields), Some(known)) = (value.as_object(), schema["properties"].as_object()) else {
+        return;
+    };
+    if schema["additionalProperties"] != false {
+        found.push(format!("{place}: takes any name"));
+    }
+    for (key, value) in fields {
+        match known.get(key) {
+            Some(schema) => schema_complaints(schema, value, &format!("{place}.{key}"), found),
+            None => found.push(format!("{place}.{key}: not in the schema")),
+        }
+    }
+    let others = known.keys().filter(|key| !fields.contains_key(*key));
+    for other in others.filter(|key| *key != "global") {
+        found.push(format!("{place}.{other}: not in values.yaml"));
+    }
+}
+
+fn schema() -> Value {
+    serde_json::from_str(&text(&format!("{CHART}/values.schema.json"))).unwrap()
+}
+
+#[test]
+fn the_schema_has_just_the_values() {
+    let mut found = Vec::new();
+    schema_complaints(&schema(), &values(), "", &mut found);
+    assert_eq!(found, [""; 0]);
+    let mut values = values();
+    values["pd"]["replica"] = Value::from(3);
+    values["store"]["minReadySeconds"] = Value::from("5");
+    values["store"]["storage"].as_object_mut().unwrap().clear();
+    schema_complaints(&schema(), &values, "", &mut found);
+    assert_eq!(found.len(), 4, "{found:?}");
+}
+
+#[test]
+fn templates_name_just_the_values() {
+    let files = below(&format!("{CHART}/templates"));
+    let templates: String = files.iter().map(|path| text(path)).collect();
+    let mut there = BTreeSet::new();
+    places(&values(), "", &mut there);
+    assert_eq!(named(&templates), there);
+    let typed = templates.replace("antiAffinity", "antiAfinity");
+    assert_ne!(named(&typed), there);
+}
+
+#[test]
+fn the_chart_is_of_this_version() {
+    let chart = one_yaml(&format!("{CHART}/Chart.yaml"));
+    assert_eq!(chart["version"], version());
+    assert_eq!(chart["appVersion"], version());
+}
+
+/// Renders the chart, and returns its YAML or Helm's error.
+pub(crate) fn template(arguments: &[&str]) -> Result<String, String> {
+    // The Kubernetes version must not depend on the Helm build.
+    let first = [
+        "template",
+        "yadkv",
+        CHART,
+        "--namespace=yadkv",
+        "--kube-version=1.33.0",
+    ];
+    outcome(&run("helm", &[&first, arguments].concat()))
+}
+
+fn rendered(arguments: &[&str]) -> Result<Vec<Value>, String> {
+    template(arguments).map(|text| documents(CHART, &text))
+}
+
+/// Renders one template as a plain manifest.
+fn plain_manifest(file: &str) -> String {
+    let rendered = template(&["--show-only", &format!("templates/{file}")]).unwrap();
+    let is_helms_own = |line: &str| {
+        let key = line.trim_start().split(':').next().unwrap_or_default();
+        key == "# Source" || OWN_LABELS.contains(&key)
+    };
+    let mut manifest = format!("# Generated from {CHART}; see deploy/README.md.\n");
+    for line in rendered.lines() {
+        if !line.trim().is_empty() && !is_helms_own(line) {
+            manifest.push_str(line);
+            manifest.push('\n');
+        }
+    }
+    manifest
+}
+
+#[test]
+fn the_plain_manifests_are_generated_from_the_chart() {
+    for file in ["pd.yaml", "store.yaml"] {
+        let path = format!("{FOLDER}/{file}");
+        let manifest = plain_manifest(file);
+        if std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
+            std::fs::write(root().join(&path), &manifest).unwrap();
+        }
+        assert!(
+            text(&path) == manifest,
+            "{path} differs from the chart: run this test with UPDATE_GOLDENFILES=1"
+        );
+    }
+    let output = run("helm", &["lint", "--strict", CHART]);
+    assert!(output.status.success(), "{}", output_text(&output));
+}
+
+/// A missing part of the TLS set-up would otherwise show only in a running pod.
+#[test]
+fn a_secret_turns_certificates_on_everywhere() {
+    let objects = rendered(&["--set", "tls.secret=certificates"]).unwrap();
+    let sets: Vec<_> = objects
+        .iter()
+        .filter(|object| object["kind"] == "StatefulSet")
+        .collect();
+    assert_eq!(sets.len(), 2);
+    for set in sets {
+        let template = &set["spec"]["template"];
+        let annotations = &template["metadata"]["annotations"];
+        assert_eq!(annotations["prometheus.io/scheme"], "https");
+        let pod = &template["spec"];
+        let volume = &pod["volumes"][0];
+        assert_eq!(volume["secret"]["secretName"], "certificates", "{pod}");
+        let container = &pod["containers"][0];
+        let mounts = container["volumeMounts"].as_array().unwrap();
+        let mount = mounts.iter().find(|mount| mount["name"] == volume["name"]);
+        let place = mount.unwrap()["mountPath"].as_str().unwrap();
+        let arguments: Vec<_> = container["args"].as_array().unwrap().iter().collect();
+        for (flag, file) in [("ca", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")] {
+            let wanted = Value::from(format!("--tls-{flag}={place}/{file}"));
+            assert!(arguments.contains(&&wanted), "{wanted}: {arguments:?}");
+            let variable = Value::from(format!("YADKV_TLS_{}", flag.to_uppercase()));
+            let environment = container["env"].as_array().unwrap();
+            let found = environment.iter().find(|one| one["name"] == variable);
+            assert_eq!(found.unwrap()["value"], format!("{place}/{file}"));
+        }
+        for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+            assert_eq!(container[probe]["httpGet"]["scheme"], "HTTPS", "{probe}");
+        }
+    }
+}
+
+/// Sets of values that reach the optional parts of the templates.
+pub(crate) const OTHER_VALUES: [&[&str]; 5] = [
+    &["--set", "tls.secret=certificates"],
+    &[
+        "--set",
+        "antiAffinity=preferred,pd.replicas=1,store.replicas=1",
+    ],
+    &["--set", "pd.replicas=5", "--set", "image.tag=1.2.3"],
+    &[
+        "--set",
+        "pd.settings.schedule\\.interval=2s",
+        "--set",
+        "store.storage.className=fast",
+    ],
+    &[
+        "--set-json",
+        "store.extraVolumes=[{\"name\":\"tls\",\"secret\":{\"secretName\":\"tls\"}}]",
+        "--set-json",
+        "store.extraVolumeMounts=[{\"name\":\"tls\",\"mountPath\":\"/tls\"}]",
+        "--set-json",
+        "store.podAnnotations={\"note\":\"1\"}",
+        "--set-json",
+        "imagePullSecrets=[{\"name\":\"pull\"}]",
+        "--set-json",
+        "pd.tolerations=[{\"key\":\"db\",\"operator\":\"Exists\"}]",
+        "--set-json",
+        "pd.nodeSelector={\"disk\":\"fast\"}",
+        "--set-json",
+        "store.extraArgs=[\"--set=store.workers=2\"]",
+    ],
+];
+
+#[test]
+fn the_chart_takes_other_values() {
+    for arguments in OTHER_VALUES {
+        let objects = rendered(arguments).unwrap();
+        assert_eq!(fit(&objects), [""; 0], "{arguments:?}");
+        for start in settings::starts(&objects) {
+            assert_eq!(settings::complaints(&start), [""; 0], "{arguments:?}");
+        }
+    }
+    for wrong in [
+        "tls.secert=a",
+        "pd.replicas=2",
+        "pd.replica=3",
+        "antiAffinity=no",
+        "store.settings.memory=1GiB",
+    ] {
+        let refused = rendered(&["--set", wrong]);
+        assert!(refused.is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn node_names_and_the_transition_reach_every_server_and_need_the_secret() {
+    for (value, flag) in [
+        (
+            "tls.nodeNames={yadkv-node,old-*}",
+            r#"--set=tls.node_names=["yadkv-node","old-*"]"#,
+        ),
+        (
+            "tls.transition=dial-plain",
+            "--set=tls.transition=dial-plain",
+        ),
+    ] {
+        let objects = rendered(&["--set", "tls.secret=certificates", "--set", value]).unwrap();
+        let servers = objects
+            .iter()
+            .filter_map(|one| one["spec"]["template"]["spec"]["containers"][0]["args"].as_array());
+        assert_eq!(
+            servers
+                .filter(|arguments| arguments.contains(&flag.into()))
+                .count(),
+            2
+        );
+        assert!(rendered(&["--set", value]).is_err());
+    }
+}

@@ -1,0 +1,13 @@
+//! Tests of the deployment files that need no Docker engine, Kubernetes node or running systemd.
+//!
+//! Each check also has a test that injects an error and expects it to be reported.
+
+mod compose;
+mod files;
+mod helm;
+mod image;
+mod kubernetes;
+mod manifests;
+mod promtool;
+mod settings;
+mod units;

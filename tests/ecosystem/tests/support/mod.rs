@@ -1,0 +1,4 @@
+//! Builds and starts the programs that several tests use.
+
+pub(crate) mod clients;
+pub(crate) mod prometheus;

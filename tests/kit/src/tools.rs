@@ -1,0 +1,36 @@
+//! Finds and runs the external programs of tests. A missing program fails the test.
+
+use crate::repository;
+use std::process::Command;
+
+/// Returns a command for a program that `make setup-ecosystem` has installed or that is on `PATH`.
+///
+/// # Panics
+/// Panics with the command that installs the program if it is missing.
+pub fn command(name: &str) -> Command {
+    let installed = repository("target/tools/bin");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let folders = std::iter::once(installed).chain(std::env::split_paths(&path));
+    let mut candidates = folders.map(|folder| folder.join(name));
+    match candidates.find(|candidate| candidate.is_file()) {
+        Some(program) => Command::new(program),
+        None => panic!("{name} is not installed: run `make setup-ecosystem`"),
+    }
+}
+
+/// Runs a command, and panics with its output if it fails.
+pub fn run(command: &mut Command) {
+    let output = command.output().expect("the program starts");
+    let [errors, printed] =
+        [&output.stderr, &output.stdout].map(|text| String::from_utf8_lossy(text));
+    assert!(output.status.success(), "{command:?}: {errors}{printed}");
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    #[should_panic(expected = "no-such-program is not installed: run `make setup-ecosystem`")]
+    fn a_missing_program_fails_the_test() {
+        super::command("no-such-program");
+    }
+}
