@@ -295,6 +295,7 @@ impl Cluster {
     }
 
     /// Delivers a message that was sent before the partition.
+    #[cfg(feature = "planted-bugs")]
     pub fn deliver_across_partition(&mut self, message: RaftMessage) {
         let partitions = std::mem::take(&mut self.partitions);
         self.deliver(message);
