@@ -10,12 +10,11 @@ use crate::error::{CliError, CliResult};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::time::Duration;
-use yadkv_tls::{Connector, error_text, host_and_port};
+use yadkv_admin_client::Error;
+use yadkv_tls::{error_text, host_and_port};
 
 pub(crate) const KEYSPACES: &str = "/pd/api/v2/keyspaces";
 
@@ -29,8 +28,6 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_millis(800);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The timeout of a status query to a single server.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
-
-type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sends a request to a responsive member and returns the JSON response.
 pub(crate) async fn request_json(
@@ -173,32 +170,12 @@ async fn exchange(
     path: &str,
     body: Bytes,
 ) -> Result<(StatusCode, Bytes), Error> {
-    let connector = servers.tls.pages();
-    let exchanged = exchange_over(&connector, member, method, path, body).await;
-    // After a TLS rejection the request sees only a closed connection, so prefer the connector's
-    // error.
-    exchanged.map_err(|error| connector.refusal().map_or(error, Error::from))
-}
-
-async fn exchange_over(
-    connector: &Connector,
-    member: &str,
-    method: Method,
-    path: &str,
-    body: Bytes,
-) -> Result<(StatusCode, Bytes), Error> {
-    let stream = connector.dial(member).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
     let request = Request::builder()
         .method(method)
         .uri(path)
-        .header(header::HOST, member)
         .header(header::CONTENT_TYPE, "application/json")
-        .body(Full::new(body))?;
-    let response = sender.send_request(request).await?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX);
-    Ok((status, body.collect().await?.to_bytes()))
+        .body(body)?;
+    let response =
+        yadkv_admin_client::send(&servers.tls, member, request, RESPONSE_BYTES_MAX).await?;
+    Ok((response.status(), response.into_body()))
 }

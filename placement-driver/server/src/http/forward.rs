@@ -6,11 +6,10 @@
 use super::Http;
 use crate::forward::{FORWARDED, RETRY_INTERVAL};
 use crate::service::access::on_behalf;
-use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -20,7 +19,7 @@ use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::RequestHeader;
-use yadkv_tls::{Tls, host_and_port};
+use yadkv_tls::Tls;
 
 /// The header that identifies TiKV's client library, which accepts sizes only as strings.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("x-caller-id");
@@ -42,8 +41,6 @@ pub(super) enum FetchError {
     #[error("{0}")]
     Failed(String),
 }
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// A value, or the error response to send instead.
 pub(super) type HttpResult<T> = Result<T, Box<Response>>;
@@ -150,53 +147,32 @@ pub(super) async fn forward(
     url: &str,
     headers: &HeaderMap,
     request: &(Method, Uri, Bytes),
-) -> Result<Response, Failure> {
-    let address = host_and_port(url);
+) -> Result<Response, yadkv_admin_client::Error> {
     let (method, uri, body) = request;
-    let stream = tls.pages().dial(address).await?;
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let mut request = hyper::Request::builder()
+    let mut request = Request::builder()
         .method(method)
         .uri(
             uri.path_and_query()
                 .map_or(uri.path(), |whole| whole.as_str()),
         )
-        .header(header::HOST, address)
         .header(FORWARDED, "1")
-        .body(Full::new(body.clone()))?;
+        .body(body.clone())?;
     // The access middleware has replaced any principal that the client sent with the true one.
     for name in [CALLER, HeaderName::from_static(FORWARDED_FOR)] {
         request
             .headers_mut()
             .extend(headers.get(&name).map(|value| (name, value.clone())));
     }
-    let exchange = async {
-        let result = sender.send_request(request).await?;
-        let (parts, body) = result.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await?
-            .to_bytes();
-        let mut response = Response::new(axum::body::Body::from(body));
-        *response.status_mut() = parts.status;
-        if let Some(kind) = parts.headers.get(header::CONTENT_TYPE) {
-            response
-                .headers_mut()
-                .insert(header::CONTENT_TYPE, kind.clone());
-        }
-        Ok(response)
-    };
-    let mut connection = std::pin::pin!(connection);
-    let mut exchange = std::pin::pin!(exchange);
-    tokio::select! {
-        result = &mut exchange => result,
-        end = &mut connection => {
-            end?;
-            // The connection may close together with the response.
-            exchange.await
-        }
+    let received = yadkv_admin_client::send(tls, url, request, RESPONSE_BYTES_MAX).await?;
+    let (parts, body) = received.into_parts();
+    let mut response = Response::new(axum::body::Body::from(body));
+    *response.status_mut() = parts.status;
+    if let Some(kind) = parts.headers.get(header::CONTENT_TYPE) {
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, kind.clone());
     }
+    Ok(response)
 }
 
 /// Parses a JSON body.
