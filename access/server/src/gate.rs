@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 use yadkv_access::{Credential, Need, Refusal, Rights, Table};
+use yadkv_admin_api::access::Enforcement;
 use yadkv_metrics::IntCounter;
 use yadkv_proto::access::REFUSED;
 use yadkv_proto::accesspb::{Mode, Policy};
@@ -155,10 +156,10 @@ impl Gate {
 
     /// Returns the response to `GET /access`.
     pub(crate) fn status(&self) -> Value {
-        json!({
-            "digest": format!("{:016x}", self.table().digest()),
-            "has_node_names": self.0.tls.has_node_names(),
-            "refusals": self.0.refusals.lock().to_json(),
+        json!(Enforcement {
+            digest: format!("{:016x}", self.table().digest()),
+            has_node_names: self.0.tls.has_node_names(),
+            refusals: self.0.refusals.lock().to_json(),
         })
     }
 }

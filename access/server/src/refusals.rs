@@ -1,8 +1,9 @@
 //! The refusals that a server has seen since it started, including those that audit mode let pass.
 
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::access::Refusal;
 
 /// The number of different refusals. A new one replaces the one that was seen longest ago.
 const ENTRIES_MAX: usize = 256;
@@ -63,15 +64,15 @@ impl Refusals {
         is_logged
     }
 
-    pub(crate) fn to_json(&self) -> Vec<Value> {
+    pub(crate) fn to_json(&self) -> Vec<Verbatim<Refusal>> {
         let show = |((principal, action, _), entry): (&(Arc<str>, String, String), &Entry)| {
-            json!({
-                "principal": **principal,
-                "action": action,
-                "reason": entry.example,
-                "count": entry.count,
-                "last_at": entry.last_ms / 1000,
-                "enforced": entry.was_enforced,
+            Verbatim::from(Refusal {
+                principal: principal.to_string(),
+                action: action.clone(),
+                reason: entry.example.clone(),
+                count: entry.count,
+                last_at: entry.last_ms / 1000,
+                enforced: entry.was_enforced,
             })
         };
         self.entries.iter().map(show).collect()

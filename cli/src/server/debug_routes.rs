@@ -11,10 +11,10 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::reload::Handle;
+use yadkv_admin_api::server::FilterBody;
 use yadkv_settings::loopback_only::LocalOnly;
 
 /// The request size limit, ample for a filter that names every module.
@@ -56,12 +56,6 @@ pub(crate) fn routes(log: LogFilter, local_only: LocalOnly) -> Router {
 }
 
 type FilterResponse = Result<Json<FilterBody>, (StatusCode, String)>;
-
-#[derive(Debug, Deserialize, PartialEq, Serialize)]
-#[serde(deny_unknown_fields)]
-struct FilterBody {
-    filter: String,
-}
 
 async fn show(State(log): State<LogFilter>) -> FilterResponse {
     let shown = log.0.show();

@@ -4,9 +4,10 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use rustix::process::{Resource, getrlimit};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use yadkv_admin_api::server::System;
 use yadkv_storage_node::machine::Machine;
 
 /// `memory_setting` is the server's `store.memory` or `pd.memory`, in bytes.
@@ -15,30 +16,39 @@ pub(super) fn routes(data_dir: PathBuf, memory_setting: u64) -> Router {
         let described =
             tokio::task::spawn_blocking(move || describe(&data_dir, memory_setting)).await;
         described
-            .map(Json)
+            .map(|system| Json(json!(system)))
             .map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
     };
     Router::new().route("/system", get(show))
 }
 
-fn describe(data_dir: &Path, memory_setting: u64) -> Value {
+fn describe(data_dir: &Path, memory_setting: u64) -> System {
     let (machine, disk) = (Machine::detect(), rustix::fs::statvfs(data_dir).ok());
     let kind = rustix::fs::statfs(data_dir)
         .ok()
         .map(|found| file_system(found.f_type as u32));
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "wall_ms": SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64),
-        "cores": machine.cores,
-        "memory_bytes": machine.memory_bytes,
-        "memory_setting": memory_setting,
-        "open_files": std::fs::read_dir("/proc/self/fd").ok().map(Iterator::count),
-        "open_files_max": getrlimit(Resource::Nofile).current,
-        "file_system": kind,
+    System {
+        version: env!("CARGO_PKG_VERSION").into(),
+        wall_ms: SystemTime::UNIX_EPOCH
+            .elapsed()
+            .map_or(0, |time| time.as_millis() as u64),
+        cores: machine.cores,
+        memory_bytes: machine.memory_bytes,
+        memory_setting,
+        open_files: std::fs::read_dir("/proc/self/fd")
+            .ok()
+            .map(|files| files.count() as u64),
+        open_files_max: getrlimit(Resource::Nofile).current,
+        file_system: kind.map(String::from),
         // As in `df`, the blocks that are reserved for others do not count.
-        "capacity": disk.as_ref().map(|disk| (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail).saturating_mul(disk.f_frsize)),
-        "available": disk.as_ref().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
-    })
+        capacity: disk.as_ref().map(|disk| {
+            (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail)
+                .saturating_mul(disk.f_frsize)
+        }),
+        available: disk
+            .as_ref()
+            .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+    }
 }
 
 /// Names a file system by its number in statfs(2).

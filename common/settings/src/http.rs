@@ -5,7 +5,7 @@
 //! 400 if it is invalid, 403 if the client is not [local](crate::loopback_only), and 503 if the server is
 //! busy.
 
-use crate::live::{ChangeError, Live, Row};
+use crate::live::{ChangeError, Live};
 use crate::loopback_only::LocalOnly;
 use crate::parse::Assignment;
 use axum::extract::{DefaultBodyLimit, State};
@@ -16,6 +16,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use yadkv_admin_api::server::{Setting, Settings};
 
 /// The request size limit, which is far above the size of all settings.
 const BODY_BYTES_MAX: usize = 16 << 10;
@@ -43,7 +44,7 @@ where
 {
     let rows = live.show();
     let rows = rows.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    Ok(Json(json!({ "settings": rows })))
+    Ok(response(rows, None))
 }
 
 async fn change<C>(State(live): State<Arc<Live<C>>>, body: String) -> Answer
@@ -54,8 +55,8 @@ where
     let changing = async move {
         let lasts = live.change(&wanted).await?;
         let rows = live.show().unwrap_or_default();
-        let is_wanted = |row: &Row| wanted.iter().any(|one| one.name == row.name);
-        let rows: Vec<Row> = rows.into_iter().filter(is_wanted).collect();
+        let is_wanted = |row: &Setting| wanted.iter().any(|one| one.name == row.name);
+        let rows: Vec<Setting> = rows.into_iter().filter(is_wanted).collect();
         for row in &rows {
             tracing::info!(name = row.name, value = %row.value, "a setting has changed");
         }
@@ -72,7 +73,14 @@ where
         };
         (code, format!("{refusal}\n"))
     })?;
-    Ok(Json(json!({ "settings": rows, "lasts": lasts })))
+    Ok(response(rows, Some(lasts)))
+}
+
+fn response(rows: Vec<Setting>, lasts: Option<&str>) -> Json<Value> {
+    Json(json!(Settings {
+        settings: rows.into_iter().map(Into::into).collect(),
+        lasts: lasts.map(str::to_owned),
+    }))
 }
 
 /// Parses a request body.

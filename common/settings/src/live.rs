@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use toml::Table;
+use yadkv_admin_api::server::Setting;
 
 /// A setting that may change while the server runs.
 #[derive(Debug)]
@@ -55,18 +56,6 @@ pub enum ChangeError {
     Busy(String),
 }
 
-/// A setting as `GET /config` reports it.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Row {
-    /// `section.field`.
-    pub name: String,
-    pub value: Value,
-    /// True if the setting can be changed without a restart.
-    pub online: bool,
-    /// The value at startup, if it differs.
-    pub start: Option<Value>,
-}
-
 /// Applies a new configuration, given the names that changed. Returns a message that says how long
 /// the change lasts.
 pub type Apply<C> =
@@ -109,11 +98,11 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
     }
 
     /// Returns all settings, sorted by name.
-    pub fn show(&self) -> Result<Vec<Row>, serde_json::Error> {
+    pub fn show(&self) -> Result<Vec<Setting>, serde_json::Error> {
         let start = flatten(&self.start)?;
         let now = flatten(&*self.now.borrow())?;
         let rows = now.into_iter().zip(start);
-        let row = |((name, value), (_, start)): ((String, Value), (String, Value))| Row {
+        let row = |((name, value), (_, start)): ((String, Value), (String, Value))| Setting {
             online: self.find(&name).is_some(),
             start: (start != value).then_some(start),
             name,

@@ -22,73 +22,52 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use yadkv_admin_api::operator::{self, OperatorBody, OperatorStatus, Operators};
 use yadkv_placement_core::schedule::operator::{Operator, Status};
 use yadkv_placement_core::{AdminCommand, StoreCommand};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 
-/// The JSON body of `POST /pd/api/v1/operators`.
-#[derive(Deserialize)]
-#[serde(tag = "name", rename_all = "kebab-case", deny_unknown_fields)]
-enum OperatorBody {
-    AddPeer {
-        region_id: u64,
-        store_id: u64,
-    },
-    RemovePeer {
-        region_id: u64,
-        store_id: u64,
-    },
-    TransferLeader {
-        region_id: u64,
-        to_store_id: u64,
-    },
-    TransferPeer {
-        region_id: u64,
-        from_store_id: u64,
-        to_store_id: u64,
-    },
-    MergeRegion {
-        source_region_id: u64,
-        target_region_id: u64,
-    },
-}
-
-impl From<OperatorBody> for AdminCommand {
-    fn from(written: OperatorBody) -> Self {
-        match written {
-            OperatorBody::AddPeer {
-                region_id,
-                store_id,
-            } => Self::AddPeer(RegionId(region_id), StoreId(store_id)),
-            OperatorBody::RemovePeer {
-                region_id,
-                store_id,
-            } => Self::RemovePeer(RegionId(region_id), StoreId(store_id)),
-            OperatorBody::TransferLeader {
-                region_id,
-                to_store_id,
-            } => Self::TransferLeader(RegionId(region_id), StoreId(to_store_id)),
-            OperatorBody::MergeRegion {
-                source_region_id,
-                target_region_id,
-            } => Self::Merge(RegionId(source_region_id), RegionId(target_region_id)),
-            OperatorBody::TransferPeer {
-                region_id,
-                from_store_id,
-                to_store_id,
-            } => Self::MovePeer(
-                RegionId(region_id),
-                StoreId(from_store_id),
-                StoreId(to_store_id),
-            ),
-        }
+fn command(written: OperatorBody) -> AdminCommand {
+    match written {
+        OperatorBody::AddPeer {
+            region_id,
+            store_id,
+        } => AdminCommand::AddPeer(RegionId(region_id), StoreId(store_id)),
+        OperatorBody::RemovePeer {
+            region_id,
+            store_id,
+        } => AdminCommand::RemovePeer(RegionId(region_id), StoreId(store_id)),
+        OperatorBody::TransferLeader {
+            region_id,
+            to_store_id,
+        } => AdminCommand::TransferLeader(RegionId(region_id), StoreId(to_store_id)),
+        OperatorBody::MergeRegion {
+            source_region_id,
+            target_region_id,
+        } => AdminCommand::Merge(RegionId(source_region_id), RegionId(target_region_id)),
+        OperatorBody::TransferPeer {
+            region_id,
+            from_store_id,
+            to_store_id,
+        } => AdminCommand::MovePeer(
+            RegionId(region_id),
+            StoreId(from_store_id),
+            StoreId(to_store_id),
+        ),
     }
 }
 
 pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, |overview| {
-        let operators: Vec<_> = overview.operators.iter().map(show).collect();
-        json!({ "count": operators.len(), "operators": operators })
+        let operators: Vec<_> = overview
+            .operators
+            .iter()
+            .map(|one| show(one).into())
+            .collect();
+        Operators {
+            count: operators.len(),
+            operators,
+        }
     })
     .await
 }
@@ -96,7 +75,7 @@ pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
 pub(super) async fn add(http: Http, headers: HeaderMap, uri: Uri, body: Bytes) -> Response {
     match read(&body) {
         Ok(written) => {
-            http.execute(written.into(), &headers, (Method::POST, uri, body))
+            http.execute(command(written), &headers, (Method::POST, uri, body))
                 .await
         }
         Err(error) => {
@@ -277,18 +256,18 @@ impl Http {
     }
 }
 
-pub(super) fn show(operator: &Operator) -> Value {
+pub(super) fn show(operator: &Operator) -> operator::Operator {
     let status = match operator.status {
-        Status::Running => "RUNNING",
-        Status::Success => "SUCCESS",
-        Status::Cancel => "CANCEL",
-        Status::Timeout => "TIMEOUT",
+        Status::Running => OperatorStatus::Running,
+        Status::Success => OperatorStatus::Success,
+        Status::Cancel => OperatorStatus::Cancel,
+        Status::Timeout => OperatorStatus::Timeout,
     };
-    json!({
-        "region_id": operator.region.0,
-        "status": status,
-        "reason": operator.reason,
-        "steps": operator.steps.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "step": operator.step().map(ToString::to_string),
-    })
+    operator::Operator {
+        region_id: operator.region.0,
+        status,
+        reason: operator.reason.clone(),
+        steps: operator.steps.iter().map(ToString::to_string).collect(),
+        step: operator.step().map(ToString::to_string),
+    }
 }

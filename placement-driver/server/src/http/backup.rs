@@ -3,38 +3,38 @@
 use super::Http;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use serde_json::{Value, json};
+use yadkv_admin_api::backup::{BackupStatus, Window};
 use yadkv_placement_core::Overview;
 
 pub(super) async fn show(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, to_json).await
 }
 
-pub(super) fn to_json(overview: &Overview) -> Value {
+pub(super) fn to_json(overview: &Overview) -> BackupStatus {
     let backup = &overview.backup;
     let windows = backup.windows.iter().flat_map(|(destination, windows)| {
         windows.iter().map(move |window| {
             let selection = window.selection.clone().unwrap_or_default();
-            json!({
-                "destination": destination,
-                "state": if window.gap { "gap" } else { "restorable" },
-                "from": window.from_ms / 1000,
-                "to": window.to_ms / 1000,
-                "keyspaces": selection.keyspaces,
-                "more_keyspaces": window.omitted,
-                "v1": selection.v1,
-            })
+            Window {
+                destination: destination.clone(),
+                state: if window.gap { "gap" } else { "restorable" }.into(),
+                from: window.from_ms / 1000,
+                to: window.to_ms / 1000,
+                keyspaces: selection.keyspaces,
+                more_keyspaces: window.omitted,
+                v1: selection.v1,
+            }
         })
     });
-    json!({
-        "age_s": backup.age.map(|age| age.as_secs()),
-        "overdue": backup.is_overdue,
-        "stalled_jobs": backup.stalled,
-        "lag_s": backup.lag.map(|lag| lag.as_secs()),
-        "lagging": backup.is_lagging(),
-        "recent_gaps": backup.recent_gaps,
-        "windows": Vec::from_iter(windows),
-    })
+    BackupStatus {
+        age_s: backup.age.map(|age| age.as_secs()),
+        overdue: backup.is_overdue,
+        stalled_jobs: backup.stalled.clone(),
+        lag_s: backup.lag.map(|lag| lag.as_secs()),
+        lagging: backup.is_lagging(),
+        recent_gaps: backup.recent_gaps,
+        windows: Vec::from_iter(windows),
+    }
 }
 
 /// Returns the problems of the backups, each with the name of its runbook.

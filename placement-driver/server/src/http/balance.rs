@@ -1,25 +1,15 @@
 //! Endpoints that describe the cluster's balance and explain a region's placement.
 //!
-//! | request | response |
-//! |---|---|
-//! | `GET /pd/api/v1/balance` | `{leaders_deviation, data_deviation, load_deviation, stuck_count, stuck: [{region_id, reason}]}` |
-//! | `GET /pd/api/v1/region/id/ID/why` | `{region_id, running, placed, rule, stuck, approximate_bytes, load, whole_seconds, moves: [{kind, from_store_id, to_store_id, gain, price, pays, barred, lacks}]}` |
-//!
-//! - A deviation of 0.04 means that stores are 4 % from their fair shares.
-//! - `stuck` lists regions that cannot be repaired.
-//! - `gain` and `price` are a move's benefit and cost in units of imbalance. It is made if the gain
-//!   is larger and `barred` has no rejection reason.
-//! - `lacks` is the number of leaders or bytes that the target would have to lose first.
-//! - `load` is the leader's load in get-equivalents per second.
-//! - `whole_seconds` is the time for which no split key has been found for a hot region.
+//! [`yadkv_admin_api::balance`] describes their responses.
 
+use super::forward::json_response;
 use super::{Http, error_response, parse_id};
-use axum::Json;
 use axum::extract::Path;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use serde_json::{Value, json};
+use yadkv_admin_api::balance::{self as api, Balance, MoveKind, Placed, StuckRegion, Why};
+use yadkv_admin_api::store;
 use yadkv_placement_core::schedule::explain::{Explanation, Move};
 use yadkv_placement_core::service::query::overview::{DrainProgress, StoreOverview};
 use yadkv_placement_core::{Overview, RequestError};
@@ -30,41 +20,43 @@ use yadkv_proto::metapb::Peer;
 const STUCK_MAX: usize = 100;
 
 pub(super) async fn balance(http: Http, headers: HeaderMap, uri: Uri) -> Response {
-    http.render(&headers, &uri, |overview| {
-        json!({
-            "leaders_deviation": overview.imbalance.leaders,
-            "data_deviation": overview.imbalance.data,
-            "load_deviation": overview.imbalance.load,
-            "stuck_count": overview.stuck.len(),
-            "stuck": stuck(overview, |_| true),
-        })
+    http.render(&headers, &uri, |overview| Balance {
+        leaders_deviation: Some(overview.imbalance.leaders),
+        data_deviation: Some(overview.imbalance.data),
+        load_deviation: Some(overview.imbalance.load),
+        stuck_count: overview.stuck.len(),
+        stuck: stuck(overview, |_| true),
     })
     .await
 }
 
-fn stuck(overview: &Overview, wanted: impl Fn(RegionId) -> bool) -> Vec<Value> {
+fn stuck(overview: &Overview, wanted: impl Fn(RegionId) -> bool) -> Vec<StuckRegion> {
     let stuck = overview.stuck.iter().filter(|(id, _)| wanted(**id));
-    let show = |(id, reason): (&RegionId, &String)| json!({ "region_id": id.0, "reason": reason });
+    let show = |(id, reason): (&RegionId, &String)| StuckRegion {
+        region_id: id.0,
+        reason: reason.clone(),
+    };
     stuck.take(STUCK_MAX).map(show).collect()
 }
 
 /// Describes the progress of a store that is being emptied, and the regions that cannot move.
-pub(super) fn drain_progress(overview: &Overview, store: &StoreOverview) -> Value {
-    let Some(leaving) = &store.drain else {
-        return Value::Null;
-    };
+pub(super) fn drain_progress(
+    overview: &Overview,
+    store: &StoreOverview,
+) -> Option<store::DrainProgress> {
+    let leaving = store.drain.as_ref()?;
     let DrainProgress { since, bytes, rate } = *leaving;
     let regions = overview.regions.iter();
     let is_on = |peer: &Peer| peer.store_id == store.store.id;
     let here = regions.filter(|entry| entry.region.peers.iter().any(is_on));
     let here: std::collections::BTreeSet<u64> = here.map(|entry| entry.region.id).collect();
-    json!({
-        "seconds": since.as_secs_f64(),
-        "regions": store.regions,
-        "bytes": bytes as u64,
-        "bytes_a_second": rate as u64,
-        "seconds_left": leaving.remaining().map(|left| left.as_secs_f64()),
-        "stuck": stuck(overview, |id| here.contains(&id.0)),
+    Some(store::DrainProgress {
+        seconds: since.as_secs_f64(),
+        regions: store.regions,
+        bytes: bytes as u64,
+        bytes_a_second: rate as u64,
+        seconds_left: leaving.remaining().map(|left| left.as_secs_f64()),
+        stuck: stuck(overview, |id| here.contains(&id.0)),
     })
 }
 
@@ -81,7 +73,7 @@ pub(super) async fn why(
     let ask = || async {
         let why = http.dispatcher.handle.explain(RegionId(id)).await?;
         Ok::<_, RequestError>(match why {
-            Some(why) => Json(show(id, &why)).into_response(),
+            Some(why) => json_response(show(id, &why)),
             None => {
                 let reason =
                     format!("region {id} was not found, or its leader has not reported yet\n");
@@ -94,30 +86,37 @@ pub(super) async fn why(
     response.unwrap_or_else(|error| error_response(&error))
 }
 
-fn show(id: u64, why: &Explanation) -> Value {
+fn show(id: u64, why: &Explanation) -> Why {
     let placed = why.placed.as_ref();
-    json!({
-        "region_id": id,
-        "running": why.running,
-        "placed": placed.map(|(reason, ago)| json!({ "reason": reason, "seconds_ago": ago.as_secs_f64() })),
-        "rule": why.rule,
-        "stuck": why.stuck,
-        "approximate_bytes": why.bytes,
-        "load": why.load,
-        "whole_seconds": why.unsplittable_for.map(|whole| whole.as_secs_f64()),
-        "moves": why.moves.iter().map(show_move).collect::<Vec<_>>(),
-    })
+    Why {
+        region_id: id,
+        running: why.running.clone(),
+        placed: placed.map(|(reason, ago)| Placed {
+            reason: reason.clone(),
+            seconds_ago: ago.as_secs_f64(),
+        }),
+        rule: why.rule.clone(),
+        stuck: why.stuck.clone(),
+        approximate_bytes: why.bytes,
+        load: why.load,
+        whole_seconds: why.unsplittable_for.map(|whole| whole.as_secs_f64()),
+        moves: why.moves.iter().map(show_move).collect(),
+    }
 }
 
-fn show_move(one: &Move) -> Value {
-    json!({
-        "kind": if one.transfer { "transfer-leader" } else { "transfer-peer" },
-        "from_store_id": one.from.0,
-        "to_store_id": one.to.0,
-        "gain": one.score.map(|score| score.gain),
-        "price": one.score.map(|score| score.cost),
-        "pays": one.score.map(|score| score.is_worthwhile()),
-        "barred": one.rejection.as_ref().map(ToString::to_string),
-        "lacks": one.shortfall.map(|lacks| lacks.ceil() as u64),
-    })
+fn show_move(one: &Move) -> api::Move {
+    api::Move {
+        kind: if one.transfer {
+            MoveKind::TransferLeader
+        } else {
+            MoveKind::TransferPeer
+        },
+        from_store_id: one.from.0,
+        to_store_id: one.to.0,
+        gain: one.score.map(|score| score.gain),
+        price: one.score.map(|score| score.cost),
+        pays: one.score.map(|score| score.is_worthwhile()),
+        barred: one.rejection.as_ref().map(ToString::to_string),
+        lacks: one.shortfall.map(|lacks| lacks.ceil() as u64),
+    }
 }

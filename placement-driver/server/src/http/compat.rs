@@ -3,7 +3,7 @@
 //! Names and formats follow that API, including sizes and durations such as `1.2TiB` and `30m0s`.
 //! Fields that do not apply to yadkv are omitted.
 
-use super::forward::{CALLER, forward};
+use super::forward::{CALLER, forward, json_response};
 use super::{Http, show_member};
 use axum::Json;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::time::Duration;
+use yadkv_admin_api::member;
 use yadkv_placement_core::MemberAddress;
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
@@ -25,7 +26,7 @@ const SIZES: [&str; 3] = ["capacity", "available", "used_size"];
 pub(super) async fn health(http: Http) -> Json<Value> {
     let members = http.dispatcher.handle.members();
     let members = members.iter().map(|member| async {
-        let mut entry = show_member(member);
+        let mut entry = json!(show_member(member));
         entry["health"] = is_healthy(&http, member).await.into();
         entry
     });
@@ -68,14 +69,16 @@ pub(super) async fn v1_owner(http: Http, headers: HeaderMap, uri: Uri) -> Respon
             V1Owner::Nobody => "whoever writes first",
             V1Owner::Transactions => "transactions",
         };
-        json!({ "owner": owner })
+        member::V1Owner {
+            owner: owner.into(),
+        }
     })
     .await
 }
 
 pub(super) async fn leader(http: Http) -> Response {
     match &http.dispatcher.handle.state().borrow().leader {
-        Some(leader) => Json(show_member(leader)).into_response(),
+        Some(leader) => json_response(show_member(leader)),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n").into_response(),
     }
 }

@@ -10,8 +10,9 @@ use axum::http::{HeaderMap, HeaderName, Method, Request, StatusCode, Uri, header
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::json;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 use yadkv_access_server::FORWARDED_FOR;
@@ -86,12 +87,12 @@ impl Http {
     }
 
     /// Fetches JSON from another server, for the caller if `headers` are those of its request.
-    pub(super) async fn fetch(
+    pub(super) async fn fetch<T: DeserializeOwned>(
         &self,
         address: &str,
         path: &str,
         headers: &HeaderMap,
-    ) -> Result<Value, FetchError> {
+    ) -> Result<T, FetchError> {
         let failed = |error: &dyn std::fmt::Display| FetchError::Failed(error.to_string());
         let request = (
             Method::GET,
@@ -188,6 +189,11 @@ pub(super) fn text_error(code: StatusCode, reason: &str) -> Box<Response> {
     Box::new((code, format!("{reason}\n")).into_response())
 }
 
-pub(super) fn json_or_error(result: HttpResult<Value>) -> Response {
-    result.map_or_else(|error| *error, |value| axum::Json(value).into_response())
+/// Builds a JSON response. `json!` sorts the keys, as all releases have sent them.
+pub(super) fn json_response(body: impl Serialize) -> Response {
+    axum::Json(json!(body)).into_response()
+}
+
+pub(super) fn json_or_error(result: HttpResult<impl Serialize>) -> Response {
+    result.map_or_else(|error| *error, json_response)
 }

@@ -10,17 +10,15 @@
 //!
 //! An invalid request gets status 400, and an unknown keyspace 404.
 
-use super::forward::{HttpResult, json_or_error, parse_json, text_error};
+use super::forward::{HttpResult, json_or_error, json_response, parse_json, text_error};
 use super::parameters::{Parameters, invalid};
 use super::{Http, parse_id};
-use axum::Json;
 use axum::extract::Path;
 use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use yadkv_admin_api::keyspace::{self as api, CreateBody, DeletedKeyspace, Keyspaces, StateBody};
 use yadkv_proto::keyspacepb::get_all_keyspaces_request::StartKeyspace;
 use yadkv_proto::keyspacepb::keyspace_meta::Keyspace;
 use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace as Wanted;
@@ -33,20 +31,6 @@ use yadkv_proto::pdpb::ResponseHeader;
 use yadkv_proto::yadkvpb::{
     DeleteKeyspaceRequest, DeleteKeyspaceResponse, MakeKeyspaceRequest, MakeKeyspaceResponse,
 };
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CreateBody {
-    name: String,
-    /// pd-ctl always sends this.
-    config: Option<BTreeMap<String, String>>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct StateBody {
-    state: String,
-}
 
 pub(super) async fn list(http: Http, uri: Uri) -> Response {
     let page = async {
@@ -65,9 +49,10 @@ pub(super) async fn list(http: Http, uri: Uri) -> Response {
         let next = keyspaces
             .pop_if(|_| is_longer)
             .map(|next| keyspace_id(&next).to_string());
-        Ok(
-            json!({ "keyspaces": Vec::from_iter(keyspaces.iter().map(show)), "next_page_token": next.unwrap_or_default() }),
-        )
+        Ok(Keyspaces {
+            keyspaces: keyspaces.iter().map(|one| show(one).into()).collect(),
+            next_page_token: next.unwrap_or_default(),
+        })
     };
     json_or_error(page.await)
 }
@@ -85,7 +70,7 @@ pub(super) async fn by_id(http: Http, Path(id): Path<String>) -> Response {
 
 pub(super) async fn one(http: Http, Path(name): Path<String>) -> Response {
     let found = http.keyspace(name).await;
-    let entry = found.map(|keyspace| Json(show(&keyspace)).into_response());
+    let entry = found.map(|keyspace| json_response(show(&keyspace)));
     entry.unwrap_or_else(|page| *page)
 }
 
@@ -136,7 +121,7 @@ pub(super) async fn delete(http: Http, Path(name): Path<String>) -> Response {
                 id,
             })
             .await?;
-        Ok(json!({ "id": id, "name": name }))
+        Ok(DeletedKeyspace { id, name })
     };
     json_or_error(deleted.await)
 }
@@ -197,7 +182,7 @@ impl Http {
 fn shown(header: Option<ResponseHeader>, keyspace: Option<KeyspaceMeta>) -> HttpResult<Response> {
     let error = header.and_then(|header| header.error);
     match (error, keyspace) {
-        (None, Some(keyspace)) => Ok(Json(show(&keyspace)).into_response()),
+        (None, Some(keyspace)) => Ok(json_response(show(&keyspace))),
         (None, None) => Err(text_error(
             StatusCode::NOT_FOUND,
             "there is no such keyspace",
@@ -213,12 +198,12 @@ fn keyspace_id(keyspace: &KeyspaceMeta) -> u32 {
     }
 }
 
-fn show(keyspace: &KeyspaceMeta) -> Value {
-    json!({
-        "id": keyspace_id(keyspace),
-        "name": keyspace.name,
-        "state": keyspace.state().as_str_name(),
-        "created_at": keyspace.created_at,
-        "state_changed_at": keyspace.state_changed_at,
-    })
+fn show(keyspace: &KeyspaceMeta) -> api::Keyspace {
+    api::Keyspace {
+        id: keyspace_id(keyspace),
+        name: keyspace.name.clone(),
+        state: keyspace.state().as_str_name().into(),
+        created_at: keyspace.created_at,
+        state_changed_at: keyspace.state_changed_at,
+    }
 }

@@ -61,12 +61,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use bytes::Bytes;
+use forward::json_response;
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_access_server::Principal;
+use yadkv_admin_api::member::{Header, Member, Members};
 use yadkv_metrics::Meters;
 use yadkv_placement_core::{MemberAddress, Overview, RequestError};
 use yadkv_proto::id::PeerId;
@@ -236,7 +239,7 @@ async fn method_not_allowed(method: Method, uri: Uri) -> (StatusCode, String) {
     (StatusCode::METHOD_NOT_ALLOWED, reason)
 }
 
-async fn members(http: Http) -> Json<Value> {
+async fn members(http: Http) -> Response {
     let state = http.dispatcher.handle.state().borrow().clone();
     let show_member = |member: &MemberAddress| {
         let url = |url| http.dispatcher.url_for(&http.principal, url);
@@ -246,12 +249,14 @@ async fn members(http: Http) -> Json<Value> {
             ..member.clone()
         })
     };
-    Json(json!({
-        "header": { "cluster_id": state.cluster_id },
-        "members": state.members.iter().map(show_member).collect::<Vec<_>>(),
-        "leader": state.leader.as_ref().map(show_member),
-        "etcd_leader": state.leader.as_ref().map(show_member),
-    }))
+    json_response(Members {
+        header: Header {
+            cluster_id: state.cluster_id,
+        },
+        members: state.members.iter().map(show_member).collect(),
+        leader: state.leader.as_ref().map(show_member),
+        etcd_leader: state.leader.as_ref().map(show_member),
+    })
 }
 
 async fn health(http: Http) -> (StatusCode, Json<Value>) {
@@ -315,35 +320,35 @@ impl Http {
     }
 
     /// Renders a response from the overview, here or at the leader.
-    async fn render(
+    async fn render<T: Serialize>(
         &self,
         headers: &HeaderMap,
         uri: &Uri,
-        render: impl Fn(&Overview) -> Value,
+        render: impl Fn(&Overview) -> T,
     ) -> Response {
         let request = (Method::GET, uri.clone(), Bytes::new());
         let render = &render;
         self.serve_or_forward(headers, request, || async move {
             let overview = self.dispatcher.handle.overview().await?;
-            Ok(Json(render(&overview)).into_response())
+            Ok(json_response(render(&overview)))
         })
         .await
         .unwrap_or_else(|error| error_response(&error))
     }
 
     /// Renders one item of the overview, or responds with 404.
-    async fn render_one(
+    async fn render_one<T: Serialize>(
         &self,
         headers: &HeaderMap,
         uri: &Uri,
-        render: impl Fn(&Overview) -> Result<Value, String>,
+        render: impl Fn(&Overview) -> Result<T, String>,
     ) -> Response {
         let request = (Method::GET, uri.clone(), Bytes::new());
         let render = &render;
         self.serve_or_forward(headers, request, || async move {
             let overview = self.dispatcher.handle.overview().await?;
             Ok(match render(&overview) {
-                Ok(found) => Json(found).into_response(),
+                Ok(found) => json_response(found),
                 Err(reason) => (StatusCode::NOT_FOUND, reason + "\n").into_response(),
             })
         })
@@ -361,14 +366,14 @@ fn error_response(error: &RequestError) -> Response {
     (code, format!("{error}\n")).into_response()
 }
 
-fn show_member(member: &MemberAddress) -> Value {
-    json!({
-        "name": member.name,
-        "member_id": member.id.0,
-        "peer_urls": [member.peer_url],
-        "client_urls": [member.client_url],
-        "is_learner": member.is_learner,
-    })
+fn show_member(member: &MemberAddress) -> Member {
+    Member {
+        name: member.name.clone(),
+        member_id: member.id.0,
+        peer_urls: vec![member.peer_url.clone()],
+        client_urls: vec![member.client_url.clone()],
+        is_learner: member.is_learner,
+    }
 }
 
 /// Parses an id in a path, or returns a 400 response.

@@ -12,18 +12,12 @@ use axum::extract::Path;
 use axum::response::Response;
 use axum::routing::{get, put};
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 use yadkv_access_server::Principal;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::keyspace::{self, QuotaBody, Quotas};
 use yadkv_proto::accesspb::Quota;
 use yadkv_proto::accesspb::change::Action;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Body {
-    storage: Option<u64>,
-    rate: Option<u64>,
-}
 
 pub(super) fn routes() -> Router<Http> {
     Router::new()
@@ -34,7 +28,7 @@ pub(super) fn routes() -> Router<Http> {
         .route("/pd/api/v1/quotas/{keyspace}", put(set))
 }
 
-async fn list(http: Http) -> HttpResult<Value> {
+async fn list(http: Http) -> HttpResult<Quotas> {
     // An operator may see this part of the policy.
     let http = Http {
         principal: Principal::own(),
@@ -46,21 +40,26 @@ async fn list(http: Http) -> HttpResult<Value> {
             .usage
             .iter()
             .find(|usage| usage.keyspace == quota.keyspace);
-        json!({
-            "keyspace": names.get(&quota.keyspace),
-            "storage": Some(quota.storage_bytes).filter(|limit| *limit != 0),
-            "storage_used": usage.map(|usage| usage.storage_bytes),
-            "rate": Some(quota.rate).filter(|limit| *limit != 0),
-            "rate_wanted": usage.filter(|_| quota.rate != 0).map(|usage| usage.rate.round() as u64),
+        Verbatim::from(keyspace::Quota {
+            keyspace: names.get(&quota.keyspace).cloned(),
+            storage: Some(quota.storage_bytes).filter(|limit| *limit != 0),
+            storage_used: usage.map(|usage| usage.storage_bytes),
+            rate: Some(quota.rate).filter(|limit| *limit != 0),
+            rate_wanted: usage
+                .filter(|_| quota.rate != 0)
+                .map(|usage| usage.rate.round() as u64),
         })
     };
     let quotas = access.policy.iter().flat_map(|policy| &policy.quotas);
-    Ok(json!({ "quotas": Vec::from_iter(quotas.map(show)) }))
+    Ok(Quotas {
+        quotas: quotas.map(show).collect(),
+    })
 }
 
 async fn set(http: Http, Path(name): Path<String>, body: Bytes) -> Response {
     let set = async {
-        let Body { storage, rate } = parse_json(&body, r#"{"storage": 1073741824, "rate": 1000}"#)?;
+        let QuotaBody { storage, rate } =
+            parse_json(&body, r#"{"storage": 1073741824, "rate": 1000}"#)?;
         let keyspace = http.keyspace_id(&name).await?;
         let quotas = http.access().await?.policy.unwrap_or_default().quotas;
         let known = quotas

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::future::join_all;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(super) async fn show(
     http: Http,
@@ -36,7 +36,7 @@ pub(super) async fn show(
             let store = stores.find(|entry| entry.store.id == peer.store_id);
             let address = store.map_or("", |entry| &entry.store.status_address);
             match http
-                .fetch(address, &format!("/regions/{id}"), &HeaderMap::new())
+                .fetch::<Value>(address, &format!("/regions/{id}"), &HeaderMap::new())
                 .await
             {
                 Ok(replica) => json!({ "store_id": peer.store_id, "replica": replica }),

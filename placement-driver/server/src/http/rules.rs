@@ -10,16 +10,13 @@
 //! regions with a misplaced replica or leader, or too few learners. A rule that the stores cannot
 //! satisfy gets status 400, unless `anyway` forces it.
 
-use super::forward::{HttpResult, parse_json, text_error};
+use super::forward::{HttpResult, json_response, parse_json, text_error};
 use super::{Http, KeyFormat};
-use axum::Json;
 use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use yadkv_admin_api::rule::{self, Constraints, RuleBody, RuleName, Rules};
 use yadkv_placement_core::service::query::overview::RuleOverview;
 use yadkv_proto::storagepb::{Place, Rule};
 use yadkv_proto::yadkvpb::{
@@ -28,31 +25,20 @@ use yadkv_proto::yadkvpb::{
 
 const EXAMPLE: &str = r#"{"stores": {"zone": ["a", "b"]}, "replicas": 5}"#;
 
-#[derive(Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Params {
-    start_key: String,
-    end_key: String,
-    replicas: u32,
-    stores: BTreeMap<String, Vec<String>>,
-    leaders: BTreeMap<String, Vec<String>>,
-    learners: u32,
-    learner_stores: BTreeMap<String, Vec<String>>,
-    anyway: bool,
-}
-
 pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     let keys = http.keys;
     http.render(&headers, &uri, |overview| {
-        let rules: Vec<_> = overview.rules.iter().map(|rule| show(rule, keys)).collect();
-        json!({ "rules": rules })
+        let rules = overview.rules.iter().map(|rule| show(rule, keys).into());
+        Rules {
+            rules: rules.collect(),
+        }
     })
     .await
 }
 
 pub(super) async fn set(http: Http, Path(name): Path<String>, body: Bytes) -> Response {
     let set = async {
-        let wanted: Params = parse_json(&body, EXAMPLE)?;
+        let wanted: RuleBody = parse_json(&body, EXAMPLE)?;
         let rule = Rule {
             name: name.clone(),
             start_key: parse_key(&wanted.start_key)?,
@@ -70,7 +56,7 @@ pub(super) async fn set(http: Http, Path(name): Path<String>, body: Bytes) -> Re
             anyway: wanted.anyway,
         };
         let SetRuleResponse {} = http.call(request).await?;
-        Ok(Json(json!({ "name": name })).into_response())
+        Ok(json_response(RuleName { name }))
     };
     set.await.unwrap_or_else(|page: Box<Response>| *page)
 }
@@ -81,12 +67,12 @@ pub(super) async fn remove(http: Http, Path(name): Path<String>) -> Response {
         name: name.clone(),
     };
     match http.call(request).await {
-        Ok(RemoveRuleResponse {}) => Json(json!({ "name": name })).into_response(),
+        Ok(RemoveRuleResponse {}) => json_response(RuleName { name }),
         Err(page) => *page,
     }
 }
 
-fn selectors(selectors: BTreeMap<String, Vec<String>>) -> Vec<Place> {
+fn selectors(selectors: Constraints) -> Vec<Place> {
     let place = |(level, values)| Place { level, values };
     selectors.into_iter().map(place).collect()
 }
@@ -100,22 +86,22 @@ fn parse_key(digits: &str) -> HttpResult<Bytes> {
         .ok_or_else(|| text_error(StatusCode::BAD_REQUEST, &reason))
 }
 
-fn show(entry: &RuleOverview, keys: KeyFormat) -> Value {
+fn show(entry: &RuleOverview, keys: KeyFormat) -> rule::Rule {
     let rule = &entry.rule;
     let selectors = |selectors: &[Place]| {
-        let place = |place: &Place| (place.level.clone(), json!(place.values));
-        Value::Object(selectors.iter().map(place).collect())
+        let place = |place: &Place| (place.level.clone(), place.values.clone());
+        selectors.iter().map(place).collect()
     };
-    json!({
-        "name": rule.name,
-        "start_key": keys.show(&rule.start_key),
-        "end_key": keys.show(&rule.end_key),
-        "replicas": rule.replicas,
-        "stores": selectors(&rule.stores),
-        "leaders": selectors(&rule.leaders),
-        "learners": rule.learners,
-        "learner_stores": selectors(&rule.learner_stores),
-        "region_count": entry.regions,
-        "astray_count": entry.violations,
-    })
+    rule::Rule {
+        name: rule.name.clone(),
+        start_key: keys.show(&rule.start_key),
+        end_key: keys.show(&rule.end_key),
+        replicas: rule.replicas,
+        stores: selectors(&rule.stores),
+        leaders: selectors(&rule.leaders),
+        learners: rule.learners,
+        learner_stores: selectors(&rule.learner_stores),
+        region_count: entry.regions,
+        astray_count: entry.violations,
+    }
 }

@@ -135,8 +135,7 @@ fn problems(overview: &Overview) -> Vec<Value> {
             "regions-stuck",
         );
     }
-    let held = gc::held_by(&overview.gc);
-    if !held.is_null() {
+    if gc::held_by(&overview.gc).is_some() {
         let age = overview.gc.age.as_secs() / 60;
         report(
             format!("the GC safe point is {age} minutes old"),

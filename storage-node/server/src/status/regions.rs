@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::region::Epoch;
+use yadkv_admin_api::replica::{self, RaftState, Replica, SnapshotTransfer};
 use yadkv_consensus::Replication;
 use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_storage_core::raftstore::inspect::{
@@ -107,10 +110,8 @@ async fn one(
         );
         (StatusCode::NOT_FOUND, reason)
     })?;
-    Ok(Json(replica_json(
-        &found,
-        &inspector.state.snapshot_progress,
-    )))
+    let replica = replica_json(&found, &inspector.state.snapshot_progress);
+    Ok(Json(json!(replica)))
 }
 
 fn bad_request(reason: String) -> HttpError {
@@ -168,10 +169,14 @@ async fn wait(
     Ok(found.into_iter().flatten().collect())
 }
 
-fn replica_json(found: &Inspected, snapshot_progress: &SnapshotProgress) -> Value {
+fn replica_json(found: &Inspected, snapshot_progress: &SnapshotProgress) -> Replica {
     let replica = match found {
         Inspected::InTransition(region) => {
-            return json!({ "region_id": region.0, "state": "moving" });
+            return Replica {
+                region_id: region.0,
+                state: "moving".into(),
+                raft: None,
+            };
         }
         Inspected::Active(replica) => replica,
     };
@@ -184,36 +189,42 @@ fn replica_json(found: &Inspected, snapshot_progress: &SnapshotProgress) -> Valu
     } = &**replica;
     let epoch = region.region_epoch.unwrap_or_default();
     let follower = |follower: &Follower| follower_json(follower, replica, snapshot_progress);
-    json!({
-        "region_id": region.id,
-        "state": state,
-        "peer_id": replica.peer.id,
-        "role": format!("{:?}", replica.role),
-        "term": replica.term.0,
-        "leader_peer_id": replica.leader.map(|peer| peer.0),
-        "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
-        "commit_index": replica.commit.0,
-        "applied_index": replica.applied.0,
-        "first_index": replica.first.0,
-        "last_index": replica.last.0,
-        "merging_into": replica.merge_target.map(|region| region.0),
-        "rests": replica.is_hibernating,
-        "queued_writes": waiting.queued,
-        "queued_bytes": waiting.queued_bytes,
-        "proposed_entries": waiting.proposed,
-        "waiting_reads": waiting.reads,
-        "parked_requests": waiting.parked,
-        "approximate_bytes": replica.size.map(|size| size.bytes),
-        "approximate_keys": replica.size.map(|size| size.keys),
-        "followers": replica.followers.iter().map(follower).collect::<Vec<_>>(),
-    })
+    let raft = RaftState {
+        peer_id: replica.peer.id,
+        role: format!("{:?}", replica.role),
+        term: replica.term.0,
+        leader_peer_id: replica.leader.map(|peer| peer.0),
+        epoch: Epoch {
+            conf_ver: epoch.conf_ver,
+            version: epoch.version,
+        },
+        commit_index: replica.commit.0,
+        applied_index: replica.applied.0,
+        first_index: replica.first.0,
+        last_index: replica.last.0,
+        merging_into: replica.merge_target.map(|region| region.0),
+        rests: replica.is_hibernating,
+        queued_writes: waiting.queued,
+        queued_bytes: waiting.queued_bytes,
+        proposed_entries: waiting.proposed,
+        waiting_reads: waiting.reads,
+        parked_requests: waiting.parked,
+        approximate_bytes: replica.size.map(|size| size.bytes),
+        approximate_keys: replica.size.map(|size| size.keys),
+        followers: replica.followers.iter().map(follower).collect(),
+    };
+    Replica {
+        region_id: region.id,
+        state: state.into(),
+        raft: Some(raft),
+    }
 }
 
 fn follower_json(
     follower: &Follower,
     leader: &ReplicaStatus,
     snapshot_progress: &SnapshotProgress,
-) -> Value {
+) -> replica::Follower {
     let replication = match follower.replication {
         Replication::Probe => "probe",
         Replication::Stream => "stream",
@@ -222,20 +233,19 @@ fn follower_json(
     let region = RegionId(leader.region.id);
     let sent = snapshot_progress.sent(region, PeerId(follower.peer.id));
     let snapshot = follower.snapshot.map(|since| {
-        // `sent_bytes` is null while the snapshot waits for a slot or for its result.
-        json!({
-            "seconds": since.as_secs_f64(),
-            "sent_bytes": sent,
-            "approximate_bytes": leader.size.map(|size| size.bytes),
+        Verbatim::from(SnapshotTransfer {
+            seconds: since.as_secs_f64(),
+            sent_bytes: sent,
+            approximate_bytes: leader.size.map(|size| size.bytes),
         })
     });
-    json!({
-        "id": follower.peer.id,
-        "store_id": follower.peer.store_id,
-        "matched_index": follower.matched.0,
-        "lag": leader.last.0.saturating_sub(follower.matched.0),
-        "replication": replication,
-        "silence_seconds": follower.since_last_message.as_secs_f64(),
-        "snapshot": snapshot,
-    })
+    replica::Follower {
+        id: follower.peer.id,
+        store_id: follower.peer.store_id,
+        matched_index: follower.matched.0,
+        lag: leader.last.0.saturating_sub(follower.matched.0),
+        replication: replication.into(),
+        silence_seconds: follower.since_last_message.as_secs_f64(),
+        snapshot,
+    }
 }

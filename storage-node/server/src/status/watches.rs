@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use yadkv_access_server::Principal;
+use yadkv_admin_api::watch::{RecordedRegion, Watch, Watches};
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::feed::SessionStatus;
@@ -34,37 +35,48 @@ pub(super) async fn list(
         recorded.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let mut watches: Vec<_> = sessions.iter().map(|one| describe(one, escape)).collect();
     if state.gate.session(&principal).is_restricted() {
-        for entry in watches.iter_mut().chain(&mut recorded) {
-            (entry["start"], entry["end"]) = ("?".into(), "?".into());
+        for watch in &mut watches {
+            watch.start = "?".into();
+            watch.end = "?".into();
+        }
+        for region in &mut recorded {
+            region.start = "?".into();
+            region.end = "?".into();
         }
     }
-    Ok(Json(
-        json!({ "store_id": state.store.0, "watches": watches, "recorded": recorded }),
-    ))
+    Ok(Json(json!(Watches {
+        store_id: state.store.0,
+        watches,
+        recorded,
+    })))
 }
 
-pub(super) fn describe(session: &SessionStatus, show_key: impl Fn(&[u8]) -> String) -> Value {
-    json!({
-        "id": format!("{:016x}", session.id),
-        "transactional": session.options.kind().is_txn(),
-        "start": show_key(&session.range.start),
-        "end": show_key(&session.range.end),
-        "ranges": session.spans,
-        "catching_up": session.catching_up,
-        "queued_bytes": session.bytes,
-        "lag_s": session.lag.as_secs_f64(),
-        "blocked_by": session.delay,
-    })
+pub(super) fn describe(session: &SessionStatus, show_key: impl Fn(&[u8]) -> String) -> Watch {
+    Watch {
+        id: format!("{:016x}", session.id),
+        transactional: session.options.kind().is_txn(),
+        start: show_key(&session.range.start),
+        end: show_key(&session.range.end),
+        ranges: session.spans,
+        catching_up: session.catching_up,
+        queued_bytes: session.bytes,
+        lag_s: session.lag.as_secs_f64(),
+        blocked_by: session.delay.clone(),
+    }
 }
 
-fn recorded(kv: &dyn Engine) -> Result<Vec<Value>, StoreError> {
+fn recorded(kv: &dyn Engine) -> Result<Vec<RecordedRegion>, StoreError> {
     let mut found = Vec::new();
     for (region, _) in records::active_regions(kv)? {
         if records::load_apply_state(kv, RegionId(region.id))?
             .is_some_and(|state| state.history.recording)
         {
             let (start, end) = (escape(&region.start_key), escape(&region.end_key));
-            found.push(json!({ "region_id": region.id, "start": start, "end": end }));
+            found.push(RecordedRegion {
+                region_id: region.id,
+                start,
+                end,
+            });
         }
     }
     Ok(found)

@@ -16,48 +16,13 @@ use crate::http::forward::{HttpResult, json_or_error, parse_json, text_error};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::{Value, json};
 use yadkv_access_server::{now_ms, token};
+use yadkv_admin_api::access::{ChangeBody, Changed, GrantBody};
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Grant, Mode, Role, SetMode, Token};
 
 /// The default time for confirming enforcement.
 const CONFIRM_WITHIN_S: u64 = 300;
-
-#[derive(Deserialize)]
-#[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
-enum Body {
-    Grant(GrantBody),
-    Revoke(GrantBody),
-    RevokeCertificate {
-        fingerprint: String,
-    },
-    ReinstateCertificate {
-        fingerprint: String,
-    },
-    Token {
-        principal: String,
-        ttl_s: u64,
-    },
-    RevokeTokens {
-        principal: String,
-    },
-    Mode {
-        mode: String,
-        confirm_within_s: Option<u64>,
-    },
-    Confirm {},
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct GrantBody {
-    principal: String,
-    role: String,
-    keyspace: Option<String>,
-    prefix: Option<String>,
-}
 
 fn invalid(reason: &str) -> Box<Response> {
     text_error(StatusCode::BAD_REQUEST, reason)
@@ -67,17 +32,19 @@ pub(super) async fn post(http: Http, body: Bytes) -> Response {
     json_or_error(apply(&http, &body).await)
 }
 
-async fn apply(http: &Http, body: &[u8]) -> HttpResult<Value> {
-    let mut response = json!({});
+async fn apply(http: &Http, body: &[u8]) -> HttpResult<Changed> {
+    let mut response = Changed::default();
     let action = match parse_json(
         body,
         r#"{"action": "grant", "principal": "app", "role": "read", "keyspace": "shop"}"#,
     )? {
-        Body::Grant(body) => Action::Grant(grant(http, body).await?),
-        Body::Revoke(body) => Action::Revoke(grant(http, body).await?),
-        Body::RevokeCertificate { fingerprint } => Action::RevokeCertificate(fingerprint),
-        Body::ReinstateCertificate { fingerprint } => Action::ReinstateCertificate(fingerprint),
-        Body::Token { principal, ttl_s } => {
+        ChangeBody::Grant(body) => Action::Grant(grant(http, body).await?),
+        ChangeBody::Revoke(body) => Action::Revoke(grant(http, body).await?),
+        ChangeBody::RevokeCertificate { fingerprint } => Action::RevokeCertificate(fingerprint),
+        ChangeBody::ReinstateCertificate { fingerprint } => {
+            Action::ReinstateCertificate(fingerprint)
+        }
+        ChangeBody::Token { principal, ttl_s } => {
             let no_randomness = || {
                 text_error(
                     StatusCode::INTERNAL_SERVER_ERROR,
@@ -86,15 +53,18 @@ async fn apply(http: &Http, body: &[u8]) -> HttpResult<Value> {
             };
             let secret = token::generate().ok_or_else(no_randomness)?;
             let expires_ms = now_ms().saturating_add(ttl_s.saturating_mul(1000));
-            response = json!({ "token": secret, "expires_at": expires_ms / 1000 });
+            response = Changed {
+                token: Some(secret.clone()),
+                expires_at: Some(expires_ms / 1000),
+            };
             Action::AddToken(Token {
                 principal,
                 hash: token::hash(&secret),
                 expires_ms,
             })
         }
-        Body::RevokeTokens { principal } => Action::RevokeTokens(principal),
-        Body::Mode {
+        ChangeBody::RevokeTokens { principal } => Action::RevokeTokens(principal),
+        ChangeBody::Mode {
             mode,
             confirm_within_s,
         } => {
@@ -111,7 +81,7 @@ async fn apply(http: &Http, body: &[u8]) -> HttpResult<Value> {
                 confirm_within,
             })
         }
-        Body::Confirm {} => Action::Confirm(true),
+        ChangeBody::Confirm {} => Action::Confirm(true),
     };
     http.change_access(action).await?;
     Ok(response)

@@ -11,8 +11,8 @@ use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use yadkv_access::{Credential, Need};
+use yadkv_admin_api::access::{Check, Explanation};
 use yadkv_proto::accesspb::Role;
 use yadkv_proto::backuppb::Space;
 use yadkv_proto::key::KeyRange;
@@ -39,7 +39,7 @@ async fn explain(
         keyspace,
         key,
     }: Question,
-) -> HttpResult<Value> {
+) -> HttpResult<Explanation> {
     let range = match key.as_deref().map(parse_hex) {
         None => KeyRange::default(),
         Some(Some(key)) => KeyRange::new(key.clone(), [&key[..], &[0]].concat()),
@@ -92,10 +92,17 @@ async fn explain(
         .grants
         .iter()
         .filter(|grant| grant.principal == principal);
-    Ok(json!({
-        "mode": show::mode(policy.mode()),
-        "is_node": is_node,
-        "grants": Vec::from_iter(grants.map(|grant| show::grant(grant, &names))),
-        "checks": checks.map(|(action, result)| json!({ "action": action, "allowed": result.is_ok(), "reason": result.err() })),
-    }))
+    let checks = checks.map(|(action, result)| Check {
+        action: action.into(),
+        allowed: result.is_ok(),
+        reason: result.err(),
+    });
+    Ok(Explanation {
+        mode: show::mode(policy.mode()),
+        is_node,
+        grants: grants
+            .map(|grant| show::grant(grant, &names).into())
+            .collect(),
+        checks: checks.into(),
+    })
 }

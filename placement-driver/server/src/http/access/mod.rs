@@ -18,8 +18,8 @@ use super::Http;
 use super::forward::{HttpResult, json_or_error};
 use axum::Router;
 use axum::routing::get;
-use serde_json::{Value, json};
 use yadkv_access_server::now_ms;
+use yadkv_admin_api::access::{Log, Policy};
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{
     Change, ChangeAccessRequest, ChangeAccessResponse, GetAccessRequest, GetAccessResponse,
@@ -62,21 +62,31 @@ impl Http {
     }
 }
 
-async fn policy(http: Http) -> HttpResult<Value> {
+async fn policy(http: Http) -> HttpResult<Policy> {
     let (policy, names) = (
         http.access().await?.policy.unwrap_or_default(),
         http.keyspace_names().await?,
     );
-    Ok(json!({
-        "mode": show::mode(policy.mode()),
-        "reverts_at": Some(policy.revert_ms / 1000).filter(|at| *at != 0),
-        "grants": Vec::from_iter(policy.grants.iter().map(|grant| show::grant(grant, &names))),
-        "revoked_certificates": policy.revoked,
-        "tokens": Vec::from_iter(policy.tokens.iter().filter(|token| token.expires_ms > now_ms()).map(show::token)),
-    }))
+    let grants = policy.grants.iter();
+    let tokens = policy
+        .tokens
+        .iter()
+        .filter(|token| token.expires_ms > now_ms());
+    Ok(Policy {
+        mode: show::mode(policy.mode()),
+        reverts_at: Some(policy.revert_ms / 1000).filter(|at| *at != 0),
+        grants: grants
+            .map(|grant| show::grant(grant, &names).into())
+            .collect(),
+        tokens: tokens.map(show::token).collect(),
+        revoked_certificates: policy.revoked,
+    })
 }
 
-async fn log(http: Http) -> HttpResult<Value> {
+async fn log(http: Http) -> HttpResult<Log> {
     let (log, names) = (http.access().await?.log, http.keyspace_names().await?);
-    Ok(json!({ "changes": Vec::from_iter(log.iter().map(|change| show::change(change, &names))) }))
+    let changes = log.iter().map(|change| show::change(change, &names).into());
+    Ok(Log {
+        changes: changes.collect(),
+    })
 }

@@ -8,21 +8,17 @@ use crate::http::forward::{FetchError, HttpResult, json_or_error, text_error};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use futures::{StreamExt, stream};
-use serde_json::{Value, json};
+use yadkv_admin_api::access::{Enforcement, ServerAccess, Servers};
 use yadkv_proto::pdpb::{GetAllStoresRequest, GetAllStoresResponse};
 
 /// The number of servers that are asked at once.
 const CONCURRENCY: usize = 128;
 
 pub(super) async fn show(http: Http) -> Response {
-    json_or_error(
-        all(&http)
-            .await
-            .map(|servers| json!({ "servers": servers })),
-    )
+    json_or_error(all(&http).await.map(|servers| Servers { servers }))
 }
 
-async fn all(http: &Http) -> HttpResult<Vec<Value>> {
+async fn all(http: &Http) -> HttpResult<Vec<ServerAccess>> {
     let digest = format!("{:016x}", http.access().await?.digest);
     let request = GetAllStoresRequest {
         header: http.header(),
@@ -49,19 +45,25 @@ async fn all(http: &Http) -> HttpResult<Vec<Value>> {
         .await)
 }
 
-async fn ask(http: &Http, name: String, address: String, digest: &str) -> Value {
-    match http.fetch(&address, "/access", &HeaderMap::new()).await {
-        Ok(status) => json!({
-            "name": name,
-            "is_current": status["digest"] == digest,
-            "has_node_names": status["has_node_names"],
-            "refusals": status["refusals"],
-        }),
-        // A slow server may still be serving clients, so the caller should keep waiting for it.
-        Err(error @ FetchError::Timeout) => {
-            json!({ "name": name, "is_current": false, "error": error.to_string() })
-        }
-        Err(error) => json!({ "name": name, "error": error.to_string() }),
+async fn ask(http: &Http, name: String, address: String, digest: &str) -> ServerAccess {
+    match http
+        .fetch::<Enforcement>(&address, "/access", &HeaderMap::new())
+        .await
+    {
+        Ok(status) => ServerAccess {
+            name,
+            is_current: Some(status.digest == digest),
+            has_node_names: Some(status.has_node_names),
+            refusals: Some(status.refusals),
+            error: None,
+        },
+        Err(error) => ServerAccess {
+            name,
+            // A slow server may still be serving clients, so the caller should keep waiting for it.
+            is_current: matches!(error, FetchError::Timeout).then_some(false),
+            error: Some(error.to_string()),
+            ..ServerAccess::default()
+        },
     }
 }
 
@@ -70,8 +72,8 @@ pub(super) async fn check_node_names(http: &Http) -> HttpResult<()> {
     let servers = all(http).await?;
     let open = servers
         .iter()
-        .filter(|server| server["has_node_names"] == false);
-    match Vec::from_iter(open.filter_map(|server| server["name"].as_str())).join(", ") {
+        .filter(|server| server.has_node_names == Some(false));
+    match Vec::from_iter(open.map(|server| server.name.as_str())).join(", ") {
         names if names.is_empty() => Ok(()),
         names => Err(text_error(
             StatusCode::BAD_REQUEST,

@@ -1,7 +1,7 @@
 //! The JSON forms of the policy's parts.
 
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use yadkv_admin_api::access::{self as api, Arguments};
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Change, Grant, Mode, Role, Token};
 use yadkv_tls::hex;
@@ -21,44 +21,58 @@ fn keyspace(id: u32, names: &Names) -> String {
         .unwrap_or_else(|| format!("deleted keyspace {id}"))
 }
 
-/// The prefix is null for a role without keys, and the keyspace also in API V1.
-pub(super) fn grant(grant: &Grant, names: &Names) -> Value {
-    json!({
-        "principal": grant.principal,
-        "role": grant.role().as_str_name().trim_start_matches("ROLE_").to_ascii_lowercase(),
-        "keyspace": grant.keyspace.map(|id| keyspace(id, names)),
-        "prefix": matches!(grant.role(), Role::Read | Role::Write).then(|| hex(&grant.prefix)),
-    })
+pub(super) fn grant(grant: &Grant, names: &Names) -> api::Grant {
+    let role = grant.role().as_str_name().trim_start_matches("ROLE_");
+    api::Grant {
+        principal: grant.principal.clone(),
+        role: role.to_ascii_lowercase(),
+        keyspace: grant.keyspace.map(|id| keyspace(id, names)),
+        prefix: matches!(grant.role(), Role::Read | Role::Write).then(|| hex(&grant.prefix)),
+    }
 }
 
-pub(super) fn token(token: &Token) -> Value {
-    json!({ "principal": token.principal, "expires_at": token.expires_ms / 1000 })
+pub(super) fn token(token: &Token) -> api::Token {
+    api::Token {
+        principal: token.principal.clone(),
+        expires_at: token.expires_ms / 1000,
+    }
 }
 
-pub(super) fn change(change: &Change, names: &Names) -> Value {
-    let (action, mut shown) = match &change.action {
-        Some(Action::Grant(one)) => ("grant", grant(one, names)),
-        Some(Action::Revoke(one)) => ("revoke", grant(one, names)),
-        Some(Action::RevokeCertificate(one)) => {
-            ("revoke-certificate", json!({ "fingerprint": one }))
+pub(super) fn change(change: &Change, names: &Names) -> api::Change {
+    let (action, arguments) = match change.action.clone() {
+        Some(Action::Grant(one)) => ("grant", Arguments::Grant(grant(&one, names))),
+        Some(Action::Revoke(one)) => ("revoke", Arguments::Grant(grant(&one, names))),
+        Some(Action::RevokeCertificate(fingerprint)) => {
+            ("revoke-certificate", Arguments::Certificate { fingerprint })
         }
-        Some(Action::ReinstateCertificate(one)) => {
-            ("reinstate-certificate", json!({ "fingerprint": one }))
-        }
-        Some(Action::AddToken(one)) => ("token", token(one)),
-        Some(Action::RevokeTokens(principal)) => {
-            ("revoke-tokens", json!({ "principal": principal }))
-        }
-        Some(Action::SetMode(set)) => ("mode", json!({ "mode": mode(set.mode()) })),
-        Some(Action::Confirm(_)) => ("confirm", json!({})),
-        Some(Action::Revert(_)) => ("revert", json!({})),
-        Some(Action::SetQuota(quota)) => (
-            "quota",
-            json!({ "keyspace": keyspace(quota.keyspace, names), "storage": quota.storage_bytes, "rate": quota.rate }),
+        Some(Action::ReinstateCertificate(fingerprint)) => (
+            "reinstate-certificate",
+            Arguments::Certificate { fingerprint },
         ),
-        None => ("unknown", json!({})),
+        Some(Action::AddToken(one)) => ("token", Arguments::Token(token(&one))),
+        Some(Action::RevokeTokens(principal)) => {
+            ("revoke-tokens", Arguments::Principal { principal })
+        }
+        Some(Action::SetMode(set)) => {
+            let mode = mode(set.mode());
+            ("mode", Arguments::Mode { mode })
+        }
+        Some(Action::Confirm(_)) => ("confirm", Arguments::None {}),
+        Some(Action::Revert(_)) => ("revert", Arguments::None {}),
+        Some(Action::SetQuota(quota)) => {
+            let arguments = Arguments::Quota {
+                keyspace: keyspace(quota.keyspace, names),
+                storage: quota.storage_bytes,
+                rate: quota.rate,
+            };
+            ("quota", arguments)
+        }
+        None => ("unknown", Arguments::None {}),
     };
-    (shown["at"], shown["author"]) = ((change.now_ms / 1000).into(), change.author.as_str().into());
-    shown["action"] = action.into();
-    shown
+    api::Change {
+        at: change.now_ms / 1000,
+        author: change.author.clone(),
+        action: action.into(),
+        arguments,
+    }
 }

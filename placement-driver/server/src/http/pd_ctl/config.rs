@@ -13,6 +13,7 @@ use axum::http::request::Parts;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use std::convert::Infallible;
+use yadkv_admin_api::member::Replication;
 use yadkv_proto::release;
 use yadkv_settings::live::ChangeError;
 use yadkv_settings::parse::Assignment;
@@ -90,10 +91,10 @@ pub(super) async fn show_replication(http: Http) -> Reply {
 }
 
 fn replication(settings: &ScheduleSection) -> Value {
-    json!({
-        "max-replicas": settings.replicas,
-        "location-labels": settings.levels.join(","),
-        "enable-placement-rules": "true",
+    json!(Replication {
+        max_replicas: settings.replicas,
+        location_labels: settings.levels.join(","),
+        enable_placement_rules: "true".into(),
     })
 }
 

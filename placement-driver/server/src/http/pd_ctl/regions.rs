@@ -9,8 +9,9 @@ use axum::extract::Path;
 use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use yadkv_admin_api::region::Regions;
 use yadkv_placement_core::service::query::overview::RegionOverview;
 use yadkv_proto::backuppb::Space;
 use yadkv_proto::key::KeyRange;
@@ -42,7 +43,10 @@ fn list<'a>(http: &Http, regions: impl IntoIterator<Item = &'a RegionOverview>) 
             .into_iter()
             .map(|entry| show_region(entry, http.keys)),
     );
-    Ok(Json(json!({ "count": regions.len(), "regions": regions })))
+    Ok(Json(json!(Regions {
+        count: regions.len(),
+        regions
+    })))
 }
 
 /// Returns the limit of a request. A number below 1 means all regions.
@@ -88,7 +92,7 @@ async fn by_key(http: Http, uri: Uri) -> Reply {
     let found = found
         .first()
         .ok_or_else(|| not_found("the cluster has no regions yet"))?;
-    Ok(Json(show_region(found, http.keys)))
+    Ok(Json(json!(show_region(found, http.keys))))
 }
 
 async fn scan(http: Http, uri: Uri) -> Reply {
@@ -229,11 +233,12 @@ async fn siblings(http: Http, Path(region): Path<String>) -> Reply {
     // The position of each neighbour is fixed, so a missing one is null.
     let show = |at: Option<usize>| {
         at.and_then(|at| regions.get(at))
-            .map_or(Value::Null, |entry| show_region(entry, http.keys))
+            .map(|entry| show_region(entry, http.keys))
     };
-    Ok(Json(
-        json!({ "count": 2, "regions": [show(at.checked_sub(1)), show(Some(at + 1))] }),
-    ))
+    Ok(Json(json!(Regions {
+        count: 2,
+        regions: vec![show(at.checked_sub(1)), show(Some(at + 1))]
+    })))
 }
 
 async fn top(http: Http, Path(order): Path<String>, uri: Uri) -> Reply {

@@ -1,0 +1,75 @@
+//! The cluster's balance, and the reasons for a region's placement. Both routes exist since 0.2.
+
+use serde::{Deserialize, Serialize};
+
+/// The response of `GET /balance`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Balance {
+    /// 0.04 means that the stores are 4 % from their fair shares.
+    pub leaders_deviation: Option<f64>,
+    pub data_deviation: Option<f64>,
+    pub load_deviation: Option<f64>,
+    /// The number of regions that cannot be repaired.
+    pub stuck_count: usize,
+    /// The first of those regions.
+    pub stuck: Vec<StuckRegion>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct StuckRegion {
+    pub region_id: u64,
+    pub reason: String,
+}
+
+/// The response of `GET /region/id/ID/why`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Why {
+    pub region_id: u64,
+    /// The reason for the region's running operator.
+    pub running: Option<String>,
+    pub placed: Option<Placed>,
+    /// The name of the region's placement rule.
+    pub rule: Option<String>,
+    /// The reason why the region cannot be repaired.
+    pub stuck: Option<String>,
+    pub approximate_bytes: Option<u64>,
+    /// The leader's load in gets per second.
+    pub load: u64,
+    /// The time for which no split key has been found for a hot region.
+    pub whole_seconds: Option<f64>,
+    pub moves: Vec<Move>,
+}
+
+/// The region's last successful operator in the term of PD's leader.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Placed {
+    pub reason: String,
+    pub seconds_ago: f64,
+}
+
+/// A possible move. PD makes it if it `pays` and is not `barred`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Move {
+    pub kind: MoveKind,
+    pub from_store_id: u64,
+    pub to_store_id: u64,
+    /// The benefit, in units of imbalance.
+    pub gain: Option<f64>,
+    /// The cost, in the same units.
+    pub price: Option<f64>,
+    pub pays: Option<bool>,
+    /// The reason why the move is rejected.
+    pub barred: Option<String>,
+    /// The number of leaders or bytes that the target would have to lose first.
+    pub lacks: Option<u64>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MoveKind {
+    TransferLeader,
+    TransferPeer,
+    /// A kind that this release does not know.
+    #[serde(untagged)]
+    Other(String),
+}

@@ -1,0 +1,53 @@
+//! The routes that every server has at its root: PD on its client port, and a store on its status port.
+
+use crate::Verbatim;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The response of `GET /system`, since 0.3. Sizes are in bytes, and a value that cannot be read is `None`.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct System {
+    pub version: String,
+    /// The wall clock, in Unix milliseconds.
+    pub wall_ms: u64,
+    pub cores: usize,
+    /// The memory of the machine or the cgroup.
+    pub memory_bytes: u64,
+    /// The setting `store.memory` or `pd.memory`.
+    pub memory_setting: u64,
+    pub open_files: Option<u64>,
+    /// `None` if there is no limit.
+    pub open_files_max: Option<u64>,
+    /// The type of the data directory's file system, such as `ext4`.
+    pub file_system: Option<String>,
+    pub capacity: Option<u64>,
+    pub available: Option<u64>,
+}
+
+/// The response of `GET /config` with all settings, and of `PUT /config` with the changed ones.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Settings {
+    pub settings: Vec<Verbatim<Setting>>,
+    /// A sentence that says how long a change lasts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lasts: Option<String>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub struct Setting {
+    /// `section.field`.
+    pub name: String,
+    pub value: Value,
+    /// True if the setting can be changed without a restart.
+    pub online: bool,
+    /// The value at startup, if it differs.
+    pub start: Option<Value>,
+}
+
+/// The body of `PUT /log`, and the response of that route and of `GET /log`.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct FilterBody {
+    /// A filter in the syntax of `YADKV_LOG`.
+    pub filter: String,
+}
