@@ -2,7 +2,10 @@
 
 use crate::error::CliResult;
 use crate::output::print_line;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::fmt::Display;
+use yadkv_admin_api::units;
 
 /// A command's output in both formats.
 pub(crate) struct Output {
@@ -36,6 +39,20 @@ impl Output {
     }
 }
 
+/// Converts a response to a row of `--json`, in which the members of the object `changes` are added or replaced.
+pub(crate) fn amended(response: &impl Serialize, changes: Value) -> Value {
+    let mut row = json!(response);
+    if let (Value::Object(row), Value::Object(changes)) = (&mut row, changes) {
+        row.extend(changes);
+    }
+    row
+}
+
+/// Converts responses to the rows of `--json`.
+pub(crate) fn json_rows(responses: &[impl Serialize]) -> Vec<Value> {
+    responses.iter().map(|response| json!(response)).collect()
+}
+
 /// Formats an object as `name=value` pairs.
 pub(crate) fn line(row: &Value) -> String {
     let fields = row.as_object().into_iter().flatten();
@@ -53,6 +70,17 @@ pub(crate) fn text(value: &Value) -> String {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     }
+}
+
+/// Formats a value, with `-` for an empty string.
+pub(crate) fn cell(value: impl Display) -> String {
+    let text = value.to_string();
+    if text.is_empty() { "-".into() } else { text }
+}
+
+/// Formats a value, with `-` for `None` or an empty string.
+pub(crate) fn optional(value: Option<impl Display>) -> String {
+    value.map_or("-".into(), cell)
 }
 
 /// Aligns rows under their column headers, without trailing spaces.
@@ -75,9 +103,9 @@ pub(crate) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
 }
 
 /// Formats a value and truncates it to 40 characters.
-pub(crate) fn truncated(value: &Value) -> String {
+pub(crate) fn truncated(value: &str) -> String {
     const CHARS_MAX: usize = 40;
-    let text = text(value);
+    let text = cell(value);
     match text.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
@@ -85,99 +113,81 @@ pub(crate) fn truncated(value: &Value) -> String {
 }
 
 /// Formats a byte count, such as `1.5 GiB`.
-pub(crate) fn bytes(value: &Value) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    let Some(bytes) = value.as_u64() else {
-        return text(value);
-    };
-    let mut size = bytes as f64;
-    let mut shown = format!("{bytes} B");
-    for unit in UNITS {
-        if size < 1024.0 {
-            break;
-        }
-        size /= 1024.0;
-        shown = format!("{size:.1} {unit}");
-    }
-    shown
+pub(crate) fn bytes(bytes: impl Into<Option<u64>>) -> String {
+    optional(bytes.into().map(units::bytes))
 }
 
 /// Formats a number of seconds, such as `3 h 5 min`.
-pub(crate) fn duration(value: &Value) -> String {
-    let Some(seconds) = value.as_f64() else {
-        return text(value);
-    };
-    let whole = seconds as u64;
-    match whole {
-        0..10 => format!("{seconds:.1} s"),
-        10..60 => format!("{whole} s"),
-        60..3600 => format!("{} min {} s", whole / 60, whole % 60),
-        3600..86_400 => format!("{} h {} min", whole / 3600, whole / 60 % 60),
-        _ => format!("{} d {} h", whole / 86_400, whole / 3600 % 24),
-    }
+pub(crate) fn duration(seconds: impl Into<Option<f64>>) -> String {
+    optional(seconds.into().map(units::duration))
+}
+
+/// Formats a whole number of seconds like [`duration`].
+pub(crate) fn whole_duration(seconds: Option<u64>) -> String {
+    duration(seconds.map(|seconds| seconds as f64))
+}
+
+/// Formats a ratio, such as `104 %`.
+pub(crate) fn percent(ratio: Option<f64>) -> String {
+    optional(ratio.map(|ratio| format!("{:.0} %", 100.0 * ratio)))
 }
 
 /// Formats a load, such as `310 gets/s`. PD weighs every other request as an equivalent number of
 /// gets.
-pub(crate) fn load(value: &Value) -> String {
-    match value.as_u64() {
-        Some(load) => format!("{load} gets/s"),
-        None => text(value),
-    }
+pub(crate) fn load(load: impl Into<Option<u64>>) -> String {
+    optional(load.into().map(|load| format!("{load} gets/s")))
 }
 
 /// Formats a Unix time in seconds, such as `2024-02-29 12:00:00Z`.
-pub(crate) fn date_time(value: &Value) -> String {
-    let seconds = value.as_i64().filter(|seconds| *seconds > 0);
-    match seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok()) {
-        Some(time) => time.strftime("%Y-%m-%d %H:%M:%SZ").to_string(),
-        None => text(&Value::Null),
-    }
+pub(crate) fn date_time(seconds: impl Into<Option<u64>>) -> String {
+    let seconds = seconds.into().filter(|seconds| *seconds > 0);
+    let time =
+        seconds.and_then(|seconds| jiff::Timestamp::from_second(seconds.try_into().ok()?).ok());
+    optional(time.map(|time| time.strftime("%Y-%m-%d %H:%M:%SZ")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn formats_sizes_durations_and_dates() {
         for (value, shown) in [
-            (json!(0), "0 B"),
-            (json!(1023), "1023 B"),
-            (json!(1536), "1.5 KiB"),
-            (json!(1u64 << 40), "1.0 TiB"),
-            (json!(u64::MAX), "16384.0 PiB"),
-            (Value::Null, "-"),
+            (Some(0), "0 B"),
+            (Some(1023), "1023 B"),
+            (Some(1536), "1.5 KiB"),
+            (Some(1u64 << 40), "1.0 TiB"),
+            (Some(u64::MAX), "16384.0 PiB"),
+            (None, "-"),
         ] {
-            assert_eq!(bytes(&value), shown);
+            assert_eq!(bytes(value), shown);
         }
         for (value, shown) in [
-            (json!(0.25), "0.2 s"),
-            (json!(59), "59 s"),
-            (json!(3599.9), "59 min 59 s"),
-            (json!(7260), "2 h 1 min"),
-            (json!(90_000), "1 d 1 h"),
-            (Value::Null, "-"),
+            (Some(0.25), "0.2 s"),
+            (Some(59.0), "59 s"),
+            (Some(3599.9), "59 min 59 s"),
+            (Some(7260.0), "2 h 1 min"),
+            (Some(90_000.0), "1 d 1 h"),
+            (None, "-"),
         ] {
-            assert_eq!(duration(&value), shown);
+            assert_eq!(duration(value), shown);
         }
         for (value, shown) in [
-            (json!(1), "1970-01-01 00:00:01Z"),
-            (json!(951_782_400), "2000-02-29 00:00:00Z"),
-            (json!(1_709_251_199), "2024-02-29 23:59:59Z"),
-            (json!(1_735_689_600), "2025-01-01 00:00:00Z"),
-            (json!(4_102_444_799u64), "2099-12-31 23:59:59Z"),
-            (json!(0), "-"),
+            (Some(1), "1970-01-01 00:00:01Z"),
+            (Some(951_782_400), "2000-02-29 00:00:00Z"),
+            (Some(1_709_251_199), "2024-02-29 23:59:59Z"),
+            (Some(1_735_689_600), "2025-01-01 00:00:00Z"),
+            (Some(4_102_444_799u64), "2099-12-31 23:59:59Z"),
+            (Some(0), "-"),
         ] {
-            assert_eq!(date_time(&value), shown);
+            assert_eq!(date_time(value), shown);
         }
     }
 
     #[test]
     fn long_texts_are_truncated() {
-        assert_eq!(truncated(&json!("é".repeat(40))), "é".repeat(40));
-        assert_eq!(truncated(&json!("é".repeat(41))), "é".repeat(40) + "…");
+        assert_eq!(truncated(&"é".repeat(40)), "é".repeat(40));
+        assert_eq!(truncated(&"é".repeat(41)), "é".repeat(40) + "…");
     }
 
     #[test]

@@ -165,8 +165,8 @@ fn summary(job: &Job, row: &Value) -> Option<String> {
         } else {
             "keys"
         },
-        bytes(&row["bytes"]),
-        duration(&row["seconds"])
+        bytes(row["bytes"].as_u64()),
+        duration(row["seconds"].as_f64())
     );
     Some(match (job.state(), job.kind()?) {
         (JobState::Queued | JobState::Running, _) => {

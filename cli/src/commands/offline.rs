@@ -119,7 +119,7 @@ async fn dump(config: &Config, to: Option<&Path>, json: bool) -> CliResult {
     let line = format!(
         "Wrote {} keys ({}) to {}. Unreadable ranges: {skipped}.",
         backup.rows,
-        bytes(&row["bytes"]),
+        bytes(backup.bytes),
         to.display()
     );
     print(row, vec![line])

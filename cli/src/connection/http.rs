@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hyper::{Method, Request, StatusCode, header};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 use yadkv_admin_client::Error;
@@ -30,12 +31,12 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Sends a request to a responsive member and returns the JSON response.
-pub(crate) async fn request_json(
+pub(crate) async fn request_json<T: DeserializeOwned>(
     pd: &Endpoints,
     method: Method,
     path: &str,
     body: Option<Value>,
-) -> CliResult<Value> {
+) -> CliResult<T> {
     let body = body.map_or(Bytes::new(), |body| body.to_string().into());
     let response = async {
         let first = first(pd).await?;
@@ -71,13 +72,13 @@ async fn first(pd: &Endpoints) -> CliResult<String> {
     )))
 }
 
-async fn request_with_failover(
+async fn request_with_failover<T: DeserializeOwned>(
     pd: &Endpoints,
     first: &str,
     method: Method,
     path: &str,
     body: Bytes,
-) -> CliResult<Value> {
+) -> CliResult<T> {
     let others = pd
         .list()
         .map(host_and_port)
@@ -137,7 +138,10 @@ pub(crate) enum QueryError {
 }
 
 /// Fetches JSON from one server within [`STORE_TIMEOUT`].
-pub(crate) async fn query_status(server: &Endpoints, path: &str) -> Result<Value, QueryError> {
+pub(crate) async fn query_status<T: DeserializeOwned>(
+    server: &Endpoints,
+    path: &str,
+) -> Result<T, QueryError> {
     let servers = server;
     let server = host_and_port(&servers.addresses);
     let attempt = exchange((servers, server), Method::GET, path, Bytes::new());

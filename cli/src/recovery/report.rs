@@ -70,7 +70,7 @@ pub(crate) fn output(report: &Report, is_applied: bool) -> Output {
 
 /// Formats Unix milliseconds, rounded down to the second.
 pub(crate) fn time(ms: u64) -> String {
-    date_time(&json!(ms / 1000))
+    date_time(ms / 1000)
 }
 
 fn headline(new: &NewRegion, backup_is_newer: bool) -> String {

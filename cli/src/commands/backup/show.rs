@@ -3,7 +3,7 @@
 use crate::commands::job::{self, printable};
 use crate::error::{CliError, CliResult};
 use crate::output::print_line;
-use crate::table::{bytes, columns, date_time, duration, text};
+use crate::table::{self, columns, text};
 use serde_json::{Value, json};
 use yadkv_backup::repository::clock::Clock;
 use yadkv_proto::backuppb::{Backup, Selection, Window};
@@ -11,6 +11,18 @@ use yadkv_proto::yadkvpb::GetJobsResponse;
 
 /// A table's column: its header, and the JSON field that it shows in some format.
 type Column = (&'static str, &'static str, fn(&Value) -> String);
+
+fn bytes(value: &Value) -> String {
+    table::bytes(value.as_u64())
+}
+
+fn duration(value: &Value) -> String {
+    table::duration(value.as_f64())
+}
+
+fn date_time(value: &Value) -> String {
+    table::date_time(value.as_u64())
+}
 
 fn print(rows: &[Value], table: &[Column], json: bool) -> CliResult {
     if json {

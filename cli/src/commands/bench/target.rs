@@ -10,6 +10,7 @@ use hyper::Method;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use yadkv_admin_api::store::{StoreState, Stores};
 use yadkv_benches::Keys;
 use yadkv_benches::data_set::LocalStore;
 use yadkv_benches::targets::Target;
@@ -146,16 +147,13 @@ impl Running {
     /// Returns the concatenated metrics of all stores that are up, or `None` if any scrape fails.
     pub(super) async fn metrics(&self) -> Option<String> {
         let pd = self.pd_endpoints.as_ref()?;
-        let stores = http::request_json(pd, Method::GET, "/pd/api/v1/stores", None)
+        let stores: Stores = http::request_json(pd, Method::GET, "/pd/api/v1/stores", None)
             .await
             .ok()?;
-        let stores = stores["stores"]
-            .as_array()?
-            .iter()
-            .map(|shown| &shown["store"]);
+        let stores = stores.stores.iter().map(|shown| &shown.store);
         let mut pages = String::new();
-        for store in stores.filter(|store| store["state_name"] == "Up") {
-            let store = pd.at(store["status_address"].as_str()?);
+        for store in stores.filter(|store| store.state_name == StoreState::Up) {
+            let store = pd.at(&store.status_address);
             let page = http::fetch(&store, "/metrics", SCRAPE_TIMEOUT).await.ok()?;
             pages += &String::from_utf8_lossy(&page);
         }

@@ -7,16 +7,16 @@
 //! others, prints every result and then fails. A server that was down restarts with its
 //! configuration file, plus the settings that PD replicates among its members.
 
-use super::pd_api;
 use super::servers::{Kind, Server, ServerSelector, servers};
 use crate::connection::Endpoints;
 use crate::connection::http::request_json;
 use crate::error::{CliError, CliResult, Context};
-use crate::table::{Output, columns, text};
+use crate::table::{Output, amended, cell, columns, optional, text};
 use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;
 use serde_json::{Map, Value, json};
+use yadkv_admin_api::server::Settings;
 use yadkv_settings::parse::Assignment;
 
 const PATH: &str = "/config";
@@ -114,12 +114,12 @@ fn body(
     Ok((!wanted.is_empty()).then_some(Value::Object(wanted)))
 }
 
-fn describe(results: Vec<(String, CliResult<Value>)>, is_change: bool) -> Responses {
+fn describe(results: Vec<(String, CliResult<Settings>)>, is_change: bool) -> Responses {
     let (mut rows, mut cells) = (Vec::new(), Vec::<Vec<String>>::new());
     let mut failed = Vec::<(String, String)>::new();
     let mut lasts = None;
     for (server, response) in results {
-        let mut response = match response {
+        let response = match response {
             Ok(response) => response,
             Err(reason) => {
                 let reason = reason.to_string();
@@ -131,25 +131,25 @@ fn describe(results: Vec<(String, CliResult<Value>)>, is_change: bool) -> Respon
                 continue;
             }
         };
-        lasts = lasts.or(response["lasts"].as_str().map(str::to_owned));
-        for mut setting in pd_api::items(&mut response["settings"]) {
-            let shown = [&setting["name"], &setting["value"]].map(text);
-            let online = match setting["online"] == true {
-                true => "online",
-                false => "restart",
-            };
-            let own = [&shown[..], &[online.into(), text(&setting["start"])]].concat();
+        lasts = lasts.or(response.lasts);
+        for setting in &response.settings {
+            let online = if setting.online { "online" } else { "restart" };
+            let own = vec![
+                cell(&setting.name),
+                text(&setting.value),
+                online.into(),
+                optional(setting.start.as_ref().map(text)),
+            ];
             // Servers with identical values share a line.
             match cells.iter_mut().find(|line| line[..4] == own[..]) {
                 Some(line) => line[4] = format!("{}, {server}", line[4]),
                 None => cells.push([own, vec![server.clone()]].concat()),
             }
-            setting["server"] = json!(server);
-            setting["error"] = Value::Null;
+            let mut row = amended(setting, json!({ "server": server, "error": null }));
             if is_change {
-                setting["lasts"] = json!(lasts);
+                row = amended(&row, json!({ "lasts": lasts }));
             }
-            rows.push(setting);
+            rows.push(row);
         }
     }
     let names = ["NAME", "VALUE", "CHANGES", "AT START", "SERVERS"];
@@ -169,18 +169,27 @@ fn describe(results: Vec<(String, CliResult<Value>)>, is_change: bool) -> Respon
 #[cfg(test)]
 mod tests {
     use super::*;
+    use yadkv_admin_api::server::Setting;
 
     #[test]
     fn servers_that_agree_share_a_line() {
-        let setting = |value: &str, start: Value| {
-            let row = json!({ "name": "region.split_size", "value": value, "online": true, "start": start });
-            Ok(json!({ "settings": [row], "lasts": "until then" }))
+        let setting = |value: &str, start: Option<&str>| {
+            let row = Setting {
+                name: "region.split_size".into(),
+                value: value.into(),
+                online: true,
+                start: start.map(Value::from),
+            };
+            Ok(Settings {
+                settings: vec![row.into()],
+                lasts: Some("until then".into()),
+            })
         };
         let results = describe(
             vec![
-                ("store 1".into(), setting("1MiB", json!("2MiB"))),
-                ("store 2".into(), setting("2MiB", Value::Null)),
-                ("store 3".into(), setting("1MiB", json!("2MiB"))),
+                ("store 1".into(), setting("1MiB", Some("2MiB"))),
+                ("store 2".into(), setting("2MiB", None)),
+                ("store 3".into(), setting("1MiB", Some("2MiB"))),
                 ("store 4".into(), Err(CliError("is down".into()))),
                 ("store 5".into(), Err(CliError("is down".into()))),
             ],

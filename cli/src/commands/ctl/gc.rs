@@ -5,7 +5,9 @@ use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
 use crate::table::{Output, date_time, duration};
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::json;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::gc::{Gc, HeldBy};
 use yadkv_client::Api;
 use yadkv_proto::pdpb::{DeleteGcBarrierRequest, DeleteGcBarrierResponse};
 
@@ -50,7 +52,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&GcAction>) -> CliResult<
         .deleted_barrier_info
         .ok_or_else(unknown)?
         .barrier_ts;
-    let line = format!("barrier {name:?} at {} is removed", since(&json!(ts)));
+    let line = format!("barrier {name:?} at {} is removed", since(ts));
     Ok(Output::both(
         vec![json!({ "name": name, "ts": ts })],
         vec![line],
@@ -58,38 +60,39 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&GcAction>) -> CliResult<
 }
 
 async fn show(pd: &Endpoints) -> CliResult<Output> {
-    let gc = pd_api::get(pd, "/pd/api/v1/gc").await?;
+    let gc: Verbatim<Gc> = pd_api::get(pd, "/pd/api/v1/gc").await?;
     let mut human_lines = vec![
-        format!("GC life time: {}", duration(&gc["life_s"])),
-        format!("safe point:   {}", since(&gc["safe_point"])),
-        format!("garbage rows: {}", gc["garbage_rows"]),
+        format!("GC life time: {}", duration(gc.life_s)),
+        format!("safe point:   {}", since(gc.safe_point)),
+        format!("garbage rows: {}", gc.garbage_rows),
     ];
     human_lines.extend(reason(&gc).map(|reason| format!("blocked by:   {reason}")));
-    let barriers = gc["barriers"].as_array().into_iter().flatten();
-    human_lines.extend(barriers.map(|barrier| {
-        let left = match &barrier["ttl_s"] {
-            Value::Null => "never expires".to_owned(),
-            left => format!("expires in {}", duration(left)),
+    human_lines.extend(gc.barriers.iter().map(|barrier| {
+        let left = match barrier.ttl_s {
+            None => "never expires".to_owned(),
+            Some(left) => format!("expires in {}", duration(left as f64)),
         };
-        let name = barrier["name"].as_str().unwrap_or_default();
-        format!("barrier {name:?} at {}, {left}", since(&barrier["ts"]))
+        format!(
+            "barrier {:?} at {}, {left}",
+            barrier.name,
+            since(barrier.ts)
+        )
     }));
-    Ok(Output::both(vec![gc], human_lines))
+    Ok(Output::both(vec![json!(gc)], human_lines))
 }
 
 /// Formats the physical part of a timestamp as a date and time.
-fn since(ts: &Value) -> String {
-    match ts.as_u64().unwrap_or(0) {
+fn since(ts: u64) -> String {
+    match ts {
         0 => "not set".into(),
-        ts => date_time(&json!((ts >> LOGICAL_BITS) / 1000)),
+        ts => date_time((ts >> LOGICAL_BITS) / 1000),
     }
 }
 
 /// Describes what holds the safe point back, with the commands that show more.
-fn reason(gc: &Value) -> Option<String> {
-    match &gc["held_by"] {
-        Value::Null => None,
-        Value::Object(held) => held.get("barrier").map(|name| format!("barrier {name}")),
+fn reason(gc: &Gc) -> Option<String> {
+    match gc.held_by.as_ref()? {
+        HeldBy::Barrier { barrier } => Some(format!("barrier {}", json!(barrier))),
         _ => Some(
             "unfinished transactions (`yadkv ctl locks`), or regions without a leader (`yadkv ctl cluster`)"
                 .into(),

@@ -17,7 +17,6 @@ use crate::error::{CliError, CliResult};
 use crate::text::{show, unescape};
 use bytes::Bytes;
 use clap::Args;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use yadkv_client::DEFAULT_KEYSPACE;
 use yadkv_proto::backuppb::Space;
@@ -62,10 +61,7 @@ impl SpaceArgs {
             }
             (Some(ApiVersion::V1), None) => None,
             (_, None) => Some(0),
-            (_, Some(name)) => {
-                let id = id_of(&pd_api::keyspace(pd, name).await?);
-                Some(id.ok_or_else(|| CliError(format!("PD has sent no id for keyspace {name}")))?)
-            }
+            (_, Some(name)) => Some(pd_api::keyspace(pd, name).await?.id),
         };
         Ok(UserSpace {
             space: Space {
@@ -85,10 +81,6 @@ impl SpaceArgs {
         .resolve(pd)
         .await
     }
-}
-
-fn id_of(keyspace: &Value) -> Option<u32> {
-    keyspace["id"].as_u64()?.try_into().ok()
 }
 
 impl UserSpace {
@@ -155,9 +147,7 @@ impl KeyspaceNames {
     /// Fetches the names. Without them, as from PD's first release, keyspaces are shown by id.
     pub(super) async fn load(pd: &Endpoints) -> Self {
         let all = pd_api::keyspaces(pd).await.unwrap_or_default();
-        let named = all
-            .iter()
-            .filter_map(|one| Some((id_of(one)?, one["name"].as_str()?.to_owned())));
+        let named = all.iter().map(|one| (one.id, one.name.clone()));
         Self(named.chain([(0, DEFAULT_KEYSPACE.to_owned())]).collect())
     }
 
@@ -212,11 +202,9 @@ impl KeyspaceNames {
         unescape(shown).map_or_else(|_| shown.to_owned(), |boundary| self.describe(&boundary))
     }
 
-    /// Formats a row's boundary, which is null if PD has redacted it.
-    pub(super) fn boundary(&self, shown: &Value) -> Value {
-        shown.as_str().map_or("hidden".into(), |boundary| {
-            self.describe_escaped(boundary).into()
-        })
+    /// Formats a row's boundary, which is `None` if PD has redacted it.
+    pub(super) fn boundary(&self, shown: Option<&str>) -> String {
+        shown.map_or("hidden".into(), |boundary| self.describe_escaped(boundary))
     }
 }
 
@@ -293,7 +281,7 @@ mod tests {
     #[test]
     fn redacted_boundary_differs_from_unbounded() {
         assert_eq!(
-            [Value::Null, "".into()].map(|shown| names().boundary(&shown)),
+            [None, Some("")].map(|shown| names().boundary(shown)),
             ["hidden", ""]
         );
     }

@@ -6,11 +6,16 @@ use super::propagation;
 use crate::connection::http::KEYSPACES;
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
-use crate::table::{self, Output, bytes, columns, date_time};
+use crate::table::{Output, bytes, columns, date_time, json_rows, optional};
 use bytesize::ByteSize;
 use clap::Subcommand;
 use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::keyspace::{
+    CreateBody, DeletedKeyspace, Keyspace, Quota, QuotaBody, Quotas, StateBody,
+};
 
 const QUOTAS: &str = "/pd/api/v1/quotas";
 
@@ -51,27 +56,27 @@ pub(super) enum KeyspaceAction {
 
 pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliResult<Output> {
     let state = async |name: &str, state: &str| {
-        let wanted = Some(json!({ "state": state }));
-        let changed = http::request_json(
-            pd,
-            Method::PUT,
-            &format!("{KEYSPACES}/{}/state", encoded(name)),
-            wanted,
-        )
-        .await?;
+        let wanted = StateBody {
+            state: state.into(),
+        };
+        let path = format!("{KEYSPACES}/{}/state", encoded(name));
+        let changed = pd_api::send(pd, Method::PUT, &path, &wanted).await?;
         wait_for_stores(pd).await;
         CliResult::Ok(changed)
     };
     let rows = match action {
         None => pd_api::keyspaces(pd).await?,
         Some(KeyspaceAction::Create { name }) => {
-            let wanted = Some(json!({ "name": name }));
-            vec![http::request_json(pd, Method::POST, KEYSPACES, wanted).await?]
+            let wanted = CreateBody {
+                name: name.clone(),
+                config: None,
+            };
+            vec![pd_api::send(pd, Method::POST, KEYSPACES, &wanted).await?]
         }
         Some(KeyspaceAction::Disable { name }) => vec![state(name, "DISABLED").await?],
         Some(KeyspaceAction::Enable { name }) => vec![state(name, "ENABLED").await?],
         Some(KeyspaceAction::Delete { name }) => {
-            let row = http::request_json(
+            let deleted: Verbatim<DeletedKeyspace> = http::request_json(
                 pd,
                 Method::DELETE,
                 &format!("{KEYSPACES}/{}", encoded(name)),
@@ -79,7 +84,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
             )
             .await?;
             return Ok(Output::both(
-                vec![row],
+                vec![json!(deleted)],
                 vec![format!(
                     "keyspace {name} is deleted, and the stores are removing its keys"
                 )],
@@ -91,21 +96,19 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
             rate,
         }) => {
             if let (Some(name), true) = (name, storage.is_some() || rate.is_some()) {
-                let wanted = json!({ "storage": storage.map(|size| size.as_u64()), "rate": rate });
-                http::request_json(
-                    pd,
-                    Method::PUT,
-                    &format!("{QUOTAS}/{}", encoded(name)),
-                    Some(wanted),
-                )
-                .await?;
+                let wanted = QuotaBody {
+                    storage: storage.map(|size| size.as_u64()),
+                    rate: *rate,
+                };
+                let path = format!("{QUOTAS}/{}", encoded(name));
+                pd_api::send::<IgnoredAny>(pd, Method::PUT, &path, &wanted).await?;
                 wait_for_stores(pd).await;
             }
             return quotas(pd, name.as_deref()).await;
         }
     };
-    let human_lines = rows.iter().map(line).collect();
-    Ok(Output::both(rows, human_lines))
+    let human_lines = rows.iter().map(|keyspace| line(keyspace)).collect();
+    Ok(Output::both(json_rows(&rows), human_lines))
 }
 
 async fn wait_for_stores(pd: &Endpoints) {
@@ -114,19 +117,19 @@ async fn wait_for_stores(pd: &Endpoints) {
 }
 
 async fn quotas(pd: &Endpoints, name: Option<&str>) -> CliResult<Output> {
-    let mut rows = pd_api::items(&mut pd_api::get(pd, QUOTAS).await?["quotas"]);
+    let mut rows = pd_api::get::<Quotas>(pd, QUOTAS).await?.quotas;
     if let Some(name) = name {
         // Fails if there is no such keyspace.
         pd_api::keyspace(pd, name).await?;
-        rows.retain(|row| row["keyspace"] == name);
+        rows.retain(|row| row.keyspace.as_deref() == Some(name));
     }
-    let cells = |row: &Value| {
+    let cells = |row: &Verbatim<Quota>| {
         vec![
-            table::text(&row["keyspace"]),
-            bytes(&row["storage_used"]),
-            bytes(&row["storage"]),
-            table::text(&row["rate_wanted"]),
-            table::text(&row["rate"]),
+            optional(row.keyspace.as_ref()),
+            bytes(row.storage_used),
+            bytes(row.storage),
+            optional(row.rate_wanted),
+            optional(row.rate),
         ]
     };
     let lines = match rows.is_empty() {
@@ -136,16 +139,15 @@ async fn quotas(pd: &Endpoints, name: Option<&str>) -> CliResult<Output> {
             &Vec::from_iter(rows.iter().map(cells)),
         ),
     };
-    Ok(Output::both(rows, lines))
+    Ok(Output::both(json_rows(&rows), lines))
 }
 
-fn line(keyspace: &Value) -> String {
-    let text = |name: &str| keyspace[name].as_str().unwrap_or_default().to_owned();
+fn line(keyspace: &Keyspace) -> String {
     format!(
         "{:>5}  {:<24} {:<9} since {}",
-        keyspace["id"].to_string(),
-        text("name"),
-        text("state").to_ascii_lowercase(),
-        date_time(&keyspace["state_changed_at"])
+        keyspace.id,
+        keyspace.name,
+        keyspace.state.to_ascii_lowercase(),
+        date_time(u64::try_from(keyspace.state_changed_at).ok())
     )
 }

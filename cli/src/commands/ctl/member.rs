@@ -1,16 +1,14 @@
 //! `yadkv ctl member`: lists PD members and changes PD's membership online, through
 //! `/pd/api/v1/members`.
 
-use super::pd_api;
-use crate::connection::{Endpoints, http};
+use super::pd_api::{self, MEMBERS};
+use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult};
-use crate::table::text;
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
+use yadkv_admin_api::member::{Member, Members};
 use yadkv_tls::host_and_port;
-
-const PATH: &str = "/pd/api/v1/members";
 
 /// Subcommands of `ctl member`. A member is identified by id, name or address.
 #[derive(Debug, Subcommand)]
@@ -44,23 +42,23 @@ pub(super) enum MemberAction {
 }
 
 pub(super) async fn run(pd: &Endpoints, action: Option<&MemberAction>) -> CliResult<Vec<Value>> {
-    let members = pd_api::get(pd, PATH).await?;
+    let members = pd_api::members(pd).await?;
     let id = |named: &str| id(&members, named);
     let (ordered, member, method, path) = match action {
         None | Some(MemberAction::List) => return Ok(list(&members)),
         Some(MemberAction::Add { member }) => {
             let id = id(member)?;
-            ("add", id, Method::POST, format!("{PATH}/id/{id}/add"))
+            ("add", id, Method::POST, format!("{MEMBERS}/id/{id}/add"))
         }
         Some(MemberAction::Remove { member }) => {
             let id = id(member)?;
-            ("remove", id, Method::DELETE, format!("{PATH}/id/{id}"))
+            ("remove", id, Method::DELETE, format!("{MEMBERS}/id/{id}"))
         }
         Some(MemberAction::Replace { member, by }) => {
             let member = id(member)?;
             let by = by.as_deref().map(id).transpose()?;
             let by = by.map_or(String::new(), |by| format!("?by={by}"));
-            let path = format!("{PATH}/id/{member}/replace{by}");
+            let path = format!("{MEMBERS}/id/{member}/replace{by}");
             ("replace", member, Method::POST, path)
         }
         Some(MemberAction::Lead { member }) => {
@@ -69,43 +67,37 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&MemberAction>) -> CliRes
             ("lead", id, Method::POST, path)
         }
     };
-    http::request_json(pd, method, &path, None).await?;
+    pd_api::execute(pd, method, &path).await?;
     Ok(vec![json!({ "member": member, "ordered": ordered })])
 }
 
-fn all(members: &Value) -> impl Iterator<Item = &Value> {
-    members["members"].as_array().into_iter().flatten()
-}
-
-fn list(members: &Value) -> Vec<Value> {
-    let leader = &members["leader"]["member_id"];
-    let row = |member: &Value| {
+fn list(members: &Members) -> Vec<Value> {
+    let leader = members.leader.as_ref().map(|leader| leader.member_id);
+    let row = |member: &Member| {
         json!({
-            "id": member["member_id"],
-            "name": member["name"],
-            "client_urls": member["client_urls"],
-            "leader": member["member_id"] == *leader,
-            "votes": member["is_learner"] != true,
+            "id": member.member_id,
+            "name": member.name,
+            "client_urls": member.client_urls,
+            "leader": Some(member.member_id) == leader,
+            "votes": !member.is_learner,
         })
     };
-    all(members).map(row).collect()
+    members.members.iter().map(row).collect()
 }
 
 /// Resolves a member's id, name or address to its id.
-fn id(members: &Value, named: &str) -> CliResult<u64> {
-    let is_named = |member: &&Value| {
-        let url = member["client_urls"][0].as_str().unwrap_or_default();
-        text(&member["member_id"]) == named
-            || member["name"] == named
+fn id(members: &Members, named: &str) -> CliResult<u64> {
+    let is_named = |member: &&Member| {
+        let url = member.client_url().unwrap_or_default();
+        member.member_id.to_string() == named
+            || member.name == named
             || host_and_port(url) == host_and_port(named)
     };
-    let member = all(members).find(is_named);
+    let member = members.members.iter().find(is_named);
     let none = || {
         CliError(format!(
             "there is no member {named}: `yadkv ctl member` lists them; start a new member first with `yadkv pd --join`"
         ))
     };
-    member
-        .and_then(|member| member["member_id"].as_u64())
-        .ok_or_else(none)
+    member.map(|member| member.member_id).ok_or_else(none)
 }

@@ -10,7 +10,6 @@ mod cluster;
 mod config;
 mod diagnose;
 mod gc;
-mod health;
 mod key_encoding;
 mod keyspace;
 mod member;
@@ -37,7 +36,6 @@ use access::AccessAction;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
 use gc::GcAction;
-use health::RegionProblem;
 use hyper::Method;
 use key_encoding::SpaceArgs;
 use keyspace::KeyspaceAction;
@@ -46,8 +44,11 @@ use profile::ProfileArgs;
 use rule::RuleAction;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use yadkv_admin_api::operator::OperatorBody;
+use yadkv_admin_api::server::FilterBody;
 use yadkv_client::Api;
 use yadkv_client::Client;
+use yadkv_doctor::health::RegionProblem;
 
 /// Flags shared by all `ctl` commands.
 #[derive(Args, Debug)]
@@ -274,29 +275,30 @@ enum RegionAction {
 
 impl RegionAction {
     /// Returns the operator request for PD, or `None` if the action creates no operator.
-    fn order(&self) -> Option<Value> {
-        Some(match self {
+    fn order(&self) -> Option<OperatorBody> {
+        Some(match *self {
             Self::Split { .. } | Self::Check { .. } | Self::Why { .. } => return None,
-            Self::AddPeer { region, store } => {
-                json!({ "name": "add-peer", "region_id": region, "store_id": store })
-            }
-            Self::RemovePeer { region, store } => {
-                json!({ "name": "remove-peer", "region_id": region, "store_id": store })
-            }
-            Self::MovePeer { region, from, to } => json!({
-                "name": "transfer-peer",
-                "region_id": region,
-                "from_store_id": from,
-                "to_store_id": to,
-            }),
-            Self::Merge { region, into } => json!({
-                "name": "merge-region",
-                "source_region_id": region,
-                "target_region_id": into,
-            }),
-            Self::TransferLeader { region, store } => {
-                json!({ "name": "transfer-leader", "region_id": region, "to_store_id": store })
-            }
+            Self::AddPeer { region, store } => OperatorBody::AddPeer {
+                region_id: region,
+                store_id: store,
+            },
+            Self::RemovePeer { region, store } => OperatorBody::RemovePeer {
+                region_id: region,
+                store_id: store,
+            },
+            Self::MovePeer { region, from, to } => OperatorBody::TransferPeer {
+                region_id: region,
+                from_store_id: from,
+                to_store_id: to,
+            },
+            Self::Merge { region, into } => OperatorBody::MergeRegion {
+                source_region_id: region,
+                target_region_id: into,
+            },
+            Self::TransferLeader { region, store } => OperatorBody::TransferLeader {
+                region_id: region,
+                to_store_id: store,
+            },
         })
     }
 }
@@ -350,9 +352,10 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Region {
             action: Some(action),
             ..
-        } => operator::order(pd, action.order().unwrap_or_default())
-            .await
-            .map(Output::rows),
+        } => match action.order() {
+            Some(order) => operator::order(pd, &order).await.map(Output::rows),
+            None => unreachable!("`run` or an earlier arm has handled it"),
+        },
         CtlCommand::Region { id: Some(id), .. } => region_detail::show(pd, *id).await,
         CtlCommand::Region {
             key: Some(key),
@@ -391,7 +394,11 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
 }
 
 async fn log(server: &Endpoints, filter: Option<&str>) -> CliResult<Vec<Value>> {
-    let wanted = filter.map(|filter| json!({ "filter": filter }));
+    let wanted = filter.map(|filter| {
+        json!(FilterBody {
+            filter: filter.into()
+        })
+    });
     let method = wanted.as_ref().map_or(Method::GET, |_| Method::PUT);
     Ok(vec![
         http::request_json(server, method, "/log", wanted).await?,

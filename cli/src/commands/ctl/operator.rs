@@ -1,34 +1,34 @@
 //! Creates, lists and cancels PD's scheduling operators.
 
-use super::OperatorAction;
+use super::{OperatorAction, pd_api};
 use crate::connection::Endpoints;
-use crate::connection::http::request_json;
 use crate::error::CliResult;
+use crate::table::json_rows;
 use hyper::Method;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
+use yadkv_admin_api::operator::{OperatorBody, Operators};
 
 pub(super) const OPERATORS: &str = "/pd/api/v1/operators";
 
 /// Asks PD to create a manual operator for a region.
-pub(super) async fn order(pd: &Endpoints, order: Value) -> CliResult<Vec<Value>> {
-    request_json(pd, Method::POST, OPERATORS, Some(order.clone())).await?;
-    let region = order.get("region_id").or(order.get("source_region_id"));
-    Ok(vec![json!({ "ordered": order["name"], "region": region })])
+pub(super) async fn order(pd: &Endpoints, order: &OperatorBody) -> CliResult<Vec<Value>> {
+    pd_api::send::<IgnoredAny>(pd, Method::POST, OPERATORS, order).await?;
+    Ok(vec![
+        json!({ "ordered": order.name(), "region": order.region_id() }),
+    ])
 }
 
 /// Lists operators, or cancels one.
 pub(super) async fn run(pd: &Endpoints, action: &OperatorAction) -> CliResult<Vec<Value>> {
     match action {
         OperatorAction::List => {
-            let response = request_json(pd, Method::GET, OPERATORS, None).await?;
-            Ok(response["operators"]
-                .as_array()
-                .cloned()
-                .unwrap_or_default())
+            let response: Operators = pd_api::get(pd, OPERATORS).await?;
+            Ok(json_rows(&response.operators))
         }
         OperatorAction::Cancel { region } => {
             let path = format!("{OPERATORS}/{region}");
-            request_json(pd, Method::DELETE, &path, None).await?;
+            pd_api::execute(pd, Method::DELETE, &path).await?;
             Ok(vec![json!({ "cancelled": region })])
         }
     }

@@ -1,47 +1,52 @@
-//! Reads stores and regions from PD's HTTP API.
-//!
-//! Regions are in key order. A field is null if no heartbeat has supplied it yet, or if PD runs a
-//! release that lacks it.
+//! Requests to PD's HTTP API, whose JSON [`yadkv_admin_api`] describes. Regions are in key order.
 
 use crate::connection::Endpoints;
 use crate::connection::http::{KEYSPACES, request_json};
 use crate::error::CliResult;
 use hyper::Method;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::json;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::keyspace::{Keyspace, Keyspaces};
+use yadkv_admin_api::member::{Members, Replication};
+use yadkv_admin_api::region::{Region, Regions};
+use yadkv_admin_api::store::{StoreInfo, Stores};
 
-/// Returns all stores, each as an object with `store` and `status`.
-pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<Value>> {
-    list(pd, "/pd/api/v1/stores", "stores").await
+pub(super) const MEMBERS: &str = "/pd/api/v1/members";
+
+pub(super) async fn members(pd: &Endpoints) -> CliResult<Members> {
+    get(pd, MEMBERS).await
 }
 
-pub(super) async fn regions(pd: &Endpoints) -> CliResult<Vec<Value>> {
-    list(pd, "/pd/api/v1/regions", "regions").await
+pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<StoreInfo>> {
+    Ok(get::<Stores>(pd, "/pd/api/v1/stores").await?.stores)
+}
+
+pub(super) async fn regions(pd: &Endpoints) -> CliResult<Vec<Region>> {
+    Ok(get::<Regions>(pd, "/pd/api/v1/regions").await?.regions)
 }
 
 /// Returns a keyspace's raw regions, and then its transactional ones.
-pub(super) async fn regions_of_keyspace(pd: &Endpoints, id: u32) -> CliResult<Vec<Value>> {
-    list(
-        pd,
-        &format!("/pd/api/v1/regions/keyspace/id/{id}?limit=0"),
-        "regions",
-    )
-    .await
+pub(super) async fn regions_of_keyspace(pd: &Endpoints, id: u32) -> CliResult<Vec<Region>> {
+    let path = format!("/pd/api/v1/regions/keyspace/id/{id}?limit=0");
+    Ok(get::<Regions>(pd, &path).await?.regions)
 }
 
-pub(super) async fn region(pd: &Endpoints, id: u64) -> CliResult<Value> {
+pub(super) async fn region(pd: &Endpoints, id: u64) -> CliResult<Region> {
     get(pd, &format!("/pd/api/v1/region/id/{id}")).await
 }
 
-pub(super) async fn store(pd: &Endpoints, id: u64) -> CliResult<Value> {
+pub(super) async fn store(pd: &Endpoints, id: u64) -> CliResult<StoreInfo> {
     get(pd, &format!("/pd/api/v1/store/{id}")).await
 }
 
-pub(super) async fn keyspaces(pd: &Endpoints) -> CliResult<Vec<Value>> {
-    list(pd, KEYSPACES, "keyspaces").await
+pub(super) async fn keyspaces(pd: &Endpoints) -> CliResult<Vec<Verbatim<Keyspace>>> {
+    Ok(get::<Keyspaces>(pd, KEYSPACES).await?.keyspaces)
 }
 
-pub(super) async fn keyspace(pd: &Endpoints, name: &str) -> CliResult<Value> {
+pub(super) async fn keyspace(pd: &Endpoints, name: &str) -> CliResult<Keyspace> {
     get(pd, &format!("{KEYSPACES}/{}", encoded(name))).await
 }
 
@@ -52,20 +57,26 @@ pub(super) fn encoded(name: &str) -> String {
 
 /// Returns the target number of voters per region.
 pub(super) async fn replicas(pd: &Endpoints) -> CliResult<u64> {
-    let response = get(pd, "/pd/api/v1/config/replicate").await?;
-    Ok(response["max-replicas"].as_u64().unwrap_or(0))
+    let response: Replication = get(pd, "/pd/api/v1/config/replicate").await?;
+    Ok(response.max_replicas.into())
 }
 
-pub(super) async fn get(pd: &Endpoints, path: &str) -> CliResult<Value> {
+pub(super) async fn get<T: DeserializeOwned>(pd: &Endpoints, path: &str) -> CliResult<T> {
     request_json(pd, Method::GET, path, None).await
 }
 
-async fn list(pd: &Endpoints, path: &str, name: &str) -> CliResult<Vec<Value>> {
-    let mut response = get(pd, path).await?;
-    Ok(items(&mut response[name]))
+/// Sends a request with a body.
+pub(super) async fn send<T: DeserializeOwned>(
+    pd: &Endpoints,
+    method: Method,
+    path: &str,
+    body: &impl Serialize,
+) -> CliResult<T> {
+    request_json(pd, method, path, Some(json!(body))).await
 }
 
-/// Takes the items out of a JSON array. Any other value has no items.
-pub(super) fn items(list: &mut Value) -> Vec<Value> {
-    list.as_array_mut().map(std::mem::take).unwrap_or_default()
+/// Sends a request without a body, whose response says no more than its status.
+pub(super) async fn execute(pd: &Endpoints, method: Method, path: &str) -> CliResult {
+    request_json::<IgnoredAny>(pd, method, path, None).await?;
+    Ok(())
 }

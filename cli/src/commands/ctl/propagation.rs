@@ -3,27 +3,25 @@
 use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::CliResult;
-use crate::table::text;
-use serde_json::Value;
 use std::time::{Duration, Instant};
+use yadkv_admin_api::access::{ServerAccess, Servers};
 
 /// The longest wait for servers that are slow or lack the change. They may be cut off from PD.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns each server's access status.
-pub(super) async fn servers(pd: &Endpoints) -> CliResult<Vec<Value>> {
-    Ok(pd_api::items(
-        &mut pd_api::get(pd, "/pd/api/v1/access/servers").await?["servers"],
-    ))
+pub(super) async fn servers(pd: &Endpoints) -> CliResult<Vec<ServerAccess>> {
+    let response: Servers = pd_api::get(pd, "/pd/api/v1/access/servers").await?;
+    Ok(response.servers)
 }
 
 /// Describes a server that does not enforce the current policy.
-pub(super) fn problem(server: &Value) -> Option<String> {
-    let name = text(&server["name"]);
-    match server["error"].as_str() {
+pub(super) fn problem(server: &ServerAccess) -> Option<String> {
+    let name = &server.name;
+    match &server.error {
         Some(error) => Some(format!("{name} cannot be asked: {error}")),
-        None if server["is_current"] == false => {
+        None if server.is_current == Some(false) => {
             Some(format!("{name} still has an earlier policy"))
         }
         None => None,
@@ -31,10 +29,14 @@ pub(super) fn problem(server: &Value) -> Option<String> {
 }
 
 /// Waits for the servers that are running, and returns the names of all that have not confirmed the change.
-pub(super) async fn wait(pd: &Endpoints) -> CliResult<Vec<Value>> {
+pub(super) async fn wait(pd: &Endpoints) -> CliResult<Vec<String>> {
     let deadline = Instant::now() + WAIT_MAX;
     let mut servers = servers(pd).await?;
-    while Instant::now() < deadline && servers.iter().any(|server| server["is_current"] == false) {
+    while Instant::now() < deadline
+        && servers
+            .iter()
+            .any(|server| server.is_current == Some(false))
+    {
         tokio::time::sleep(POLL_INTERVAL).await;
         servers = self::servers(pd).await?;
     }
@@ -44,7 +46,7 @@ pub(super) async fn wait(pd: &Endpoints) -> CliResult<Vec<Value>> {
         .filter_map(|server| Some((server, problem(server)?)))
     {
         eprintln!("yadkv: {problem}; it gets the change once it reaches PD");
-        missing.push(server["name"].clone());
+        missing.push(server.name.clone());
     }
     Ok(missing)
 }

@@ -4,17 +4,75 @@
 //! `id start_key end_key epoch leader peers[] {id store_id store_state role}`, with region
 //! boundaries as escaped bytes. Human-readable output decodes them ([`super::key_encoding`]).
 
-use super::health::{HealthChecker, RegionProblem};
 use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
-use crate::table::{Output, bytes, columns, text, truncated};
+use crate::table::{Output, bytes, columns, json_rows, optional, truncated};
 use crate::text::escape;
 use bytes::Bytes;
-use serde_json::{Value, json};
+use serde::Serialize;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::region::{Epoch, Peer, Region};
 use yadkv_client::Api;
-use yadkv_proto::metapb::{PeerRole, Region};
+use yadkv_doctor::health::{HealthChecker, RegionProblem};
+use yadkv_proto::metapb::{self, PeerRole};
+
+/// A row of `--json`. A command for one region has more about each peer.
+#[derive(Default, Serialize)]
+pub(super) struct RegionRow<P = PeerRow> {
+    pub(super) id: u64,
+    /// An escaped boundary, or `None` if PD has redacted it.
+    pub(super) start_key: Option<String>,
+    pub(super) end_key: Option<String>,
+    pub(super) epoch: Verbatim<Epoch>,
+    pub(super) leader: Option<Leader>,
+    /// `None` for a newly split region.
+    #[serde(flatten)]
+    pub(super) report: Option<Report>,
+    pub(super) peers: Vec<P>,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+pub(super) struct Leader {
+    pub(super) id: u64,
+    pub(super) store_id: Option<u64>,
+    pub(super) term: Option<u64>,
+}
+
+/// The figures of a region's last heartbeat.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(super) struct Report {
+    pub(super) approximate_bytes: Option<u64>,
+    pub(super) approximate_keys: Option<u64>,
+    pub(super) load: Option<u64>,
+    pub(super) reported_seconds_ago: Option<f64>,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct PeerRow {
+    pub(super) id: u64,
+    pub(super) store_id: u64,
+    pub(super) role: String,
+    /// `None` in a newly split region.
+    #[serde(flatten)]
+    pub(super) health: Option<PeerHealth>,
+}
+
+#[derive(Serialize)]
+pub(super) struct PeerHealth {
+    pub(super) store_state: String,
+    state: PeerState,
+    down_seconds: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum PeerState {
+    Normal,
+    Pending,
+    Down,
+}
 
 /// Lists regions, optionally filtered by key space, store and problem.
 pub(super) async fn list(
@@ -24,27 +82,25 @@ pub(super) async fn list(
     problem: Option<RegionProblem>,
 ) -> CliResult<Output> {
     let stores = pd_api::stores(pd).await?;
-    let known = |id: u64| stores.iter().any(|shown| shown["store"]["id"] == id);
+    let known = |id: u64| stores.iter().any(|shown| shown.store.id == id);
     if let Some(id) = store.filter(|id| !known(*id)) {
         return Err(CliError(format!(
             "store {id} was not found: `yadkv ctl store` lists them"
         )));
     }
     let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
-    let on = |region: &Value, id: u64| {
-        let mut peers = region["peers"].as_array().into_iter().flatten();
-        peers.any(|peer| peer["store_id"] == id)
-    };
+    let on = |region: &Region, id: u64| region.peers.iter().any(|peer| peer.store_id == id);
     let regions = selected(pd, space).await?;
     let wanted = regions.into_iter().filter(|region| {
         store.is_none_or(|id| on(region, id))
             && problem.is_none_or(|problem| checker.has(region, problem))
     });
-    Ok(table(pd, wanted.map(|region| row(&region, &checker)).collect()).await)
+    let rows = wanted.map(|region| row(&region, |peer| peer_row(peer, &region, &checker)));
+    Ok(table(pd, rows.collect()).await)
 }
 
 /// Returns all regions, or those of `--keyspace`. `--txn` leaves out its raw ones.
-async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Value>> {
+async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Region>> {
     if !args.is_given() {
         return pd_api::regions(pd).await;
     }
@@ -56,7 +112,7 @@ async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Value>> {
     if args.txn {
         let starts: Result<Vec<_>, _> = regions
             .iter()
-            .map(|region| hex::decode(text(&region["start_key"])))
+            .map(|region| hex::decode(&region.start_key))
             .collect();
         let starts = starts
             .map_err(|_| CliError("--txn needs the regions' keys, which PD has redacted".into()))?;
@@ -65,14 +121,14 @@ async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Value>> {
     Ok(regions)
 }
 
-async fn table(pd: &Endpoints, rows: Vec<Value>) -> Output {
+async fn table(pd: &Endpoints, rows: Vec<RegionRow>) -> Output {
     let keyspaces = KeyspaceNames::load(pd).await;
     let names = [
         "ID", "START", "END", "EPOCH", "LEADER", "SIZE", "KEYS", "PEERS",
     ];
     let cells: Vec<_> = rows.iter().map(|row| cells(row, &keyspaces)).collect();
     let human_lines = columns(&names, &cells);
-    Output::both(rows, human_lines)
+    Output::both(json_rows(&rows), human_lines)
 }
 
 /// Returns the id of the region that contains a key.
@@ -119,112 +175,125 @@ pub(super) async fn split(
 }
 
 /// Converts a region from PD's JSON to an output row.
-pub(super) fn row(region: &Value, checker: &HealthChecker) -> Value {
-    let peers = region["peers"].as_array().into_iter().flatten();
-    let leader = &region["leader"];
-    let leader = leader["id"]
-        .as_u64()
-        .filter(|id| *id > 0)
-        .map(|id| json!({ "id": id, "store_id": leader["store_id"], "term": region["term"] }));
-    json!({
-        "id": region["id"],
-        "start_key": key(&region["start_key"]),
-        "end_key": key(&region["end_key"]),
-        "epoch": region["epoch"],
-        "leader": leader,
-        "approximate_bytes": region["approximate_bytes"],
-        "approximate_keys": region["approximate_keys"],
-        "load": region["load"],
-        "reported_seconds_ago": region["reported_seconds_ago"],
-        "peers": peers.map(|peer| peer_row(peer, region, checker)).collect::<Vec<_>>(),
-    })
+pub(super) fn row<P>(region: &Region, peer_row: impl FnMut(&Peer) -> P) -> RegionRow<P> {
+    let leader = region.leader.as_ref().filter(|leader| leader.id > 0);
+    RegionRow {
+        id: region.id,
+        start_key: key(&region.start_key),
+        end_key: key(&region.end_key),
+        epoch: region.epoch.clone(),
+        leader: leader.map(|leader| Leader {
+            id: leader.id,
+            store_id: Some(leader.store_id),
+            term: region.term,
+        }),
+        report: Some(Report {
+            approximate_bytes: region.approximate_bytes,
+            approximate_keys: region.approximate_keys,
+            load: region.load,
+            reported_seconds_ago: region.reported_seconds_ago,
+        }),
+        peers: region.peers.iter().map(peer_row).collect(),
+    }
 }
 
-fn peer_row(peer: &Value, region: &Value, checker: &HealthChecker) -> Value {
-    let list = |name: &str| region[name].as_array().into_iter().flatten();
-    let down = list("down_peers").find(|down| down["peer"]["id"] == peer["id"]);
-    let pending = list("pending_peers").any(|pending| pending["id"] == peer["id"]);
-    let state = match (down, pending) {
-        (Some(_), _) => "down",
-        (None, true) => "pending",
-        (None, false) => "normal",
+pub(super) fn peer_row(peer: &Peer, region: &Region, checker: &HealthChecker) -> PeerRow {
+    let is_same = |other: &Peer| other.id == peer.id;
+    let mut down = region.down_peers.iter();
+    let down = down.find(|down| down.peer.as_ref().is_some_and(is_same));
+    let state = if down.is_some() {
+        PeerState::Down
+    } else if region.pending_peers.iter().any(is_same) {
+        PeerState::Pending
+    } else {
+        PeerState::Normal
     };
-    json!({
-        "id": peer["id"],
-        "store_id": peer["store_id"],
-        "store_state": checker.state(&peer["store_id"]),
-        "role": peer["role_name"],
-        "state": state,
-        "down_seconds": down.map(|down| &down["down_seconds"]),
-    })
+    let store_state = checker.state(peer.store_id);
+    PeerRow {
+        id: peer.id,
+        store_id: peer.store_id,
+        role: peer.role_name.clone(),
+        health: Some(PeerHealth {
+            store_state: store_state.map_or("Unknown".into(), ToString::to_string),
+            state,
+            down_seconds: down.map(|down| down.down_seconds),
+        }),
+    }
 }
 
 /// Returns the row of a newly split region, for which only the descriptor is known.
-fn split_row(region: &Region) -> Value {
+fn split_row(region: &metapb::Region) -> RegionRow {
     let epoch = region.region_epoch.unwrap_or_default();
     let peers = region.peers.iter().map(|peer| {
         let role = PeerRole::try_from(peer.role).map_or("Unknown", |role| role.as_str_name());
-        json!({ "id": peer.id, "store_id": peer.store_id, "role": role })
+        PeerRow {
+            id: peer.id,
+            store_id: peer.store_id,
+            role: role.into(),
+            health: None,
+        }
     });
-    json!({
-        "id": region.id,
-        "start_key": escape(&region.start_key),
-        "end_key": escape(&region.end_key),
-        "epoch": { "conf_ver": epoch.conf_ver, "version": epoch.version },
-        "leader": null,
-        "peers": peers.collect::<Vec<_>>(),
-    })
+    RegionRow {
+        id: region.id,
+        start_key: Some(escape(&region.start_key)),
+        end_key: Some(escape(&region.end_key)),
+        epoch: Verbatim::from(Epoch {
+            conf_ver: epoch.conf_ver,
+            version: epoch.version,
+        }),
+        leader: None,
+        report: None,
+        peers: peers.collect(),
+    }
 }
 
-/// Converts a key from PD's hexadecimal format to escaped text, or to null if it is not
+/// Converts a key from PD's hexadecimal format to escaped text, or to `None` if it is not
 /// hexadecimal.
-pub(super) fn key(shown: &Value) -> Value {
-    let digits = shown.as_str().unwrap_or_default();
-    hex::decode(digits).map_or(Value::Null, |bytes| escape(&bytes).into())
+pub(super) fn key(digits: &str) -> Option<String> {
+    hex::decode(digits).ok().map(|bytes| escape(&bytes))
 }
 
 /// Formats a region epoch as `conf_ver.version`.
-pub(super) fn epoch(row: &Value) -> String {
-    let epoch = &row["epoch"];
-    format!("{}.{}", text(&epoch["conf_ver"]), text(&epoch["version"]))
+pub(super) fn epoch(epoch: &Epoch) -> String {
+    format!("{}.{}", epoch.conf_ver, epoch.version)
 }
 
 /// Formats a peer's state, including how long it has been down.
-pub(super) fn peer_state(peer: &Value) -> String {
-    match peer["down_seconds"].as_u64() {
-        Some(seconds) => format!("down for {seconds} s"),
-        None => match peer["state"].as_str() {
-            Some("normal") => "ok".into(),
-            _ => text(&peer["state"]),
-        },
-    }
+pub(super) fn peer_state(peer: &PeerRow) -> String {
+    optional(peer.health.as_ref().map(|health| match health.state {
+        PeerState::Normal => "ok".into(),
+        PeerState::Pending => "pending".into(),
+        PeerState::Down => format!("down for {} s", optional(health.down_seconds)),
+    }))
 }
 
 /// Formats a table row. A healthy voter appears as its store id, `2`; any other peer is annotated,
 /// `2 (Learner, pending)`.
-fn cells(row: &Value, keyspaces: &KeyspaceNames) -> Vec<String> {
-    let leader = row["leader"]["store_id"].as_u64();
-    let peers = row["peers"].as_array().into_iter().flatten().map(|peer| {
+fn cells(row: &RegionRow, keyspaces: &KeyspaceNames) -> Vec<String> {
+    let leader = row.leader.as_ref().and_then(|leader| leader.store_id);
+    let report = row.report.unwrap_or_default();
+    let peers = row.peers.iter().map(|peer| {
         let mut marks = Vec::new();
-        if peer["role"] != "Voter" {
-            marks.push(text(&peer["role"]));
+        if peer.role != "Voter" {
+            marks.push(peer.role.clone());
         }
-        if peer["state"] != "normal" {
+        if peer.health.as_ref().map(|health| health.state) != Some(PeerState::Normal) {
             marks.push(peer_state(peer));
         }
-        match marks.is_empty() {
-            true => text(&peer["store_id"]),
-            false => format!("{} ({})", text(&peer["store_id"]), marks.join(", ")),
+        if marks.is_empty() {
+            peer.store_id.to_string()
+        } else {
+            format!("{} ({})", peer.store_id, marks.join(", "))
         }
     });
     vec![
-        text(&row["id"]),
-        truncated(&keyspaces.boundary(&row["start_key"])),
-        truncated(&keyspaces.boundary(&row["end_key"])),
-        epoch(row),
+        row.id.to_string(),
+        truncated(&keyspaces.boundary(row.start_key.as_deref())),
+        truncated(&keyspaces.boundary(row.end_key.as_deref())),
+        epoch(&row.epoch),
         leader.map_or("-".into(), |store| format!("store {store}")),
-        bytes(&row["approximate_bytes"]),
-        text(&row["approximate_keys"]),
+        bytes(report.approximate_bytes),
+        optional(report.approximate_keys),
         format!("stores {}", peers.collect::<Vec<_>>().join(", ")),
     ]
 }
@@ -235,10 +304,10 @@ mod tests {
 
     #[test]
     fn keys_are_shown_as_text() {
-        assert_eq!(key(&json!("61005C")), "a\\x00\\\\");
-        assert_eq!(key(&json!("")), "");
-        for bad in [json!("6"), json!("zz"), json!("6é6")] {
-            assert_eq!(key(&bad), Value::Null, "{bad}");
+        assert_eq!(key("61005C").as_deref(), Some("a\\x00\\\\"));
+        assert_eq!(key("").as_deref(), Some(""));
+        for bad in ["6", "zz", "6é6"] {
+            assert_eq!(key(bad), None, "{bad}");
         }
     }
 }

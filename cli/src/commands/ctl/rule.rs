@@ -4,10 +4,12 @@ use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use super::{pd_api, region};
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult};
-use crate::table::{Output, columns, text};
+use crate::table::{Output, amended, cell, columns};
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde_json::{Map, Value, json};
+use serde_json::json;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::rule::{Constraints, Rule, RuleBody, RuleName, Rules};
 use yadkv_proto::key::KeyRange;
 
 const PATH: &str = "/pd/api/v1/rules";
@@ -64,16 +66,18 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&RuleAction>) -> CliResul
         None | Some(RuleAction::List) => list(pd).await,
         Some(RuleAction::Set(args)) => {
             let range = args.range(pd).await?;
-            let (path, wanted) = (path(&args.name), Some(args.wanted(&range)?));
-            let set = http::request_json(pd, Method::PUT, &path, wanted).await?;
+            let wanted = args.wanted(&range)?;
+            let set: Verbatim<RuleName> =
+                pd_api::send(pd, Method::PUT, &path(&args.name), &wanted).await?;
             Ok(Output::both(
-                vec![set],
+                vec![json!(set)],
                 coverage(&args.name, &range, &KeyspaceNames::load(pd).await),
             ))
         }
         Some(RuleAction::Remove { name }) => {
-            let removed = http::request_json(pd, Method::DELETE, &path(name), None).await?;
-            Ok(Output::rows(vec![removed]))
+            let removed: Verbatim<RuleName> =
+                http::request_json(pd, Method::DELETE, &path(name), None).await?;
+            Ok(Output::rows(vec![json!(removed)]))
         }
     }
 }
@@ -92,17 +96,17 @@ impl RuleArgs {
         }
     }
 
-    fn wanted(&self, range: &KeyRange) -> CliResult<Value> {
-        Ok(json!({
-            "start_key": hex::encode_upper(&range.start),
-            "end_key": hex::encode_upper(&range.end),
-            "replicas": self.replicas,
-            "stores": constraints(self.stores.as_deref())?,
-            "leaders": constraints(self.leaders.as_deref())?,
-            "learners": self.learners,
-            "learner_stores": constraints(self.learner_stores.as_deref())?,
-            "anyway": self.anyway,
-        }))
+    fn wanted(&self, range: &KeyRange) -> CliResult<RuleBody> {
+        Ok(RuleBody {
+            start_key: hex::encode_upper(&range.start),
+            end_key: hex::encode_upper(&range.end),
+            replicas: self.replicas,
+            stores: constraints(self.stores.as_deref())?,
+            leaders: constraints(self.leaders.as_deref())?,
+            learners: self.learners,
+            learner_stores: constraints(self.learner_stores.as_deref())?,
+            anyway: self.anyway,
+        })
     }
 }
 
@@ -125,8 +129,8 @@ fn coverage(name: &str, range: &KeyRange, keyspaces: &KeyspaceNames) -> Vec<Stri
 }
 
 /// Parses label constraints such as `zone=a|b,rack=1` into the allowed values of each label.
-fn constraints(text: Option<&str>) -> CliResult<Value> {
-    let mut levels = Map::new();
+fn constraints(text: Option<&str>) -> CliResult<Constraints> {
+    let mut levels = Constraints::new();
     for part in text.into_iter().flat_map(|text| text.split(',')) {
         let named = part.split_once('=').map(|(level, values)| {
             let values = values.split('|').map(str::trim);
@@ -135,7 +139,7 @@ fn constraints(text: Option<&str>) -> CliResult<Value> {
         });
         match named {
             Some((level, values)) if !level.is_empty() && !values.is_empty() => {
-                levels.insert(level.into(), json!(values));
+                levels.insert(level.into(), values.into_iter().map(String::from).collect());
             }
             _ => {
                 return Err(CliError(format!(
@@ -144,16 +148,16 @@ fn constraints(text: Option<&str>) -> CliResult<Value> {
             }
         }
     }
-    Ok(Value::Object(levels))
+    Ok(levels)
 }
 
 async fn list(pd: &Endpoints) -> CliResult<Output> {
-    let mut rules = pd_api::items(&mut pd_api::get(pd, PATH).await?["rules"]);
-    for rule in &mut rules {
-        for boundary in ["start_key", "end_key"] {
-            rule[boundary] = region::key(&rule[boundary]);
-        }
-    }
+    let rules = pd_api::get::<Rules>(pd, PATH).await?.rules;
+    let rows = rules.iter().map(|rule| {
+        let start_key = region::key(&rule.start_key);
+        let end_key = region::key(&rule.end_key);
+        amended(rule, json!({ "start_key": start_key, "end_key": end_key }))
+    });
     let names = [
         "RULE",
         "FROM",
@@ -167,39 +171,38 @@ async fn list(pd: &Endpoints) -> CliResult<Output> {
     ];
     let keyspaces = KeyspaceNames::load(pd).await;
     let cells: Vec<_> = rules.iter().map(|rule| cells(rule, &keyspaces)).collect();
-    Ok(Output::both(rules, columns(&names, &cells)))
+    Ok(Output::both(rows.collect(), columns(&names, &cells)))
 }
 
-fn cells(rule: &Value, keyspaces: &KeyspaceNames) -> Vec<String> {
-    let constraints = |constraints: &Value| {
-        let constraints = constraints.as_object().into_iter().flatten();
-        let place = |(level, values): (&String, &Value)| {
-            let values = values.as_array().into_iter().flatten().map(text);
-            format!("{level}={}", values.collect::<Vec<_>>().join("|"))
-        };
-        match constraints.map(place).collect::<Vec<_>>().join(",") {
-            all if all.is_empty() => "any".into(),
-            constraints => constraints,
+fn cells(rule: &Rule, keyspaces: &KeyspaceNames) -> Vec<String> {
+    let constraints = |constraints: &Constraints| {
+        if constraints.is_empty() {
+            return "any".to_owned();
         }
+        let places = constraints
+            .iter()
+            .map(|(level, values)| format!("{level}={}", values.join("|")));
+        places.collect::<Vec<_>>().join(",")
     };
-    let replicas = match rule["replicas"].as_u64() {
-        Some(0) | None => "default".into(),
-        Some(replicas) => replicas.to_string(),
+    let boundary = |digits: &str| cell(keyspaces.boundary(region::key(digits).as_deref()));
+    let replicas = match rule.replicas {
+        0 => "default".into(),
+        replicas => replicas.to_string(),
     };
-    let learners = match rule["learners"].as_u64() {
-        Some(0) | None => "none".into(),
-        Some(learners) => format!("{learners} on {}", constraints(&rule["learner_stores"])),
+    let learners = match rule.learners {
+        0 => "none".into(),
+        learners => format!("{learners} on {}", constraints(&rule.learner_stores)),
     };
     vec![
-        text(&rule["name"]),
-        text(&keyspaces.boundary(&rule["start_key"])),
-        text(&keyspaces.boundary(&rule["end_key"])),
+        cell(&rule.name),
+        boundary(&rule.start_key),
+        boundary(&rule.end_key),
         replicas,
-        constraints(&rule["stores"]),
-        constraints(&rule["leaders"]),
+        constraints(&rule.stores),
+        constraints(&rule.leaders),
         learners,
-        text(&rule["region_count"]),
-        text(&rule["astray_count"]),
+        rule.region_count.to_string(),
+        rule.astray_count.to_string(),
     ]
 }
 
@@ -211,8 +214,8 @@ mod tests {
     #[test]
     fn parses_label_constraints() {
         let read = constraints(Some("zone=a|b, rack = 1")).unwrap();
-        assert_eq!(read, json!({ "zone": ["a", "b"], "rack": ["1"] }));
-        assert_eq!(constraints(None).unwrap(), json!({}));
+        assert_eq!(json!(read), json!({ "zone": ["a", "b"], "rack": ["1"] }));
+        assert_eq!(constraints(None).unwrap(), Constraints::new());
         for wrong in ["zone", "zone=", "=a", "zone=|", "zone=a,,"] {
             assert!(constraints(Some(wrong)).is_err(), "{wrong}");
         }

@@ -6,6 +6,8 @@ use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult};
 use clap::Args;
+use yadkv_admin_api::member::Member;
+use yadkv_admin_api::store::{Store, StoreInfo, StoreState};
 use yadkv_tls::host_and_port;
 
 /// Flags that select one server.
@@ -75,17 +77,16 @@ pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliRes
 }
 
 pub(super) async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
-    let response = pd_api::get(pd, "/pd/api/v1/members").await?;
-    let members = response["members"].as_array().into_iter().flatten();
-    let server = |member: &serde_json::Value| Server {
+    let response = pd_api::members(pd).await?;
+    let server = |member: &Member| Server {
         kind: Kind::Member,
-        id: member["member_id"].as_u64().unwrap_or(0),
-        address: match member["client_urls"][0].as_str() {
+        id: member.member_id,
+        address: match member.client_url() {
             Some(url) => Ok(host_and_port(url).to_owned()),
             None => Err("its address is not known".into()),
         },
     };
-    let mut members: Vec<_> = members.map(server).collect();
+    let mut members: Vec<_> = response.members.iter().map(server).collect();
     members.sort_by_key(|server| server.id);
     Ok(members)
 }
@@ -94,18 +95,17 @@ pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
     Ok(of_stores(&pd_api::stores(pd).await?))
 }
 
-/// Takes the stores in the JSON format of PD's HTTP API.
-pub(super) fn of_stores(shown: &[serde_json::Value]) -> Vec<Server> {
+pub(super) fn of_stores(shown: &[StoreInfo]) -> Vec<Server> {
     let here = shown
         .iter()
-        .map(|shown| &shown["store"])
-        .filter(|store| store["state_name"] != "Tombstone");
-    let server = |store: &serde_json::Value| Server {
+        .map(|shown| &shown.store)
+        .filter(|store| store.state_name != StoreState::Tombstone);
+    let server = |store: &Store| Server {
         kind: Kind::Store,
-        id: store["id"].as_u64().unwrap_or(0),
-        address: match store["status_address"].as_str() {
-            None | Some("") => Err("it has no status address: set store.status_addr".into()),
-            Some(address) => Ok(address.to_owned()),
+        id: store.id,
+        address: match store.status_address.as_str() {
+            "" => Err("it has no status address: set store.status_addr".into()),
+            address => Ok(address.to_owned()),
         },
     };
     let mut stores: Vec<_> = here.map(server).collect();

@@ -6,41 +6,14 @@
 use super::StoreAction;
 use super::pd_api;
 use crate::connection::Endpoints;
-use crate::connection::http::request_json;
 use crate::error::CliResult;
-use crate::table::{Output, bytes, columns, date_time, duration, load, text};
+use crate::table::{
+    Output, bytes, cell, columns, date_time, duration, load, optional, percent, text,
+    whole_duration,
+};
 use hyper::Method;
 use serde_json::{Value, json};
-
-/// The status fields that PD derives from heartbeats.
-const STATUS: [&str; 26] = [
-    "region_count",
-    "leader_count",
-    "leader_weight",
-    "region_weight",
-    "evicts_leaders",
-    "leader_share",
-    "data_share",
-    "load",
-    "load_share",
-    "leaving",
-    "peer_count",
-    "capacity",
-    "available",
-    "used_size",
-    "sending_snap_count",
-    "receiving_snap_count",
-    "applying_snap_count",
-    "is_busy",
-    "is_apply_busy",
-    "is_slow",
-    "is_hung",
-    "bytes_written",
-    "keys_written",
-    "interval_seconds",
-    "start_time",
-    "silence_seconds",
-];
+use yadkv_admin_api::store::{DrainProgress, StoreInfo, StoreStatus};
 
 /// Asks PD to change a store's state.
 pub(super) async fn order(pd: &Endpoints, action: &StoreAction) -> CliResult<Vec<Value>> {
@@ -50,12 +23,12 @@ pub(super) async fn order(pd: &Endpoints, action: &StoreAction) -> CliResult<Vec
         StoreAction::Keep { id } => (id, "Up"),
     };
     let path = format!("/pd/api/v1/store/{id}/state?state={state}");
-    request_json(pd, Method::POST, &path, None).await?;
+    pd_api::execute(pd, Method::POST, &path).await?;
     Ok(vec![json!({ "store": id, "ordered": state })])
 }
 
 pub(super) async fn list(pd: &Endpoints) -> CliResult<Output> {
-    let rows: Vec<Value> = pd_api::stores(pd).await?.iter().map(row).collect();
+    let stores = pd_api::stores(pd).await?;
     let names = [
         "ID",
         "STATE",
@@ -71,145 +44,160 @@ pub(super) async fn list(pd: &Endpoints) -> CliResult<Output> {
         "STARTED",
         "VERSION",
     ];
-    let cells: Vec<_> = rows.iter().map(cells).collect();
+    let cells: Vec<_> = stores.iter().map(cells).collect();
+    let rows = stores.iter().map(row).collect();
     Ok(Output::both(rows, columns(&names, &cells)))
 }
 
 pub(super) async fn one(pd: &Endpoints, id: u64) -> CliResult<Output> {
-    let row = row(&pd_api::store(pd, id).await?);
-    let human_lines = describe(&row);
-    Ok(Output::both(vec![row], human_lines))
+    let shown = pd_api::store(pd, id).await?;
+    Ok(Output::both(vec![row(&shown)], describe(&shown)))
 }
 
-fn row(shown: &Value) -> Value {
-    let (store, status) = (&shown["store"], &shown["status"]);
-    let mut row = json!({
-        "id": store["id"],
-        "address": store["address"],
-        "status_address": store["status_address"],
-        "state": store["state_name"],
-        "version": store["version"],
-        "labels": store["labels"],
-    });
-    for field in STATUS {
-        row[field] = status[field].clone();
-    }
-    row
+fn row(StoreInfo { store, status }: &StoreInfo) -> Value {
+    json!({
+        "id": store.id,
+        "address": store.address,
+        "status_address": store.status_address,
+        "state": store.state_name,
+        "version": store.version,
+        "labels": store.labels,
+        "region_count": status.region_count,
+        "leader_count": status.leader_count,
+        "leader_weight": status.leader_weight,
+        "region_weight": status.region_weight,
+        "evicts_leaders": status.evicts_leaders,
+        "leader_share": status.leader_share,
+        "data_share": status.data_share,
+        "load": status.load,
+        "load_share": status.load_share,
+        "leaving": status.leaving,
+        "peer_count": status.peer_count,
+        "capacity": status.capacity,
+        "available": status.available,
+        "used_size": status.used_size,
+        "sending_snap_count": status.sending_snap_count,
+        "receiving_snap_count": status.receiving_snap_count,
+        "applying_snap_count": status.applying_snap_count,
+        "is_busy": status.is_busy,
+        "is_apply_busy": status.is_apply_busy,
+        "is_slow": status.is_slow,
+        "is_hung": status.is_hung,
+        "bytes_written": status.bytes_written,
+        "keys_written": status.keys_written,
+        "interval_seconds": status.interval_seconds,
+        "start_time": status.start_time,
+        "silence_seconds": status.silence_seconds,
+    })
 }
 
-fn busy(row: &Value) -> String {
-    match (&row["is_busy"], &row["is_apply_busy"]) {
-        (Value::Bool(true), _) => "yes",
-        (_, Value::Bool(true)) => "apply",
-        _ if row["is_slow"] == true => "slow disk",
-        (Value::Bool(false), _) => "no",
+fn busy(status: &StoreStatus) -> String {
+    match (status.is_busy, status.is_apply_busy) {
+        (Some(true), _) => "yes",
+        (_, Some(true)) => "apply",
+        _ if status.is_slow == Some(true) => "slow disk",
+        (Some(false), _) => "no",
         _ => "-",
     }
     .into()
 }
 
-fn ago(row: &Value) -> String {
-    format!("{} ago", duration(&row["silence_seconds"]))
+fn ago(status: &StoreStatus) -> String {
+    format!("{} ago", duration(status.silence_seconds))
 }
 
-fn snapshots(row: &Value) -> String {
-    let counts = ["sending", "receiving", "applying"];
-    counts
-        .map(|kind| text(&row[format!("{kind}_snap_count")]))
-        .join("/")
+fn snapshots(status: &StoreStatus) -> String {
+    let counts = [
+        status.sending_snap_count,
+        status.receiving_snap_count,
+        status.applying_snap_count,
+    ];
+    counts.map(optional).join("/")
 }
 
-fn cells(row: &Value) -> Vec<String> {
+fn cells(StoreInfo { store, status }: &StoreInfo) -> Vec<String> {
     vec![
-        text(&row["id"]),
-        text(&row["state"]),
-        text(&row["address"]),
-        text(&row["leader_count"]),
-        text(&row["region_count"]),
-        bytes(&row["capacity"]),
-        bytes(&row["available"]),
-        bytes(&row["used_size"]),
-        snapshots(row),
-        busy(row),
-        ago(row),
-        date_time(&row["start_time"]),
-        text(&row["version"]),
+        store.id.to_string(),
+        store.state_name.to_string(),
+        cell(&store.address),
+        status.leader_count.to_string(),
+        status.region_count.to_string(),
+        bytes(status.capacity),
+        bytes(status.available),
+        bytes(status.used_size),
+        snapshots(status),
+        busy(status),
+        ago(status),
+        date_time(status.start_time),
+        cell(&store.version),
     ]
 }
 
-fn describe(row: &Value) -> Vec<String> {
+fn describe(StoreInfo { store, status }: &StoreInfo) -> Vec<String> {
     let written = |amount: String| {
-        let time = duration(&row["interval_seconds"]);
+        let time = whole_duration(status.interval_seconds);
         format!("{amount} in the last {time}")
     };
     let lines = [
-        ("store", text(&row["id"])),
-        ("state", text(&row["state"])),
-        ("address", text(&row["address"])),
-        ("status address", text(&row["status_address"])),
-        ("version", text(&row["version"])),
-        ("started", date_time(&row["start_time"])),
-        ("last heartbeat", ago(row)),
-        ("capacity", bytes(&row["capacity"])),
-        ("available", bytes(&row["available"])),
-        ("used", bytes(&row["used_size"])),
-        ("regions", text(&row["region_count"])),
-        ("leaders", text(&row["leader_count"])),
-        ("share of leaders", share(&row["leader_share"])),
-        ("leaders evicted", text(&row["evicts_leaders"])),
+        ("store", store.id.to_string()),
+        ("state", store.state_name.to_string()),
+        ("address", cell(&store.address)),
+        ("status address", cell(&store.status_address)),
+        ("version", cell(&store.version)),
+        ("started", date_time(status.start_time)),
+        ("last heartbeat", ago(status)),
+        ("capacity", bytes(status.capacity)),
+        ("available", bytes(status.available)),
+        ("used", bytes(status.used_size)),
+        ("regions", status.region_count.to_string()),
+        ("leaders", status.leader_count.to_string()),
+        ("share of leaders", percent(status.leader_share)),
+        ("leaders evicted", optional(status.evicts_leaders)),
         (
             "weights of leaders and data",
             format!(
                 "{}, {}",
-                text(&row["leader_weight"]),
-                text(&row["region_weight"])
+                text(&json!(status.leader_weight)),
+                text(&json!(status.region_weight))
             ),
         ),
-        ("share of data", share(&row["data_share"])),
-        ("load", load(&row["load"])),
-        ("share of load", share(&row["load_share"])),
-        ("local replicas", text(&row["peer_count"])),
-        ("snapshots sending/receiving/applying", snapshots(row)),
-        ("busy", busy(row)),
-        ("written", written(bytes(&row["bytes_written"]))),
-        ("keys written", written(text(&row["keys_written"]))),
+        ("share of data", percent(status.data_share)),
+        ("load", load(status.load)),
+        ("share of load", percent(status.load_share)),
+        ("local replicas", optional(status.peer_count)),
+        ("snapshots sending/receiving/applying", snapshots(status)),
+        ("busy", busy(status)),
+        ("written", written(bytes(status.bytes_written))),
+        ("keys written", written(optional(status.keys_written))),
     ];
     let rows = lines.map(|(name, value)| vec![format!("{name}:"), value]);
     let mut shown = columns(&["", ""], &rows);
     shown.remove(0);
-    shown.extend(leaving(&row["leaving"]));
+    shown.extend(status.leaving.iter().flat_map(|progress| leaving(progress)));
     shown
 }
 
-/// Formats the ratio of a store's actual share to its target share, such as `104 %`.
-fn share(share: &Value) -> String {
-    match share.as_f64() {
-        Some(share) => format!("{:.0} %", 100.0 * share),
-        None => text(share),
-    }
-}
-
 /// Describes the progress of a drain or decommission, and lists the regions that cannot be moved.
-fn leaving(leaving: &Value) -> Vec<String> {
-    let Some(regions) = leaving["regions"].as_u64() else {
-        return Vec::new();
-    };
+fn leaving(leaving: &DrainProgress) -> Vec<String> {
+    let regions = leaving.regions;
     if regions == 0 {
         return vec!["drain complete: no replicas left".into()];
     }
-    let (left, rate) = (&leaving["bytes"], &leaving["bytes_a_second"]);
-    let time = match &leaving["seconds_left"] {
-        Value::Null => "no progress yet".into(),
-        seconds => format!("{}/s, about {} left", bytes(rate), duration(seconds)),
+    let time = match leaving.seconds_left {
+        None => "no progress yet".into(),
+        seconds => format!(
+            "{}/s, about {} left",
+            bytes(leaving.bytes_a_second),
+            duration(seconds)
+        ),
     };
     let mut lines = vec![format!(
         "draining {regions} replicas, {}: {time}",
-        bytes(left)
+        bytes(leaving.bytes)
     )];
-    let stuck = leaving["stuck"].as_array().into_iter().flatten();
-    lines.extend(stuck.map(|one| {
-        let (region, reason) = (text(&one["region_id"]), text(&one["reason"]));
-        format!("region {region} cannot be moved: {reason}")
-    }));
+    let stuck = leaving.stuck.iter();
+    lines.extend(
+        stuck.map(|one| format!("region {} cannot be moved: {}", one.region_id, one.reason)),
+    );
     lines
 }

@@ -6,7 +6,7 @@
 use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
-use crate::table::{Output, columns, date_time, duration, truncated};
+use crate::table::{Output, columns, date_time, duration, text, truncated};
 use crate::text::{escape, show};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -95,17 +95,17 @@ fn lock_row(lock: &LockInfo, now: u64, keyspaces: &KeyspaceNames) -> Value {
 
 fn lock_cells(row: &Value) -> Vec<String> {
     let left = match row["seconds_left"].as_f64() {
-        Some(left) if left > 0.0 => duration(&row["seconds_left"]),
+        Some(left) if left > 0.0 => duration(left),
         _ => "expired".into(),
     };
     vec![
-        truncated(&row["key"]),
+        truncated(&text(&row["key"])),
         row["keyspace"].as_str().unwrap_or("API V1").to_owned(),
-        truncated(&row["kind"]),
-        truncated(&row["start_ts"]),
-        date_time(&row["began"]),
+        truncated(&text(&row["kind"])),
+        truncated(&text(&row["start_ts"])),
+        date_time(row["began"].as_u64()),
         left,
-        truncated(&row["primary"]),
+        truncated(&text(&row["primary"])),
     ]
 }
 
@@ -170,13 +170,13 @@ fn version_cells(row: &Value) -> Vec<String> {
     let committed = match (&row["committed"], row["ttl_ms"].is_null()) {
         (Value::Null, true) => "never".into(),
         (Value::Null, false) => "not yet".into(),
-        (at, _) => date_time(at),
+        (at, _) => date_time(at.as_u64()),
     };
     vec![
         committed,
-        truncated(&row["commit_ts"]),
-        truncated(&row["start_ts"]),
-        truncated(&row["kind"]),
-        truncated(&row["value"]),
+        truncated(&text(&row["commit_ts"])),
+        truncated(&text(&row["start_ts"])),
+        truncated(&text(&row["kind"])),
+        truncated(&text(&row["value"])),
     ]
 }

@@ -5,51 +5,50 @@
 use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::CliResult;
-use crate::table::{Output, bytes, duration, load, text};
-use serde_json::Value;
+use crate::table::{Output, bytes, cell, duration, load};
+use serde_json::json;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::balance::{Move, MoveKind, Why};
+use yadkv_admin_api::region::Region;
 
 pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
     let region = pd_api::region(pd, id).await?;
-    let why = pd_api::get(pd, &format!("/pd/api/v1/region/id/{id}/why")).await?;
+    let why: Verbatim<Why> = pd_api::get(pd, &format!("/pd/api/v1/region/id/{id}/why")).await?;
     let human_lines = describe(&region, &why);
-    Ok(Output::both(vec![why], human_lines))
+    Ok(Output::both(vec![json!(why)], human_lines))
 }
 
-fn describe(region: &Value, why: &Value) -> Vec<String> {
-    let leader = &region["leader"]["store_id"];
-    let peers = region["peers"].as_array().into_iter().flatten();
-    let peers = peers.map(|peer| match &peer["store_id"] {
-        store if store == leader => format!("{} (leader)", text(store)),
-        store => text(store),
+fn describe(region: &Region, why: &Why) -> Vec<String> {
+    let leader = region.leader.as_ref().map(|leader| leader.store_id);
+    let peers = region.peers.iter().map(|peer| match peer.store_id {
+        store if Some(store) == leader => format!("{store} (leader)"),
+        store => store.to_string(),
     });
-    let size = match &why["approximate_bytes"] {
-        Value::Null => "size unknown (excluded from balancing)".into(),
+    let size = match why.approximate_bytes {
+        None => "size unknown (excluded from balancing)".into(),
         size => bytes(size),
     };
     let peers = peers.collect::<Vec<_>>().join(", ");
-    let mut lines = vec![format!(
-        "region {}, {size}: stores {peers}",
-        text(&why["region_id"])
-    )];
+    let mut lines = vec![format!("region {}, {size}: stores {peers}", why.region_id)];
     let mut add_line = |name: &str, value: String| lines.push(format!("  {name}: {value}"));
-    if let Some(placed) = why["placed"].as_object() {
-        let ago = duration(&placed["seconds_ago"]);
-        add_line("placed", format!("{ago} ago: {}", text(&placed["reason"])));
+    if let Some(placed) = &why.placed {
+        let ago = duration(placed.seconds_ago);
+        add_line("placed", format!("{ago} ago: {}", cell(&placed.reason)));
     }
     for (name, value) in [
-        ("rule", &why["rule"]),
-        ("operator", &why["running"]),
-        ("repair blocked", &why["stuck"]),
+        ("rule", &why.rule),
+        ("operator", &why.running),
+        ("repair blocked", &why.stuck),
     ] {
-        if !value.is_null() {
-            add_line(name, text(value));
+        if let Some(value) = value {
+            add_line(name, cell(value));
         }
     }
-    if why["load"].as_u64().is_some_and(|load| load > 0) {
-        add_line("load", load(&why["load"]));
+    if why.load > 0 {
+        add_line("load", load(why.load));
     }
-    if !why["whole_seconds"].is_null() {
-        let ago = duration(&why["whole_seconds"]);
+    if let Some(seconds) = why.whole_seconds {
+        let ago = duration(seconds);
         add_line(
             "not split",
             format!(
@@ -58,27 +57,27 @@ fn describe(region: &Value, why: &Value) -> Vec<String> {
             ),
         );
     }
-    let moves = why["moves"].as_array().into_iter().flatten();
-    lines.extend(moves.map(describe_move));
+    lines.extend(why.moves.iter().map(describe_move));
     lines
 }
 
-fn describe_move(one: &Value) -> String {
-    let leads = one["kind"] == "transfer-leader";
+fn describe_move(one: &Move) -> String {
+    let leads = one.kind == MoveKind::TransferLeader;
     let what = if leads { "leader " } else { "replica" };
-    let (from, to) = (text(&one["from_store_id"]), text(&one["to_store_id"]));
-    let worth = match (one["gain"].as_f64(), one["price"].as_f64()) {
+    let from = one.from_store_id;
+    let to = one.to_store_id;
+    let worth = match (one.gain, one.price) {
         (Some(gain), Some(price)) => format!("benefit/cost {:.1}", gain / price),
         _ => "benefit unknown".into(),
     };
-    let lacks = match &one["lacks"] {
-        Value::Null => String::new(),
-        leaders if leads => format!("; worthwhile if store {to} had {leaders} fewer leaders"),
+    let lacks = match one.lacks {
+        None => String::new(),
+        Some(leaders) if leads => format!("; worthwhile if store {to} had {leaders} fewer leaders"),
         size => format!("; worthwhile if store {to} had {} less", bytes(size)),
     };
-    let barred = match &one["barred"] {
-        Value::Null => String::new(),
-        reason => format!("; blocked: {}", text(reason)),
+    let barred = match &one.barred {
+        None => String::new(),
+        Some(reason) => format!("; blocked: {reason}"),
     };
     format!("  {what} {from} → {to}: {worth}{lacks}{barred}")
 }
@@ -86,14 +85,21 @@ fn describe_move(one: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use yadkv_admin_api::region::Peer;
 
     #[test]
     fn moves_show_benefit_and_rejection_reason() {
-        let region = json!({
-            "leader": { "store_id": 1 },
-            "peers": [{ "store_id": 1 }, { "store_id": 4 }],
-        });
+        let peer = |store_id| Peer {
+            id: store_id,
+            store_id,
+            role_name: "Voter".into(),
+            is_learner: false,
+        };
+        let region = Region {
+            leader: Some(peer(1)),
+            peers: vec![peer(1), peer(4)],
+            ..Region::default()
+        };
         let why = json!({
             "region_id": 812,
             "running": null,
@@ -109,6 +115,7 @@ mod tests {
                   "pays": false, "barred": null, "lacks": 310u64 << 20 },
             ],
         });
+        let why = serde_json::from_value(why).expect("well formed");
         let expected = [
             "region 812, 240.0 MiB: stores 1 (leader), 4",
             "  placed: 1 min 30 s ago: store 9 is Down",

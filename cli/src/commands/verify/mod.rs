@@ -15,6 +15,7 @@ use hyper::Method;
 use serde_json::json;
 use std::time::Duration;
 use tally::{Tally, Verdict};
+use yadkv_admin_api::keyspace::{CreateBody, Keyspace};
 use yadkv_client::{Api, Client, Options};
 use yadkv_proto::key::KeyRange;
 use yadkv_verify::bank::Bank;
@@ -91,13 +92,12 @@ async fn connect(pd: &Endpoints, keyspace: &str) -> CliResult<Client> {
         Ok(client) => return Ok(client),
         Err(error) => error,
     };
-    let created = http::request_json(
-        pd,
-        Method::POST,
-        http::KEYSPACES,
-        Some(json!({ "name": keyspace })),
-    )
-    .await;
+    let wanted = json!(CreateBody {
+        name: keyspace.to_owned(),
+        config: None,
+    });
+    let created =
+        http::request_json::<Keyspace>(pd, Method::POST, http::KEYSPACES, Some(wanted)).await;
     created.context(format!("{first}; creating the keyspace"))?;
     pd.connect_with(options).await
 }

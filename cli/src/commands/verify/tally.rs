@@ -97,10 +97,7 @@ impl Tally {
     pub(super) fn cells(&self) -> Vec<String> {
         let counts = [self.succeeded, self.conflicts, self.failed, self.unknown]
             .map(|count| count.to_string());
-        let rest = [
-            duration(&self.stall.as_secs_f64().into()),
-            self.result().into(),
-        ];
+        let rest = [duration(self.stall.as_secs_f64()), self.result().into()];
         [self.name, self.guarantees]
             .map(str::to_owned)
             .into_iter()

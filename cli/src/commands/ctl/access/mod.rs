@@ -2,16 +2,18 @@
 
 mod show;
 
-use super::propagation;
-use crate::connection::{Endpoints, http};
+use super::{pd_api, propagation};
+use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
-use crate::table::{Output, date_time, text};
+use crate::table::{Output, amended, date_time, optional};
 use crate::text::unescape;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::access::{ChangeBody, Changed, GrantBody, Policy};
 use yadkv_tls::{hex, host_and_port, identity_in};
 
 const PATH: &str = "/pd/api/v1/access";
@@ -83,90 +85,105 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&AccessAction>) -> CliRes
         AccessAction::Explain(args) => return show::explanation(pd, args).await,
         AccessAction::Refusals => return show::refusals(pd).await,
         AccessAction::Log => return show::log(pd).await,
-        AccessAction::Grant(grant) => grant.change("grant", "now has")?,
-        AccessAction::Revoke(grant) => grant.change("revoke", "no longer has")?,
+        AccessAction::Grant(grant) => grant.change(ChangeBody::Grant, "now has")?,
+        AccessAction::Revoke(grant) => grant.change(ChangeBody::Revoke, "no longer has")?,
         AccessAction::Mode {
             mode,
             confirm_within,
         } => {
-            let body = json!({ "action": "mode", "mode": mode, "confirm_within_s": confirm_within.as_secs() });
-            let mut row = change(pd, body).await?;
-            let policy = super::pd_api::get(pd, PATH).await?;
-            (row["mode"], row["reverts_at"]) =
-                (policy["mode"].clone(), policy["reverts_at"].clone());
-            return Ok(Output::both(vec![row], vec![show::mode(&policy)]));
+            let body = ChangeBody::Mode {
+                mode: mode.clone(),
+                confirm_within_s: Some(confirm_within.as_secs()),
+            };
+            let row = change(pd, &body).await?.row;
+            let Policy {
+                mode, reverts_at, ..
+            } = pd_api::get(pd, PATH).await?;
+            let row = amended(&row, json!({ "mode": mode, "reverts_at": reverts_at }));
+            return Ok(Output::both(vec![row], vec![show::mode(&mode, reverts_at)]));
         }
-        AccessAction::Confirm => (
-            json!({ "action": "confirm" }),
-            "enforcement is permanent".into(),
-        ),
+        AccessAction::Confirm => (ChangeBody::Confirm {}, "enforcement is permanent".into()),
         AccessAction::Token {
             principal,
             ttl,
             revoke: false,
         } => return token(pd, principal, *ttl).await,
         AccessAction::Token { principal, .. } => (
-            json!({ "action": "revoke-tokens", "principal": principal }),
+            ChangeBody::RevokeTokens {
+                principal: principal.clone(),
+            },
             format!("{principal:?} has no tokens"),
         ),
         AccessAction::RevokeCertificate { certificate, undo } => {
             let fingerprint = fingerprint(certificate)?;
-            let (action, state) = if *undo {
-                ("reinstate-certificate", "accepted")
+            let state = if *undo { "accepted" } else { "revoked" };
+            let done = format!("certificate {fingerprint} is {state}");
+            if *undo {
+                (ChangeBody::ReinstateCertificate { fingerprint }, done)
             } else {
-                ("revoke-certificate", "revoked")
-            };
-            (
-                json!({ "action": action, "fingerprint": fingerprint }),
-                format!("certificate {fingerprint} is {state}"),
-            )
+                (ChangeBody::RevokeCertificate { fingerprint }, done)
+            }
         }
     };
-    Ok(Output::both(vec![change(pd, body).await?], vec![done]))
+    Ok(Output::both(vec![change(pd, &body).await?.row], vec![done]))
 }
 
-/// Changes the policy, and adds the servers that lack the change to PD's response as `unconfirmed`.
-async fn change(pd: &Endpoints, body: Value) -> CliResult<Value> {
-    let mut response = http::request_json(pd, Method::POST, PATH, Some(body)).await?;
-    response["unconfirmed"] = propagation::wait(pd).await?.into();
-    Ok(response)
+/// The result of a change.
+struct Outcome {
+    response: Verbatim<Changed>,
+    /// The response, with the servers that lack the change as `unconfirmed`.
+    row: Value,
+}
+
+/// Changes the policy, and waits for the servers.
+async fn change(pd: &Endpoints, body: &ChangeBody) -> CliResult<Outcome> {
+    let response = pd_api::send(pd, Method::POST, PATH, body).await?;
+    let unconfirmed = propagation::wait(pd).await?;
+    let row = amended(&response, json!({ "unconfirmed": unconfirmed }));
+    Ok(Outcome { response, row })
 }
 
 impl GrantArgs {
     /// Returns the request, and the line that reports its success.
-    fn change(&self, action: &str, verb: &str) -> CliResult<(Value, String)> {
+    fn change(
+        &self,
+        action: fn(GrantBody) -> ChangeBody,
+        verb: &str,
+    ) -> CliResult<(ChangeBody, String)> {
         let prefix = self.prefix.as_deref().map(unescape).transpose()?;
         let has_keys = matches!(self.role.as_str(), "read" | "write");
-        let body = json!({
-            "action": action,
-            "principal": self.principal,
-            "role": self.role,
-            "keyspace": self.keyspace,
-            "prefix": prefix.or(has_keys.then(Vec::new)).map(|prefix| hex(&prefix)),
-        });
+        let grant = GrantBody {
+            principal: self.principal.clone(),
+            role: self.role.clone(),
+            keyspace: self.keyspace.clone(),
+            prefix: prefix
+                .or(has_keys.then(Vec::new))
+                .map(|prefix| hex(&prefix)),
+        };
+        let keys = show::keys(grant.keyspace.as_deref(), grant.prefix.as_deref());
         let done = format!(
             "{:?} {verb} {}",
             self.principal,
-            show::role(&show::with_readable_prefix(body.clone()))
+            show::role(&self.role, keys)
         );
-        Ok((body, done))
+        Ok((action(grant), done))
     }
 }
 
 async fn token(pd: &Endpoints, principal: &str, ttl: Duration) -> CliResult<Output> {
-    let row = change(
-        pd,
-        json!({ "action": "token", "principal": principal, "ttl_s": ttl.as_secs() }),
-    )
-    .await?;
+    let body = ChangeBody::Token {
+        principal: principal.into(),
+        ttl_s: ttl.as_secs(),
+    };
+    let Outcome { response, row } = change(pd, &body).await?;
     let scheme = if pd.files.is_some() { "https" } else { "http" };
     let (token, address) = (
-        text(&row["token"]),
+        optional(response.token.as_ref()),
         host_and_port(pd.list().next().unwrap_or_default()),
     );
     let lines = vec![
         format!("token    {token}"),
-        format!("expires  {}", date_time(&row["expires_at"])),
+        format!("expires  {}", date_time(response.expires_at)),
         format!("console  {scheme}://{address}/#token={token}"),
     ];
     Ok(Output::both(vec![row], lines))

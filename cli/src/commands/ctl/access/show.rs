@@ -4,12 +4,15 @@ use super::PATH;
 use crate::commands::ctl::{pd_api, propagation};
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
-use crate::table::{Output, columns, date_time, line, text};
+use crate::table::{Output, amended, cell, columns, date_time, line};
 use crate::text::{escape, show, unescape};
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::access::{Arguments, Change, Explanation, Grant, Log, Policy, Refusal};
 use yadkv_tls::{hex, identity_in};
 
 #[derive(Args, Debug)]
@@ -29,131 +32,145 @@ pub(in crate::commands::ctl) struct ExplainArgs {
 }
 
 /// Returns a name from a certificate without its control characters.
-fn name(value: &Value) -> String {
-    show(value.as_str().unwrap_or_default().as_bytes())
+fn name(name: &str) -> String {
+    show(name.as_bytes())
 }
 
-/// Converts the hexadecimal prefix of a grant to escaped text.
-pub(super) fn with_readable_prefix(mut grant: Value) -> Value {
-    if let Some(Ok(prefix)) = grant["prefix"].as_str().map(hex::decode) {
-        grant["prefix"] = escape(&prefix).into();
-    }
-    grant
+/// Converts a hexadecimal prefix to escaped text.
+fn readable(prefix: &str) -> String {
+    hex::decode(prefix).map_or_else(|_| prefix.to_owned(), |prefix| escape(&prefix))
 }
 
-/// Returns the keys of a grant, or `None` if its role has none.
-fn keys(grant: &Value) -> Option<String> {
-    let space = grant["keyspace"]
-        .as_str()
-        .map_or("the API V1 key space".into(), |name| {
-            format!("keyspace {name}")
-        });
-    Some(match grant["prefix"].as_str()? {
-        "" => space,
-        prefix => format!("the prefix {prefix} in {space}"),
+/// Returns the row of `--json` for a response that has the fields of `grant`.
+fn with_readable_prefix(response: &impl Serialize, grant: &Grant) -> Value {
+    let prefix = grant.prefix.as_deref().map(readable);
+    amended(response, json!({ "prefix": prefix }))
+}
+
+fn grant_rows(grants: &[Verbatim<Grant>]) -> Vec<Value> {
+    let rows = grants
+        .iter()
+        .map(|grant| with_readable_prefix(grant, grant));
+    rows.collect()
+}
+
+fn space(keyspace: Option<&str>) -> String {
+    keyspace.map_or("the API V1 key space".into(), |name| {
+        format!("keyspace {name}")
     })
 }
 
-pub(super) fn role(grant: &Value) -> String {
-    let keys = keys(grant)
-        .map(|keys| format!(" on {keys}"))
-        .unwrap_or_default();
-    format!("the {} role{keys}", text(&grant["role"]))
+/// Describes the keys of a grant with a hexadecimal prefix, or returns `None` if its role has none.
+pub(super) fn keys(keyspace: Option<&str>, prefix: Option<&str>) -> Option<String> {
+    let space = space(keyspace);
+    Some(match prefix? {
+        "" => space,
+        prefix => format!("the prefix {} in {space}", readable(prefix)),
+    })
 }
 
-pub(super) fn mode(policy: &Value) -> String {
-    match (policy["mode"].as_str(), &policy["reverts_at"]) {
-        (Some("off"), _) => "mode off: every client may do everything".into(),
-        (Some("audit"), _) => "mode audit: every client may do everything, and `yadkv ctl access refusals` lists what enforcement would refuse".into(),
-        (_, Value::Null) => "mode enforce".into(),
+fn keys_of(grant: &Grant) -> Option<String> {
+    keys(grant.keyspace.as_deref(), grant.prefix.as_deref())
+}
+
+pub(super) fn role(role: &str, keys: Option<String>) -> String {
+    let keys = keys.map(|keys| format!(" on {keys}")).unwrap_or_default();
+    format!("the {role} role{keys}")
+}
+
+pub(super) fn mode(mode: &str, reverts_at: Option<u64>) -> String {
+    match (mode, reverts_at) {
+        ("off", _) => "mode off: every client may do everything".into(),
+        ("audit", _) => "mode audit: every client may do everything, and `yadkv ctl access refusals` lists what enforcement would refuse".into(),
+        (_, None) => "mode enforce".into(),
         (_, at) => format!("mode enforce until {}: check the clients, and then run `yadkv ctl access confirm`", date_time(at)),
     }
 }
 
-fn take_grants(response: &mut Value) -> Vec<Value> {
-    pd_api::items(&mut response["grants"])
-        .into_iter()
-        .map(with_readable_prefix)
-        .collect()
-}
-
 pub(super) async fn policy(pd: &Endpoints) -> CliResult<Output> {
-    let mut policy = pd_api::get(pd, PATH).await?;
-    let (grants, mut lines) = (take_grants(&mut policy), vec![mode(&policy)]);
-    let row = |grant: &Value| {
+    let policy: Verbatim<Policy> = pd_api::get(pd, PATH).await?;
+    let mut lines = vec![mode(&policy.mode, policy.reverts_at)];
+    let row = |grant: &Verbatim<Grant>| {
         vec![
-            name(&grant["principal"]),
-            text(&grant["role"]),
-            keys(grant).unwrap_or_default(),
+            name(&grant.principal),
+            grant.role.clone(),
+            keys_of(grant).unwrap_or_default(),
         ]
     };
-    if !grants.is_empty() {
+    if !policy.grants.is_empty() {
         lines.extend(columns(
             &["PRINCIPAL", "ROLE", "KEYS"],
-            &Vec::from_iter(grants.iter().map(row)),
+            &Vec::from_iter(policy.grants.iter().map(row)),
         ));
     }
-    for token in policy["tokens"].as_array().into_iter().flatten() {
+    for token in &policy.tokens {
         lines.push(format!(
             "{} has a token until {}",
-            name(&token["principal"]),
-            date_time(&token["expires_at"])
+            name(&token.principal),
+            date_time(token.expires_at)
         ));
     }
-    for fingerprint in policy["revoked_certificates"]
-        .as_array()
-        .into_iter()
-        .flatten()
-    {
-        lines.push(format!("certificate {} is revoked", text(fingerprint)));
+    for fingerprint in &policy.revoked_certificates {
+        lines.push(format!("certificate {fingerprint} is revoked"));
     }
     let servers = propagation::servers(pd).await?;
     let open = servers
         .iter()
-        .filter(|server| server["has_node_names"] == false && policy["mode"] != "off");
+        .filter(|server| server.has_node_names == Some(false) && policy.mode != "off");
     let open = open.map(|server| {
         format!(
             "{} has no tls.node_names, and ignores the policy",
-            text(&server["name"])
+            server.name
         )
     });
     let warnings = Vec::from_iter(open.chain(servers.iter().filter_map(propagation::problem)));
     lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
-    (policy["grants"], policy["warnings"]) = (grants.into(), warnings.into());
-    Ok(Output::both(vec![policy], lines))
+    let changes = json!({ "grants": grant_rows(&policy.grants), "warnings": warnings });
+    Ok(Output::both(vec![amended(&policy, changes)], lines))
+}
+
+/// A refusal, and the name of the server that reports it.
+struct ServerRefusal {
+    server: String,
+    refusal: Verbatim<Refusal>,
 }
 
 /// Returns the refusals of all servers, newest first.
-async fn all_refusals(pd: &Endpoints) -> CliResult<Vec<Value>> {
-    let mut rows = Vec::new();
-    for mut server in propagation::servers(pd).await? {
+async fn all_refusals(pd: &Endpoints) -> CliResult<Vec<ServerRefusal>> {
+    let mut all = Vec::new();
+    for server in propagation::servers(pd).await? {
         if let Some(problem) = propagation::problem(&server) {
             eprintln!("yadkv: {problem}");
         }
-        for mut refusal in pd_api::items(&mut server["refusals"]) {
-            refusal["server"] = server["name"].clone();
-            rows.push(refusal);
+        for refusal in server.refusals.unwrap_or_default() {
+            let server = server.name.clone();
+            all.push(ServerRefusal { server, refusal });
         }
     }
-    rows.sort_by_key(|row| std::cmp::Reverse(row["last_at"].as_u64()));
-    Ok(rows)
+    all.sort_by_key(|one| std::cmp::Reverse(one.refusal.last_at));
+    Ok(all)
 }
 
-fn refusal_table(refusals: &[Value]) -> Vec<String> {
-    let row = |one: &Value| {
-        let result = if one["enforced"] == true {
+fn refusal_rows(refusals: &[ServerRefusal]) -> Vec<Value> {
+    let row = |one: &ServerRefusal| amended(&one.refusal, json!({ "server": one.server }));
+    refusals.iter().map(row).collect()
+}
+
+fn refusal_table(refusals: &[ServerRefusal]) -> Vec<String> {
+    let row = |ServerRefusal { server, refusal }: &ServerRefusal| {
+        let result = if refusal.enforced {
             "refused"
         } else {
             "allowed"
         };
         vec![
-            date_time(&one["last_at"]),
-            name(&one["principal"]),
-            text(&one["action"]),
-            text(&one["server"]),
-            text(&one["count"]),
+            date_time(refusal.last_at),
+            name(&refusal.principal),
+            cell(&refusal.action),
+            server.clone(),
+            refusal.count.to_string(),
             result.into(),
-            text(&one["reason"]),
+            cell(&refusal.reason),
         ]
     };
     match refusals {
@@ -174,13 +191,15 @@ fn refusal_table(refusals: &[Value]) -> Vec<String> {
 }
 
 pub(super) async fn refusals(pd: &Endpoints) -> CliResult<Output> {
-    let rows = all_refusals(pd).await?;
-    let lines = refusal_table(&rows);
-    Ok(Output::both(rows, lines))
+    let refusals = all_refusals(pd).await?;
+    Ok(Output::both(
+        refusal_rows(&refusals),
+        refusal_table(&refusals),
+    ))
 }
 
 /// Returns the principal, and PD's explanation for it.
-async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Value)> {
+async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Verbatim<Explanation>)> {
     let identity = args
         .certificate
         .as_deref()
@@ -216,14 +235,15 @@ async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Value)> {
 }
 
 pub(super) async fn explanation(pd: &Endpoints, args: &ExplainArgs) -> CliResult<Output> {
-    let (principal, mut row) = ask(pd, args).await?;
-    let (grants, mut lines) = (take_grants(&mut row), vec![mode(&row)]);
+    let (principal, explanation) = ask(pd, args).await?;
+    let grants = &explanation.grants;
+    let mut lines = vec![mode(&explanation.mode, None)];
     lines.extend(
         grants
             .iter()
-            .map(|grant| format!("{principal:?} has {}", role(grant))),
+            .map(|grant| format!("{principal:?} has {}", role(&grant.role, keys_of(grant)))),
     );
-    match (row["is_node"] == true, grants.is_empty()) {
+    match (explanation.is_node, grants.is_empty()) {
         (true, _) => lines.push(format!(
             "{principal:?} counts as a node, by tls.node_names, and may do everything"
         )),
@@ -232,48 +252,55 @@ pub(super) async fn explanation(pd: &Endpoints, args: &ExplainArgs) -> CliResult
         )),
         (false, false) => {}
     }
-    let space = keys(&json!({ "keyspace": args.keyspace, "prefix": "" })).unwrap_or_default();
+    let space = space(args.keyspace.as_deref());
     let keys = args.key.as_ref().map_or(format!(" all of {space}"), |key| {
         format!(" the key {key} in {space}")
     });
-    for check in row["checks"].as_array().into_iter().flatten() {
-        let action = text(&check["action"]);
+    for check in &explanation.checks {
+        let action = &check.action;
         let keys = if matches!(action.as_str(), "read" | "write") {
             &keys
         } else {
             ""
         };
-        lines.push(match check["reason"].as_str() {
+        lines.push(match &check.reason {
             None => format!("may {action}{keys}"),
             Some(reason) => format!("may not {action}{keys}: {reason}"),
         });
     }
     let mut refusals = all_refusals(pd).await?;
-    refusals.retain(|refusal| refusal["principal"] == principal);
+    refusals.retain(|one| one.refusal.principal == principal);
     lines.extend([String::new()].into_iter().chain(refusal_table(&refusals)));
-    (row["principal"], row["grants"], row["refusals"]) =
-        (principal.into(), grants.into(), refusals.into());
-    Ok(Output::both(vec![row], lines))
+    let changes = json!({
+        "principal": principal,
+        "grants": grant_rows(grants),
+        "refusals": refusal_rows(&refusals),
+    });
+    Ok(Output::both(vec![amended(&explanation, changes)], lines))
 }
 
 pub(super) async fn log(pd: &Endpoints) -> CliResult<Output> {
-    let changes = pd_api::items(&mut pd_api::get(pd, &format!("{PATH}/log")).await?["changes"]);
-    let rows = Vec::from_iter(changes.into_iter().map(with_readable_prefix));
-    let row = |change: &Value| {
-        let mut arguments = change.as_object().cloned().unwrap_or_default();
+    let log: Log = pd_api::get(pd, &format!("{PATH}/log")).await?;
+    let row = |change: &Verbatim<Change>| match &change.arguments {
+        Arguments::Grant(grant) => with_readable_prefix(change, grant),
+        _ => json!(change),
+    };
+    let cells = |change: &Verbatim<Change>| {
+        // The row also has the arguments that this release does not know.
+        let mut arguments = row(change).as_object().cloned().unwrap_or_default();
         arguments.retain(|field, value| {
             !["at", "author", "action"].contains(&field.as_str()) && !value.is_null() && value != ""
         });
         vec![
-            date_time(&change["at"]),
-            name(&change["author"]),
-            text(&change["action"]),
+            date_time(change.at),
+            name(&change.author),
+            change.action.clone(),
             line(&arguments.into()),
         ]
     };
     let lines = columns(
         &["TIME", "AUTHOR", "ACTION", "ARGUMENTS"],
-        &Vec::from_iter(rows.iter().map(row)),
+        &Vec::from_iter(log.changes.iter().map(cells)),
     );
-    Ok(Output::both(rows, lines))
+    Ok(Output::both(log.changes.iter().map(row).collect(), lines))
 }

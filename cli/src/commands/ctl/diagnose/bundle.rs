@@ -3,9 +3,9 @@
 //! Keys, values and secrets must stay out, also those in fields that a later server adds. Text is therefore
 //! removed unless its field is known to be harmless. The servers' logs are left out, because they can quote keys.
 
-use super::checks;
-use super::facts::{self, CONCURRENCY, ServerFacts};
+use super::facts::{self, CONCURRENCY, Collected};
 use crate::commands::ctl::pd_api;
+use crate::commands::ctl::servers::Server;
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
 use crate::table::Output;
@@ -15,6 +15,11 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use yadkv_admin_api::region::Regions;
+use yadkv_admin_api::server::{Setting, Settings};
+use yadkv_admin_api::store::Stores;
+use yadkv_doctor::checks;
+use yadkv_doctor::facts::ServerFacts;
 
 const REMOVED: &str = "(removed)";
 /// The fields whose text is an address, a name of the cluster's own parts, or one of a fixed set of words.
@@ -46,34 +51,32 @@ pub(in crate::commands::ctl) async fn write(
     pd: &Endpoints,
     output: Option<&Path>,
 ) -> CliResult<Output> {
-    let (facts, now) = (facts::collect(pd).await?, jiff::Timestamp::now());
+    let Collected { facts, servers } = facts::collect(pd).await?;
+    let now = jiff::Timestamp::now();
     let mut bundle = json!({
         "time": now.to_string(),
         "command_version": env!("CARGO_PKG_VERSION"),
         "doctor": checks::all(&facts),
     });
-    for name in ["members", "operators", "rules", "activity", "stores/limit"] {
+    let mut names = vec!["members", "operators", "rules", "activity", "stores/limit"];
+    // The facts have only the fields that this release knows, so the bundle gets the responses themselves.
+    if facts.cluster.is_ok() {
+        names.extend(["balance", "gc", "backup"]);
+        let stores = pd_api::get::<Stores<Value>>(pd, "/pd/api/v1/stores").await;
+        bundle["stores"] = stores.map_or(Value::Null, |all| scrub(all.stores.into()));
+        let regions = pd_api::get::<Regions<Value>>(pd, "/pd/api/v1/regions").await;
+        bundle["regions"] = regions.map_or(Value::Null, |all| scrub(all.regions.into()));
+    }
+    for name in names {
         let response = pd_api::get(pd, &format!("/pd/api/v1/{name}")).await;
         bundle[name] = response.map_or(Value::Null, scrub);
     }
-    bundle["servers"] = stream::iter(&facts.servers)
-        .map(|one| server(pd, one))
+    bundle["servers"] = stream::iter(servers.iter().zip(&facts.servers))
+        .map(|(one, facts)| server(pd, one, facts))
         .buffered(CONCURRENCY)
         .collect::<Vec<_>>()
         .await
         .into();
-    if let Ok(cluster) = facts.cluster {
-        let (stores, regions) = (cluster.stores.into(), cluster.regions.into());
-        for (name, value) in [
-            ("stores", stores),
-            ("regions", regions),
-            ("balance", cluster.balance),
-            ("gc", cluster.gc),
-            ("backup", cluster.backup),
-        ] {
-            bundle[name] = scrub(value);
-        }
-    }
     let path = output.map_or_else(
         || PathBuf::from(now.strftime("yadkv-debug-%Y%m%d-%H%M%S.json").to_string()),
         Path::to_owned,
@@ -83,7 +86,7 @@ pub(in crate::commands::ctl) async fn write(
         path.display().to_string(),
         facts.servers.iter().filter(|one| one.system.is_err()),
     );
-    let silent = Vec::from_iter(silent.map(|one| one.server.name()));
+    let silent = Vec::from_iter(silent.map(|one| &one.name));
     let mut lines = vec![format!(
         "wrote {path}, which has addresses, names, settings and metrics, but no keys, values or logs"
     )];
@@ -98,17 +101,14 @@ pub(in crate::commands::ctl) async fn write(
     ))
 }
 
-async fn server(pd: &Endpoints, facts: &ServerFacts) -> Value {
-    let server = &facts.server;
-    let system = match &facts.system {
-        Ok(system) => scrub(system.clone()),
-        Err(reason) => return json!({ "server": server.name(), "error": reason }),
-    };
-    let settings = pd_api::items(
-        &mut facts::fetch_json(pd, server, "/config")
-            .await
-            .unwrap_or_default()["settings"],
-    );
+async fn server(pd: &Endpoints, server: &Server, facts: &ServerFacts) -> Value {
+    if let Err(reason) = &facts.system {
+        return json!({ "server": server.name(), "error": reason });
+    }
+    let system = facts::fetch_json(pd, server, "/system").await;
+    let system = system.map_or(Value::Null, scrub);
+    let settings = facts::fetch_json::<Settings>(pd, server, "/config").await;
+    let settings = settings.map_or(Vec::new(), |response| response.settings);
     let metrics = facts::fetch(pd, server, "/metrics")
         .await
         .unwrap_or_default();
@@ -116,24 +116,24 @@ async fn server(pd: &Endpoints, facts: &ServerFacts) -> Value {
     json!({
         "server": server.name(),
         "system": system,
-        "settings": serde_json::Map::from_iter(settings.iter().filter_map(setting)),
+        "settings": serde_json::Map::from_iter(settings.iter().map(|row| setting(row))),
         "metrics": Vec::from_iter(metrics.lines().filter(|line| !line.starts_with('#'))),
     })
 }
 
 /// Returns a setting's name and value. Split keys are user data, and a destination's URL may have a secret.
-fn setting(row: &Value) -> Option<(String, Value)> {
-    let name = row["name"].as_str()?;
+fn setting(row: &Setting) -> (String, Value) {
+    let name = row.name.as_str();
     let is_private =
         name == "bootstrap.borders" || (name.starts_with("backup.") && name != "backup.rate");
-    Some((
+    (
         name.to_owned(),
         if is_private {
             REMOVED.into()
         } else {
-            row["value"].clone()
+            row.value.clone()
         },
-    ))
+    )
 }
 
 fn scrub(value: Value) -> Value {

@@ -1,54 +1,29 @@
-//! Collects what PD and each server report. A part that is unavailable is recorded as such, because a broken
-//! cluster is when these commands are used.
+//! Collects the [`Facts`] from PD and from each server.
 
-use crate::commands::ctl::pd_api::{self, items};
+use crate::commands::ctl::pd_api;
 use crate::commands::ctl::servers::{self, Kind, Server};
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use std::time::{Duration, SystemTime};
+use yadkv_admin_api::server::System;
+use yadkv_doctor::facts::{ClusterFacts, Facts, ServerFacts};
 
 /// The timeout of a request to one server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of servers that are asked at a time.
 pub(super) const CONCURRENCY: usize = 32;
 
-pub(super) struct Facts {
-    pub(super) cluster: Result<ClusterFacts, String>,
-    pub(super) servers: Vec<ServerFacts>,
-}
-
-/// The responses of PD's leader. Those that an earlier release lacks are null.
-#[derive(Default)]
-pub(super) struct ClusterFacts {
-    pub(super) stores: Vec<Value>,
-    pub(super) regions: Vec<Value>,
-    pub(super) replicas: u64,
-    pub(super) balance: Value,
-    pub(super) gc: Value,
-    pub(super) backup: Value,
-    /// The names of the paused schedulers.
-    pub(super) paused: Vec<Value>,
-}
-
-pub(super) struct ServerFacts {
-    pub(super) server: Server,
-    /// Its `/system`, which is null if it responds but runs an earlier release.
-    pub(super) system: Result<Value, String>,
-    /// The least and the most by which its clock can be ahead of this machine's, in milliseconds.
-    pub(super) clock: Option<(i64, i64)>,
-}
-
-impl ServerFacts {
-    pub(super) fn is_store(&self) -> bool {
-        self.server.kind == Kind::Store
-    }
+pub(super) struct Collected {
+    pub(super) facts: Facts,
+    /// The servers that were asked, in the order of their facts.
+    pub(super) servers: Vec<Server>,
 }
 
 /// Fails only if no PD member responds.
-pub(super) async fn collect(pd: &Endpoints) -> CliResult<Facts> {
+pub(super) async fn collect(pd: &Endpoints) -> CliResult<Collected> {
     let mut all = servers::members(pd).await?;
     let cluster = cluster(pd).await.map_err(|error| error.0);
     all.extend(
@@ -56,28 +31,29 @@ pub(super) async fn collect(pd: &Endpoints) -> CliResult<Facts> {
             .iter()
             .flat_map(|cluster| servers::of_stores(&cluster.stores)),
     );
-    let servers = stream::iter(all)
+    let servers = stream::iter(&all)
         .map(|server| ask(pd, server))
         .buffered(CONCURRENCY)
         .collect()
         .await;
-    Ok(Facts { cluster, servers })
+    Ok(Collected {
+        facts: Facts { cluster, servers },
+        servers: all,
+    })
 }
 
 async fn cluster(pd: &Endpoints) -> CliResult<ClusterFacts> {
-    let optional = async |path: &str| {
-        pd_api::get(pd, &format!("/pd/api/v1/{path}"))
-            .await
-            .unwrap_or_default()
-    };
     Ok(ClusterFacts {
         stores: pd_api::stores(pd).await?,
         regions: pd_api::regions(pd).await?,
         replicas: pd_api::replicas(pd).await?,
-        balance: optional("balance").await,
-        gc: optional("gc").await,
-        backup: optional("backup").await,
-        paused: items(&mut optional("schedulers?status=paused").await),
+        // Earlier releases of PD lack these endpoints.
+        balance: pd_api::get(pd, "/pd/api/v1/balance").await.ok(),
+        gc: pd_api::get(pd, "/pd/api/v1/gc").await.ok(),
+        backup: pd_api::get(pd, "/pd/api/v1/backup").await.ok(),
+        paused: pd_api::get(pd, "/pd/api/v1/schedulers?status=paused")
+            .await
+            .unwrap_or_default(),
     })
 }
 
@@ -90,28 +66,36 @@ pub(super) async fn fetch(pd: &Endpoints, server: &Server, path: &str) -> CliRes
     .await
 }
 
-pub(super) async fn fetch_json(pd: &Endpoints, server: &Server, path: &str) -> CliResult<Value> {
+pub(super) async fn fetch_json<T: DeserializeOwned>(
+    pd: &Endpoints,
+    server: &Server,
+    path: &str,
+) -> CliResult<T> {
     serde_json::from_slice(&fetch(pd, server, path).await?).context(path)
 }
 
-async fn ask(pd: &Endpoints, server: Server) -> ServerFacts {
+async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
     let now_ms = || {
         SystemTime::UNIX_EPOCH
             .elapsed()
             .map_or(0, |time| time.as_millis() as i64)
     };
-    let (before, system, after) = (now_ms(), fetch_json(pd, &server, "/system").await, now_ms());
+    let (before, system, after) = (
+        now_ms(),
+        fetch_json::<System>(pd, server, "/system").await,
+        now_ms(),
+    );
     let system = match system {
-        Ok(system) => Ok(system),
-        Err(_) => fetch(pd, &server, "/live")
+        Ok(system) => Ok(Some(system)),
+        Err(_) => fetch(pd, server, "/live")
             .await
-            .map(|_| Value::Null)
+            .map(|_| None)
             .map_err(|error| error.0),
     };
     let wall_ms = system
         .as_ref()
         .ok()
-        .and_then(|system| system["wall_ms"].as_i64());
+        .and_then(|system| i64::try_from(system.as_ref()?.wall_ms).ok());
     let clock = wall_ms.map(|wall_ms| {
         (
             wall_ms.saturating_sub(after),
@@ -119,7 +103,8 @@ async fn ask(pd: &Endpoints, server: Server) -> ServerFacts {
         )
     });
     ServerFacts {
-        server,
+        name: server.name(),
+        is_store: server.kind == Kind::Store,
         system,
         clock,
     }

@@ -1,17 +1,16 @@
 //! `yadkv ctl doctor` and `yadkv ctl debug-bundle`, which both start from the [`facts`] of all servers.
 
 pub(super) mod bundle;
-mod checks;
 mod facts;
 
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult};
 use crate::table::Output;
-use checks::{Finding, Level};
 use serde_json::json;
+use yadkv_doctor::checks::{self, Finding, Level};
 
 pub(super) async fn doctor(pd: &Endpoints, json: bool) -> CliResult {
-    let findings = checks::all(&facts::collect(pd).await?);
+    let findings = checks::all(&facts::collect(pd).await?.facts);
     let lines = |finding: &Finding| {
         let (level, check) = (finding.level.name(), finding.check);
         let advice = finding.advice.map(|advice| format!("{:22}{advice}", ""));

@@ -1,11 +1,15 @@
 //! The checks of `yadkv ctl doctor`. An **error** endangers data or availability now, and a **warning** may later.
 
-use super::facts::{ClusterFacts, Facts, ServerFacts};
-use crate::commands::ctl::health::{HealthChecker, RegionProblem};
-use crate::table::{bytes, duration, text};
+use crate::facts::{ClusterFacts, Facts, ServerFacts};
+use crate::health::{HealthChecker, RegionProblem};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use yadkv_admin_api::backup::BackupStatus;
+use yadkv_admin_api::gc::{Gc, HeldBy};
+use yadkv_admin_api::server::System;
+use yadkv_admin_api::store::{Store, StoreState};
+use yadkv_admin_api::units::{bytes, duration};
 
 /// The clock error from which raw TTLs visibly expire early or late.
 const SKEW_MS_MAX: i64 = 500;
@@ -15,14 +19,14 @@ const BACKUP_AGE_S_MAX: u64 = 7 * 24 * 3600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Level {
+pub enum Level {
     Ok,
     Warning,
     Error,
 }
 
 impl Level {
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Warning => "warning",
@@ -32,11 +36,11 @@ impl Level {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Finding {
-    pub(super) check: &'static str,
-    pub(super) level: Level,
-    pub(super) message: String,
-    pub(super) advice: Option<&'static str>,
+pub struct Finding {
+    pub check: &'static str,
+    pub level: Level,
+    pub message: String,
+    pub advice: Option<&'static str>,
 }
 
 /// The findings of one check.
@@ -54,7 +58,7 @@ impl Report {
 }
 
 /// Runs every check. One that finds nothing says what it has seen.
-pub(super) fn all(facts: &Facts) -> Vec<Finding> {
+pub fn all(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut run = |check, inspect: &dyn Fn(&mut Report) -> String| {
         let mut report = Report::default();
@@ -87,19 +91,18 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     if let Ok(cluster) = &facts.cluster {
         run("replication", &|report| replication(cluster, report));
         run("scheduling", &|report| scheduling(cluster, report));
-        run("gc", &|report| gc(&cluster.gc, report));
-        run("backups", &|report| backups(&cluster.backup, report));
+        run("gc", &|report| gc(cluster.gc.as_ref(), report));
+        run("backups", &|report| {
+            backups(&cluster.backup.clone().unwrap_or_default(), report)
+        });
     }
     findings
 }
 
 /// Returns the servers that have described their system.
-fn systems(facts: &Facts) -> impl Iterator<Item = (&ServerFacts, String, &Value)> {
-    let known = facts
-        .servers
-        .iter()
-        .filter_map(|one| Some((one, one.server.name(), one.system.as_ref().ok()?)));
-    known.filter(|(.., system)| !system.is_null())
+fn systems(facts: &Facts) -> impl Iterator<Item = (&ServerFacts, &System)> {
+    let servers = facts.servers.iter();
+    servers.filter_map(|one| Some((one, one.system.as_ref().ok()?.as_ref()?)))
 }
 
 fn servers(facts: &Facts, report: &mut Report) -> String {
@@ -112,12 +115,12 @@ fn servers(facts: &Facts, report: &mut Report) -> String {
     for one in &facts.servers {
         if let Err(reason) = &one.system {
             report.error(
-                format!("{} cannot be asked: {reason}", one.server.name()),
+                format!("{} cannot be asked: {reason}", one.name),
                 "Start it or read its log, and check that this machine may reach its status port.",
             );
         }
     }
-    let members = facts.servers.iter().filter(|one| !one.is_store()).count();
+    let members = facts.servers.iter().filter(|one| !one.is_store).count();
     if members < 3 {
         report.warn(
             format!("PD needs 3 members to survive a failure, but has {members}"),
@@ -135,9 +138,13 @@ fn versions(facts: &Facts, report: &mut Report) -> String {
     for one in &facts.servers {
         if let Ok(system) = &one.system {
             versions
-                .entry(system["version"].as_str().unwrap_or("0.2 or earlier"))
+                .entry(
+                    system
+                        .as_ref()
+                        .map_or("0.2 or earlier", |system| &system.version),
+                )
                 .or_default()
-                .push(one.server.name());
+                .push(one.name.as_str());
         }
     }
     if versions.len() > 1 {
@@ -161,7 +168,7 @@ fn clocks(servers: &[ServerFacts], report: &mut Report) -> String {
     let mut known = Vec::from_iter(
         servers
             .iter()
-            .filter_map(|one| Some((one.clock?, one.server.name()))),
+            .filter_map(|one| Some((one.clock?, one.name.as_str()))),
     );
     known.sort();
     let Some(((median_least, median_most), _)) = known.get(known.len() / 2).cloned() else {
@@ -174,7 +181,7 @@ fn clocks(servers: &[ServerFacts], report: &mut Report) -> String {
             (median_least.saturating_sub(*most), "behind"),
         ] {
             if error_ms > SKEW_MS_MAX {
-                let error = duration(&(error_ms as f64 / 1000.0).into());
+                let error = duration(error_ms as f64 / 1000.0);
                 report.warn(format!("the clock of {name} is {error} {direction} the others"), "Synchronize it, for example with chrony. Raw TTLs expire by the leader's clock.");
             }
         }
@@ -184,11 +191,10 @@ fn clocks(servers: &[ServerFacts], report: &mut Report) -> String {
 
 fn disks(facts: &Facts, report: &mut Report) -> String {
     let mut fullest = 0;
-    for (_, name, system) in systems(facts) {
-        let (available, capacity) = (
-            system["available"].as_u64().unwrap_or(0),
-            system["capacity"].as_u64().unwrap_or(0),
-        );
+    for (one, system) in systems(facts) {
+        let name = &one.name;
+        let available = system.available.unwrap_or(0);
+        let capacity = system.capacity.unwrap_or(0);
         let used = 100_u64.saturating_sub(
             available
                 .saturating_mul(100)
@@ -197,7 +203,7 @@ fn disks(facts: &Facts, report: &mut Report) -> String {
         );
         let message = format!(
             "the disk of {name} is {used} % full, with {} free",
-            bytes(&system["available"])
+            bytes(available)
         );
         match used {
             95.. => report.error(
@@ -210,9 +216,9 @@ fn disks(facts: &Facts, report: &mut Report) -> String {
             ),
             _ => fullest = fullest.max(used),
         }
-        let kind = text(&system["file_system"]);
+        let kind = system.file_system.as_deref().unwrap_or_default();
         let message = format!("the data of {name} is on {kind}");
-        match kind.as_str() {
+        match kind {
             "tmpfs" => report.error(
                 message,
                 "Move it to a disk. A restart of the machine erases it.",
@@ -229,18 +235,19 @@ fn disks(facts: &Facts, report: &mut Report) -> String {
         }
     }
     for store in facts.cluster.iter().flat_map(|cluster| &cluster.stores) {
-        let (id, status) = (&store["store"]["id"], &store["status"]);
-        if status["is_hung"] == true {
+        let id = store.store.id;
+        let status = &store.status;
+        if status.is_hung == Some(true) {
             report.error(
                 format!("the disk of store {id} is stalled"),
                 "Check the device and the kernel log, and replace the store if it has failed.",
             );
-        } else if status["is_slow"] == true {
+        } else if status.is_slow == Some(true) {
             report.warn(
                 format!("the disk of store {id} is much slower than the others"),
                 "Check the device, and what else uses it.",
             );
-        } else if status["is_busy"] == true && store["store"]["state_name"] == "Up" {
+        } else if status.is_busy == Some(true) && store.store.state_name == StoreState::Up {
             report.warn(
                 format!("store {id} is rejecting writes"),
                 "Read its log, which names the cause.",
@@ -251,23 +258,23 @@ fn disks(facts: &Facts, report: &mut Report) -> String {
 }
 
 fn limits(facts: &Facts, report: &mut Report) -> String {
-    for (one, name, system) in systems(facts) {
+    for (one, system) in systems(facts) {
+        let name = &one.name;
+        let open = system.open_files.unwrap_or(0);
         // No number means no limit.
-        let (open, most) = (
-            system["open_files"].as_u64().unwrap_or(0),
-            system["open_files_max"].as_u64().unwrap_or(u64::MAX),
-        );
+        let most = system.open_files_max.unwrap_or(u64::MAX);
         let (message, advice) = (
             format!("{name} has {open} of at most {most} files open"),
             "Raise LimitNOFILE or `ulimit -n` to 1048576, and restart it.",
         );
         if open > most / 10 * 9 {
             report.error(message, advice);
-        } else if one.is_store() && most < OPEN_FILES_MIN {
+        } else if one.is_store && most < OPEN_FILES_MIN {
             report.warn(message, advice);
         }
-        let (setting, memory) = (&system["memory_setting"], &system["memory_bytes"]);
-        if setting.as_u64() > memory.as_u64().map(|memory| memory / 4 * 3) {
+        let setting = system.memory_setting;
+        let memory = system.memory_bytes;
+        if setting > memory / 4 * 3 {
             report.warn(format!("{name} is set to use {} of its {} of memory", bytes(setting), bytes(memory)), "Lower store.memory or pd.memory to half, because requests and compactions come on top.");
         }
     }
@@ -286,12 +293,15 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
         )
         .filter(|count| *count > 0)
     };
-    let stores = cluster.stores.iter().map(|store| &store["store"]);
-    for store in stores
-        .filter(|store| store["state_name"] == "Disconnected" || store["state_name"] == "Down")
-    {
+    let stores = cluster.stores.iter().map(|store| &store.store);
+    for store in stores.filter(|store| {
+        matches!(
+            store.state_name,
+            StoreState::Disconnected | StoreState::Down
+        )
+    }) {
         report.error(
-            format!("store {} is {}", store["id"], text(&store["state_name"])),
+            format!("store {} is {}", store.id, store.state_name),
             "Start it, or remove it with `yadkv ctl store remove` if it is lost.",
         );
     }
@@ -310,12 +320,13 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
             "See `yadkv ctl operator list` for the repairs.",
         );
     }
-    if let Some(first) = cluster.balance["stuck"].get(0) {
-        let (count, reason) = (&cluster.balance["stuck_count"], text(&first["reason"]));
+    if let Some(balance) = &cluster.balance
+        && let Some(first) = balance.stuck.first()
+    {
         report.error(
             format!(
-                "{count} regions cannot be repaired; region {}: {reason}",
-                first["region_id"]
+                "{} regions cannot be repaired; region {}: {}",
+                balance.stuck_count, first.region_id, first.reason
             ),
             "See `yadkv ctl region why ID`.",
         );
@@ -329,10 +340,10 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
 
 /// Checks that the cluster can survive the loss of a host.
 fn redundancy(cluster: &ClusterFacts, report: &mut Report) {
-    let stores = cluster.stores.iter().map(|store| &store["store"]);
+    let stores = cluster.stores.iter().map(|store| &store.store);
     let hosts = BTreeSet::from_iter(
         stores
-            .filter(|store| store["state_name"] != "Tombstone")
+            .filter(|store| store.state_name != StoreState::Tombstone)
             .map(host),
     );
     if cluster.replicas < 3 {
@@ -355,15 +366,11 @@ fn redundancy(cluster: &ClusterFacts, report: &mut Report) {
 }
 
 /// Returns a store's `host` label, or else the host of its address.
-fn host(store: &Value) -> String {
-    let label = store["labels"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|label| label["key"] == "host");
-    let address = text(&store["address"]);
+fn host(store: &Store) -> String {
+    let label = store.labels.iter().find(|label| label.key == "host");
+    let address = &store.address;
     match (label, address.parse::<std::net::SocketAddr>()) {
-        (Some(label), _) => text(&label["value"]),
+        (Some(label), _) => label.value.clone(),
         (None, Ok(address)) if address.ip().is_loopback() => "localhost".into(),
         (None, _) => address.rsplit_once(':').unwrap_or_default().0.into(),
     }
@@ -373,37 +380,34 @@ fn scheduling(cluster: &ClusterFacts, report: &mut Report) -> String {
     for store in cluster
         .stores
         .iter()
-        .filter(|store| store["status"]["evicts_leaders"] == true)
+        .filter(|store| store.status.evicts_leaders == Some(true))
     {
         report.warn(
-            format!("leaders are evicted from store {}", store["store"]["id"]),
+            format!("leaders are evicted from store {}", store.store.id),
             "After its maintenance, run `pd-ctl scheduler remove evict-leader-scheduler-ID`.",
         );
     }
     for name in &cluster.paused {
         report.warn(
-            format!("{} is paused", text(name)),
+            format!("{name} is paused"),
             "Wait, or run `pd-ctl scheduler resume NAME`.",
         );
     }
     "no scheduler is paused, and no store's leaders are evicted".into()
 }
 
-fn gc(gc: &Value, report: &mut Report) -> String {
-    let age = format!("the GC safe point is {} old", duration(&gc["age_s"]));
-    match &gc["held_by"] {
-        Value::Null if gc["safe_point"].as_u64().unwrap_or(0) == 0 => {
-            return "GC has no safe point yet".into();
-        }
-        Value::Null => {}
-        Value::Object(held) => report.warn(
-            format!(
-                "{age}, because of barrier {}",
-                held.get("barrier").unwrap_or(&Value::Null)
-            ),
+fn gc(gc: Option<&Gc>, report: &mut Report) -> String {
+    let Some(gc) = gc.filter(|gc| gc.safe_point != 0 || gc.held_by.is_some()) else {
+        return "GC has no safe point yet".into();
+    };
+    let age = format!("the GC safe point is {} old", duration(gc.age_s as f64));
+    match &gc.held_by {
+        None => {}
+        Some(HeldBy::Barrier { barrier }) => report.warn(
+            format!("{age}, because of barrier {}", json!(barrier)),
             "If its program has gone, run `yadkv ctl gc barrier remove NAME`.",
         ),
-        _ => report.warn(
+        Some(_) => report.warn(
             age.clone(),
             "Look for old transactions with `yadkv ctl locks`, and for regions without a leader.",
         ),
@@ -411,13 +415,12 @@ fn gc(gc: &Value, report: &mut Report) -> String {
     age
 }
 
-fn backups(backup: &Value, report: &mut Report) -> String {
+fn backups(backup: &BackupStatus, report: &mut Report) -> String {
     const STATUS: &str = "See `yadkv backup status`.";
-    let age = format!("the newest backup is {} old", duration(&backup["age_s"]));
-    match backup["age_s"].as_u64() {
-        _ if backup["overdue"] == true => {
-            report.error("a scheduled backup is overdue".into(), STATUS)
-        }
+    let seconds = |seconds: Option<u64>| duration(seconds.unwrap_or(0) as f64);
+    let age = format!("the newest backup is {} old", seconds(backup.age_s));
+    match backup.age_s {
+        _ if backup.overdue => report.error("a scheduled backup is overdue".into(), STATUS),
         None => report.warn(
             "there is no backup".into(),
             "Add one with `yadkv backup schedule`. Replication does not undo a wrong write.",
@@ -428,22 +431,19 @@ fn backups(backup: &Value, report: &mut Report) -> String {
         ),
         Some(_) => {}
     }
-    if backup["lagging"] == true {
+    if backup.lagging {
         report.error(
-            format!(
-                "a continuous backup is {} behind",
-                duration(&backup["lag_s"])
-            ),
+            format!("a continuous backup is {} behind", seconds(backup.lag_s)),
             STATUS,
         );
     }
-    if backup["recent_gaps"].as_u64() > Some(0) {
+    if backup.recent_gaps > 0 {
         report.warn(
             "a continuous backup has a new gap".into(),
             "See `yadkv backup list --windows`.",
         );
     }
-    for id in backup["stalled_jobs"].as_array().into_iter().flatten() {
+    for id in &backup.stalled_jobs {
         report.error(format!("job {id} has left a key range fenced"), STATUS);
     }
     age
@@ -453,36 +453,49 @@ fn backups(backup: &Value, report: &mut Report) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::commands::ctl::servers::{Kind, Server};
-    use serde_json::json;
+    use crate::health::tests::region;
+    use yadkv_admin_api::store::StoreInfo;
 
     fn healthy() -> Facts {
-        let server = |(kind, id)| ServerFacts {
-            server: Server {
-                kind,
-                id,
-                address: Ok(String::new()),
-            },
-            system: Ok(json!({
-                "version": "0.3.0", "memory_bytes": 100, "memory_setting": 50, "open_files": 950, "open_files_max": 1 << 20,
-                "file_system": "ext4", "capacity": 100, "available": 21,
+        let server = |number: usize| ServerFacts {
+            name: format!("server {number}"),
+            is_store: number >= 3,
+            system: Ok(Some(System {
+                version: "0.3.0".into(),
+                memory_bytes: 100,
+                memory_setting: 50,
+                open_files: Some(950),
+                open_files_max: Some(1 << 20),
+                file_system: Some("ext4".into()),
+                capacity: Some(100),
+                available: Some(21),
+                ..System::default()
             })),
             clock: Some((-5, 5)),
         };
-        let store = |id| json!({ "store": { "id": id, "address": format!("h{id}:1"), "state_name": "Up" }, "status": {} });
-        let peers = [1, 2, 3].map(|id| json!({ "id": id, "store_id": id, "role_name": "Voter" }));
+        let store = |id| StoreInfo {
+            store: Store {
+                id,
+                address: format!("h{id}:1"),
+                ..Store::default()
+            },
+            ..StoreInfo::default()
+        };
         Facts {
-            servers: [Kind::Member, Kind::Store]
-                .into_iter()
-                .flat_map(|kind| [1, 2, 3].map(|id| (kind, id)))
-                .map(server)
-                .collect(),
+            servers: (0..6).map(server).collect(),
             cluster: Ok(ClusterFacts {
                 stores: [1, 2, 3].map(store).into(),
-                regions: vec![json!({ "leader": peers[0], "peers": peers })],
+                regions: vec![region(1, &[1, 2, 3])],
                 replicas: 3,
-                gc: json!({ "safe_point": 1, "age_s": 600 }),
-                backup: json!({ "age_s": 60 }),
+                gc: Some(Gc {
+                    safe_point: 1,
+                    age_s: 600,
+                    ..Gc::default()
+                }),
+                backup: Some(BackupStatus {
+                    age_s: Some(60),
+                    ..BackupStatus::default()
+                }),
                 ..ClusterFacts::default()
             }),
         }
@@ -502,24 +515,35 @@ mod tests {
     #[test]
     fn each_fault_of_a_server_is_one_finding() {
         assert_eq!(problems(|_| {}), [""; 0]);
-        for (field, value, expected) in [
-            ("version", json!("0.4.0"), "warning versions"),
-            ("available", json!(20), "warning disks"),
-            ("available", json!(5), "error disks"),
-            ("file_system", json!("tmpfs"), "error disks"),
-            ("file_system", json!("nfs"), "warning disks"),
-            ("open_files_max", json!(4096), "warning limits"),
-            ("open_files_max", json!(1024), "error limits"),
-            ("memory_setting", json!(80), "warning limits"),
-        ] {
-            assert_eq!(
-                problems(|facts| facts.servers[3].system.as_mut().unwrap()[field] = value),
-                [expected],
-                "{field}"
-            );
+        type Fault = fn(&mut System);
+        let faults: [(Fault, &str); 8] = [
+            (|system| system.version = "0.4.0".into(), "warning versions"),
+            (|system| system.available = Some(20), "warning disks"),
+            (|system| system.available = Some(5), "error disks"),
+            (
+                |system| system.file_system = Some("tmpfs".into()),
+                "error disks",
+            ),
+            (
+                |system| system.file_system = Some("nfs".into()),
+                "warning disks",
+            ),
+            (
+                |system| system.open_files_max = Some(4096),
+                "warning limits",
+            ),
+            (|system| system.open_files_max = Some(1024), "error limits"),
+            (|system| system.memory_setting = 80, "warning limits"),
+        ];
+        for (fault, expected) in faults {
+            let found = problems(|facts| {
+                let system = facts.servers[3].system.as_mut().unwrap();
+                fault(system.as_mut().unwrap());
+            });
+            assert_eq!(found, [expected]);
         }
         assert_eq!(
-            problems(|facts| facts.servers[0].system = Ok(Value::Null)),
+            problems(|facts| facts.servers[0].system = Ok(None)),
             ["warning versions"]
         );
         assert_eq!(
@@ -552,19 +576,19 @@ mod tests {
         type Fault = fn(&mut ClusterFacts);
         let faults: [(Fault, &str); 12] = [
             (
-                |cluster| cluster.stores[1]["status"]["is_hung"] = true.into(),
+                |cluster| cluster.stores[1].status.is_hung = Some(true),
                 "error disks",
             ),
             (
-                |cluster| cluster.stores[1]["store"]["state_name"] = "Disconnected".into(),
+                |cluster| cluster.stores[1].store.state_name = StoreState::Disconnected,
                 "error replication",
             ),
             (
-                |cluster| cluster.stores[1]["store"]["address"] = "h1:2".into(),
+                |cluster| cluster.stores[1].store.address = "h1:2".into(),
                 "warning replication",
             ),
             (
-                |cluster| cluster.regions[0]["leader"] = Value::Null,
+                |cluster| cluster.regions[0].leader = None,
                 "error replication",
             ),
             (|cluster| cluster.replicas = 5, "warning replication"),
@@ -574,23 +598,26 @@ mod tests {
                 "warning scheduling",
             ),
             (
-                |cluster| cluster.gc["held_by"] = json!({ "barrier": "b" }),
+                |cluster| {
+                    let barrier = "b".into();
+                    cluster.gc.as_mut().unwrap().held_by = Some(HeldBy::Barrier { barrier });
+                },
                 "warning gc",
             ),
             (
-                |cluster| cluster.backup["age_s"] = Value::Null,
+                |cluster| cluster.backup.as_mut().unwrap().age_s = None,
                 "warning backups",
             ),
             (
-                |cluster| cluster.backup["age_s"] = BACKUP_AGE_S_MAX.into(),
+                |cluster| cluster.backup.as_mut().unwrap().age_s = Some(BACKUP_AGE_S_MAX),
                 "warning backups",
             ),
             (
-                |cluster| cluster.backup["overdue"] = true.into(),
+                |cluster| cluster.backup.as_mut().unwrap().overdue = true,
                 "error backups",
             ),
             (
-                |cluster| cluster.backup["stalled_jobs"] = json!([4]),
+                |cluster| cluster.backup.as_mut().unwrap().stalled_jobs = vec![4],
                 "error backups",
             ),
         ];

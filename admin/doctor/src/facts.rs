@@ -1,0 +1,37 @@
+//! What PD and each server report. A part that is unavailable is recorded as such, because a broken cluster is when
+//! the checks are used.
+
+use yadkv_admin_api::backup::BackupStatus;
+use yadkv_admin_api::balance::Balance;
+use yadkv_admin_api::gc::Gc;
+use yadkv_admin_api::region::Region;
+use yadkv_admin_api::server::System;
+use yadkv_admin_api::store::StoreInfo;
+
+pub struct Facts {
+    pub cluster: Result<ClusterFacts, String>,
+    pub servers: Vec<ServerFacts>,
+}
+
+/// The responses of PD's leader. Those that an earlier release lacks are `None`.
+#[derive(Default)]
+pub struct ClusterFacts {
+    pub stores: Vec<StoreInfo>,
+    pub regions: Vec<Region>,
+    pub replicas: u64,
+    pub balance: Option<Balance>,
+    pub gc: Option<Gc>,
+    pub backup: Option<BackupStatus>,
+    /// The names of the paused schedulers.
+    pub paused: Vec<String>,
+}
+
+pub struct ServerFacts {
+    /// A name such as `store 4` or `pd 1`.
+    pub name: String,
+    pub is_store: bool,
+    /// Its `/system`, which is `None` if it responds but runs an earlier release.
+    pub system: Result<Option<System>, String>,
+    /// The least and the most by which its clock can be ahead of this machine's, in milliseconds.
+    pub clock: Option<(i64, i64)>,
+}

@@ -1,0 +1,8 @@
+//! Judges a cluster's health from what its servers report.
+//!
+//! [`checks`] turns the [`facts`] into the findings of `yadkv ctl doctor`, and [`health`] classifies single regions.
+//! The crate does no I/O: the command line collects the facts and prints the findings.
+
+pub mod checks;
+pub mod facts;
+pub mod health;
