@@ -27,6 +27,7 @@ pub mod region;
 pub mod replica;
 pub mod rule;
 pub mod server;
+pub mod size;
 pub mod store;
 pub mod units;
 mod verbatim;

@@ -11,14 +11,17 @@ and values that are out of range. Sizes look like `64MiB` and durations like `10
 defaults, and `yadkv ctl config` shows and changes the settings of a running cluster.
 ";
 
-fn fields(file: &str, name: &str) -> Fields {
-    let source = std::fs::read_to_string(page::repository(file)).unwrap();
-    let mut items = syn::parse_file(&source).unwrap().items.into_iter();
+/// Returns the fields of a struct that one of the files declares. The first file that has it wins.
+fn fields(files: &[&str], name: &str) -> Fields {
+    let mut items = files.iter().flat_map(|file| {
+        let source = std::fs::read_to_string(page::repository(file)).unwrap();
+        syn::parse_file(&source).unwrap().items
+    });
     let found = items.find_map(|item| match item {
         Item::Struct(item) if item.ident == name => Some(item.fields),
         _ => None,
     });
-    found.unwrap_or_else(|| panic!("{file} has no struct {name}"))
+    found.unwrap_or_else(|| panic!("{files:?} have no struct {name}"))
 }
 
 fn doc_comment(field: &Field) -> String {
@@ -48,9 +51,9 @@ fn table(section: &str, fields: &Fields) -> String {
 }
 
 /// Describes a server's sections, except for `tls`, which the servers share.
-fn server(title: &str, file: &str) -> String {
+fn server(title: &str, files: &[&str]) -> String {
     let mut text = format!("\n## {title}\n");
-    for section in fields(file, "Config") {
+    for section in fields(files, "Config") {
         let name = section.ident.as_ref().unwrap().to_string();
         if let Type::Path(kind) = &section.ty
             && name != "tls"
@@ -61,7 +64,7 @@ fn server(title: &str, file: &str) -> String {
             );
             text += &table(
                 &name,
-                &fields(file, &kind.path.get_ident().unwrap().to_string()),
+                &fields(files, &kind.path.get_ident().unwrap().to_string()),
             );
         }
     }
@@ -72,10 +75,16 @@ fn server(title: &str, file: &str) -> String {
 fn page_is_current() {
     let text = [
         INTRODUCTION,
-        &server("Placement driver", "placement-driver/server/src/config.rs"),
-        &server("Store", "storage-node/server/src/config.rs"),
+        &server(
+            "Placement driver",
+            &[
+                "placement-driver/server/src/config.rs",
+                "placement-driver/core/src/config.rs",
+            ],
+        ),
+        &server("Store", &["storage-node/server/src/config.rs"]),
         "\n## TLS on both servers\n",
-        &table("tls", &fields("common/tls/src/settings.rs", "Settings")),
+        &table("tls", &fields(&["common/tls/src/settings.rs"], "Settings")),
     ];
     page::check("docs/reference/configuration.md", &text.concat());
 }

@@ -10,4 +10,5 @@ pub mod http;
 pub mod live;
 pub mod loopback_only;
 pub mod parse;
-pub mod size;
+
+pub use yadkv_admin_api::size;

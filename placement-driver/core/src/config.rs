@@ -2,9 +2,13 @@
 //!
 //! The server fills it from its command line and configuration file. [`Config::validate`] checks
 //! ranges and relations; each error names the setting, its value and the allowed range.
+//!
+//! The fields of [`ScheduleConfig`], [`LogConfig`] and [`GcConfig`] are the settings themselves: they have the names
+//! in the configuration file, and the manual prints their docs. Errors call each of these structs a section.
 
 use crate::key_text;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -80,11 +84,13 @@ pub struct Config {
 }
 
 /// The `gc.*` settings for MVCC garbage collection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "struct GcSection")]
 pub struct GcConfig {
-    /// The GC life time, which limits the age of snapshots and of transactions that hold no lock
-    /// yet. Default 10 min, range 1 s to 30 days. If it is too small, slow readers fail; if too
-    /// large, old versions fill the disk and slow down scans.
+    /// The GC life time, for which old MVCC versions stay readable. It limits the age of snapshots
+    /// and of transactions that hold no lock yet. Default 10 min, range 1 s to 30 days. If it is too
+    /// small, slow readers fail; if too large, old versions fill the disk and slow down scans.
+    #[serde(with = "humantime_serde")]
     pub life: Duration,
 }
 
@@ -97,18 +103,21 @@ impl Default for GcConfig {
 }
 
 /// The `log.*` settings for Raft log retention and snapshots.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "struct LogSection")]
 pub struct LogConfig {
-    /// The number of entries to retain, unless they exceed `keep_bytes`; the log may be a sixteenth
-    /// longer. Default 100,000, which covers hours in an idle cluster. If it is too small, a short
-    /// outage requires a snapshot; if too large, the log wastes disk space and is slower to replay
-    /// than a snapshot.
+    /// The number of Raft log entries to retain, unless they exceed `keep_bytes`; the log may be a
+    /// sixteenth longer. A member that lags further receives a snapshot. Default 100,000, which
+    /// covers hours in an idle cluster. If it is too small, a short outage requires a snapshot; if
+    /// too large, the log wastes disk space and is slower to replay than a snapshot.
     pub keep_entries: u64,
     /// The bytes of entries to retain. Default 64 MiB, about the state size of a large cluster. The
     /// trade-off is that of `keep_entries`, and startup reads this much.
+    #[serde(with = "yadkv_admin_api::size::as_u64")]
     pub keep_bytes: u64,
-    /// The size of a snapshot chunk. Default 512 KiB, range 1 KiB to [`CHUNK_BYTES_MAX`]. Small
+    /// The size of a snapshot chunk. Default 512 KiB, range 1 KiB to 960 KiB. Small
     /// chunks waste round trips; large ones delay heartbeats.
+    #[serde(with = "yadkv_admin_api::size::as_u64")]
     pub chunk_bytes: u64,
 }
 
@@ -145,30 +154,36 @@ pub struct OnlineConfig {
 }
 
 /// The `schedule.*` settings for store liveness, repair and balancing.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "struct ScheduleSection")]
 pub struct ScheduleConfig {
     /// The time without heartbeats after which a store is Disconnected and gets no new leaders.
     /// Default 20 s. If it is too small, a pause moves leaders; if too large, leaders are sent to a
     /// dead store.
+    #[serde(with = "humantime_serde")]
     pub store_disconnect_time: Duration,
-    /// The time without heartbeats after which a store is Down. Default 30 min, and at least the
-    /// disconnect time. If it is too small, a reboot re-replicates the whole store; if too large,
-    /// data stays under-replicated.
+    /// The time without heartbeats after which a store is Down and its replicas are replaced.
+    /// Default 30 min, and at least `store_disconnect_time`. If it is too small, a reboot
+    /// re-replicates the whole store; if too large, data stays under-replicated.
+    #[serde(with = "humantime_serde")]
     pub store_dead_time: Duration,
     /// Enables leader balancing. Default true.
     pub balance_leaders: bool,
     /// Enables data balancing. If false, load balancing moves no replicas either. Default true.
     pub balance_data: bool,
-    /// The location labels, widest first. Replicas are isolated where possible, and each label
-    /// takes priority over all later ones. Default `zone,rack,host`; `host` defaults to the host in
-    /// the store's address. Stores with other labels are rejected.
+    /// The location labels allowed in `store.labels`, widest first. A region's replicas go to
+    /// different failure domains where possible, and each label takes priority over all later ones.
+    /// Default `zone,rack,host`; `host` defaults to the host in the store's address. Stores with
+    /// other labels are rejected.
     pub levels: Vec<String>,
     /// The interval between scheduler passes; a finished operator also triggers one. Default 1 s.
     /// If it is too small, it wastes CPU; if too large, balancing is late.
+    #[serde(with = "humantime_serde")]
     pub interval: Duration,
     /// The timeout of each operator step, plus one second per MiB copied. Default 3 min, or three
     /// idle region heartbeats. If it is too small, operators expire before they reach the region's
     /// leader; if too large, a lost operator blocks its region.
+    #[serde(with = "humantime_serde")]
     pub operator_timeout: Duration,
     /// The limit on concurrent leader transfers per store. Default 8. If it is too small, balancing
     /// is slow; if too large, transfers come in bursts.
@@ -190,10 +205,12 @@ pub struct ScheduleConfig {
     /// earlier splits and merges nothing for this long. Default 5 min, range 1 s to 30 days. If it
     /// is too small, pre-split regions merge before they are filled; if too large, empty regions
     /// linger.
+    #[serde(with = "humantime_serde")]
     pub merge_pause: Duration,
     /// The time for which manual split keys, including those given at bootstrap, are protected from
     /// merges. Default 1 day, at most 10 years; 0 disables it. If it is too small, a pre-split
     /// range merges again; if too large, one-off splits linger.
+    #[serde(with = "humantime_serde")]
     pub keep_borders: Duration,
 }
 
@@ -236,14 +253,12 @@ const LEVELS: [&str; 3] = ["zone", "rack", "host"];
 /// The limit on location labels. Each costs one comparison per pair of replicas.
 pub(crate) const LEVELS_MAX: usize = 8;
 
-/// The `bootstrap.*` settings for the initial regions.
+/// The parsed form of the `bootstrap.*` settings. The server declares and documents them, because it
+/// reports the split keys as they were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BootstrapConfig {
-    /// The number of stores that must register before bootstrap, and the replica count of the
-    /// initial regions. Default 3; use 1 for a single node. If it is too small, data lacks
-    /// redundancy; if too large, the cluster never starts.
     pub stores: u32,
-    /// Additional initial split keys; none by default. [`key_text::parse`] reads their text form.
+    /// [`key_text::parse`] reads their text form.
     pub borders: Vec<Bytes>,
 }
 

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 use yadkv_placement_core::{
     BootstrapConfig, Config as CoreConfig, ConfigError, GcConfig, LogConfig, MemberAddress,
     OnlineConfig, ScheduleConfig, key_text,
@@ -31,13 +30,13 @@ pub struct Config {
     /// Addresses, data directory and members.
     pub pd: PdSection,
     /// Store liveness, repair and balancing.
-    pub schedule: ScheduleSection,
+    pub schedule: ScheduleConfig,
     /// The initial regions.
     pub bootstrap: BootstrapSection,
     /// Raft log retention.
-    pub log: LogSection,
+    pub log: LogConfig,
     /// MVCC garbage collection.
-    pub gc: GcSection,
+    pub gc: GcConfig,
     /// TLS certificates. Without them, all traffic is plaintext.
     pub tls: TlsSection,
 }
@@ -72,102 +71,17 @@ pub struct PdSection {
     pub redact: bool,
 }
 
-/// The `schedule.*` settings. `yadkv_placement_core::ScheduleConfig` describes the trade-offs.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ScheduleSection {
-    /// The time without heartbeats after which a store is Disconnected; default 20 s.
-    #[serde(with = "humantime_serde")]
-    pub store_disconnect_time: Duration,
-    /// The time without heartbeats after which a store is Down and its replicas are replaced;
-    /// default 30 min. It must be at least `store_disconnect_time`.
-    #[serde(with = "humantime_serde")]
-    pub store_dead_time: Duration,
-    /// Enables leader balancing; default true.
-    pub balance_leaders: bool,
-    /// Enables data balancing; default true.
-    pub balance_data: bool,
-    /// The location labels allowed in `store.labels`, widest first; default zone, rack, host. A
-    /// region's replicas go to different failure domains where possible.
-    pub levels: Vec<String>,
-    /// The interval between scheduler passes; default 1 s.
-    #[serde(with = "humantime_serde")]
-    pub interval: Duration,
-    /// The timeout of each operator step, plus one second per MiB copied; default 3 min.
-    #[serde(with = "humantime_serde")]
-    pub operator_timeout: Duration,
-    /// The limit on concurrent leader transfers per store; default 8.
-    pub operators_per_store_max: u32,
-    /// The number of voters per region; default 3.
-    pub replicas: u32,
-    /// Enables the repair of regions with lost, missing or surplus replicas; default true.
-    pub check_replicas: bool,
-    /// The limit on replicas being created on one store for repair; default 8. For balancing, a
-    /// store may have this many times 64 MiB in flight, and always one region.
-    pub snapshots_per_store_max: u32,
-    /// Enables hot-leader scheduling and load-based splits; default true.
-    pub balance_load: bool,
-    /// Enables the merging of small adjacent regions; default true.
-    pub merge_regions: bool,
-    /// The time after a split during which a region is not merged; default 5 min.
-    #[serde(with = "humantime_serde")]
-    pub merge_pause: Duration,
-    /// The time for which manual split keys are protected from merges; default 1 day.
-    #[serde(with = "humantime_serde")]
-    pub keep_borders: Duration,
-}
-
 /// The `bootstrap.*` settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BootstrapSection {
-    /// The number of stores to wait for, and the replica count of the initial regions; default 3.
+    /// The number of stores that must register before bootstrap, and the replica count of the
+    /// initial regions. Default 3; use 1 for a single node. If it is too small, data lacks
+    /// redundancy; if too large, the cluster never starts.
     pub stores: u32,
     /// Additional initial split keys, as `hex:` followed by digits or as text with `\xNN` escapes.
+    /// Default none.
     pub borders: Vec<String>,
-}
-
-/// The `log.*` settings. `yadkv_placement_core::LogConfig` describes the trade-offs.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LogSection {
-    /// The number of Raft log entries to retain; default 100,000. A member that lags further
-    /// receives a snapshot.
-    pub keep_entries: u64,
-    /// The bytes of Raft log entries to retain; default 64 MiB.
-    #[serde(with = "yadkv_settings::size")]
-    pub keep_bytes: ByteSize,
-    /// The size of a snapshot chunk; default 512 KiB.
-    #[serde(with = "yadkv_settings::size")]
-    pub chunk_bytes: ByteSize,
-}
-
-/// The `gc.*` settings.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct GcSection {
-    /// The GC life time, for which old MVCC versions stay readable; default 10 min.
-    #[serde(with = "humantime_serde")]
-    pub life: Duration,
-}
-
-impl Default for GcSection {
-    fn default() -> Self {
-        Self {
-            life: GcConfig::default().life,
-        }
-    }
-}
-
-impl Default for LogSection {
-    fn default() -> Self {
-        let core = LogConfig::default();
-        Self {
-            keep_entries: core.keep_entries,
-            keep_bytes: ByteSize::b(core.keep_bytes),
-            chunk_bytes: ByteSize::b(core.chunk_bytes),
-        }
-    }
 }
 
 impl Default for PdSection {
@@ -182,29 +96,6 @@ impl Default for PdSection {
             open_pages: false,
             allowed_hosts: Vec::new(),
             redact: false,
-        }
-    }
-}
-
-impl Default for ScheduleSection {
-    fn default() -> Self {
-        let core = ScheduleConfig::default();
-        Self {
-            store_disconnect_time: core.store_disconnect_time,
-            store_dead_time: core.store_dead_time,
-            balance_leaders: core.balance_leaders,
-            balance_data: core.balance_data,
-            levels: core.levels,
-            interval: core.interval,
-            operator_timeout: core.operator_timeout,
-            operators_per_store_max: core.operators_per_store_max,
-            replicas: core.replicas,
-            check_replicas: core.check_replicas,
-            snapshots_per_store_max: core.snapshots_per_store_max,
-            balance_load: core.balance_load,
-            merge_regions: core.merge_regions,
-            merge_pause: core.merge_pause,
-            keep_borders: core.keep_borders,
         }
     }
 }
@@ -361,31 +252,10 @@ impl Config {
 
     /// Returns the core settings that can change at runtime.
     pub fn online(&self) -> OnlineConfig {
-        let schedule = &self.schedule;
         OnlineConfig {
-            schedule: ScheduleConfig {
-                store_disconnect_time: schedule.store_disconnect_time,
-                store_dead_time: schedule.store_dead_time,
-                balance_leaders: schedule.balance_leaders,
-                balance_data: schedule.balance_data,
-                levels: schedule.levels.clone(),
-                interval: schedule.interval,
-                operator_timeout: schedule.operator_timeout,
-                operators_per_store_max: schedule.operators_per_store_max,
-                replicas: schedule.replicas,
-                check_replicas: schedule.check_replicas,
-                snapshots_per_store_max: schedule.snapshots_per_store_max,
-                balance_load: schedule.balance_load,
-                merge_regions: schedule.merge_regions,
-                merge_pause: schedule.merge_pause,
-                keep_borders: schedule.keep_borders,
-            },
-            log: LogConfig {
-                keep_entries: self.log.keep_entries,
-                keep_bytes: self.log.keep_bytes.as_u64(),
-                chunk_bytes: self.log.chunk_bytes.as_u64(),
-            },
-            gc: GcConfig { life: self.gc.life },
+            schedule: self.schedule.clone(),
+            log: self.log.clone(),
+            gc: self.gc.clone(),
         }
     }
 
@@ -483,6 +353,7 @@ fn checked_address(address: Result<String, InvalidAddress>) -> Result<String, Co
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     fn core(own: &str, members: &[&str]) -> Result<CoreConfig, ConfigError> {
         let mut config = Config::default();

@@ -412,7 +412,7 @@ async fn operators_are_pushed_into_the_heartbeat_stream() {
 async fn a_lagging_member_receives_a_snapshot() {
     let short = |config: &mut yadkv_placement_driver::Config| {
         config.log.keep_entries = 8;
-        config.log.chunk_bytes = bytesize::ByteSize::kib(1);
+        config.log.chunk_bytes = 1024;
     };
     let mut cluster = Cluster::start(3, short).await;
     let (id, leader) = cluster.leader().await;

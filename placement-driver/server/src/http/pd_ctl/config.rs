@@ -1,7 +1,6 @@
 //! `config show` and `config set`, which translate between the settings of TiKV's PD and `schedule.*`.
 
 use super::reply::{Failure, Reply, done, invalid};
-use crate::config::ScheduleSection;
 use crate::http::Http;
 use crate::http::compat::time;
 use crate::http::forward::{parse_json, text_error};
@@ -14,6 +13,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use std::convert::Infallible;
 use yadkv_admin_api::member::Replication;
+use yadkv_placement_core::ScheduleConfig;
 use yadkv_proto::release;
 use yadkv_settings::live::ChangeError;
 use yadkv_settings::parse::Assignment;
@@ -68,7 +68,7 @@ impl Configurer {
 }
 
 /// Returns the leader's settings.
-async fn current(http: &Http) -> Result<ScheduleSection, Failure> {
+async fn current(http: &Http) -> Result<ScheduleConfig, Failure> {
     http.dispatcher.handle.summary().await?;
     Ok(http.settings.watch().borrow().schedule.clone())
 }
@@ -90,7 +90,7 @@ pub(super) async fn show_replication(http: Http) -> Reply {
     Ok(Json(replication(&current(&http).await?)))
 }
 
-fn replication(settings: &ScheduleSection) -> Value {
+fn replication(settings: &ScheduleConfig) -> Value {
     json!(Replication {
         max_replicas: settings.replicas,
         location_labels: settings.levels.join(","),
@@ -98,7 +98,7 @@ fn replication(settings: &ScheduleSection) -> Value {
     })
 }
 
-fn schedule(settings: &ScheduleSection) -> Value {
+fn schedule(settings: &ScheduleConfig) -> Value {
     let limit = |is_on: bool| u64::from(is_on) * UNLIMITED;
     json!({
         "max-store-down-time": time(settings.store_dead_time),

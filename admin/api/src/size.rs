@@ -1,4 +1,4 @@
-//! Lossless serialization of byte sizes, for `#[serde(with = "yadkv_settings::size")]`.
+//! Lossless serialization of the settings that are byte sizes, for `#[serde(with = "…")]`.
 //!
 //! A reported value can be pasted into a configuration file. `ByteSize` itself would round
 //! 1,000,001 bytes to 976.6 KiB.
@@ -25,6 +25,20 @@ pub fn show(size: ByteSize) -> String {
         unit += 1;
     }
     format!("{amount}{}", UNITS[unit])
+}
+
+/// The same format for a field that is a plain number of bytes.
+pub mod as_u64 {
+    use bytesize::ByteSize;
+    use serde::{Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(bytes: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+        super::serialize(&ByteSize::b(*bytes), serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+        super::deserialize(deserializer).map(|size| size.as_u64())
+    }
 }
 
 #[cfg(test)]
