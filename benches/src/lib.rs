@@ -1,75 +1,114 @@
-//! The load generator behind `yadkv bench`, and the systems that yadkv is compared with.
+//! `yadkv-bench`: the [`baselines`] that yadkv is compared with, the comparison and the suite.
 //!
-//! [`run`] drives a [`targets::Target`] according to [`Options`] and returns a [`report::Report`].
-//! It preloads the records if the [`workload`] reads, warms up, and then measures. Each client has
-//! one request in flight. In a closed loop it sends the next request as soon as it has a response.
-//! In an open loop requests follow a fixed schedule, and latency is measured from the scheduled
-//! start, which avoids coordinated omission.
-//!
-//! Every target gets the same key distribution, incompressible values and number of clients. An
-//! operation counts only if its response contains the expected records. Latencies are recorded from
-//! 1 µs to 60 s.
+//! They are a program of their own, so that the `yadkv` binary contains no client of another system
+//! and no plotting library. The program takes the flags of `yadkv bench`, which executes it for
+//! everything but yadkv's own targets. Its playgrounds run the `yadkv` binary.
 
-mod cpu_time;
-pub mod data_set;
-mod keys;
-pub mod load;
-pub mod machine;
-mod pace;
-pub mod plot;
-pub mod ports;
-pub mod report;
-pub mod results;
-pub mod serve;
-pub mod targets;
-mod values;
-pub mod workload;
-pub mod write_timings;
+pub mod baselines;
+mod compare;
+mod suite;
+mod target;
 
-pub use keys::Keys;
+use baselines::serve;
+use clap::{Parser, Subcommand};
+use std::process::ExitCode;
+use yadkv_cli::bench::{self, BenchArgs, programs};
+use yadkv_cli::{CliResult, Context};
 
-use std::sync::Arc;
-use std::time::Duration;
-use workload::{Shape, Workload};
+/// Runs the cluster benchmarks with these names, or all of them if there is no name.
+pub type ClusterBenchmarks = fn(&[String]) -> ExitCode;
 
-/// The parameters of one run.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    pub workload: Workload,
-    pub shape: Shape,
-    /// Writes all records before a read workload. If false, they must exist already.
-    pub preload: bool,
-    /// The number of concurrent clients.
-    pub clients: usize,
-    /// The total operations per second of an open loop, or `None` for a closed loop.
-    pub rate: Option<f64>,
-    /// The unmeasured time at the start of the run.
-    pub warm_up: Duration,
-    /// The measured time.
-    pub time: Duration,
+/// Measure the throughput and latency of yadkv and other systems.
+#[derive(Parser)]
+#[command(
+    name = "yadkv-bench",
+    version,
+    args_override_self = true,
+    args_conflicts_with_subcommands = true
+)]
+struct Cli {
+    #[command(flatten)]
+    args: BenchArgs,
+    #[command(subcommand)]
+    command: Option<Command>,
 }
 
-/// A failure to run a benchmark.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// A server could not be started or reached.
-    #[error("{target}: {reason}")]
-    Target { target: String, reason: String },
-    /// The pacing thread of an open loop could not be spawned.
-    #[error("cannot start the open loop's pacing thread: {0}")]
-    Schedule(String),
+#[derive(Subcommand)]
+enum Command {
+    /// Benchmark the failover, balancing, backups and other behaviour of whole clusters.
+    Cluster {
+        /// Run only these benchmarks.
+        names: Vec<String>,
+    },
 }
 
-/// Measures one target.
-pub async fn run(
-    target: Arc<dyn targets::Target>,
-    options: Options,
-) -> Result<report::Report, Error> {
-    if !target.supports(options.workload) {
-        return Err(Error::Target {
-            target: target.name().into(),
-            reason: format!("does not support workload {}", options.workload.name()),
-        });
+/// Runs the program. The cluster benchmarks need the test kit and the simulation, so only a build
+/// for developers passes them in.
+pub fn main(cluster_benchmarks: Option<ClusterBenchmarks>) -> ExitCode {
+    let cli = Cli::parse();
+    let Some(Command::Cluster { names }) = cli.command else {
+        return yadkv_cli::run_tool(run(cli.args));
+    };
+    let Some(cluster_benchmarks) = cluster_benchmarks else {
+        eprintln!(
+            "yadkv-bench: this build has no cluster benchmarks: use `cargo build --release --package yadkv --features cluster-benchmarks`"
+        );
+        return ExitCode::FAILURE;
+    };
+    cluster_benchmarks(&names)
+}
+
+async fn run(args: BenchArgs) -> CliResult {
+    if let Some(service) = args.serve {
+        return serve::run(service).await.context(serve::name(service));
     }
-    load::run(target, options).await
+    bench::until_interrupted(measure(args)).await
+}
+
+async fn measure(mut args: BenchArgs) -> CliResult {
+    let options = args.options();
+    let yadkv = args.server_binary.get_or_insert_with(programs::yadkv);
+    if let Some(folder) = &args.suite {
+        return suite::run(options, &args.set, yadkv, folder).await;
+    }
+    let cluster = args.cluster()?;
+    if args.compare {
+        return compare::run(options, &cluster, args.json).await;
+    }
+    let running = target::start(args.target, &cluster, options.shape.value_bytes).await?;
+    bench::run_against(running, &args).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{CommandFactory, ValueEnum};
+    use yadkv_cli::bench::Service;
+
+    fn parse(arguments: &str) -> Result<Cli, clap::Error> {
+        Cli::try_parse_from(std::iter::once("yadkv-bench").chain(arguments.split(' ')))
+    }
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_cluster_benchmarks_take_names_and_no_flags() {
+        let cli = parse("cluster idle watch").expect("valid arguments");
+        let Some(Command::Cluster { names }) = cli.command else {
+            panic!("expected the cluster command");
+        };
+        assert_eq!(names, ["idle", "watch"]);
+        assert!(parse("--seconds 1 cluster").is_err());
+    }
+
+    #[test]
+    fn every_service_can_be_started_by_its_name() {
+        for service in Service::value_variants() {
+            let cli = parse(&format!("--serve {}", serve::name(*service)));
+            assert_eq!(cli.expect("a known service").args.serve, Some(*service));
+        }
+    }
 }

@@ -3,12 +3,12 @@
 /// A one-line message that says what failed, where, and what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct CliError(pub(crate) String);
+pub struct CliError(pub(crate) String);
 
-pub(crate) type CliResult<T = ()> = Result<T, CliError>;
+pub type CliResult<T = ()> = Result<T, CliError>;
 
 /// Adds context to an error.
-pub(crate) trait Context<T> {
+pub trait Context<T> {
     /// Converts the error to the message `what: error`.
     fn context(self, what: impl std::fmt::Display) -> CliResult<T>;
 }

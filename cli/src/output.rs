@@ -8,7 +8,7 @@ use std::fmt::Display;
 use std::io::{ErrorKind, Write};
 
 /// Writes one line and flushes it.
-pub(crate) fn print_line(line: impl Display) -> CliResult {
+pub fn print_line(line: impl Display) -> CliResult {
     write_line(&mut std::io::stdout().lock(), &line)
 }
 

@@ -18,7 +18,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
     xtask/scripts/jemalloc && xtask/scripts/rocksdb \
     && cargo build --profile dist --locked --package yadkv \
-    && install -D target/dist/yadkv /out/yadkv
+    && install -D --target-directory /out target/dist/yadkv target/dist/yadkv-bench
 
 FROM debian:${DEBIAN}-slim
 ARG VERSION=0.3.0
@@ -35,7 +35,7 @@ RUN apt-get update \
     && groupadd --gid 10001 yadkv \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /data --shell /usr/sbin/nologin yadkv \
     && install -d -o yadkv -g yadkv -m 0750 /data
-COPY --from=build /out/yadkv /usr/local/bin/yadkv
+COPY --from=build /out/yadkv /out/yadkv-bench /usr/local/bin/
 COPY --chmod=0755 deploy/docker/healthcheck /usr/local/bin/healthcheck
 COPY LICENSE /usr/share/doc/yadkv/copyright
 USER 10001:10001

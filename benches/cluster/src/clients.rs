@@ -1,120 +1,109 @@
-//! Put throughput and store memory with thousands of concurrent clients.
+//! Clients that send requests in a loop until they are stopped, and the progress that they make.
 //!
-//! Each of [`APPLICATIONS`] applications has its own connections. The benchmark cycles through
-//! three levels of concurrency and compares their median throughput. No request may fail.
+//! A client is a task that calls [`Reporter::responded`] after each response, for as long as
+//! [`Reporter::is_running`]. It panics if a request fails, which [`Clients::stop`] passes on.
 
-use crate::Measurement;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::task::JoinSet;
-use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::process::resident_mib;
-use yadkv_tests::{Cluster, presplit_setting};
+use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
+use yadkv_tests::eventually;
 
-const APPLICATIONS: usize = 64;
-/// The levels of concurrency per application.
-const CLIENTS: [usize; 3] = [4, 16, 64];
-const ROUNDS: usize = 3;
-const ROUND: Duration = Duration::from_secs(8);
-const REGIONS: u32 = 8;
-const KEYS: u64 = 50_000;
-const VALUE_BYTES: usize = 1024;
-const RATIO_MIN: f64 = 0.85;
-const MORE_MIB_MAX: f64 = 300.0;
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) fn measure() -> Vec<Measurement> {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (rates, more) = runtime.block_on(compare());
-    let best = rates.iter().copied().fold(0.0, f64::max);
-    let all = APPLICATIONS * CLIENTS[CLIENTS.len() - 1];
-    vec![
-        Measurement::at_least(
-            format!("puts of {all} clients, relative to the peak (medians of {ROUNDS})"),
-            RATIO_MIN,
-            rates[CLIENTS.len() - 1] / best,
-            "times",
-        ),
-        Measurement::at_most(
-            format!("growth of a store's RSS with {all} clients"),
-            MORE_MIB_MAX,
-            more,
-            "MiB",
-        ),
-    ]
+/// The state that one client shares with the benchmark.
+#[derive(Default)]
+struct Progress {
+    stop: AtomicBool,
+    responses: AtomicU64,
+    /// The longest time between two responses in this measurement.
+    gap_us: AtomicU64,
 }
 
-/// Returns the median puts per second at each level, and the largest growth of a store's memory in
-/// MiB.
-async fn compare() -> ([f64; 3], f64) {
-    let cluster = Cluster::start(&[&presplit_setting(REGIONS), "store.memory=512MiB"]);
-    let mut applications = Vec::new();
-    for _ in 0..APPLICATIONS {
-        let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-        applications.push(connecting.await.expect("the cluster is available").raw());
+/// A client's side of its [`Progress`].
+pub(crate) struct Reporter {
+    progress: Arc<Progress>,
+    last_response: Instant,
+}
+
+impl Reporter {
+    pub(crate) fn is_running(&self) -> bool {
+        !self.progress.stop.load(Ordering::Relaxed)
     }
-    // Warm up, so that memtables and caches are full before memory is compared.
-    round(&applications, CLIENTS[1]).await;
-    let (mut rates, mut more) = ([const { Vec::new() }; 3], 0.0_f64);
-    for _ in 0..ROUNDS {
-        let before = resident(&cluster);
-        for (place, clients) in CLIENTS.into_iter().enumerate() {
-            let rate = round(&applications, clients).await;
-            eprintln!(
-                "  {} clients: {rate:.0} puts/s, a store has {:.0} MiB",
-                clients * APPLICATIONS,
-                resident(&cluster)
-            );
-            rates[place].push(rate);
-        }
-        more = more.max(resident(&cluster) - before);
+
+    pub(crate) fn responded(&mut self) {
+        let gap = u64::try_from(self.last_response.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.last_response = Instant::now();
+        self.progress.gap_us.fetch_max(gap, Ordering::Relaxed);
+        self.progress.responses.fetch_add(1, Ordering::Relaxed);
     }
-    let median = |mut rates: Vec<f64>| {
-        rates.sort_by(f64::total_cmp);
-        rates[ROUNDS / 2]
-    };
-    (rates.map(median), more)
 }
 
-/// Returns the largest resident set size of any store, in MiB.
-fn resident(cluster: &Cluster) -> f64 {
-    let ids = cluster.stores.iter().filter_map(|store| store.id());
-    ids.filter_map(resident_mib).fold(0.0, f64::max)
+/// Running clients, each of which returns a `T`. All results are in the order of [`Self::spawn`].
+#[derive(Default)]
+pub(crate) struct Clients<T> {
+    progress: Vec<Arc<Progress>>,
+    tasks: Vec<JoinHandle<T>>,
 }
 
-/// Returns the puts per second with `clients` clients per application.
-async fn round(applications: &[RawClient], clients: usize) -> f64 {
-    let (done, started) = (Arc::new(AtomicU64::new(0)), Instant::now());
-    let mut running = JoinSet::new();
-    for (number, raw) in applications
-        .iter()
-        .cycle()
-        .take(clients * applications.len())
-        .enumerate()
+impl<T: Send + 'static> Clients<T> {
+    pub(crate) fn spawn<F>(&mut self, runtime: &Runtime, client: impl FnOnce(Reporter) -> F)
+    where
+        F: Future<Output = T> + Send + 'static,
     {
-        running.spawn(put(
-            raw.clone(),
-            number as u64,
-            done.clone(),
-            started + ROUND,
-        ));
+        let progress = Arc::new(Progress::default());
+        let reporter = Reporter {
+            progress: progress.clone(),
+            last_response: Instant::now(),
+        };
+        self.progress.push(progress);
+        self.tasks.push(runtime.spawn(client(reporter)));
     }
-    running.join_all().await;
-    done.load(Ordering::Relaxed) as f64 / started.elapsed().as_secs_f64()
-}
 
-async fn put(raw: RawClient, client: u64, done: Arc<AtomicU64>, until: Instant) {
-    let mut state = client + 1;
-    while Instant::now() < until {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        let key = (state >> 33) % KEYS;
-        // The first two bytes choose the region.
-        let mut name = ((key * 0x1_0000 / KEYS) as u16).to_be_bytes().to_vec();
-        name.extend(key.to_be_bytes());
-        let value = state.to_le_bytes().repeat(VALUE_BYTES / 8);
-        raw.put(name, value).await.expect("no request fails");
-        done.fetch_add(1, Ordering::Relaxed);
+    /// Returns each client's number of responses.
+    pub(crate) fn responses(&self) -> Vec<u64> {
+        let clients = self.progress.iter();
+        clients
+            .map(|client| client.responses.load(Ordering::Relaxed))
+            .collect()
+    }
+
+    /// Waits until every client has received `responses` more responses.
+    pub(crate) fn wait_for_progress(&self, responses: u64, when: &str) {
+        let before = self.responses();
+        let what = format!("every client makes progress {when}");
+        eventually(&what, PROGRESS_TIMEOUT, || {
+            let mut counts = self.responses().into_iter().zip(&before);
+            counts
+                .all(|(now, before)| now >= before + responses)
+                .then_some(())
+        });
+    }
+
+    /// Starts a new measurement of the stalls.
+    pub(crate) fn reset_gaps(&self) {
+        for client in &self.progress {
+            client.gap_us.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns each client's longest stall since [`Self::reset_gaps`], in seconds.
+    pub(crate) fn gaps(&self) -> Vec<f64> {
+        let clients = self.progress.iter();
+        clients
+            .map(|client| client.gap_us.load(Ordering::Relaxed) as f64 / 1e6)
+            .collect()
+    }
+
+    /// Lets each client finish its current request, and returns their results.
+    pub(crate) fn stop(self, runtime: &Runtime) -> Vec<T> {
+        for client in &self.progress {
+            client.stop.store(true, Ordering::Relaxed);
+        }
+        let tasks = self.tasks.into_iter();
+        tasks
+            .map(|task| runtime.block_on(task).expect("no request fails"))
+            .collect()
     }
 }

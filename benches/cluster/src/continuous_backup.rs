@@ -7,9 +7,9 @@ use crate::watch::{self, WRITERS, percentile};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime::Runtime;
-use yadkv_benches::targets::Target;
-use yadkv_benches::targets::transactions::{ReadMode, Transactions};
 use yadkv_client::AdminClient;
+use yadkv_load::targets::Target;
+use yadkv_load::targets::transactions::{ReadMode, Transactions};
 use yadkv_proto::job::physical_ms;
 use yadkv_tests::regions::connect;
 use yadkv_tests::{Cluster, eventually, random_value};
@@ -35,8 +35,8 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let mut results =
         vec![runtime.block_on(incremental(Cluster::start(&[&destination("incremental")])))];
     let clusters = [
-        watch::start_cluster(None, &[]),
-        watch::start_cluster(None, &[&destination("continuous")]),
+        watch::start_cluster(&[]),
+        watch::start_cluster(&[&destination("continuous")]),
     ];
     let backed_up = &clusters[1];
     backed_up.run(&[

@@ -3,14 +3,12 @@
 //!
 //! A failed request or a missing record aborts the benchmark.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::clients::{Clients, Reporter};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
-use yadkv_client::{Client, RawClient};
-use yadkv_proto::metapb::PeerRole;
-use yadkv_tests::{Cluster, eventually};
+use yadkv_client::RawClient;
+use yadkv_tests::Cluster;
 
 const VALUE_BYTES: usize = 16 << 10;
 const LOADERS: u32 = 8;
@@ -56,7 +54,7 @@ fn key(number: u32) -> Vec<u8> {
 }
 
 /// Returns an incompressible value.
-pub(super) fn value(number: u32) -> Vec<u8> {
+fn value(number: u32) -> Vec<u8> {
     let mut state = u64::from(number) + 1;
     let mut value = Vec::with_capacity(VALUE_BYTES);
     while value.len() < VALUE_BYTES {
@@ -84,21 +82,6 @@ pub(super) async fn fill(raw: &RawClient, records: u32) {
     }
 }
 
-/// Waits until every region has three caught-up voters, none of them on `store`.
-pub(super) fn wait_until_moved_off(runtime: &Runtime, client: &Client, store: u64) {
-    eventually("all regions are fully replicated", TIMEOUT, || {
-        let regions = runtime.block_on(client.admin().regions("", 0)).ok()?;
-        let whole = regions.iter().all(|found| {
-            let peers = found.region.iter().flat_map(|region| &region.peers);
-            let fine =
-                peers.filter(|peer| peer.role() == PeerRole::Voter && peer.store_id != store);
-            let members = found.region.as_ref().map_or(0, |region| region.peers.len());
-            fine.count() == 3 && members == 3 && found.pending_peers.is_empty()
-        });
-        whole.then_some(())
-    });
-}
-
 /// The parameters of the foreground workload.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
@@ -110,50 +93,35 @@ pub(super) struct Load {
 
 /// Clients that alternate between reads and writes and record their latencies.
 pub(super) struct Foreground {
-    stop: Arc<AtomicBool>,
-    count: Arc<AtomicU64>,
-    clients: JoinSet<Vec<Duration>>,
+    clients: Clients<Vec<Duration>>,
 }
 
 impl Foreground {
     pub(super) fn start(runtime: &Runtime, raw: &RawClient, of: Load) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let count = Arc::new(AtomicU64::new(0));
-        let mut clients = JoinSet::new();
+        let mut clients = Clients::default();
         for number in 0..of.clients {
-            let (raw, shared) = (raw.clone(), (stop.clone(), count.clone()));
-            clients.spawn_on(work(raw, shared, of, number), runtime.handle());
+            clients.spawn(runtime, |reporter| work(raw.clone(), reporter, of, number));
         }
-        Self {
-            stop,
-            count,
-            clients,
-        }
+        Self { clients }
     }
 
     /// Returns the number of completed requests.
     pub(super) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
+        self.clients.responses().iter().sum()
     }
 
     /// Stops the clients and returns their p99 latency in milliseconds.
     pub(super) fn stop(self, runtime: &Runtime) -> f64 {
-        self.stop.store(true, Ordering::Relaxed);
-        let mut calls: Vec<Duration> = runtime.block_on(self.clients.join_all()).concat();
+        let mut calls: Vec<Duration> = self.clients.stop(runtime).concat();
         calls.sort_unstable();
         calls[calls.len() * 99 / 100].as_secs_f64() * 1e3
     }
 }
 
-async fn work(
-    raw: RawClient,
-    (stop, count): (Arc<AtomicBool>, Arc<AtomicU64>),
-    of: Load,
-    client: u32,
-) -> Vec<Duration> {
+async fn work(raw: RawClient, mut reporter: Reporter, of: Load, client: u32) -> Vec<Duration> {
     let mut calls = Vec::new();
     let mut number = client;
-    while !stop.load(Ordering::Relaxed) {
+    while reporter.is_running() {
         let started = Instant::now();
         if calls.len() % 2 == 0 {
             let found = raw.get(key(number)).await.expect("no request fails");
@@ -166,7 +134,7 @@ async fn work(
         }
         let took = started.elapsed();
         calls.push(took);
-        count.fetch_add(1, Ordering::Relaxed);
+        reporter.responded();
         number = (number + 2063 * of.clients) % of.records;
         if of.half {
             tokio::time::sleep(took).await;

@@ -3,7 +3,7 @@
 //!
 //! Both systems run under `slow-disk`, which must be next to this binary.
 
-use super::speed::{Case, Quantity, case, comparison, median, rounds};
+use super::comparison::{Case, Quantity, case, comparison, median, rounds};
 use crate::Measurement;
 
 /// The latencies added to every fsync.

@@ -1,7 +1,6 @@
 //! Ten thousand hibernating regions: the time to split and scatter the first thousand, their idle
 //! cost, and failover when a store dies.
 
-use super::regions::cost;
 use crate::Measurement;
 use bytes::Bytes;
 use std::time::{Duration, Instant};
@@ -9,12 +8,15 @@ use tokio::runtime::Runtime;
 use tokio::time::sleep;
 use yadkv_client::{Client, Options};
 use yadkv_tests::Cluster;
+use yadkv_tests::process::{cpu_seconds, resident_mib};
 use yadkv_tests::scatter::{boundary, key, leaders, split_and_scatter, wait_until_balanced};
 
-pub(crate) const REGIONS: usize = 10_000;
-pub(crate) const BATCH: usize = 1000;
+const REGIONS: usize = 10_000;
+const BATCH: usize = 1000;
 /// The time allowed for all regions to finish their size checks and hibernate.
-pub(crate) const SETTLE: Duration = Duration::from_secs(45);
+const SETTLE: Duration = Duration::from_secs(45);
+/// The time over which the idle cost is measured.
+const WINDOW: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -69,4 +71,20 @@ async fn kill(cluster: &mut Cluster, client: &Client, split_keys: &[Bytes]) -> [
         sleep(POLL_INTERVAL).await;
     }
     [written, started.elapsed()].map(|time| time.as_secs_f64())
+}
+
+/// Returns the highest resident memory (MiB) and CPU use (percent of a core) of any store.
+async fn cost(cluster: &Cluster) -> (f64, f64) {
+    let stores = cluster.stores.iter().filter_map(|store| store.id());
+    let stores: Vec<u32> = stores.collect();
+    let used = || -> Vec<f64> { stores.iter().map(|id| cpu_seconds(*id)).collect() };
+    let (started, before) = (Instant::now(), used());
+    tokio::time::sleep(WINDOW).await;
+    let (after, seconds) = (used(), started.elapsed().as_secs_f64());
+    let percent = before.iter().zip(&after);
+    let percent = percent.map(|(before, after)| (after - before) / seconds * 100.0);
+    let resident = stores
+        .iter()
+        .map(|id| resident_mib(*id).expect("the process runs"));
+    (resident.fold(0.0, f64::max), percent.fold(0.0, f64::max))
 }

@@ -32,7 +32,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
 }
 
 /// Returns the binary of an earlier release, or says how to give one.
-pub(crate) fn older_release() -> Option<PathBuf> {
+fn older_release() -> Option<PathBuf> {
     let older = std::env::var_os(OLDER).filter(|older| !older.is_empty());
     if older.is_none() {
         eprintln!("  skipped: set {OLDER} to the binary of an earlier release");

@@ -1,7 +1,7 @@
 //! The cost of transactions relative to raw requests, and the impact of a very large transaction on
 //! other clients.
 
-use super::speed::{Comparison, Quantity, case, compare, comparison};
+use super::comparison::{Comparison, Quantity, case, compare, comparison};
 use crate::Measurement;
 use crate::foreground::{Foreground, Load, fill};
 use std::time::{Duration, Instant};

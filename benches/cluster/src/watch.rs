@@ -6,16 +6,16 @@ use crate::Measurement;
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{BoxStream, StreamExt};
-use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use yadkv_benches::report::Report;
-use yadkv_benches::targets::{CallResult, Target, etcd::Etcd, yadkv::Yadkv};
-use yadkv_benches::workload::{Request, Shape, Workload};
-use yadkv_benches::{Keys, Options};
+use yadkv_bench::baselines::etcd::Etcd;
 use yadkv_client::watch::{Event, WatchBuilder};
+use yadkv_load::report::Report;
+use yadkv_load::targets::{CallResult, Target, yadkv::Yadkv};
+use yadkv_load::workload::{Request, Shape, Workload};
+use yadkv_load::{Keys, Options};
 use yadkv_tests::regions::connect;
 use yadkv_tests::{Cluster, Process, Setup};
 
@@ -61,10 +61,9 @@ pub(crate) fn percentile(samples: &mut [f64], percent: usize) -> f64 {
 }
 
 /// Starts a cluster in which the keys have eight regions.
-pub(crate) fn start_cluster(program: Option<PathBuf>, settings: &[&str]) -> Cluster {
+pub(crate) fn start_cluster(settings: &[&str]) -> Cluster {
     let cluster = Cluster::start_with(Setup {
         settings: &[&["store.memory=1GiB"], settings].concat(),
-        program,
         ..Setup::default()
     });
     cluster.ctl(&[
@@ -105,7 +104,7 @@ pub(crate) async fn put(target: Arc<dyn Target>, clients: usize, rate: Option<f6
         warm_up: Duration::ZERO,
         time: TIME,
     };
-    let report = yadkv_benches::run(Arc::new(Timed(target)), options)
+    let report = yadkv_load::run(Arc::new(Timed(target)), options)
         .await
         .expect("the load runs");
     assert_eq!(report.errors, 0, "{:?}", report.errors_by_kind);
@@ -235,7 +234,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
 
 async fn run() -> Vec<Measurement> {
     let (cluster, etcd) = (
-        start_cluster(None, &[]),
+        start_cluster(&[]),
         Arc::new(Etcd::start().await.expect("etcd starts")),
     );
     let (ours, theirs): (_, Arc<dyn Target>) = (target(&cluster).await, etcd.clone());

@@ -3,33 +3,21 @@
 //! [`Writers::begin`] starts a measurement, [`Writers::gaps`] returns its result, and
 //! [`Writers::end`] verifies every acknowledged write.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use crate::clients::{Clients, Reporter};
 use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
 use yadkv_client::{Client, Options, RawClient};
-use yadkv_tests::{Cluster, eventually};
+use yadkv_tests::Cluster;
 
 const WRITERS: u32 = 64;
 /// The number of acknowledged writes after which a writer counts as recovered.
 const PROGRESS_MIN: u64 = 20;
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-#[derive(Default)]
-struct Progress {
-    /// The number of acknowledged writes, which is also the index of the next one.
-    written: AtomicU64,
-    /// The longest time between two acknowledgements in this measurement.
-    gap_us: AtomicU64,
-}
 
 /// Running writers.
 pub(crate) struct Writers {
     runtime: Runtime,
     raw: RawClient,
-    stop: Arc<AtomicBool>,
-    running: Vec<(Arc<Progress>, JoinHandle<()>)>,
+    /// Each client returns its number of acknowledged writes.
+    clients: Clients<u64>,
 }
 
 impl Writers {
@@ -39,61 +27,36 @@ impl Writers {
         let raw = runtime
             .block_on(connecting)
             .expect("the cluster is available");
-        let (raw, stop) = (raw.raw(), Arc::new(AtomicBool::new(false)));
-        let start = |number| {
-            let progress = Arc::new(Progress::default());
-            let task = write(raw.clone(), number, progress.clone(), stop.clone());
-            (progress, runtime.spawn(task))
-        };
-        let running = (0..WRITERS).map(start).collect();
+        let raw = raw.raw();
+        let mut clients = Clients::default();
+        for number in 0..WRITERS {
+            clients.spawn(&runtime, |reporter| write(raw.clone(), number, reporter));
+        }
         Self {
             runtime,
             raw,
-            stop,
-            running,
+            clients,
         }
     }
 
     /// Resets the recorded stalls.
     pub(crate) fn begin(&self) {
-        for (progress, _) in &self.running {
-            progress.gap_us.store(0, Ordering::Relaxed);
-        }
+        self.clients.reset_gaps();
     }
 
     /// Waits until every writer has made progress.
     pub(crate) fn wait_for_progress(&self, when: &str) {
-        let written = |progress: &Progress| progress.written.load(Ordering::Relaxed);
-        let goals: Vec<u64> = self
-            .running
-            .iter()
-            .map(|(progress, _)| written(progress) + PROGRESS_MIN)
-            .collect();
-        eventually(
-            &format!("every writer makes progress {when}"),
-            TIMEOUT,
-            || {
-                let mut all = self.running.iter().zip(&goals);
-                all.all(|((progress, _), goal)| written(progress) >= *goal)
-                    .then_some(())
-            },
-        );
+        self.clients.wait_for_progress(PROGRESS_MIN, when);
     }
 
     /// Returns each writer's longest stall since [`Self::begin`], in seconds.
     pub(crate) fn gaps(&self) -> Vec<f64> {
-        let gap = |(progress, _): &(Arc<Progress>, _)| {
-            progress.gap_us.load(Ordering::Relaxed) as f64 / 1e6
-        };
-        self.running.iter().map(gap).collect()
+        self.clients.gaps()
     }
 
     /// Stops the writers and reads back every acknowledged write.
     pub(crate) fn end(self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for (number, (progress, task)) in (0..).zip(self.running) {
-            self.runtime.block_on(task).expect("no request fails");
-            let written = progress.written.load(Ordering::Relaxed);
+        for (number, written) in (0..).zip(self.clients.stop(&self.runtime)) {
             self.runtime
                 .block_on(read_back(self.raw.clone(), number, written));
         }
@@ -110,18 +73,17 @@ fn key(writer: u32, number: u64) -> Vec<u8> {
     key
 }
 
-async fn write(raw: RawClient, writer: u32, progress: Arc<Progress>, stop: Arc<AtomicBool>) {
-    let mut last = Instant::now();
-    while !stop.load(Ordering::Relaxed) {
-        let number = progress.written.load(Ordering::Relaxed);
+/// Writes until it is stopped, and returns the number of acknowledged writes.
+async fn write(raw: RawClient, writer: u32, mut reporter: Reporter) -> u64 {
+    let mut number = 0;
+    while reporter.is_running() {
         raw.put(key(writer, number), number.to_string())
             .await
             .expect("no request fails");
-        let gap = u64::try_from(last.elapsed().as_micros()).unwrap_or(u64::MAX);
-        last = Instant::now();
-        progress.gap_us.fetch_max(gap, Ordering::Relaxed);
-        progress.written.store(number + 1, Ordering::Relaxed);
+        reporter.responded();
+        number += 1;
     }
+    number
 }
 
 async fn read_back(raw: RawClient, writer: u32, written: u64) {

@@ -1,7 +1,7 @@
 //! Client commands, which connect to a running cluster, print a result and exit.
 
 pub(crate) mod backup;
-pub(crate) mod bench;
+pub mod bench;
 pub(crate) mod certificate;
 pub(crate) mod ctl;
 mod job;

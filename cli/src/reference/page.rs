@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-const REGENERATE: &str = "UPDATE_GOLDENFILES=1 cargo test -p yadkv reference";
+const REGENERATE: &str = "UPDATE_GOLDENFILES=1 cargo test -p yadkv-cli reference";
 
 /// Resolves a path relative to the root of the repository.
 pub(super) fn repository(path: &str) -> PathBuf {

@@ -4,11 +4,11 @@
 //! `S + 2i + 1`. By default `P` is 2379 and `S` is 20160. With `--port-base N` they are N and
 //! N + 100.
 //!
-//! With N = 0 the operating system picks the ports, and `yadkv_benches::ports` reserves them for a
+//! With N = 0 the operating system picks the ports, and `yadkv_load::ports` reserves them for a
 //! minute. A child whose port is taken reports that itself.
 
 use crate::error::{CliError, CliResult, Context};
-use yadkv_benches::ports::reserve;
+use yadkv_load::ports::reserve;
 
 const HOST: &str = "127.0.0.1";
 const PD_BASE: u16 = 2379;

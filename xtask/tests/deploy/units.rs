@@ -155,7 +155,7 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
     let mut installed = Vec::new();
     for asset in assets {
         let (from, to) = (asset[0].as_str().unwrap(), asset[1].as_str().unwrap());
-        if !from.starts_with("target/") && !root().join("cli").join(from).exists() {
+        if !from.starts_with("target/") && !root().join("bin").join(from).exists() {
             found.push(format!("{from}: no such file"));
         }
         let name = match to.ends_with('/') {
@@ -191,7 +191,7 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
     }
     let scripts = deb["maintainer-scripts"].as_str().unwrap();
     for script in ["postinst", "postrm"] {
-        let path = root().join("cli").join(scripts).join(script);
+        let path = root().join("bin").join(scripts).join(script);
         let text = std::fs::read_to_string(path).unwrap_or_default();
         if !text.contains("#DEBHELPER#") {
             found.push(format!("{script}: no place for what the units need"));
@@ -201,7 +201,7 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
 }
 
 fn package() -> toml::Table {
-    let manifest = manifest("cli/Cargo.toml");
+    let manifest = manifest("bin/Cargo.toml");
     manifest["package"]["metadata"]["deb"]
         .as_table()
         .unwrap()

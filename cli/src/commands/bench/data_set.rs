@@ -1,12 +1,12 @@
-//! `yadkv bench --data-set`: runs the phases of [`yadkv_benches::data_set`] and prints them.
+//! `yadkv bench --data-set`: runs the phases of [`yadkv_load::data_set`] and prints them.
 
 use super::target::Running;
 use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use bytesize::ByteSize;
 use std::time::Duration;
-use yadkv_benches::Options;
-use yadkv_benches::data_set::{DataSet, KEY_BYTES, Phase, WORKLOADS};
+use yadkv_load::Options;
+use yadkv_load::data_set::{DataSet, KEY_BYTES, Phase, WORKLOADS};
 
 /// The default memory of the playground's stores.
 pub(super) const STORE_MEMORY: &str = "store.memory=512MiB";
@@ -30,7 +30,7 @@ pub(super) async fn run(
 ) -> CliResult {
     options.shape.records = size.as_u64() / (KEY_BYTES + options.shape.value_bytes as u64);
     let data_set = DataSet::new(running.target.clone(), options, running.local_stores());
-    let print = |phase: Result<Phase, yadkv_benches::Error>| {
+    let print = |phase: Result<Phase, yadkv_load::Error>| {
         let phase = phase.context("benchmark")?;
         match json {
             true => print_line(serde_json::to_string(&phase).context("report")?),

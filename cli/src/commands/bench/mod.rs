@@ -1,5 +1,7 @@
-//! `yadkv bench`: benchmarks one target or compares several, using the load generator in
-//! `yadkv_benches`.
+//! `yadkv bench`: benchmarks yadkv with the load generator in [`yadkv_load`].
+//!
+//! For the other targets, `--compare` and `--suite` it executes `yadkv-bench` ([`programs`]). That
+//! program takes the same flags, and measures its targets with the public items of this module.
 //!
 //! The command starts and stops its own targets ([`target`]). For yadkv that is a playground,
 //! unless `--pd` names a running cluster.
@@ -7,12 +9,11 @@
 //! Ctrl-C or SIGTERM aborts a run, kills the processes that it started and removes their temporary
 //! directories. A second signal exits immediately and leaves the directories behind.
 
-mod cases;
-mod compare;
 mod data_set;
-mod plots;
-mod suite;
+pub mod programs;
 mod target;
+
+pub use target::{Cluster, ReadyCluster, Running, TargetName, presplit_setting};
 
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
@@ -20,16 +21,15 @@ use crate::output::print_line;
 use crate::server::shutdown;
 use crate::tls::TlsArgs;
 use bytesize::ByteSize;
-use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
-use target::{Cluster, Running, TargetName};
-use yadkv_benches::report::Report;
-use yadkv_benches::serve::Service;
-use yadkv_benches::workload::{Shape, Workload};
-use yadkv_benches::write_timings::WriteTimings;
-use yadkv_benches::{Keys, Options};
+use yadkv_load::report::Report;
+use yadkv_load::targets::transactions::ReadMode;
+use yadkv_load::workload::{Shape, Workload};
+use yadkv_load::write_timings::WriteTimings;
+use yadkv_load::{Keys, Options};
 
 /// Flags that conflict with `--suite`, which runs a fixed set of cases and starts its own targets.
 const SUITE_CONFLICTS: [&str; 15] = [
@@ -44,12 +44,21 @@ const DATA_SET_CONFLICTS: [&str; 9] = [
 /// A value size that every target accepts.
 const VALUE_BYTES_MAX: i64 = 1 << 20;
 
-/// Flags of `yadkv bench`.
+/// The values of `--serve`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Service {
+    /// The gRPC echo service.
+    Echo,
+    /// A no-op cluster.
+    Null,
+}
+
+/// Flags of `yadkv bench` and `yadkv-bench`.
 #[derive(Args, Debug)]
-pub(crate) struct BenchArgs {
+pub struct BenchArgs {
     /// Select the system to benchmark.
     #[arg(long, value_enum, default_value = "yadkv")]
-    target: TargetName,
+    pub target: TargetName,
     /// Select the workload; a to f are the YCSB core workloads.
     #[arg(long, default_value = "put", value_parser = workload())]
     workload: Workload,
@@ -89,18 +98,18 @@ pub(crate) struct BenchArgs {
     tls: bool,
     /// Override a setting of the playground; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
-    set: Vec<String>,
+    pub set: Vec<String>,
     /// Pre-split the workload's keys into this many regions in the playground.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=2048))]
     regions: u32,
     /// Compare put and get throughput of yadkv, etcd and the echo service, and print a table with
     /// ratios.
     #[arg(long, conflicts_with_all = ["target", "workload"])]
-    compare: bool,
+    pub compare: bool,
     /// Run every case for --seconds, print a table, and write a report with machine details, JSON
     /// results and plots to this directory.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = SUITE_CONFLICTS)]
-    suite: Option<PathBuf>,
+    pub suite: Option<PathBuf>,
     /// Load this much data, such as 8GiB, and then run YCSB A, B, C and E for --seconds each. A
     /// playground needs up to ten times the size in TMPDIR, and its stores get 512 MiB of memory.
     #[arg(long, value_name = "SIZE", value_parser = data_set::size, conflicts_with_all = DATA_SET_CONFLICTS)]
@@ -110,13 +119,13 @@ pub(crate) struct BenchArgs {
     overwrite: Option<u64>,
     /// Start the playground's servers from this yadkv binary, to compare builds.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["pd", "suite"])]
-    server_binary: Option<PathBuf>,
+    pub server_binary: Option<PathBuf>,
     /// Print one JSON object per line.
     #[arg(long)]
-    json: bool,
+    pub json: bool,
     /// Run a baseline service for the benchmark until standard input closes.
-    #[arg(long, hide = true, value_parser = service())]
-    serve: Option<Service>,
+    #[arg(long, hide = true, value_enum)]
+    pub serve: Option<Service>,
 }
 
 fn workload() -> impl TypedValueParser<Value = Workload> {
@@ -125,10 +134,6 @@ fn workload() -> impl TypedValueParser<Value = Workload> {
 
 fn keys() -> impl TypedValueParser<Value = Keys> {
     named(&Keys::ALL, Keys::name)
-}
-
-fn service() -> impl TypedValueParser<Value = Service> {
-    named(&Service::ALL, Service::name)
 }
 
 /// Returns a parser that selects one of `all` by its name.
@@ -150,7 +155,8 @@ fn rate(given: &str) -> Result<f64, String> {
 }
 
 impl BenchArgs {
-    fn options(&self) -> Options {
+    /// Returns the parameters of the load generator.
+    pub fn options(&self) -> Options {
         Options {
             workload: self.workload,
             shape: Shape {
@@ -166,49 +172,67 @@ impl BenchArgs {
             time: Duration::from_secs(self.seconds),
         }
     }
+
+    /// Returns the cluster that yadkv's targets use.
+    pub fn cluster(&self) -> CliResult<Cluster> {
+        let options = self.options();
+        let keys = options.workload.keys(&options.shape);
+        let mode = match self.target {
+            TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
+            _ => b'r',
+        };
+        let default = match self.data_set {
+            Some(_) => data_set::STORE_MEMORY.to_owned(),
+            None => presplit_setting(mode, self.regions, keys, self.records),
+        };
+        let running = match &self.pd {
+            Some(pd) => Some(Endpoints::new(pd, self.files.files()?)?),
+            None => None,
+        };
+        Ok(Cluster {
+            running,
+            // The user's settings come last, so that they override the default.
+            set: [vec![default], self.set.clone()].concat(),
+            tls: self.tls,
+            binary: self.server_binary.clone(),
+        })
+    }
 }
 
-/// Runs the benchmark until it finishes or a signal interrupts it.
+/// Measures one of yadkv's own targets, or replaces the process with `yadkv-bench`.
 pub(crate) async fn run(args: BenchArgs) -> CliResult {
-    if let Some(service) = args.serve {
-        return service.run().await.context(service.name());
+    if args.suite.is_some() || args.compare || args.serve.is_some() {
+        return programs::exec_bench();
     }
+    let read_mode = match args.target {
+        TargetName::Yadkv => None,
+        TargetName::YadkvTxn => Some(ReadMode::PerTransaction),
+        TargetName::YadkvSnapshot => Some(ReadMode::Shared),
+        _ => return programs::exec_bench(),
+    };
+    until_interrupted(async {
+        let cluster = args.cluster()?;
+        let running = match read_mode {
+            Some(mode) => Running::transactions(&cluster, mode).await?,
+            None => Running::raw(&cluster).await?,
+        };
+        run_against(running, &args).await
+    })
+    .await
+}
+
+/// Runs a benchmark until it finishes or a signal interrupts it.
+pub async fn until_interrupted(benchmark: impl Future<Output = CliResult>) -> CliResult {
     let signal = shutdown(false)?.leave;
     tokio::select! {
-        ended = bench(args) => ended,
+        ended = benchmark => ended,
         () = signal.cancelled() => Err(CliError("interrupted".into())),
     }
 }
 
-async fn bench(args: BenchArgs) -> CliResult {
-    if let Some(folder) = &args.suite {
-        return suite::run(args.options(), &args.set, folder).await;
-    }
+/// Runs the workload or the data set that the flags select, prints the results and stops the target.
+pub async fn run_against(running: Running, args: &BenchArgs) -> CliResult {
     let options = args.options();
-    let keys = options.workload.keys(&options.shape);
-    let mode = match args.target {
-        TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
-        _ => b'r',
-    };
-    let default = match args.data_set {
-        Some(_) => data_set::STORE_MEMORY.to_owned(),
-        None => target::presplit_setting(mode, args.regions, keys, args.records),
-    };
-    // The user's settings come last, so that they override the default.
-    let set = [vec![default], args.set.clone()].concat();
-    let cluster = match &args.pd {
-        Some(pd) => Cluster::Running(Endpoints::new(pd, args.files.files()?)?),
-        None => Cluster::Playground {
-            set: &set,
-            tls: args.tls,
-            binary: args.server_binary.as_deref(),
-        },
-    };
-    if args.compare {
-        return compare::run(options, &cluster, args.json).await;
-    }
-    let value_bytes = options.shape.value_bytes;
-    let running = Running::start(args.target, &cluster, value_bytes).await?;
     let overwrite = args.overwrite.map(Duration::from_secs);
     let ended = match args.data_set {
         Some(size) => data_set::run(&running, options, size, overwrite, args.json).await,
@@ -221,13 +245,13 @@ async fn bench(args: BenchArgs) -> CliResult {
 }
 
 /// Runs one workload against a target.
-async fn measure(running: &Running, options: Options) -> CliResult<Report> {
+pub async fn measure(running: &Running, options: Options) -> CliResult<Report> {
     // Read workloads preload their records, which would distort the write batching statistics.
     let before = match options.workload.reads() {
         true => None,
         false => running.metrics().await,
     };
-    let report = yadkv_benches::run(running.target.clone(), options).await;
+    let report = yadkv_load::run(running.target.clone(), options).await;
     let mut report = report.context("benchmark")?;
     if let Some(before) = before
         && let Some(after) = running.metrics().await
@@ -237,7 +261,8 @@ async fn measure(running: &Running, options: Options) -> CliResult<Report> {
     Ok(report)
 }
 
-fn print(report: &Report, json: bool) -> CliResult {
+/// Prints a report on one line.
+pub fn print(report: &Report, json: bool) -> CliResult {
     if json {
         return print_line(serde_json::to_string(report).context("report")?);
     }

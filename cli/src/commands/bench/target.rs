@@ -7,19 +7,16 @@ use crate::error::{CliResult, Context};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
 use hyper::Method;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use yadkv_benches::Keys;
-use yadkv_benches::data_set::LocalStore;
-use yadkv_benches::targets::Target;
-use yadkv_benches::targets::echo::{Streamed, Unary};
-use yadkv_benches::targets::etcd::Etcd;
-use yadkv_benches::targets::floor::{EngineSizes, Floor};
-use yadkv_benches::targets::redis::Redis;
-use yadkv_benches::targets::tikv::Tikv;
-use yadkv_benches::targets::transactions::{ReadMode, Transactions};
-use yadkv_benches::targets::yadkv::Yadkv;
+use yadkv_client::TlsFiles;
+use yadkv_load::Keys;
+use yadkv_load::data_set::LocalStore;
+use yadkv_load::targets::Target;
+use yadkv_load::targets::transactions::{ReadMode, Transactions};
+use yadkv_load::targets::yadkv::Yadkv;
+use yadkv_storage_node::config::Config;
 
 /// The longest wait for the clients of an aborted workload to release the target.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +29,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The values of `--target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum TargetName {
+pub enum TargetName {
     /// Use a yadkv cluster through the SDK's raw API.
     Yadkv,
     /// Use a yadkv cluster with one transaction per operation.
@@ -56,19 +53,63 @@ pub(super) enum TargetName {
 }
 
 /// The yadkv cluster to benchmark.
-pub(super) enum Cluster<'a> {
-    /// An existing cluster.
-    Running(Endpoints),
-    /// A new playground.
-    Playground {
-        set: &'a [String],
-        tls: bool,
-        binary: Option<&'a Path>,
-    },
+pub struct Cluster {
+    /// An existing cluster. Without one, a playground is started as the other fields describe.
+    pub(super) running: Option<Endpoints>,
+    pub(super) set: Vec<String>,
+    pub(super) tls: bool,
+    /// The servers' binary, if it is not the running one.
+    pub(super) binary: Option<PathBuf>,
+}
+
+impl Cluster {
+    /// Describes a playground without TLS, whose servers run `binary` with these settings.
+    pub fn playground(set: Vec<String>, binary: &Path) -> Self {
+        Self {
+            running: None,
+            set,
+            tls: false,
+            binary: Some(binary.to_path_buf()),
+        }
+    }
+
+    /// Returns the configuration of the stores. An existing cluster is assumed to have the
+    /// playground's defaults.
+    pub fn store_config(&self) -> CliResult<Config> {
+        if self.running.is_some() {
+            store_config(&[])
+        } else {
+            store_config(&self.set)
+        }
+    }
+
+    async fn start_playground(&self) -> CliResult<Playground> {
+        let args = PlaygroundArgs {
+            pd: 3,
+            stores: 3,
+            data_dir: None,
+            port_base: Some(0),
+            tls: self.tls,
+            set: self.set.clone(),
+            binary: self.binary.clone(),
+        };
+        let mut playground = Playground::start(&args)?;
+        playground.wait_until_ready().await?;
+        Ok(playground)
+    }
+}
+
+/// A cluster that is ready for a client to connect.
+pub struct ReadyCluster {
+    /// The addresses of the PD members, separated by commas.
+    pub pd: String,
+    /// The process ids of the servers, if they belong to a playground.
+    pub servers: Vec<u32>,
+    pub tls: Option<TlsFiles>,
 }
 
 /// A started target and the processes behind it.
-pub(super) struct Running {
+pub struct Running {
     pub(super) target: Arc<dyn Target>,
     playground: Option<Playground>,
     /// The PD endpoints, if the target is a yadkv cluster.
@@ -76,71 +117,55 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Starts a target. The echo services respond to a read with `value_bytes` bytes.
-    pub(super) async fn start(
-        name: TargetName,
-        cluster: &Cluster<'_>,
-        value_bytes: usize,
+    /// Starts a target that uses the SDK's raw API.
+    pub async fn raw(cluster: &Cluster) -> CliResult<Self> {
+        Self::on_cluster(cluster, async |ready| {
+            Yadkv::connect(&ready.pd, ready.servers, ready.tls).await
+        })
+        .await
+    }
+
+    /// Starts a target that uses the SDK's transactions.
+    pub async fn transactions(cluster: &Cluster, mode: ReadMode) -> CliResult<Self> {
+        Self::on_cluster(cluster, async |ready| {
+            Transactions::connect(&ready.pd, ready.servers, ready.tls, mode).await
+        })
+        .await
+    }
+
+    /// Starts a playground unless the cluster exists already, and then connects a client to it.
+    pub async fn on_cluster<T: Target + 'static>(
+        cluster: &Cluster,
+        connect: impl AsyncFnOnce(ReadyCluster) -> Result<T, yadkv_load::Error>,
     ) -> CliResult<Self> {
-        let wanted = matches!(
-            name,
-            TargetName::Yadkv
-                | TargetName::YadkvTxn
-                | TargetName::YadkvSnapshot
-                | TargetName::TikvClient
-        );
-        let playground = match cluster {
-            Cluster::Playground { set, tls, binary } if wanted => {
-                Some(start_playground(set, *tls, *binary).await?)
+        let (pd, playground) = match &cluster.running {
+            Some(pd) => (pd.clone(), None),
+            None => {
+                let playground = cluster.start_playground().await?;
+                (playground.pd.clone(), Some(playground))
             }
-            _ => None,
         };
         let servers = playground.as_ref().map(Playground::processes);
-        let servers = servers.unwrap_or_default();
-        let pd = match (&playground, cluster) {
-            (Some(playground), _) => Some(playground.pd.clone()),
-            (None, Cluster::Running(servers)) => Some(servers.clone()),
-            (None, Cluster::Playground { .. }) => None,
+        let ready = ReadyCluster {
+            pd: pd.addresses.clone(),
+            servers: servers.unwrap_or_default(),
+            tls: pd.files.clone(),
         };
-        let pd_endpoints = pd.clone().filter(|_| wanted);
-        let (pd, tls) = pd.map_or_else(Default::default, |pd| (pd.addresses, pd.files));
-        let target: Arc<dyn Target> = match name {
-            TargetName::Yadkv => Arc::new(
-                Yadkv::connect(&pd, servers, tls)
-                    .await
-                    .context("benchmark")?,
-            ),
-            TargetName::YadkvTxn => Arc::new(
-                Transactions::connect(&pd, servers, tls, ReadMode::PerTransaction)
-                    .await
-                    .context("benchmark")?,
-            ),
-            TargetName::YadkvSnapshot => Arc::new(
-                Transactions::connect(&pd, servers, tls, ReadMode::Shared)
-                    .await
-                    .context("benchmark")?,
-            ),
-            TargetName::TikvClient => Arc::new(
-                Tikv::connect(&pd, servers, tls)
-                    .await
-                    .context("benchmark")?,
-            ),
-            TargetName::TikvClientNull => Arc::new(Tikv::null().await.context("benchmark")?),
-            TargetName::Etcd => Arc::new(Etcd::start().await.context("benchmark")?),
-            TargetName::Redis => Arc::new(Redis::start().await.context("benchmark")?),
-            TargetName::Echo => Arc::new(Unary::start(value_bytes).await.context("benchmark")?),
-            TargetName::EchoStream => {
-                Arc::new(Streamed::start(value_bytes).await.context("benchmark")?)
-            }
-            TargetName::Floor => {
-                Arc::new(Floor::start(engine_sizes(cluster)?).context("benchmark")?)
-            }
-        };
+        let target = connect(ready).await.context("benchmark")?;
         Ok(Self {
-            target,
+            target: Arc::new(target),
             playground,
-            pd_endpoints,
+            pd_endpoints: Some(pd),
         })
+    }
+
+    /// Wraps a target that has started its own servers.
+    pub fn standalone(target: impl Target + 'static) -> Self {
+        Self {
+            target: Arc::new(target),
+            playground: None,
+            pd_endpoints: None,
+        }
     }
 
     /// Returns the concatenated metrics of all stores that are up, or `None` if any scrape fails.
@@ -170,7 +195,8 @@ impl Running {
             .collect()
     }
 
-    pub(super) async fn stop(mut self) {
+    /// Stops the playground, if there is one, and then the target.
+    pub async fn stop(mut self) {
         if let Some(playground) = &mut self.playground {
             playground.stop(STOP_TIMEOUT).await;
         }
@@ -188,25 +214,9 @@ impl Drop for Running {
     }
 }
 
-/// Returns the engine sizes of a store. An existing cluster is assumed to have the playground's
-/// defaults.
-fn engine_sizes(cluster: &Cluster<'_>) -> CliResult<EngineSizes> {
-    let config = match cluster {
-        Cluster::Playground { set, .. } => store_config(set)?,
-        Cluster::Running(_) => store_config(&[])?,
-    };
-    Ok(EngineSizes {
-        cache_bytes: config.cache_bytes(),
-        memtable_bytes: config.data_memtable_bytes(),
-        segment_bytes: config.log_segment_bytes(),
-        kept_bytes: config.log_kept_bytes(),
-        background_rate: config.store.background_rate.as_u64(),
-    })
-}
-
 /// Returns the setting that pre-splits the workload's keys evenly in keyspace DEFAULT. `mode` is
 /// the API V2 prefix byte: `r` for raw keys, `x` for transactional keys.
-pub(super) fn presplit_setting(mode: u8, regions: u32, keys: Keys, records: u64) -> String {
+pub fn presplit_setting(mode: u8, regions: u32, keys: Keys, records: u64) -> String {
     let boundary = |number: u32| {
         let digits = digits(number, regions, keys, records);
         let key = [&[mode], &b"\0\0\0user"[..], digits.as_bytes()].concat();
@@ -232,58 +242,9 @@ fn digits(number: u32, regions: u32, keys: Keys, records: u64) -> String {
     }
 }
 
-async fn start_playground(
-    set: &[String],
-    tls: bool,
-    binary: Option<&Path>,
-) -> CliResult<Playground> {
-    let args = PlaygroundArgs {
-        pd: 3,
-        stores: 3,
-        data_dir: None,
-        port_base: Some(0),
-        tls,
-        set: set.to_vec(),
-        binary: binary.map(Path::to_path_buf),
-    };
-    let mut playground = Playground::start(&args)?;
-    playground.wait_until_ready().await?;
-    Ok(playground)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn floor_uses_the_engine_sizes_of_a_store() {
-        let of = |set: &[&str]| {
-            let set: Vec<_> = set.iter().map(ToString::to_string).collect();
-            let cluster = Cluster::Playground {
-                set: &set,
-                tls: false,
-                binary: None,
-            };
-            engine_sizes(&cluster).map_err(|failure| failure.to_string())
-        };
-        let rate = "store.background_rate=32MiB";
-        let small = of(&[rate]).expect("valid settings");
-        assert_eq!(
-            (small.cache_bytes, small.memtable_bytes),
-            (48 << 20, 96 << 20)
-        );
-        assert_eq!(
-            (small.segment_bytes, small.kept_bytes),
-            (8 << 20, 256 << 20)
-        );
-        assert_eq!(small.background_rate, 32 << 20);
-        let large = of(&["store.memory=1GiB"]).expect("valid settings");
-        assert_eq!(large.memtable_bytes, 4 * small.memtable_bytes);
-        for refused in ["store.memory=much", "store.memory=1MiB"] {
-            let reason = of(&[refused]).expect_err("invalid setting");
-            assert!(reason.contains("memory"), "{reason}");
-        }
-    }
 
     fn all(keys: Keys, records: u64) -> [String; 3] {
         [1, 2, 3].map(|number| digits(number, 4, keys, records))

@@ -1,0 +1,152 @@
+//! Ratios of throughput or latency between two runs of `yadkv bench`.
+//!
+//! Each result is the median of three ratios, each from two runs that are close in time. A case
+//! that several comparisons share runs once per round.
+
+use super::bench::{Run, run_on};
+use crate::Measurement;
+use std::collections::BTreeMap;
+
+const ROUNDS: usize = 3;
+const SECONDS: &str = "6";
+const RECORDS: &str = "50000";
+const REGIONS: &str = "8";
+
+/// One target with one workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Case {
+    target: &'static str,
+    load: &'static str,
+    clients: u32,
+    /// The latency added to every fsync.
+    slower_ms: u32,
+}
+
+impl Case {
+    fn run(self) -> Run {
+        let flags = [
+            ("target", self.target.to_owned()),
+            ("workload", self.load.to_owned()),
+            ("clients", self.clients.to_string()),
+            ("regions", REGIONS.to_owned()),
+            ("records", RECORDS.to_owned()),
+            ("warm-up", "1".to_owned()),
+            ("seconds", SECONDS.to_owned()),
+        ];
+        let flags = flags.map(|(name, value)| format!("--{name}={value}"));
+        run_on(self.slower_ms, &flags)
+    }
+}
+
+/// The quantity that is compared.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Quantity {
+    Rate,
+    P50,
+}
+
+impl Quantity {
+    fn of(self, run: Run) -> f64 {
+        match self {
+            Self::Rate => run.rate,
+            Self::P50 => run.p50_us,
+        }
+    }
+}
+
+/// Two cases and the goal for their ratio: a minimum for throughput, a maximum for latency.
+pub(super) struct Comparison {
+    what: Quantity,
+    ours: Case,
+    theirs: Case,
+    goal: f64,
+}
+
+pub(super) const fn case(target: &'static str, load: &'static str, clients: u32) -> Case {
+    Case {
+        target,
+        load,
+        clients,
+        slower_ms: 0,
+    }
+}
+
+impl Case {
+    /// Adds fsync latency to this case.
+    pub(super) const fn slower(self, slower_ms: u32) -> Self {
+        Self { slower_ms, ..self }
+    }
+}
+
+pub(super) const fn comparison(what: Quantity, ours: Case, theirs: Case, goal: f64) -> Comparison {
+    Comparison {
+        what,
+        ours,
+        theirs,
+        goal,
+    }
+}
+
+pub(super) fn compare(comparisons: &[Comparison]) -> Vec<Measurement> {
+    rounds(comparisons, |_| {})
+}
+
+/// Runs the comparisons, and passes the runs of each round to a callback.
+pub(super) fn rounds(
+    comparisons: &[Comparison],
+    mut on_round: impl FnMut(&BTreeMap<Case, Run>),
+) -> Vec<Measurement> {
+    let mut ratios = vec![Vec::new(); comparisons.len()];
+    for round in 1..=ROUNDS {
+        let mut runs: BTreeMap<Case, Run> = BTreeMap::new();
+        for (comparison, ratios) in comparisons.iter().zip(&mut ratios) {
+            let mut once = |case: Case| *runs.entry(case).or_insert_with(|| case.run());
+            let (ours, theirs) = (once(comparison.ours), once(comparison.theirs));
+            let (ours, theirs) = (comparison.what.of(ours), comparison.what.of(theirs));
+            eprintln!(
+                "  round {round}: {}: {ours:.0}, {theirs:.0}",
+                comparison.name()
+            );
+            ratios.push(ours / theirs);
+        }
+        on_round(&runs);
+    }
+    let results = comparisons.iter().zip(ratios);
+    results
+        .map(|(comparison, ratios)| comparison.result(ratios))
+        .collect()
+}
+
+pub(super) fn median(mut of: Vec<f64>) -> f64 {
+    of.sort_by(f64::total_cmp);
+    of[of.len() / 2]
+}
+
+impl Comparison {
+    fn name(&self) -> String {
+        let Case {
+            target,
+            load,
+            clients,
+            slower_ms,
+        } = self.ours;
+        let what = match self.what {
+            Quantity::Rate => "throughput",
+            Quantity::P50 => "p50",
+        };
+        let other = self.theirs.target;
+        let disk = match slower_ms {
+            0 => String::new(),
+            more => format!(", fsync +{more} ms"),
+        };
+        format!("{load}, {clients} clients{disk}, {target} vs {other}: {what}")
+    }
+
+    fn result(&self, ratios: Vec<f64>) -> Measurement {
+        let measured = median(ratios);
+        match self.what {
+            Quantity::Rate => Measurement::at_least(self.name(), self.goal, measured, "×"),
+            Quantity::P50 => Measurement::at_most(self.name(), self.goal, measured, "×"),
+        }
+    }
+}
