@@ -3,10 +3,15 @@
 //! Each server has one [`Gate`] with the current policy. A request first gets its [`Principal`], from the
 //! connection's certificate, a token, or the node that has forwarded it. A [`Session`] then authorizes it by one
 //! version of the policy, so a change reaches an open connection with its next request.
+//!
+//! Two guards apply even without a policy: [`cross_site`] refuses the requests of foreign web pages, and
+//! [`loopback_only`] keeps some endpoints for clients on the server's host.
 
 mod audit;
+pub mod cross_site;
 mod gate;
 pub mod http;
+pub mod loopback_only;
 mod principal;
 mod refusals;
 pub mod token;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::reload::Handle;
-use yadkv_settings::loopback_only::LocalOnly;
+use yadkv_access_server::loopback_only::LocalOnly;
 
 /// The request size limit, ample for a filter that names every module.
 const FILTER_BYTES_MAX: usize = 4096;

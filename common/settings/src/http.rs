@@ -2,11 +2,10 @@
 //!
 //! `GET` returns the effective settings. `PUT` and `POST` change them atomically, given a JSON
 //! object or `NAME=VALUE` pairs separated by newlines or `&`. A change fails without effect with
-//! 400 if it is invalid, 403 if the client is not [local](crate::loopback_only), and 503 if the server is
+//! 400 if it is invalid, 403 if the server's guard refuses the client, and 503 if the server is
 //! busy.
 
 use crate::live::{ChangeError, Live, Row};
-use crate::loopback_only::LocalOnly;
 use crate::parse::Assignment;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
@@ -22,8 +21,12 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 
 type Answer = Result<Json<Value>, (StatusCode, String)>;
 
-/// Returns the endpoint's routes. `local_only` restricts changes but not reads.
-pub fn routes<C, S>(live: Arc<Live<C>>, local_only: LocalOnly) -> Router<S>
+/// Returns the endpoint's routes. `guard` wraps the routes that change settings, but not the one
+/// that reads them.
+pub fn routes<C, S>(
+    live: Arc<Live<C>>,
+    guard: impl FnOnce(Router<Arc<Live<C>>>) -> Router<Arc<Live<C>>>,
+) -> Router<S>
 where
     C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
     S: Clone + Send + Sync + 'static,
@@ -31,8 +34,7 @@ where
     let changes = Router::new()
         .route("/config", put(change::<C>).post(change::<C>))
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX));
-    local_only
-        .guard(changes)
+    guard(changes)
         .route("/config", get(show::<C>))
         .with_state(live)
 }
@@ -105,6 +107,7 @@ mod tests {
     use axum::body::{Body, to_bytes};
     use axum::extract::ConnectInfo;
     use axum::http::{Method, Request};
+    use axum::middleware::map_request;
     use std::net::SocketAddr;
     use tower::ServiceExt;
 
@@ -122,13 +125,22 @@ mod tests {
         (code, String::from_utf8(body.into()).unwrap())
     }
 
+    async fn refuse_remote_clients(
+        ConnectInfo(client): ConnectInfo<SocketAddr>,
+        request: Request<Body>,
+    ) -> Result<Request<Body>, StatusCode> {
+        if client.ip().is_loopback() {
+            Ok(request)
+        } else {
+            Err(StatusCode::FORBIDDEN)
+        }
+    }
+
     #[tokio::test]
     async fn any_client_reads_but_only_a_local_one_writes() {
-        let local_only = LocalOnly {
-            open: false,
-            setting: "store.open_pages",
-        };
-        let app: Router = routes(Arc::new(live(accept_all())), local_only);
+        let app: Router = routes(Arc::new(live(accept_all())), |changes| {
+            changes.route_layer(map_request(refuse_remote_clients))
+        });
         let (here, away) = ([127, 0, 0, 1], [10, 0, 0, 1]);
         let (code, shown) = ask(&app, Method::GET, away, "").await;
         assert_eq!(code, 200);

@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use yadkv_access_server::cross_site::Guard;
 use yadkv_placement_core::{
     BootstrapConfig, Config as CoreConfig, ConfigError, GcConfig, LogConfig, MemberAddress,
     OnlineConfig, ScheduleConfig, key_text,
 };
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, InvalidAddress};
-use yadkv_settings::cross_site::Guard;
 use yadkv_tls::Settings as TlsSection;
 use yadkv_tls::host_and_port;
 

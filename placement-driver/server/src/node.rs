@@ -31,6 +31,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use yadkv_access_server::cross_site::{Guard, require_grpc};
+use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_access_server::{Gate, Principal};
 use yadkv_metrics::Meters;
 use yadkv_placement_core::{Config as CoreConfig, ConfigError, Fatal, Member};
@@ -40,8 +42,6 @@ use yadkv_proto::keyspacepb::keyspace_server::KeyspaceServer;
 use yadkv_proto::pdpb::pd_server::PdServer;
 use yadkv_proto::yadkvpb::placement_server::PlacementServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
-use yadkv_settings::cross_site::{Guard, require_grpc};
-use yadkv_settings::loopback_only::LocalOnly;
 use yadkv_tls::{LoadError, Protocol, Tls};
 
 /// The size limit of a request, such as a Raft frame or a large batch of keys. tonic rejects larger

@@ -16,13 +16,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status};
+use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_placement_core::RequestError;
 use yadkv_proto::pdpb::RequestHeader;
 use yadkv_proto::storagepb::Setting;
 use yadkv_proto::yadkvpb::{ShareSettingsRequest, ShareSettingsResponse};
 use yadkv_settings::changeable;
 use yadkv_settings::live::{ChangeError, Changeable, Live, UNTIL_RESTART, flatten};
-use yadkv_settings::loopback_only::LocalOnly;
 use yadkv_settings::parse::Assignment;
 
 /// The effective settings.

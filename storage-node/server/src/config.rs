@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use yadkv_access_server::cross_site::Guard;
 use yadkv_backup_storage::Destination;
 use yadkv_client::TlsFiles;
 use yadkv_engine::Statistics;
 use yadkv_settings::address;
-use yadkv_settings::cross_site::Guard;
 use yadkv_storage_core::config::{ConfigError, check};
 use yadkv_tls::Settings as TlsSection;
 

@@ -6,9 +6,9 @@
 use crate::config::Config;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_settings::changeable;
 use yadkv_settings::live::{ChangeError, Changeable, Live, UNTIL_RESTART};
-use yadkv_settings::loopback_only::LocalOnly;
 
 /// The effective settings.
 pub type Settings = Arc<Live<Config>>;

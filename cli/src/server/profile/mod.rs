@@ -24,7 +24,7 @@ use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use yadkv_settings::loopback_only::LocalOnly;
+use yadkv_access_server::loopback_only::LocalOnly;
 
 const SECONDS: RangeInclusive<u64> = 1..=60;
 const SECONDS_DEFAULT: u64 = 10;

@@ -67,11 +67,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use yadkv_access_server::Principal;
+use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_metrics::Meters;
 use yadkv_placement_core::{MemberAddress, Overview, RequestError};
 use yadkv_proto::id::PeerId;
 use yadkv_settings::http;
-use yadkv_settings::loopback_only::LocalOnly;
 
 /// The liveness timeout, which exceeds any write on a slow disk.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -137,7 +137,9 @@ impl KeyFormat {
 
 /// Returns PD's own endpoints. They need the caller's identity from [`yadkv_access_server::http`].
 pub fn routes(http: Http) -> Router {
-    let settings = http::routes(http.settings.clone(), http.local_only);
+    let settings = http::routes(http.settings.clone(), |changes| {
+        http.local_only.guard(changes)
+    });
     Router::new()
         .route("/pd/api/v1/regions", get(regions::list))
         .route("/pd/api/v1/region/id/{region}", get(regions::get))

@@ -1,5 +1,5 @@
 //! The checks that every call of the gRPC port must pass: the cross-site check
-//! (`yadkv_settings::cross_site`), and the role that its path needs.
+//! (`yadkv_access_server::cross_site`), and the role that its path needs.
 //!
 //! With TLS a browser speaks HTTP/2 to this port, and may attach the client certificate that the
 //! operator imported for the console.
@@ -7,8 +7,8 @@
 use super::{Call, Service};
 use tonic::Status;
 use yadkv_access::{Need, routes};
+use yadkv_access_server::cross_site::Guard;
 use yadkv_access_server::{Gate, Principal};
-use yadkv_settings::cross_site::Guard;
 
 /// A connection's service, which receives only the calls that pass.
 #[derive(Clone)]

@@ -31,12 +31,12 @@ use axum::routing::get;
 use std::future::Future;
 use std::sync::{Arc, Weak};
 use yadkv_access_server::Gate;
+use yadkv_access_server::cross_site::Guard;
+use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_engine::Engine;
 use yadkv_metrics::Meters;
 use yadkv_proto::id::StoreId;
-use yadkv_settings::cross_site::Guard;
 use yadkv_settings::http;
-use yadkv_settings::loopback_only::LocalOnly;
 use yadkv_tls::{Caller, Incoming};
 
 /// The state behind the endpoints.
@@ -73,7 +73,9 @@ pub async fn serve(
         .route("/watches", get(watches::list))
         .with_state(state.clone())
         .merge(live::routes(state.clone()))
-        .merge(http::routes(state.settings.clone(), state.local_only))
+        .merge(http::routes(state.settings.clone(), |changes| {
+            state.local_only.guard(changes)
+        }))
         .merge(yadkv_access_server::http::routes(state.gate.clone()))
         .merge(more)
         .merge(regions::routes(state.clone()));

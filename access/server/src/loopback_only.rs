@@ -54,6 +54,8 @@ async fn check(State(local_only): State<LocalOnly>, request: Request, next: Next
 mod tests {
     use super::*;
     use axum::body::Body;
+    use axum::routing::get;
+    use tower::ServiceExt;
 
     fn request(from: Option<&str>, origin: bool) -> Request {
         let mut request = Request::new(Body::empty());
@@ -100,5 +102,21 @@ mod tests {
             .authorize(&request(Some("10.0.0.1"), false))
             .unwrap_err();
         assert!(refusal.contains("set pd.open_pages = true"), "{refusal}");
+    }
+
+    #[tokio::test]
+    async fn a_guarded_route_refuses_remote_clients() {
+        let local_only = LocalOnly {
+            open: false,
+            setting: "pd.open_pages",
+        };
+        let routes = local_only.guard(Router::new().route("/", get(async || "served")));
+        for (from, status) in [
+            ("127.0.0.1", StatusCode::OK),
+            ("10.0.0.1", StatusCode::FORBIDDEN),
+        ] {
+            let response = routes.clone().oneshot(request(Some(from), false)).await;
+            assert_eq!(response.unwrap().status(), status, "{from}");
+        }
     }
 }
