@@ -70,7 +70,7 @@ impl Principal {
             Credential::Certificate(fingerprint) => ("certificate", &**fingerprint),
             Credential::Token(hash) => ("token", &**hash),
         };
-        let name = yadkv_tls::hex(self.name.as_bytes());
+        let name = hex::encode(self.name.as_bytes());
         HeaderValue::try_from(format!("{kind}:{hash}:{name}"))
             .unwrap_or(HeaderValue::from_static(""))
     }

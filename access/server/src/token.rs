@@ -2,7 +2,6 @@
 
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom, SystemRandom};
-use yadkv_tls::hex;
 
 pub(crate) const PREFIX: &str = "yadkv-";
 
@@ -10,9 +9,9 @@ pub(crate) const PREFIX: &str = "yadkv-";
 pub fn generate() -> Option<String> {
     let mut secret = [0; 32];
     SystemRandom::new().fill(&mut secret).ok()?;
-    Some(format!("{PREFIX}{}", hex(&secret)))
+    Some(format!("{PREFIX}{}", hex::encode(secret)))
 }
 
 pub fn hash(token: &str) -> String {
-    hex(digest(&SHA256, token.as_bytes()).as_ref())
+    hex::encode(digest(&SHA256, token.as_bytes()))
 }

@@ -15,7 +15,8 @@ use hyper::{Method, Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use std::time::Duration;
-use yadkv_tls::{Connector, error_text, host_and_port};
+use yadkv_tls::{Connector, error_text};
+use yadkv_util::host_and_port;
 
 pub(crate) const KEYSPACES: &str = "/pd/api/v2/keyspaces";
 

@@ -11,7 +11,8 @@ use yadkv_client::grpc::GrpcRuntime;
 use yadkv_placement_driver::data_dir::{self, StoredMembership};
 use yadkv_placement_driver::{Config, clock, rebuild};
 use yadkv_recovery::lost_pd::Recovery;
-use yadkv_tls::{Tls, host_and_port};
+use yadkv_tls::Tls;
+use yadkv_util::host_and_port;
 
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Disaster recovery")]

@@ -71,7 +71,7 @@ impl Connector {
 
     /// Connects to `host:port`, or to the host and port of a URL.
     pub async fn dial(&self, address: &str) -> Result<Connection, ConnectError> {
-        let address = crate::host_and_port(address);
+        let address = yadkv_util::host_and_port(address);
         let uri = format!("http://{address}").parse::<Uri>();
         let uri = uri.map_err(|_| ConnectError::Address(address.to_owned()))?;
         self.connect(uri).await

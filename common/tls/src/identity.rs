@@ -22,7 +22,7 @@ impl Identity {
                 .and_then(|(_, certificate)| name(certificate))
                 .unwrap_or_default()
                 .into(),
-            fingerprint: hex(digest(&SHA256, der).as_ref()).into(),
+            fingerprint: hex::encode(digest(&SHA256, der)).into(),
         }
     }
 }
@@ -44,12 +44,4 @@ fn name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
             .as_str()
             .ok()
     })
-}
-
-/// Formats bytes in lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
 }

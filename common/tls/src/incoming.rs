@@ -7,7 +7,7 @@
 #[cfg(feature = "axum")]
 use crate::Caller;
 use crate::connection::buffered;
-use crate::{Connection, LogThrottle, Protocol, Tls, error_text};
+use crate::{Connection, Protocol, Tls, error_text};
 use futures::Stream;
 use rustls::ServerConfig;
 use std::io;
@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 #[cfg(feature = "axum")]
 use tonic::transport::server::Connected;
+use yadkv_util::LogThrottle;
 
 /// The limit on concurrent TLS handshakes.
 const HANDSHAKES_MAX: usize = 1024;

@@ -17,17 +17,15 @@ pub mod error_text;
 mod files;
 mod identity;
 mod incoming;
-mod log_throttle;
 mod reload;
 pub mod settings;
 
 pub use connection::{Caller, Connection};
 pub use connector::{ConnectError, Connector};
 pub use files::{LoadError, identity_in};
-pub use identity::{Identity, hex};
+pub use identity::Identity;
 pub use incoming::Incoming;
-pub use log_throttle::LogThrottle;
-pub use reload::{Tls, host_and_port};
+pub use reload::Tls;
 pub use settings::{ClientAuth, Settings, Transition};
 
 /// The application protocol of a connection, negotiated with ALPN.

@@ -171,7 +171,7 @@ impl Tls {
 
     /// Returns the endpoint for a `host:port` or URL, for use with [`Tls::connector`].
     pub fn endpoint(&self, address: &str) -> Result<Endpoint, tonic::transport::Error> {
-        let address = host_and_port(address);
+        let address = yadkv_util::host_and_port(address);
         // The connector adds TLS, so only the origin that requests carry has the real scheme.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
         let origin = format!("{}://{address}", self.scheme()).parse::<Uri>();
@@ -195,15 +195,6 @@ impl Tls {
         }
         Some(shared.current.load_full())
     }
-}
-
-/// Returns the `host:port` of an address or URL.
-pub fn host_and_port(address: &str) -> &str {
-    let address = address.trim();
-    let stripped = ["http://", "https://"]
-        .iter()
-        .find_map(|scheme| address.strip_prefix(scheme));
-    stripped.unwrap_or(address).trim_end_matches('/')
 }
 
 impl Shared {

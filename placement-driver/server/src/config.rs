@@ -22,7 +22,7 @@ use yadkv_placement_core::{
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, InvalidAddress};
 use yadkv_tls::Settings as TlsSection;
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// All settings of a PD member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -29,7 +29,7 @@ use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
 use yadkv_placement_core::GROUP;
 use yadkv_placement_core::{Config, FAMILIES, MemberAddress};
 use yadkv_proto::recovery::BEFORE_ERASING_A_MEMBER;
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// A failure to open the data directory, which needs an operator's attention.
 #[derive(Debug, thiserror::Error)]

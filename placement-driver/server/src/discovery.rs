@@ -13,7 +13,8 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{Announcement, MemberPlace};
 use yadkv_settings::address;
-use yadkv_tls::{Tls, host_and_port};
+use yadkv_tls::Tls;
+use yadkv_util::host_and_port;
 
 /// The interval doubles from the first to the second, because a member moves only by restarting.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -17,7 +17,8 @@ use yadkv_placement_core::{Config as CoreConfig, ConfigError};
 use yadkv_proto::release;
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_proto::yadkvpb::{JoinMemberRequest, JoinMemberResponse};
-use yadkv_tls::{LogThrottle, Tls, host_and_port};
+use yadkv_tls::Tls;
+use yadkv_util::{LogThrottle, host_and_port};
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {

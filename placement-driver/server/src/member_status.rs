@@ -4,7 +4,7 @@
 use yadkv_placement_core::{MemberAddress, MemberStatus};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::recovery::BEFORE_ERASING_A_MEMBER;
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// Returns why the member is inactive and what to do, or `None` if it is active.
 pub fn advice(status: MemberStatus, own: PeerId, members: &[MemberAddress]) -> Option<String> {

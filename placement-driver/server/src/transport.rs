@@ -23,7 +23,8 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::transport_server::Transport;
 use yadkv_proto::yadkvpb::{Envelope, Frame, FrameEnd, SnapshotChunk, SnapshotEnd, SnapshotOffer};
-use yadkv_tls::{Connector, LogThrottle, Tls, error_text};
+use yadkv_tls::{Connector, Tls, error_text};
+use yadkv_util::LogThrottle;
 
 /// The version of the frame format.
 pub const FORMAT: u32 = 1;

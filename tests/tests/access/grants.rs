@@ -222,7 +222,8 @@ async fn a_tenant_backs_up_and_restores_only_its_own_keyspace() {
         )
     };
     // The first four bytes of the key share a group of the encoding with the keyspace prefix.
-    let hexadecimal = yadkv_tls::hex(b"secr");
+    // The bytes of "secr".
+    let hexadecimal = "73656372";
     assert!(seen(NODE).await.contains("secr") && !seen("app").await.contains("secr"));
     for address in &cluster.endpoints {
         for path in ["regions", "map"] {
@@ -230,12 +231,12 @@ async fn a_tenant_backs_up_and_restores_only_its_own_keyspace() {
             let page =
                 async |principal| http(&cluster.tls(Some(principal)), address, &request, "").await;
             wait_for("the split is shown", async || {
-                page(NODE).await.1.contains(&hexadecimal).then_some(())
+                page(NODE).await.1.contains(hexadecimal).then_some(())
             })
             .await;
             let (code, redacted) = page("watcher").await;
             assert!(
-                code == 200 && !redacted.contains(&hexadecimal),
+                code == 200 && !redacted.contains(hexadecimal),
                 "{redacted}"
             );
         }

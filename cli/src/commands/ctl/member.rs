@@ -8,7 +8,7 @@ use crate::table::text;
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 const PATH: &str = "/pd/api/v1/members";
 

@@ -6,7 +6,7 @@ use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult};
 use clap::Args;
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// Flags that select one server.
 #[derive(Args, Clone, Copy, Debug, Default)]

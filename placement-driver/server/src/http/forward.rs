@@ -20,7 +20,8 @@ use yadkv_placement_core::RequestError;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::pdpb::RequestHeader;
-use yadkv_tls::{Tls, host_and_port};
+use yadkv_tls::Tls;
+use yadkv_util::host_and_port;
 
 /// The header that identifies TiKV's client library, which accepts sizes only as strings.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("x-caller-id");

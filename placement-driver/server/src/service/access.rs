@@ -8,7 +8,7 @@ use tonic::{Request, Status};
 use yadkv_access::{Credential, pd};
 use yadkv_access_server::{Principal, now_ms};
 use yadkv_proto::api::{PdRequest, PdResponse};
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// Returns the caller. The middleware gives every request from the network one, so any other is PD's own.
 pub(super) fn principal_of<T>(request: &Request<T>) -> Principal {

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::recoverypb::{MetadataCopy, SyncMetadataRequest, SyncMetadataResponse};
 use yadkv_proto::yadkvpb::placement_client::PlacementClient;
-use yadkv_tls::LogThrottle;
+use yadkv_util::LogThrottle;
 
 /// A rebuilt PD may lack the changes of this last interval.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -31,7 +31,8 @@ use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{self, GetMembersResponse, GetStoreRequest, RequestHeader};
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::dispatch::Dispatcher;
-use yadkv_tls::{Tls, host_and_port};
+use yadkv_tls::Tls;
+use yadkv_util::host_and_port;
 
 /// Longest wait for one member.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -26,7 +26,7 @@ use yadkv_storage_core::recovery::Participant;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::region::store_liveness;
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// Serves a recovery's coordinator. Cheap to clone.
 #[derive(Clone)]

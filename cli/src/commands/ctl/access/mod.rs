@@ -12,7 +12,8 @@ use hyper::Method;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
-use yadkv_tls::{hex, host_and_port, identity_in};
+use yadkv_tls::identity_in;
+use yadkv_util::host_and_port;
 
 const PATH: &str = "/pd/api/v1/access";
 
@@ -142,7 +143,7 @@ impl GrantArgs {
             "principal": self.principal,
             "role": self.role,
             "keyspace": self.keyspace,
-            "prefix": prefix.or(has_keys.then(Vec::new)).map(|prefix| hex(&prefix)),
+            "prefix": prefix.or(has_keys.then(Vec::new)).map(hex::encode),
         });
         let done = format!(
             "{:?} {verb} {}",

@@ -10,7 +10,7 @@ use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use yadkv_tls::{hex, identity_in};
+use yadkv_tls::identity_in;
 
 #[derive(Args, Debug)]
 pub(in crate::commands::ctl) struct ExplainArgs {
@@ -194,7 +194,7 @@ async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Value)> {
         .as_deref()
         .map(unescape)
         .transpose()?
-        .map(|key| hex(&key));
+        .map(hex::encode);
     let parameters = [
         ("principal", Some(&principal)),
         ("keyspace", args.keyspace.as_ref()),

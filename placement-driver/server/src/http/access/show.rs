@@ -4,7 +4,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Change, Grant, Mode, Role, Token};
-use yadkv_tls::hex;
 
 type Names = BTreeMap<u32, String>;
 
@@ -27,7 +26,7 @@ pub(super) fn grant(grant: &Grant, names: &Names) -> Value {
         "principal": grant.principal,
         "role": grant.role().as_str_name().trim_start_matches("ROLE_").to_ascii_lowercase(),
         "keyspace": grant.keyspace.map(|id| keyspace(id, names)),
-        "prefix": matches!(grant.role(), Role::Read | Role::Write).then(|| hex(&grant.prefix)),
+        "prefix": matches!(grant.role(), Role::Read | Role::Write).then(|| hex::encode(&grant.prefix)),
     })
 }
 

@@ -22,7 +22,8 @@ use tokio::time::{Instant as TokioInstant, MissedTickBehavior, timeout};
 use tokio_util::codec::FramedRead;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::yadkvpb::Envelope;
-use yadkv_tls::{Connection, LogThrottle};
+use yadkv_tls::Connection;
+use yadkv_util::LogThrottle;
 
 /// Messages packed into one frame.
 const ENVELOPES_MAX: usize = 4096;

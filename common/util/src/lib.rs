@@ -1,0 +1,9 @@
+//! Small helpers that the servers, the SDK's transport and the CLI share.
+//!
+//! The SDK depends on this crate, so it is published with it and has no dependencies of its own.
+
+mod address;
+mod log_throttle;
+
+pub use address::host_and_port;
+pub use log_throttle::LogThrottle;
