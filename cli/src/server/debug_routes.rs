@@ -4,9 +4,8 @@
 //! |---|---|
 //! | `GET /log` | Returns the log filter as `{"filter": "info,…"}`, in the syntax of `YADKV_LOG`. |
 //! | `PUT /log` | Sets the filter, in the same format, until the process restarts. An invalid filter gets 400 with the reason. |
-//! | `GET /debug/pprof/…` | Collects a profile; see [`super::profile`]. |
+//! | `GET /debug/pprof/…` | Collects a profile; see [`profile`]. |
 
-use super::profile;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
 use axum::routing::get;
@@ -16,6 +15,7 @@ use std::sync::Arc;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::reload::Handle;
 use yadkv_access_server::loopback_only::LocalOnly;
+use yadkv_process::profile;
 
 /// The request size limit, ample for a filter that names every module.
 const FILTER_BYTES_MAX: usize = 4096;
@@ -52,7 +52,7 @@ pub(crate) fn routes(log: LogFilter, local_only: LocalOnly) -> Router {
         .route("/log", get(show).put(set))
         .layer(DefaultBodyLimit::max(FILTER_BYTES_MAX))
         .with_state(log);
-    routes.merge(profile::routes(local_only))
+    routes.merge(local_only.guard(profile::routes()))
 }
 
 type FilterResponse = Result<Json<FilterBody>, (StatusCode, String)>;

@@ -10,9 +10,7 @@ pub(crate) mod debug_routes;
 pub(crate) mod pd;
 pub(crate) mod playground;
 pub(crate) mod ports;
-mod profile;
 mod rebuild_pd;
-mod scheduling;
 pub(crate) mod store;
 mod system;
 

@@ -4,12 +4,13 @@
 //! restarts itself with `exec`, which keeps its process id.
 
 use super::debug_routes::{LogFilter, routes};
-use super::{ServerArgs, bind, scheduling, shutdown, system};
+use super::{ServerArgs, bind, shutdown, system};
 use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use yadkv_process::scheduling;
 use yadkv_storage_node::config::Config;
 use yadkv_storage_node::disk::wait_for_space;
 use yadkv_storage_node::node::{self, NodeError};

@@ -47,9 +47,10 @@ const STORE_SERVICES: [&str; 5] = [
     "yadkvpb.Operations",
     "yadkvpb.Transport",
 ];
-const ROUTE_SOURCES: [&str; 5] = [
+const ROUTE_SOURCES: [&str; 6] = [
     "access/server/src",
     "cli/src/server",
+    "common/process/src",
     "common/settings/src/http.rs",
     "placement-driver/server/src",
     "storage-node/server/src",

@@ -1,7 +1,7 @@
 //! `yadkv ctl profile`: downloads a CPU or heap profile from one server.
 //!
 //! The command must run on the server's machine, unless the server has `open_pages` enabled. The
-//! server side is in `cli/src/server/profile`.
+//! server side is in `common/process/src/profile`.
 
 use super::servers::{ServerSelector, servers};
 use crate::connection::Endpoints;

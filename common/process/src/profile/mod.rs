@@ -24,7 +24,6 @@ use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use yadkv_access_server::loopback_only::LocalOnly;
 
 const SECONDS: RangeInclusive<u64> = 1..=60;
 const SECONDS_DEFAULT: u64 = 10;
@@ -40,15 +39,15 @@ struct Profiles {
 type Profile = (&'static str, Vec<u8>);
 type HttpError = (StatusCode, String);
 
-pub(crate) fn routes(local_only: LocalOnly) -> Router {
-    let routes = Router::new()
+/// Returns the endpoints. They are expensive, so the caller must restrict who may use them.
+pub fn routes() -> Router {
+    Router::new()
         .route("/debug/pprof/profile", get(cpu_profile))
         .route("/debug/pprof/heap", get(heap_profile))
         .with_state(Profiles {
             cpu: Arc::new(Semaphore::new(1)),
             heap: Arc::new(Semaphore::new(1)),
-        });
-    local_only.guard(routes)
+        })
 }
 
 async fn cpu_profile(

@@ -17,7 +17,7 @@ const THREADS: &str = "/proc/self/task";
 
 /// Applies the batch policy to all existing threads, from which new threads inherit it. After an
 /// error some threads may be unchanged.
-pub(crate) fn batch() -> io::Result<()> {
+pub fn batch() -> io::Result<()> {
     for thread in fs::read_dir(THREADS)? {
         let name = thread?.file_name();
         let number = name.to_str().and_then(|name| name.parse().ok());
