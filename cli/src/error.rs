@@ -24,3 +24,9 @@ impl From<yadkv_backup::Error> for CliError {
         Self(error.to_string())
     }
 }
+
+impl From<yadkv_import::Error> for CliError {
+    fn from(error: yadkv_import::Error) -> Self {
+        Self(error.to_string())
+    }
+}

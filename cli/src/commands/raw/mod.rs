@@ -7,7 +7,6 @@
 pub(crate) mod value;
 
 use super::KeyspaceArgs;
-use super::transfer::tsv::line;
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
 use crate::connection::args::ClusterArgs;
@@ -23,6 +22,7 @@ use std::time::Duration;
 use value::EscapeArgs;
 use yadkv_client::RawClient;
 use yadkv_client::raw::{ScanOptions, Ttl};
+use yadkv_import::tsv::line;
 
 /// Flags shared by all `raw` commands.
 #[derive(Args, Debug)]

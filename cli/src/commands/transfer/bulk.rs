@@ -1,6 +1,5 @@
 //! `import --bulk`: sorts the records on disk, and loads them behind a fence like a restore.
 
-use super::tsv::Records;
 use super::{KeyKind, Keys};
 use crate::commands::job;
 use crate::error::{CliResult, Context};
@@ -10,6 +9,7 @@ use yadkv_backup::job::{Input, check_key};
 use yadkv_backup::repository::pieces::PieceOptions;
 use yadkv_backup::sort::Sorter;
 use yadkv_backup_storage::{Access, Destination};
+use yadkv_import::tsv::Records;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{LoadSpec, Row};
 

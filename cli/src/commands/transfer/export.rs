@@ -9,7 +9,6 @@
 //! miss an earlier one.
 
 use super::partial::{Partial, Range, check_destination};
-use super::tsv::Record;
 use super::{KeyKind, Keys};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::ignore_broken_pipe;
@@ -24,6 +23,7 @@ use yadkv_backup::Limits;
 use yadkv_backup::job::Barrier;
 use yadkv_client::bulk::ExportOptions;
 use yadkv_client::{Pair, ScanOptions, Timestamp, TransactionError, TransactionResult};
+use yadkv_import::tsv::Record;
 use yadkv_proto::key::KeyRange;
 
 /// The number of pairs between updates of the progress bar.

@@ -1,6 +1,6 @@
 //! `import`: writes the records of a TSV file, and resumes after an interruption.
 //!
-//! The input is validated first ([`super::detect_format`]). Records are then sent in batches of
+//! The input is validated first ([`yadkv_import::detect_format`]). Records are then sent in batches of
 //! [`BATCH_RECORDS`], with up to [`IN_FLIGHT_MAX`] in flight. The checkpoint advances when the
 //! oldest batch is acknowledged. It is saved to `FILE.progress` every [`CHECKPOINT_INTERVAL`], and that
 //! file is removed on success.
@@ -16,8 +16,6 @@
 //! many lines were imported. A stream cannot be resumed, and an invalid line beyond its buffered
 //! beginning is found only after the preceding records were written.
 
-use super::source::Source;
-use super::tsv::{FileFormat, Position, Record, Records};
 use super::{KeyKind, Keys};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
@@ -32,6 +30,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use yadkv_client::{Client, Transaction, TransactionResult};
+use yadkv_import::source::Source;
+use yadkv_import::tsv::{FileFormat, Position, Record, Records};
 
 /// Smaller batches cost more per record, and larger ones make Raft entries too large.
 const BATCH_RECORDS: usize = 1024;
@@ -58,7 +58,10 @@ pub(super) async fn run(
     };
     let records = match &checkpoint {
         Some(checkpoint) => {
-            let open = || Records::new(source.peek().context(&name)?, name.clone(), form);
+            let open = || -> CliResult<_> {
+                let reader = source.peek().context(&name)?;
+                Ok(Records::new(reader, name.clone(), form)?)
+            };
             let mut records = open()?;
             match checkpoint.resume(&mut records)? {
                 true => records,
@@ -174,7 +177,7 @@ impl<R: BufRead> Import<R> {
                 Ok(None) => return self.send(batch).await,
                 Err(failure) => {
                     self.send(batch).await?;
-                    return Err(failure);
+                    return Err(failure.into());
                 }
             };
             bytes += record.key.len() + record.value.len();

@@ -1,25 +1,21 @@
-//! The `import` and `export` commands of `yadkv raw` and `yadkv txn`, and their file format ([`tsv`]).
+//! The `import` and `export` commands of `yadkv raw` and `yadkv txn`. Their file format is in
+//! [`yadkv_import`].
 
 mod bulk;
-mod decode;
-mod detect_format;
 mod export;
 mod import;
 mod keys;
 mod partial;
-mod quoted;
-mod source;
-pub(super) mod tsv;
 
 pub(super) use keys::{KeyKind, Keys};
 
 use crate::error::{CliResult, Context};
 use crate::text::unescape;
-use clap::Args;
-use detect_format::{Detected, FormatArgs};
-use source::Source;
+use clap::{Args, ValueEnum};
 use std::path::{Path, PathBuf};
-use tsv::Records;
+use yadkv_import::detect_format::{self, Detected, Overrides};
+use yadkv_import::source::Source;
+use yadkv_import::tsv::Records;
 
 #[derive(Args, Debug)]
 pub(super) struct ImportArgs {
@@ -34,6 +30,37 @@ pub(super) struct ImportArgs {
     /// With --bulk, delete the existing keys in that range.
     #[arg(long, requires = "bulk")]
     replace: bool,
+}
+
+/// Flags that override format detection.
+#[derive(Args, Debug)]
+struct FormatArgs {
+    /// Set the encoding of a file that is not UTF-8 and has no byte-order mark, such as
+    /// windows-1252 or utf-16le. Use `bytes` to store the data unchanged.
+    #[arg(long, value_name = "NAME")]
+    encoding: Option<String>,
+    /// Keep quotes around fields as data, or remove them as spreadsheet quoting. Required only if
+    /// the file is ambiguous.
+    #[arg(long, value_enum)]
+    quotes: Option<Quotes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Quotes {
+    Keep,
+    Remove,
+}
+
+impl FormatArgs {
+    fn into_overrides(self) -> Overrides {
+        Overrides {
+            encoding: self.encoding,
+            quotes: self.quotes.map(|quotes| match quotes {
+                Quotes::Keep => detect_format::Quotes::Keep,
+                Quotes::Remove => detect_format::Quotes::Remove,
+            }),
+        }
+    }
 }
 
 #[derive(Args, Debug)]
@@ -59,7 +86,7 @@ pub(super) async fn import(keys: Keys, args: ImportArgs) -> CliResult {
         (args.file.display().to_string(), Source::open(&args.file)?)
     };
     let with_ttl = keys.kind == KeyKind::RawWithTtl;
-    let found = detect_format::find(&source, &name, &args.overrides, with_ttl);
+    let found = detect_format::find(&source, &name, &args.overrides.into_overrides(), with_ttl);
     let Detected { form, bytes, notes } = found.context("nothing was imported")?;
     notes.iter().for_each(|note| eprintln!("yadkv: {note}"));
     let bar = super::job::progress_bar();

@@ -7,7 +7,6 @@
 //! After a power loss the data file may contain garbage, so it is truncated at the first line that
 //! an export could not have written.
 
-use super::tsv::{FileFormat, Records};
 use crate::error::{CliError, CliResult, Context};
 use crate::text::escape;
 use serde_json::{Value, json};
@@ -17,6 +16,7 @@ use std::io::{BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use yadkv_import::tsv::{FileFormat, Records};
 
 /// The format version of the range file.
 const FORMAT: u64 = 1;

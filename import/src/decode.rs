@@ -3,7 +3,6 @@
 //! A byte-order mark is stripped. Malformed input is an error and never becomes a replacement
 //! character.
 
-use crate::error::{CliError, CliResult};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 use std::fmt;
 use std::io::{BufRead, Error, ErrorKind, Read, Result};
@@ -13,7 +12,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 
 /// The character encoding of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Charset {
+pub enum Charset {
     /// A text encoding. UTF-8 is stored unchanged, and any other is transcoded.
     Known(&'static Encoding),
     /// Binary data, which is stored unchanged.
@@ -22,13 +21,13 @@ pub(super) enum Charset {
 
 impl Charset {
     /// Parses the value of `--encoding`.
-    pub(super) fn named(name: &str) -> CliResult<Self> {
+    pub(super) fn named(name: &str) -> crate::Result<Self> {
         if name == "bytes" {
             return Ok(Self::Bytes);
         }
         let known = Encoding::for_label(name.as_bytes()).map(Self::Known);
         known.ok_or_else(|| {
-            CliError(format!(
+            crate::Error::Invalid(format!(
                 "--encoding {name:?}: use a name like utf-8, utf-16le, windows-1252 or shift_jis, or `bytes`"
             ))
         })

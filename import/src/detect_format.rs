@@ -17,62 +17,59 @@ use super::decode::{Charset, Decoded};
 use super::quoted::{Quoting, content};
 use super::source::Source;
 use super::tsv::{FileFormat, LINE_BYTES_MAX, Records};
-use crate::error::{CliError, CliResult, Context};
+use crate::Error;
 use crate::text::show;
 use bytes::Bytes;
-use clap::{Args, ValueEnum};
 use std::io::{BufRead, Read};
 
-/// Flags that override format detection.
-#[derive(Args, Clone, Debug, Default)]
-pub(super) struct FormatArgs {
-    /// Set the encoding of a file that is not UTF-8 and has no byte-order mark, such as
-    /// windows-1252 or utf-16le. Use `bytes` to store the data unchanged.
-    #[arg(long, value_name = "NAME")]
-    encoding: Option<String>,
-    /// Keep quotes around fields as data, or remove them as spreadsheet quoting. Required only if
-    /// the file is ambiguous.
-    #[arg(long, value_enum)]
-    quotes: Option<Quotes>,
+/// The user's choices, which replace detection.
+#[derive(Clone, Debug, Default)]
+pub struct Overrides {
+    /// The name of the file's encoding, or `bytes` to take the data unchanged.
+    pub encoding: Option<String>,
+    pub quotes: Option<Quotes>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Quotes {
+/// The treatment of quotes around fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quotes {
+    /// The quotes are data.
     Keep,
+    /// The quotes are spreadsheet quoting.
     Remove,
 }
 
 /// The result of format detection.
 #[derive(Debug)]
-pub(super) struct Detected {
-    pub(super) form: FileFormat,
+pub struct Detected {
+    pub form: FileFormat,
     /// The size of the decoded text that was examined.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// Warnings for the user.
-    pub(super) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 /// Examines a whole file, or the beginning of a stream.
-pub(super) fn find(
+pub fn find(
     source: &Source,
     name: &str,
-    overrides: &FormatArgs,
+    overrides: &Overrides,
     with_ttl: bool,
-) -> CliResult<Detected> {
-    let mut reader = source.peek().context(name)?;
-    let beginning = reader.fill_buf().context(name)?;
+) -> crate::Result<Detected> {
+    let mut reader = source.peek().map_err(Error::reading(name))?;
+    let beginning = reader.fill_buf().map_err(Error::reading(name))?;
     let charset = match &overrides.encoding {
         Some(encoding) => Charset::named(encoding)?,
         None if is_unmarked_utf_16(beginning) => {
             let reason = "the file looks like UTF-16 without a byte-order mark";
-            return Err(CliError(format!(
+            return Err(Error::Invalid(format!(
                 "{name}: {reason}: try --encoding utf-16le, or save it as UTF-8"
             )));
         }
         None => Charset::from_bom(beginning),
     };
     let has_bom = charset.is_utf_8() && beginning.starts_with(b"\xef\xbb\xbf");
-    let text = Decoded::new(reader, charset).context(name)?;
+    let text = Decoded::new(reader, charset).map_err(Error::reading(name))?;
     let plain = FileFormat {
         charset,
         line_end: line_end(text),
@@ -134,7 +131,7 @@ fn line_end(text: impl BufRead) -> u8 {
 struct TrialParse {
     bytes: u64,
     /// The first parse error.
-    failure: Option<CliError>,
+    failure: Option<Error>,
     /// The line number and text of the first field that starts with a quote.
     first: Option<(u64, String)>,
     is_all_quoted: bool,
@@ -147,7 +144,7 @@ struct TrialParse {
 }
 
 impl TrialParse {
-    fn through(source: &Source, name: &str, form: FileFormat) -> CliResult<Self> {
+    fn through(source: &Source, name: &str, form: FileFormat) -> crate::Result<Self> {
         let mut seen = Self {
             bytes: 0,
             failure: None,
@@ -158,7 +155,7 @@ impl TrialParse {
             is_sorted: form.line_end == b'\n',
             notes: Vec::new(),
         };
-        let reader = source.peek().context(name)?;
+        let reader = source.peek().map_err(Error::reading(name))?;
         let mut records = Records::new(reader, name.to_owned(), form)?;
         let mut last: Option<Bytes> = None;
         let mut is_ended = true;
@@ -219,7 +216,7 @@ fn truncated(field: &[u8]) -> String {
 }
 
 /// Chooses between the two parses. The flag is true if the quotes are to be removed.
-fn choose(plain: TrialParse, quoted: TrialParse, name: &str) -> CliResult<(TrialParse, bool)> {
+fn choose(plain: TrialParse, quoted: TrialParse, name: &str) -> crate::Result<(TrialParse, bool)> {
     let (line, field) = plain.first.clone().unwrap_or_default();
     let is_evident = plain.is_all_quoted || plain.is_doubled;
     let is_quoting = match (&plain.failure, &quoted.failure) {
@@ -243,7 +240,7 @@ fn choose(plain: TrialParse, quoted: TrialParse, name: &str) -> CliResult<(Trial
                 .push(format!("{name}, line {line}: {field} {kept}"));
             Ok((plain, false))
         }
-        None => Err(CliError(format!(
+        None => Err(Error::Invalid(format!(
             "{name}, line {line}: {field}: the quotes could be data or spreadsheet quoting: pass --quotes keep \
              or --quotes remove"
         ))),
@@ -255,10 +252,10 @@ fn choose(plain: TrialParse, quoted: TrialParse, name: &str) -> CliResult<(Trial
 mod tests {
     use super::*;
 
-    fn found(text: &[u8], quotes: Option<Quotes>) -> CliResult<Detected> {
-        let overrides = FormatArgs {
+    fn found(text: &[u8], quotes: Option<Quotes>) -> crate::Result<Detected> {
+        let overrides = Overrides {
             quotes,
-            ..FormatArgs::default()
+            ..Overrides::default()
         };
         find(
             &Source::stream(std::io::Cursor::new(text.to_vec())).unwrap(),
@@ -340,7 +337,7 @@ mod tests {
         text.push_str("no record\n");
         let source = Source::stream(std::io::Cursor::new(text)).unwrap();
         assert!(!source.is_complete());
-        let found = find(&source, "f", &FormatArgs::default(), false).unwrap();
+        let found = find(&source, "f", &Overrides::default(), false).unwrap();
         assert_eq!((found.form, found.notes.len()), (FileFormat::plain(), 0));
     }
 }

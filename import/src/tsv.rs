@@ -11,7 +11,7 @@
 
 use super::decode::{Charset, Decoded};
 use super::quoted::{Quoted, Quoting, content};
-use crate::error::{CliError, CliResult, Context};
+use crate::Error;
 use crate::text::{self, show};
 use bytes::Bytes;
 use std::io::{BufRead, Read};
@@ -27,7 +27,7 @@ const EMPTY_KEY: &str = "\\empty";
 ///
 /// A leading quote that could be mistaken for spreadsheet quoting is escaped, so that importing the
 /// output is never ambiguous.
-pub(crate) fn line(key: &[u8], value: &[u8]) -> String {
+pub fn line(key: &[u8], value: &[u8]) -> String {
     let field = |bytes, is_safe| match (show(bytes), is_safe) {
         (text, true) => text,
         (text, false) => format!("\\x22{}", &text[1..]),
@@ -45,18 +45,18 @@ pub(crate) fn line(key: &[u8], value: &[u8]) -> String {
 
 /// The format of an import file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct FileFormat {
-    pub(super) charset: Charset,
+pub struct FileFormat {
+    pub charset: Charset,
     /// The last byte of a line: a line feed, or a carriage return.
-    pub(super) line_end: u8,
+    pub line_end: u8,
     /// True if quotes around fields are spreadsheet quoting instead of data.
-    pub(super) quoted: bool,
-    pub(super) with_ttl: bool,
+    pub quoted: bool,
+    pub with_ttl: bool,
 }
 
 impl FileFormat {
     /// Returns the format that `raw export` writes.
-    pub(super) fn plain() -> Self {
+    pub fn plain() -> Self {
         Self {
             charset: Charset::from_bom(b""),
             line_end: b'\n',
@@ -66,24 +66,24 @@ impl FileFormat {
     }
 
     /// Describes the options that change how the text is read. Checkpoints store the result.
-    pub(super) fn describe(self) -> String {
+    pub fn describe(self) -> String {
         format!("{}, quotes removed: {}", self.charset, self.quoted)
     }
 }
 
 /// A read position in the decoded text.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Position {
+pub struct Position {
     /// The number of lines read.
-    pub(super) line: u64,
+    pub line: u64,
     /// The number of decoded bytes read.
-    pub(super) offset: u64,
+    pub offset: u64,
     sum: crc32fast::Hasher,
 }
 
 impl Position {
     /// Returns the CRC-32 of the text before this position.
-    pub(super) fn sum(&self) -> u32 {
+    pub fn sum(&self) -> u32 {
         self.sum.clone().finalize()
     }
 
@@ -94,16 +94,16 @@ impl Position {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
-    pub(super) key: Bytes,
-    pub(super) value: Bytes,
+pub struct Record {
+    pub key: Bytes,
+    pub value: Bytes,
     /// The TTL in seconds, or 0 for none.
-    pub(super) ttl_s: u64,
+    pub ttl_s: u64,
 }
 
 impl Record {
     /// Formats the record as an export does, without the line terminator.
-    pub(super) fn line(&self, with_ttl: bool) -> String {
+    pub fn line(&self, with_ttl: bool) -> String {
         match (line(&self.key, &self.value), with_ttl) {
             (line, true) => format!("{line}\t{}", self.ttl_s),
             (line, false) => line,
@@ -112,7 +112,7 @@ impl Record {
 }
 
 /// A reader of TSV records.
-pub(super) struct Records<R> {
+pub struct Records<R> {
     reader: Decoded<R>,
     name: String,
     form: FileFormat,
@@ -126,9 +126,9 @@ pub(super) struct Records<R> {
 
 impl<R: BufRead> Records<R> {
     /// Reads from the start of `reader`. `name` identifies the input in errors.
-    pub(super) fn new(reader: R, name: String, form: FileFormat) -> CliResult<Self> {
+    pub fn new(reader: R, name: String, form: FileFormat) -> crate::Result<Self> {
         Ok(Self {
-            reader: Decoded::new(reader, form.charset).context(&name)?,
+            reader: Decoded::new(reader, form.charset).map_err(Error::reading(&name))?,
             name,
             form,
             lines: Vec::new(),
@@ -139,28 +139,28 @@ impl<R: BufRead> Records<R> {
     }
 
     /// Returns the position after the last record read.
-    pub(super) fn position(&self) -> &Position {
+    pub fn position(&self) -> &Position {
         &self.position
     }
 
-    pub(super) fn form(&self) -> FileFormat {
+    pub fn form(&self) -> FileFormat {
         self.form
     }
 
     /// Returns the most recently read lines, even if they failed to parse.
-    pub(super) fn lines(&self) -> &[u8] {
+    pub fn lines(&self) -> &[u8] {
         &self.lines
     }
 
-    pub(super) fn is_at_end(&mut self) -> bool {
+    pub fn is_at_end(&mut self) -> bool {
         self.reader.fill_buf().map_or(true, <[u8]>::is_empty)
     }
 
     /// Skips to `offset` without parsing, and sets the line number to `line`.
-    pub(super) fn skip(&mut self, line: u64, offset: u64) -> CliResult {
+    pub fn skip(&mut self, line: u64, offset: u64) -> crate::Result {
         let mut left = offset;
         while left > 0 {
-            let bytes = self.reader.fill_buf().context(&self.name)?;
+            let bytes = self.reader.fill_buf().map_err(Error::reading(&self.name))?;
             if bytes.is_empty() {
                 break;
             }
@@ -174,11 +174,12 @@ impl<R: BufRead> Records<R> {
     }
 
     /// Returns the next record, or `None` at the end of the input. Blank lines are skipped.
-    pub(super) fn next(&mut self) -> CliResult<Option<Record>> {
+    #[allow(clippy::should_implement_trait)]
+    pub fn next(&mut self) -> crate::Result<Option<Record>> {
         loop {
             let (count, record) = self.read().map_err(|reason| {
                 let (name, number) = (&self.name, self.position.line + 1);
-                CliError(format!("{name}, line {number}: {reason}"))
+                Error::Invalid(format!("{name}, line {number}: {reason}"))
             })?;
             self.position.add(&self.lines);
             self.position.line += count;
@@ -312,7 +313,7 @@ mod tests {
         Records::new(text, "f.tsv".into(), form).unwrap()
     }
 
-    fn read_as(text: &[u8], form: FileFormat) -> CliResult<Vec<Record>> {
+    fn read_as(text: &[u8], form: FileFormat) -> crate::Result<Vec<Record>> {
         let mut records = records(text, form);
         let mut all = Vec::new();
         while let Some(record) = records.next()? {
@@ -323,7 +324,7 @@ mod tests {
         Ok(all)
     }
 
-    fn read(text: &[u8]) -> CliResult<Vec<Record>> {
+    fn read(text: &[u8]) -> crate::Result<Vec<Record>> {
         read_as(text, FileFormat::plain())
     }
 

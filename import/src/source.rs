@@ -3,7 +3,7 @@
 //! The first [`HEAD_BYTES`] of a stream are buffered, so that its format can be detected before
 //! anything is imported. The rest is validated as it is read.
 
-use crate::error::{CliResult, Context};
+use crate::Error;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::path::Path;
 const HEAD_BYTES: u64 = 16 << 20;
 const BUFFER_BYTES: usize = 1 << 20;
 
-pub(super) enum Source {
+pub enum Source {
     File(File),
     Stream {
         head: Vec<u8>,
@@ -22,17 +22,17 @@ pub(super) enum Source {
 
 impl Source {
     /// Opens a path. Anything other than a regular file is treated as a stream.
-    pub(super) fn open(path: &Path) -> CliResult<Self> {
+    pub fn open(path: &Path) -> crate::Result<Self> {
         let name = path.display();
-        let file = File::open(path).context(&name)?;
-        match file.metadata().context(&name)?.is_file() {
+        let file = File::open(path).map_err(Error::reading(&name))?;
+        match file.metadata().map_err(Error::reading(&name))?.is_file() {
             true => Ok(Self::File(file)),
-            false => Self::stream(file).context(&name),
+            false => Self::stream(file).map_err(Error::reading(&name)),
         }
     }
 
     /// Buffers the beginning of a stream.
-    pub(super) fn stream(mut from: impl Read + 'static) -> std::io::Result<Self> {
+    pub fn stream(mut from: impl Read + 'static) -> std::io::Result<Self> {
         let mut head = Vec::new();
         (&mut from).take(HEAD_BYTES).read_to_end(&mut head)?;
         let is_long = head.len() as u64 == HEAD_BYTES;
@@ -44,12 +44,12 @@ impl Source {
     }
 
     /// Returns whether the whole input can be read repeatedly.
-    pub(super) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         !matches!(self, Self::Stream { rest: Some(_), .. })
     }
 
     /// Returns a reader over the part of the input that can be read repeatedly.
-    pub(super) fn peek(&self) -> std::io::Result<Box<dyn BufRead + '_>> {
+    pub fn peek(&self) -> std::io::Result<Box<dyn BufRead + '_>> {
         Ok(match self {
             Self::File(file) => {
                 let mut file: &File = file;
@@ -61,7 +61,7 @@ impl Source {
     }
 
     /// Returns a reader over the whole input. For a long stream this works only once.
-    pub(super) fn read(&mut self) -> std::io::Result<Box<dyn BufRead + '_>> {
+    pub fn read(&mut self) -> std::io::Result<Box<dyn BufRead + '_>> {
         let rest = match self {
             Self::Stream { rest, .. } => rest.take(),
             Self::File(_) => None,

@@ -1,0 +1,16 @@
+//! The file format of `import` and `export`, and the detection of the variants that other programs write.
+//!
+//! An import opens a [`source::Source`], lets [`detect_format`] validate it and choose its encoding,
+//! line ending and quoting, and then reads its [`tsv::Records`]. This crate only reads and formats
+//! text. The commands write the records to a cluster.
+
+mod decode;
+pub mod detect_format;
+mod error;
+mod quoted;
+pub mod source;
+pub mod text;
+pub mod tsv;
+
+pub use decode::Charset;
+pub use error::{Error, Result};
