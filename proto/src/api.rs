@@ -69,7 +69,33 @@ macro_rules! calls {
     };
 }
 
-calls! {
+/// Extends `calls!` by the encoding of messages, which only the calls of a store need.
+macro_rules! store_calls {
+    ($(#[$doc:meta])* $request:ident / $response:ident { $($name:ident ( $in:ty ) -> $out:ty),* $(,)? }) => {
+        calls! { $(#[$doc])* $request / $response { $($name($in) -> $out),* } }
+
+        impl $request {
+            /// Returns the encoded size.
+            pub fn encoded_len(&self) -> usize {
+                match self { $(Self::$name(request) => request.encoded_len(),)* }
+            }
+        }
+
+        impl $response {
+            /// Returns the encoded size.
+            pub fn encoded_len(&self) -> usize {
+                match self { $(Self::$name(response) => response.encoded_len(),)* }
+            }
+
+            /// Appends the encoded response.
+            pub fn encode(&self, bytes: &mut Vec<u8>) {
+                match self { $(Self::$name(response) => response.encode_raw(bytes),)* }
+            }
+        }
+    };
+}
+
+store_calls! {
     // ANCHOR: store-calls
     /// A request to a store.
     StoreRequest / StoreResponse {
@@ -177,37 +203,6 @@ calls! {
         GetAccess(accesspb::GetAccessRequest) -> accesspb::GetAccessResponse,
         ChangeAccess(accesspb::ChangeAccessRequest) -> accesspb::ChangeAccessResponse,
     }
-}
-
-macro_rules! sizes {
-    ($($name:ident),* $(,)?) => {
-        impl StoreRequest {
-            /// Returns the encoded size.
-            pub fn encoded_len(&self) -> usize {
-                match self { $(Self::$name(request) => request.encoded_len(),)* }
-            }
-        }
-
-        impl StoreResponse {
-            /// Returns the encoded size.
-            pub fn encoded_len(&self) -> usize {
-                match self { $(Self::$name(response) => response.encoded_len(),)* }
-            }
-
-            /// Appends the encoded response.
-            pub fn encode(&self, bytes: &mut Vec<u8>) {
-                match self { $(Self::$name(response) => response.encode_raw(bytes),)* }
-            }
-        }
-    };
-}
-
-sizes! {
-    RawGet, RawBatchGet, RawPut, RawBatchPut, RawDelete, RawBatchDelete, RawDeleteRange, RawScan, RawBatchScan,
-    RawGetKeyTtl, RawCompareAndSwap, RawChecksum, KvGet, KvBatchGet, KvScan, KvScanLock, MvccGetByKey, MvccGetByStartTs, KvPrewrite, KvCommit,
-    KvBatchRollback, KvCleanup, KvCheckTxnStatus, KvCheckSecondaryLocks, KvResolveLock, KvTxnHeartBeat, KvDeleteRange, KvPessimisticLock,
-    KvPessimisticRollback, SplitRegion, CheckRegion, Sweep, Export, Fence, Ingest, RunTask, UnsafeDestroyRange, GetStoreSafeTs,
-    GetHealthFeedback, Recover, PollFeed,
 }
 
 /// Prewrite is boxed because it is by far the largest request.

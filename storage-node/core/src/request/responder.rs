@@ -6,12 +6,12 @@
 use super::region_error;
 use crate::config::RESPONSE_BYTES_MAX;
 use bytes::Bytes;
-use yadkv_proto::api::StoreResponse;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::errorpb;
 use yadkv_proto::kvrpcpb::{
     BatchGetResponse, BatchRollbackResponse, CheckSecondaryLocksResponse, CheckTxnStatusResponse,
-    CleanupResponse, CommitResponse, DeleteRangeResponse, GetResponse, KeyError, KvPair,
+    CleanupResponse, CommitResponse, Context, DeleteRangeResponse, GetResponse, KeyError, KvPair,
     MvccGetByKeyResponse, MvccGetByStartTsResponse, PessimisticLockResponse,
     PessimisticRollbackResponse, PrewriteResponse, RawBatchDeleteResponse, RawBatchGetResponse,
     RawBatchPutResponse, RawBatchScanResponse, RawCasResponse, RawChecksumResponse,
@@ -66,44 +66,83 @@ pub enum ReserveError {
 /// The destination of a response.
 pub type Reply = Box<dyn Caller>;
 
-/// The RPC of a request, which determines its response type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    RawGet,
-    RawBatchGet,
-    RawPut,
-    RawBatchPut,
-    RawDelete,
-    RawBatchDelete,
-    RawDeleteRange,
-    RawScan,
-    RawBatchScan,
-    RawGetKeyTtl,
-    RawCompareAndSwap,
-    RawChecksum,
-    KvGet,
-    KvBatchGet,
-    KvScan,
-    KvScanLock,
-    MvccGetByKey,
-    MvccGetByStartTs,
-    KvPrewrite,
-    KvCommit,
-    KvBatchRollback,
-    KvCleanup,
-    KvCheckTxnStatus,
-    KvCheckSecondaryLocks,
-    KvResolveLock,
-    KvTxnHeartBeat,
-    KvDeleteRange,
-    KvPessimisticLock,
-    KvPessimisticRollback,
-    SplitRegion,
-    CheckRegion,
-    Sweep,
-    Export,
-    Fence,
-    Ingest,
+/// Defines [`Kind`], and the functions that treat all kinds alike, from the list of the requests that
+/// are routed to a region and their responses.
+macro_rules! kinds {
+    ($($name:ident -> $response:ident,)*) => {
+        /// The RPC of a request, which determines its response type.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Kind { $($name),* }
+
+        impl Kind {
+            /// Builds a response with a region error.
+            pub fn rejected(self, error: errorpb::Error) -> StoreResponse {
+                let region_error = Some(Box::new(error));
+                match self {
+                    $(Self::$name => StoreResponse::$name($response { region_error, ..Default::default() }),)*
+                }
+            }
+        }
+
+        /// Returns the kind and context of a request that is routed to a region.
+        pub(super) fn kind_and_context(request: &StoreRequest) -> Option<(Kind, Option<&Context>)> {
+            match request {
+                $(StoreRequest::$name(request) => Some((Kind::$name, request.context.as_deref())),)*
+                StoreRequest::UnsafeDestroyRange(_)
+                | StoreRequest::RunTask(_)
+                | StoreRequest::Recover(_)
+                | StoreRequest::PollFeed(_)
+                | StoreRequest::GetStoreSafeTs(_)
+                | StoreRequest::GetHealthFeedback(_) => None,
+            }
+        }
+
+        /// Returns the context field of a write.
+        pub(super) fn context_of_write(request: &mut StoreRequest) -> Option<&mut Option<Box<Context>>> {
+            match request {
+                $(StoreRequest::$name(request) if Kind::$name.is_write() => Some(&mut request.context),)*
+                _ => None,
+            }
+        }
+    };
+}
+
+kinds! {
+    RawGet -> RawGetResponse,
+    RawBatchGet -> RawBatchGetResponse,
+    RawPut -> RawPutResponse,
+    RawBatchPut -> RawBatchPutResponse,
+    RawDelete -> RawDeleteResponse,
+    RawBatchDelete -> RawBatchDeleteResponse,
+    RawDeleteRange -> RawDeleteRangeResponse,
+    RawScan -> RawScanResponse,
+    RawBatchScan -> RawBatchScanResponse,
+    RawGetKeyTtl -> RawGetKeyTtlResponse,
+    RawCompareAndSwap -> RawCasResponse,
+    RawChecksum -> RawChecksumResponse,
+    KvGet -> GetResponse,
+    KvBatchGet -> BatchGetResponse,
+    KvScan -> ScanResponse,
+    KvScanLock -> ScanLockResponse,
+    MvccGetByKey -> MvccGetByKeyResponse,
+    MvccGetByStartTs -> MvccGetByStartTsResponse,
+    KvPrewrite -> PrewriteResponse,
+    KvCommit -> CommitResponse,
+    KvBatchRollback -> BatchRollbackResponse,
+    KvCleanup -> CleanupResponse,
+    KvCheckTxnStatus -> CheckTxnStatusResponse,
+    KvCheckSecondaryLocks -> CheckSecondaryLocksResponse,
+    KvResolveLock -> ResolveLockResponse,
+    KvTxnHeartBeat -> TxnHeartBeatResponse,
+    KvDeleteRange -> DeleteRangeResponse,
+    KvPessimisticLock -> PessimisticLockResponse,
+    KvPessimisticRollback -> PessimisticRollbackResponse,
+    SplitRegion -> SplitRegionResponse,
+    CheckRegion -> CheckRegionResponse,
+    Sweep -> SweepResponse,
+    Export -> ExportResponse,
+    Fence -> FenceResponse,
+    Ingest -> IngestResponse,
 }
 
 /// The result of an applied command.
@@ -156,60 +195,6 @@ impl Kind {
                 | Self::KvPessimisticRollback
                 | Self::Sweep
         )
-    }
-
-    /// Builds a response with a region error.
-    pub fn rejected(self, error: errorpb::Error) -> StoreResponse {
-        let region_error = Some(Box::new(error));
-        macro_rules! with {
-            ($variant:ident, $message:ident) => {
-                StoreResponse::$variant($message {
-                    region_error,
-                    ..Default::default()
-                })
-            };
-        }
-        match self {
-            Self::RawGet => with!(RawGet, RawGetResponse),
-            Self::RawBatchGet => with!(RawBatchGet, RawBatchGetResponse),
-            Self::RawPut => with!(RawPut, RawPutResponse),
-            Self::RawBatchPut => with!(RawBatchPut, RawBatchPutResponse),
-            Self::RawDelete => with!(RawDelete, RawDeleteResponse),
-            Self::RawBatchDelete => with!(RawBatchDelete, RawBatchDeleteResponse),
-            Self::RawDeleteRange => with!(RawDeleteRange, RawDeleteRangeResponse),
-            Self::RawScan => with!(RawScan, RawScanResponse),
-            Self::RawBatchScan => with!(RawBatchScan, RawBatchScanResponse),
-            Self::RawGetKeyTtl => with!(RawGetKeyTtl, RawGetKeyTtlResponse),
-            Self::RawCompareAndSwap => with!(RawCompareAndSwap, RawCasResponse),
-            Self::RawChecksum => with!(RawChecksum, RawChecksumResponse),
-            Self::KvScanLock => with!(KvScanLock, ScanLockResponse),
-            Self::MvccGetByKey => with!(MvccGetByKey, MvccGetByKeyResponse),
-            Self::MvccGetByStartTs => with!(MvccGetByStartTs, MvccGetByStartTsResponse),
-            Self::KvGet => with!(KvGet, GetResponse),
-            Self::KvBatchGet => with!(KvBatchGet, BatchGetResponse),
-            Self::KvScan => with!(KvScan, ScanResponse),
-            Self::KvPrewrite => with!(KvPrewrite, PrewriteResponse),
-            Self::KvCommit => with!(KvCommit, CommitResponse),
-            Self::KvBatchRollback => with!(KvBatchRollback, BatchRollbackResponse),
-            Self::KvCleanup => with!(KvCleanup, CleanupResponse),
-            Self::KvCheckTxnStatus => with!(KvCheckTxnStatus, CheckTxnStatusResponse),
-            Self::KvCheckSecondaryLocks => {
-                with!(KvCheckSecondaryLocks, CheckSecondaryLocksResponse)
-            }
-            Self::KvResolveLock => with!(KvResolveLock, ResolveLockResponse),
-            Self::KvTxnHeartBeat => with!(KvTxnHeartBeat, TxnHeartBeatResponse),
-            Self::KvDeleteRange => with!(KvDeleteRange, DeleteRangeResponse),
-            Self::KvPessimisticLock => with!(KvPessimisticLock, PessimisticLockResponse),
-            Self::KvPessimisticRollback => {
-                with!(KvPessimisticRollback, PessimisticRollbackResponse)
-            }
-            Self::SplitRegion => with!(SplitRegion, SplitRegionResponse),
-            Self::CheckRegion => with!(CheckRegion, CheckRegionResponse),
-            Self::Sweep => with!(Sweep, SweepResponse),
-            Self::Export => with!(Export, ExportResponse),
-            Self::Fence => with!(Fence, FenceResponse),
-            Self::Ingest => with!(Ingest, IngestResponse),
-        }
     }
 
     /// Builds the response to an invalid request. The message goes into `error` or the first pair,
