@@ -14,11 +14,11 @@
 //! All conversions preserve order.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::ApiVersion;
 use yadkv_proto::metapb::Region;
+use yadkv_proto::space::Space;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Keyspace {

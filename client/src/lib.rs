@@ -31,6 +31,7 @@ pub mod observer;
 mod options;
 #[doc(hidden)]
 pub mod planted;
+pub mod proto;
 pub mod raw;
 mod routing;
 pub mod runtime;
@@ -50,4 +51,3 @@ pub use txn::{
     BackgroundError, Savepoint, Snapshot, Transaction, TransactionClient, TransactionError,
     TransactionResult,
 };
-pub use yadkv_proto as proto;

@@ -4,7 +4,8 @@
 //! protocol, and a test compares the `.proto` files with it. The receiver of a message is
 //! responsible for size limits.
 //!
-//! The SDK re-exports this crate, so its public names must stay stable.
+//! The SDK re-exports the modules that `client/src/proto.rs` lists, so their public names must stay
+//! stable. New code that only the servers need belongs in their crates, or in a module outside that list.
 
 pub mod access;
 pub mod api;
@@ -20,7 +21,7 @@ pub mod key_error;
 pub mod recovery;
 pub mod region_error;
 pub mod release;
-mod space;
+pub mod space;
 pub mod time;
 pub mod work;
 

@@ -1,6 +1,10 @@
-//! Converts routing keys to the user keys of a [`Space`].
+//! [`Space`], the raw or the transactional keys of one keyspace, and the conversion of its routing
+//! keys to user keys.
+//!
+//! The message is declared in `backuppb.proto`, because the SDK has released it under that path.
 
-use crate::backuppb::Space;
+pub use crate::backuppb::Space;
+
 use crate::codec;
 use crate::key::KeyRange;
 use crate::yadkvpb::DataKind;

@@ -3,11 +3,11 @@
 
 use proptest::prelude::*;
 use std::cmp::Ordering;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::epoch::{compare, is_stale};
 use yadkv_proto::key::{KeyRange, RangeSet, min_end};
 use yadkv_proto::metapb::RegionEpoch;
+use yadkv_proto::space::Space;
 
 /// Returns enough keys to distinguish all ranges whose bounds are empty or one byte below 8.
 fn universe() -> Vec<Vec<u8>> {

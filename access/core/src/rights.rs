@@ -4,8 +4,8 @@ use crate::keys::{self, KeySet, PREFIX_BYTES};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use yadkv_proto::accesspb::{Grant, Role};
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::key::{KeyRange, RangeSet};
+use yadkv_proto::space::Space;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// The least that a caller must be, apart from its grants on keys.

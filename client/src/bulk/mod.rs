@@ -19,9 +19,9 @@ use crate::txn::TransactionClient;
 use crate::watch::WatchBuilder;
 use bytes::Bytes;
 use std::sync::Arc;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::space::Space;
 
 /// The number of regions per lookup.
 const REGIONS_PAGE: u32 = 256;

@@ -15,9 +15,9 @@ use crate::error::Error;
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::feedpb::{Item, ItemKind, Origin};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::space::Space;
 
 pub(super) struct Merger {
     pub(super) spans: Spans,

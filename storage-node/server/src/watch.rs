@@ -18,7 +18,7 @@ use yadkv_client::watch::{Cursor, Event, KeyRange, Previous, Watch, WatchBuilder
 use yadkv_client::{Api, Client, Error, Options};
 use yadkv_proto::access::REFUSED;
 use yadkv_proto::accesspb::Role;
-use yadkv_proto::backuppb::Space;
+use yadkv_proto::space::Space;
 use yadkv_proto::watchpb::event::Kind;
 use yadkv_proto::watchpb::{self, WatchRequest, WatchResponse, watch_server};
 

@@ -235,10 +235,7 @@ async fn a_tenant_backs_up_and_restores_only_its_own_keyspace() {
             })
             .await;
             let (code, redacted) = page("watcher").await;
-            assert!(
-                code == 200 && !redacted.contains(hexadecimal),
-                "{redacted}"
-            );
+            assert!(code == 200 && !redacted.contains(hexadecimal), "{redacted}");
         }
     }
     for command in [

@@ -34,6 +34,7 @@ fn exported(item: &Item) -> Vec<&Ident> {
         Item::Const(item) => (&item.vis, vec![&item.ident]),
         Item::Enum(item) => (&item.vis, vec![&item.ident]),
         Item::Fn(item) => (&item.vis, vec![&item.sig.ident]),
+        Item::Mod(item) if !item.attrs.iter().any(hides) => (&item.vis, vec![&item.ident]),
         Item::Static(item) => (&item.vis, vec![&item.ident]),
         Item::Struct(item) => (&item.vis, vec![&item.ident]),
         Item::Trait(item) => (&item.vis, vec![&item.ident]),
@@ -119,20 +120,31 @@ fn add_module(items: Vec<Item>, folder: &Path, path: Option<&str>, names: &mut N
     }
 }
 
+fn items_of_crate(folder: &str, path: &str) -> Names {
+    let folder = pins::repository(folder);
+    let mut names = Names::new();
+    add_module(
+        parse(&folder.join("lib.rs")),
+        &folder,
+        Some(path),
+        &mut names,
+    );
+    names
+}
+
 #[test]
 fn items() {
-    let mut names = Names::new();
-    for (folder, path) in [
-        ("client/src", "yadkv_client"),
-        ("proto/src", "yadkv_client::proto"),
-    ] {
-        let folder = pins::repository(folder);
-        add_module(
-            parse(&folder.join("lib.rs")),
-            &folder,
-            Some(path),
-            &mut names,
-        );
+    const PROTO: &str = "yadkv_client::proto";
+    let mut names = items_of_crate("client/src", "yadkv_client");
+    for name in items_of_crate("proto/src", PROTO) {
+        // A path counts only if the SDK re-exports its module. Members of types have no path.
+        let is_exported = name.strip_prefix(PROTO).is_none_or(|rest| {
+            let module = rest.split("::").nth(1).unwrap();
+            names.contains(&format!("{PROTO}::{module}"))
+        });
+        if is_exported {
+            names.insert(name);
+        }
     }
     pins::check("sdk-items", &names);
 }

@@ -130,7 +130,7 @@ proptest! {
         let expected = user_keys().iter().all(|key| !wanted.contains(key) || allows(&grants, Role::Read, keyspace, key));
         let rights = Rights::of(&Vec::from_iter(&grants));
         prop_assert_eq!(authorize(&rights, &mut scan(txn, keyspace.is_some(), reverse, range)).is_ok(), expected);
-        let space = yadkv_proto::backuppb::Space { keyspace, txn };
+        let space = yadkv_proto::space::Space { keyspace, txn };
         prop_assert_eq!(rights.check_user_range(Role::Read, space, &wanted).is_ok(), expected);
     }
 

@@ -5,10 +5,10 @@ use super::{ApplyResult, Cluster, CommandError};
 use bytes::Bytes;
 use yadkv_access::policy::forget_keyspace;
 use yadkv_engine::WriteBatch;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::placementpb::{self, KeyspaceRecord};
+use yadkv_proto::space::Space;
 
 impl Cluster {
     /// Returns a keyspace unless it has been deleted.

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_access::quota::shares;
 use yadkv_proto::accesspb::{Demand, Quota, Usage};
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::space::Space;
 use yadkv_proto::time::Moment;
 
 const SHARE_INTERVAL: Duration = Duration::from_millis(300);

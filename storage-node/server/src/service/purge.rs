@@ -7,10 +7,10 @@ use super::RequestHandler;
 use std::time::Duration;
 use yadkv_engine::{Engine, Family};
 use yadkv_proto::api::StoreRequest;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec;
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::kvrpcpb::{ApiVersion, Context, DeleteRangeRequest, RawDeleteRangeRequest};
+use yadkv_proto::space::Space;
 use yadkv_storage_core::region::layout::{RAW2, TRANSACTIONAL};
 use yadkv_storage_core::region::view::RegionView;
 
