@@ -9,7 +9,8 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Request, Response, header};
 use hyper_util::rt::TokioIo;
 use std::pin::pin;
-use yadkv_tls::{Connector, Tls, host_and_port};
+use yadkv_tls::{Connector, Tls};
+use yadkv_util::host_and_port;
 
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 

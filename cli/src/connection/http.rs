@@ -15,7 +15,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 use yadkv_admin_client::Error;
-use yadkv_tls::{error_text, host_and_port};
+use yadkv_tls::error_text;
+use yadkv_util::host_and_port;
 
 pub(crate) const KEYSPACES: &str = "/pd/api/v2/keyspaces";
 

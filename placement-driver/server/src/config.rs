@@ -13,15 +13,15 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use yadkv_access_server::cross_site::Guard;
 use yadkv_placement_core::{
     BootstrapConfig, Config as CoreConfig, ConfigError, GcConfig, LogConfig, MemberAddress,
     OnlineConfig, ScheduleConfig, key_text,
 };
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, InvalidAddress};
-use yadkv_settings::cross_site::Guard;
 use yadkv_tls::Settings as TlsSection;
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// All settings of a PD member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
 use yadkv_admin_api::member::{Member, Members};
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// Subcommands of `ctl member`. A member is identified by id, name or address.
 #[derive(Debug, Subcommand)]

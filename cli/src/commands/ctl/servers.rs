@@ -8,7 +8,7 @@ use crate::error::{CliError, CliResult};
 use clap::Args;
 use yadkv_admin_api::member::Member;
 use yadkv_admin_api::store::{Store, StoreInfo, StoreState};
-use yadkv_tls::host_and_port;
+use yadkv_util::host_and_port;
 
 /// Flags that select one server.
 #[derive(Args, Clone, Copy, Debug, Default)]

@@ -14,7 +14,8 @@ use std::path::Path;
 use std::time::Duration;
 use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::access::{ChangeBody, Changed, GrantBody, Policy};
-use yadkv_tls::{hex, host_and_port, identity_in};
+use yadkv_tls::identity_in;
+use yadkv_util::host_and_port;
 
 const PATH: &str = "/pd/api/v1/access";
 
@@ -156,9 +157,7 @@ impl GrantArgs {
             principal: self.principal.clone(),
             role: self.role.clone(),
             keyspace: self.keyspace.clone(),
-            prefix: prefix
-                .or(has_keys.then(Vec::new))
-                .map(|prefix| hex(&prefix)),
+            prefix: prefix.or(has_keys.then(Vec::new)).map(hex::encode),
         };
         let keys = show::keys(grant.keyspace.as_deref(), grant.prefix.as_deref());
         let done = format!(

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::access::{Arguments, Change, Explanation, Grant, Log, Policy, Refusal};
-use yadkv_tls::{hex, identity_in};
+use yadkv_tls::identity_in;
 
 #[derive(Args, Debug)]
 pub(in crate::commands::ctl) struct ExplainArgs {
@@ -213,7 +213,7 @@ async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Verbatim<
         .as_deref()
         .map(unescape)
         .transpose()?
-        .map(|key| hex(&key));
+        .map(hex::encode);
     let parameters = [
         ("principal", Some(&principal)),
         ("keyspace", args.keyspace.as_ref()),

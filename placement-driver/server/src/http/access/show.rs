@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use yadkv_admin_api::access::{self as api, Arguments};
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Change, Grant, Mode, Role, Token};
-use yadkv_tls::hex;
 
 type Names = BTreeMap<u32, String>;
 
@@ -27,7 +26,8 @@ pub(super) fn grant(grant: &Grant, names: &Names) -> api::Grant {
         principal: grant.principal.clone(),
         role: role.to_ascii_lowercase(),
         keyspace: grant.keyspace.map(|id| keyspace(id, names)),
-        prefix: matches!(grant.role(), Role::Read | Role::Write).then(|| hex(&grant.prefix)),
+        prefix: matches!(grant.role(), Role::Read | Role::Write)
+            .then(|| hex::encode(&grant.prefix)),
     }
 }
 

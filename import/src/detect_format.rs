@@ -1,0 +1,343 @@
+//! Detects the format of an import file and validates it before anything is written.
+//!
+//! The encoding comes from the byte-order mark, and the line ending from the first line. Then every
+//! record is parsed. If any field starts with a quote, the file is parsed again with spreadsheet
+//! quoting, and the two results decide:
+//!
+//! | quoted fields | could be an export | decision |
+//! |---|---|---|
+//! | all fields, or some that contain doubled quotes or tabs | no | Remove the quotes. |
+//! | some values, containing neither | yes | Keep the quotes as data. |
+//! | any other case | | Fail and ask for `--quotes`. |
+//!
+//! The output of `raw export` is therefore never silently imported as different bytes. For a long
+//! stream, only the buffered beginning is examined.
+
+use super::decode::{Charset, Decoded};
+use super::quoted::{Quoting, content};
+use super::source::Source;
+use super::tsv::{FileFormat, LINE_BYTES_MAX, Records};
+use crate::Error;
+use crate::text::show;
+use bytes::Bytes;
+use std::io::{BufRead, Read};
+
+/// The user's choices, which replace detection.
+#[derive(Clone, Debug, Default)]
+pub struct Overrides {
+    /// The name of the file's encoding, or `bytes` to take the data unchanged.
+    pub encoding: Option<String>,
+    pub quotes: Option<Quotes>,
+}
+
+/// The treatment of quotes around fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quotes {
+    /// The quotes are data.
+    Keep,
+    /// The quotes are spreadsheet quoting.
+    Remove,
+}
+
+/// The result of format detection.
+#[derive(Debug)]
+pub struct Detected {
+    pub form: FileFormat,
+    /// The size of the decoded text that was examined.
+    pub bytes: u64,
+    /// Warnings for the user.
+    pub notes: Vec<String>,
+}
+
+/// Examines a whole file, or the beginning of a stream.
+pub fn find(
+    source: &Source,
+    name: &str,
+    overrides: &Overrides,
+    with_ttl: bool,
+) -> crate::Result<Detected> {
+    let mut reader = source.peek().map_err(Error::reading(name))?;
+    let beginning = reader.fill_buf().map_err(Error::reading(name))?;
+    let charset = match &overrides.encoding {
+        Some(encoding) => Charset::named(encoding)?,
+        None if is_unmarked_utf_16(beginning) => {
+            let reason = "the file looks like UTF-16 without a byte-order mark";
+            return Err(Error::Invalid(format!(
+                "{name}: {reason}: try --encoding utf-16le, or save it as UTF-8"
+            )));
+        }
+        None => Charset::from_bom(beginning),
+    };
+    let has_bom = charset.is_utf_8() && beginning.starts_with(b"\xef\xbb\xbf");
+    let text = Decoded::new(reader, charset).map_err(Error::reading(name))?;
+    let plain = FileFormat {
+        charset,
+        line_end: line_end(text),
+        quoted: false,
+        with_ttl,
+    };
+    let mut seen = TrialParse::through(source, name, plain)?;
+    seen.is_sorted &= charset.is_utf_8() && !has_bom;
+    let in_quotes = || {
+        TrialParse::through(
+            source,
+            name,
+            FileFormat {
+                quoted: true,
+                ..plain
+            },
+        )
+    };
+    let (seen, quoted) = match (overrides.quotes, &seen.first) {
+        (Some(Quotes::Remove), _) => (in_quotes()?, true),
+        (Some(Quotes::Keep), _) | (None, None) => (seen, false),
+        (None, Some(_)) => choose(seen, in_quotes()?, name)?,
+    };
+    if let Some(failure) = seen.failure {
+        return Err(failure);
+    }
+    Ok(Detected {
+        form: FileFormat { quoted, ..plain },
+        bytes: seen.bytes,
+        notes: seen.notes,
+    })
+}
+
+/// Recognises Latin text in UTF-16 without a byte-order mark, where every other byte is zero.
+fn is_unmarked_utf_16(beginning: &[u8]) -> bool {
+    let beginning = &beginning[..beginning.len().min(1024)];
+    if Charset::from_bom(beginning) != Charset::from_bom(b"") {
+        return false;
+    }
+    let zeros = |from: usize| {
+        let bytes = beginning.iter().skip(from).step_by(2);
+        bytes.filter(|byte| **byte == 0).count()
+    };
+    let (even, odd) = (zeros(0), zeros(1));
+    even.min(odd) == 0 && even.max(odd) * 4 > beginning.len()
+}
+
+/// Returns the line terminator: a carriage return if the first line ends with one alone, and
+/// otherwise a line feed.
+fn line_end(text: impl BufRead) -> u8 {
+    let mut bytes = text.take(LINE_BYTES_MAX).bytes().map_while(Result::ok);
+    match bytes.find(|byte| matches!(byte, b'\r' | b'\n')) {
+        Some(b'\r') if bytes.next().is_some_and(|next| next != b'\n') => b'\r',
+        _ => b'\n',
+    }
+}
+
+/// The result of parsing the input in one candidate format.
+struct TrialParse {
+    bytes: u64,
+    /// The first parse error.
+    failure: Option<Error>,
+    /// The line number and text of the first field that starts with a quote.
+    first: Option<(u64, String)>,
+    is_all_quoted: bool,
+    /// True if a quoted field contains doubled quotes.
+    is_doubled: bool,
+    is_ascii: bool,
+    /// True if the key order and line endings match those of an export.
+    is_sorted: bool,
+    notes: Vec<String>,
+}
+
+impl TrialParse {
+    fn through(source: &Source, name: &str, form: FileFormat) -> crate::Result<Self> {
+        let mut seen = Self {
+            bytes: 0,
+            failure: None,
+            first: None,
+            is_all_quoted: true,
+            is_doubled: false,
+            is_ascii: true,
+            is_sorted: form.line_end == b'\n',
+            notes: Vec::new(),
+        };
+        let reader = source.peek().map_err(Error::reading(name))?;
+        let mut records = Records::new(reader, name.to_owned(), form)?;
+        let mut last: Option<Bytes> = None;
+        let mut is_ended = true;
+        loop {
+            let next = records.next();
+            if !records.lines().is_empty() {
+                is_ended = records.lines().ends_with(&[form.line_end]);
+                let line = records.position().line + u64::from(next.is_err());
+                seen.take(records.lines(), line);
+            }
+            match next {
+                Ok(Some(record)) => {
+                    seen.is_sorted &= last.as_ref() < Some(&record.key);
+                    last = Some(record.key);
+                }
+                Ok(None) => break,
+                // The last record may continue beyond the buffered part of the stream.
+                Err(_) if !source.is_complete() && records.is_at_end() => break,
+                Err(failure) => {
+                    seen.failure = Some(failure);
+                    break;
+                }
+            }
+        }
+        seen.bytes = records.position().offset;
+        if !is_ended && source.is_complete() {
+            seen.is_sorted = false;
+            let line = records.position().line;
+            seen.notes.push(format!(
+                "{name} ends without a line break: line {line} is treated as complete; check it if the file may be truncated"
+            ));
+        }
+        Ok(seen)
+    }
+
+    /// Records how the fields of one record are quoted.
+    fn take(&mut self, lines: &[u8], number: u64) {
+        self.is_ascii &= lines.is_ascii();
+        self.is_sorted &= !lines.ends_with(b"\r\n");
+        for field in content(lines).split(|byte| *byte == b'\t') {
+            let quoting = Quoting::of(field);
+            self.is_all_quoted &= matches!(quoting, Quoting::Simple | Quoting::Doubled);
+            self.is_doubled |= quoting == Quoting::Doubled;
+            if quoting != Quoting::None && self.first.is_none() {
+                self.first = Some((number, truncated(field)));
+            }
+        }
+    }
+}
+
+/// Returns the start of a field, for messages.
+fn truncated(field: &[u8]) -> String {
+    const BYTES_MAX: usize = 40;
+    match field.get(..BYTES_MAX) {
+        Some(beginning) if field.len() > BYTES_MAX => show(beginning) + "…",
+        _ => show(field),
+    }
+}
+
+/// Chooses between the two parses. The flag is true if the quotes are to be removed.
+fn choose(plain: TrialParse, quoted: TrialParse, name: &str) -> crate::Result<(TrialParse, bool)> {
+    let (line, field) = plain.first.clone().unwrap_or_default();
+    let is_evident = plain.is_all_quoted || plain.is_doubled;
+    let is_quoting = match (&plain.failure, &quoted.failure) {
+        // The parse that gets further is more likely right, so report its error.
+        (Some(_), Some(_)) => Some(quoted.bytes > plain.bytes),
+        (Some(_), None) => Some(true),
+        (None, Some(_)) if !is_evident => Some(false),
+        (None, Some(_)) => None,
+        (None, None) => match (is_evident, plain.is_sorted) {
+            (true, could_be_export) => (!could_be_export || !plain.is_ascii).then_some(true),
+            (false, could_be_export) => could_be_export.then_some(false),
+        },
+    };
+    match is_quoting {
+        Some(true) => Ok((quoted, true)),
+        Some(false) => {
+            let mut plain = plain;
+            let kept = "and other fields keep their quotes: use --quotes remove to strip them";
+            plain
+                .notes
+                .push(format!("{name}, line {line}: {field} {kept}"));
+            Ok((plain, false))
+        }
+        None => Err(Error::Invalid(format!(
+            "{name}, line {line}: {field}: the quotes could be data or spreadsheet quoting: pass --quotes keep \
+             or --quotes remove"
+        ))),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn found(text: &[u8], quotes: Option<Quotes>) -> crate::Result<Detected> {
+        let overrides = Overrides {
+            quotes,
+            ..Overrides::default()
+        };
+        find(
+            &Source::stream(std::io::Cursor::new(text.to_vec())).unwrap(),
+            "f",
+            &overrides,
+            false,
+        )
+    }
+
+    #[test]
+    fn detects_spreadsheet_quoting() {
+        // Each case is a file and whether its quotes are removed. `None` means ambiguous.
+        for (text, quoted) in [
+            ("a\t1\n", Some(false)),
+            ("a\t5\" disk\n", Some(false)),
+            // An export of JSON strings, one of which contains quotes.
+            ("a\t\"one\"\nb\t\"say \\\\\"two\\\\\"\"\n", Some(false)),
+            ("a\t\"one\"\nb\t\"\n", Some(false)),
+            // Spreadsheet output.
+            ("b\t\"{\"\"n\"\":1}\"\na\t2\n", Some(true)),
+            ("a\t\"{\"\"n\"\":1}\"\r\nb\t2\r\n", Some(true)),
+            ("a\t\"{\"\"n\"\":1}\"\nb\té\n", Some(true)),
+            ("\"b\"\t\"1\"\n\"a\"\t\"2\"\n", Some(true)),
+            ("a\t\"one\ntwo\"\nb\t2\n", Some(true)),
+            ("a\t\"one\ttwo\"\nb\t2\n", Some(true)),
+            // Ambiguous files.
+            ("a\t\"{\"\"n\"\":1}\"\nb\t2\n", None),
+            ("\"a\"\t\"1\"\n\"b\"\t\"2\"\n", None),
+            ("b\t\"one\"\na\t2\n", None),
+            ("a\t\"one\"\r\nb\t2\r\n", None),
+            ("\u{feff}a\t\"one\"\nb\t2\n", None),
+            ("b\t\"{\"\"n\"\":1}\"\na\t\"two\" \n", None),
+        ] {
+            match (found(text.as_bytes(), None), quoted) {
+                (Ok(found), Some(quoted)) => assert_eq!(found.form.quoted, quoted, "{text}"),
+                (Err(failure), None) => {
+                    let message = failure.to_string();
+                    assert!(
+                        message.contains("f, line 1: ") && message.contains("--quotes"),
+                        "{message}"
+                    );
+                }
+                (found, _) => panic!("{text}: {found:?}"),
+            }
+            let kept = found(text.as_bytes(), Some(Quotes::Keep));
+            assert!(kept.is_err() || !kept.unwrap().form.quoted);
+        }
+        let removed = found(b"a\t\"1\"\nb\t2\n", Some(Quotes::Remove));
+        assert!(removed.unwrap().form.quoted);
+        let message = found(b"a\t\"1\n\"\nb\t\\q\n", None)
+            .unwrap_err()
+            .to_string();
+        assert!(message.contains("line 3: bad escape"), "{message}");
+    }
+
+    #[test]
+    fn detects_line_endings_and_encoding() {
+        let plain = found(b"a\t1\nb\t2\n", None).unwrap();
+        assert_eq!(
+            (plain.form, plain.bytes, plain.notes.len()),
+            (FileFormat::plain(), 8, 0)
+        );
+        assert_eq!(found(b"a\t1\rb\t2\r", None).unwrap().form.line_end, b'\r');
+        assert_eq!(
+            found(b"a\t1\r\nb\t2\r\n", None).unwrap().form.line_end,
+            b'\n'
+        );
+        assert_eq!(found(b"a\t1", None).unwrap().notes.len(), 1);
+        assert_eq!(found(b"", None).unwrap().bytes, 0);
+        let message = found(b"a\0\t\x001\0\n\0", None).unwrap_err().to_string();
+        assert!(message.contains("--encoding utf-16le"), "{message}");
+        assert!(found(b"a\t1\nb", None).is_err());
+    }
+
+    #[test]
+    fn only_the_head_of_a_long_stream_is_examined() {
+        let line = "k\tvalue\n";
+        let mut text = line.repeat((17 << 20) / line.len());
+        text.push_str("no record\n");
+        let source = Source::stream(std::io::Cursor::new(text)).unwrap();
+        assert!(!source.is_complete());
+        let found = find(&source, "f", &Overrides::default(), false).unwrap();
+        assert_eq!((found.form, found.notes.len()), (FileFormat::plain(), 0));
+    }
+}

@@ -1,0 +1,468 @@
+//! The import and export format: one `KEY<TAB>VALUE` line per record, with the escapes of
+//! [`crate::text`]. With `--ttl`, a third field has the key's TTL in seconds, where 0 or nothing means
+//! that it never expires.
+//!
+//! The reader transcodes a line, splits it into two fields, removes spreadsheet quotes if the
+//! format has them, and unescapes the fields. Unescaped bytes other than line terminators are taken
+//! literally. A record is limited to [`LINE_BYTES_MAX`], and every error carries its line number.
+//!
+//! A [`Position`] always lies between two records. Its checksum covers the decoded text before it,
+//! which for plain UTF-8 is the file's own bytes.
+
+use super::decode::{Charset, Decoded};
+use super::quoted::{Quoted, Quoting, content};
+use crate::Error;
+use crate::text::{self, show};
+use bytes::Bytes;
+use std::io::{BufRead, Read};
+
+/// Large enough for any key and value that a store accepts, with every byte escaped.
+pub(super) const LINE_BYTES_MAX: u64 = 64 << 20;
+
+/// Represents the empty key, which would otherwise look like a missing field. It cannot collide
+/// with another key, because `\e` is not a valid escape.
+const EMPTY_KEY: &str = "\\empty";
+
+/// Formats a record for `raw export` and `raw scan`, without the line terminator.
+///
+/// A leading quote that could be mistaken for spreadsheet quoting is escaped, so that importing the
+/// output is never ambiguous.
+pub fn line(key: &[u8], value: &[u8]) -> String {
+    let field = |bytes, is_safe| match (show(bytes), is_safe) {
+        (text, true) => text,
+        (text, false) => format!("\\x22{}", &text[1..]),
+    };
+    let key = match key.is_empty() {
+        true => EMPTY_KEY.to_owned(),
+        false => field(
+            key,
+            matches!(Quoting::of(key), Quoting::None | Quoting::Stray),
+        ),
+    };
+    let value = field(value, Quoting::of(value) != Quoting::Doubled);
+    format!("{key}\t{value}")
+}
+
+/// The format of an import file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileFormat {
+    pub charset: Charset,
+    /// The last byte of a line: a line feed, or a carriage return.
+    pub line_end: u8,
+    /// True if quotes around fields are spreadsheet quoting instead of data.
+    pub quoted: bool,
+    pub with_ttl: bool,
+}
+
+impl FileFormat {
+    /// Returns the format that `raw export` writes.
+    pub fn plain() -> Self {
+        Self {
+            charset: Charset::from_bom(b""),
+            line_end: b'\n',
+            quoted: false,
+            with_ttl: false,
+        }
+    }
+
+    /// Describes the options that change how the text is read. Checkpoints store the result.
+    pub fn describe(self) -> String {
+        format!("{}, quotes removed: {}", self.charset, self.quoted)
+    }
+}
+
+/// A read position in the decoded text.
+#[derive(Clone, Debug, Default)]
+pub struct Position {
+    /// The number of lines read.
+    pub line: u64,
+    /// The number of decoded bytes read.
+    pub offset: u64,
+    sum: crc32fast::Hasher,
+}
+
+impl Position {
+    /// Returns the CRC-32 of the text before this position.
+    pub fn sum(&self) -> u32 {
+        self.sum.clone().finalize()
+    }
+
+    fn add(&mut self, bytes: &[u8]) {
+        self.offset += bytes.len() as u64;
+        self.sum.update(bytes);
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub key: Bytes,
+    pub value: Bytes,
+    /// The TTL in seconds, or 0 for none.
+    pub ttl_s: u64,
+}
+
+impl Record {
+    /// Formats the record as an export does, without the line terminator.
+    pub fn line(&self, with_ttl: bool) -> String {
+        match (line(&self.key, &self.value), with_ttl) {
+            (line, true) => format!("{line}\t{}", self.ttl_s),
+            (line, false) => line,
+        }
+    }
+}
+
+/// A reader of TSV records.
+pub struct Records<R> {
+    reader: Decoded<R>,
+    name: String,
+    form: FileFormat,
+    /// The lines of the last record, with their terminators.
+    lines: Vec<u8>,
+    position: Position,
+    quoted: Quoted,
+    /// The field count of the first record. Spreadsheets may write empty trailing columns.
+    columns: Option<usize>,
+}
+
+impl<R: BufRead> Records<R> {
+    /// Reads from the start of `reader`. `name` identifies the input in errors.
+    pub fn new(reader: R, name: String, form: FileFormat) -> crate::Result<Self> {
+        Ok(Self {
+            reader: Decoded::new(reader, form.charset).map_err(Error::reading(&name))?,
+            name,
+            form,
+            lines: Vec::new(),
+            position: Position::default(),
+            quoted: Quoted::default(),
+            columns: None,
+        })
+    }
+
+    /// Returns the position after the last record read.
+    pub fn position(&self) -> &Position {
+        &self.position
+    }
+
+    pub fn form(&self) -> FileFormat {
+        self.form
+    }
+
+    /// Returns the most recently read lines, even if they failed to parse.
+    pub fn lines(&self) -> &[u8] {
+        &self.lines
+    }
+
+    pub fn is_at_end(&mut self) -> bool {
+        self.reader.fill_buf().map_or(true, <[u8]>::is_empty)
+    }
+
+    /// Skips to `offset` without parsing, and sets the line number to `line`.
+    pub fn skip(&mut self, line: u64, offset: u64) -> crate::Result {
+        let mut left = offset;
+        while left > 0 {
+            let bytes = self.reader.fill_buf().map_err(Error::reading(&self.name))?;
+            if bytes.is_empty() {
+                break;
+            }
+            let count = bytes.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+            self.position.add(&bytes[..count]);
+            self.reader.consume(count);
+            left -= count as u64;
+        }
+        self.position.line = line;
+        Ok(())
+    }
+
+    /// Returns the next record, or `None` at the end of the input. Blank lines are skipped.
+    #[allow(clippy::should_implement_trait)]
+    pub fn next(&mut self) -> crate::Result<Option<Record>> {
+        loop {
+            let (count, record) = self.read().map_err(|reason| {
+                let (name, number) = (&self.name, self.position.line + 1);
+                Error::Invalid(format!("{name}, line {number}: {reason}"))
+            })?;
+            self.position.add(&self.lines);
+            self.position.line += count;
+            if record.is_some() || count == 0 {
+                return Ok(record);
+            }
+        }
+    }
+
+    /// Reads one record or blank line. The first result is the number of lines consumed.
+    fn read(&mut self) -> Result<(u64, Option<Record>), String> {
+        self.lines.clear();
+        self.quoted.clear();
+        let mut count = 0;
+        loop {
+            let begin = self.lines.len();
+            let mut limited = (&mut self.reader).take(LINE_BYTES_MAX - begin as u64);
+            let read = limited.read_until(self.form.line_end, &mut self.lines);
+            let line = &self.lines[begin..];
+            match read.map_err(|error| error.to_string())? {
+                0 if count == 0 => return Ok((0, None)),
+                0 => return Err("unterminated quote".into()),
+                _ => count += 1,
+            }
+            if self.lines.len() as u64 >= LINE_BYTES_MAX {
+                return Err(format!("longer than {} MiB", LINE_BYTES_MAX >> 20));
+            }
+            if begin == 0 && content(line).iter().all(|byte| *byte == b' ') {
+                return Ok((count, None));
+            }
+            // The last line may lack a terminator.
+            let is_complete = !self.form.quoted
+                || self.quoted.take(line)?
+                || !line.ends_with(&[self.form.line_end]) && self.quoted.take(b"\n")?;
+            if is_complete {
+                return Ok((count, self.record()?));
+            }
+        }
+    }
+
+    fn record(&mut self) -> Result<Option<Record>, String> {
+        let line = content(&self.lines);
+        if self.form.charset.is_utf_8()
+            && let Err(error) = std::str::from_utf8(line)
+        {
+            let byte = line[error.valid_up_to()];
+            return Err(format!(
+                "byte {} is {byte:#04x}, which is not valid UTF-8: specify the file's encoding (--encoding \
+                 windows-1252, …), or escape the byte as \\x{byte:02x} (--encoding bytes stores the data unchanged)",
+                error.valid_up_to() + 1
+            ));
+        }
+        let fields = match self.form.quoted {
+            true => self.quoted.fields(&self.lines)?,
+            false if line.contains(&b'\r') || line.contains(&b'\n') => {
+                let reason = "found a stray carriage return or mixed line endings";
+                return Err(format!(
+                    "{reason}: escape a line break in a value as \\r or \\n"
+                ));
+            }
+            false => line.split(|byte| *byte == b'\t').collect(),
+        };
+        if fields.len() > 1 && fields.iter().all(|field| field.is_empty()) {
+            return Ok(None);
+        }
+        let [key, value, more @ ..] = &fields[..] else {
+            let reason = "no tab between key and value: the line is truncated or not a record";
+            let other = [(b',', "commas"), (b';', "semicolons")];
+            let other = other.iter().find(|(byte, _)| line.contains(byte));
+            return Err(other.map_or(reason.into(), |(_, name)| {
+                format!("{reason}; if {name} separate the fields, save the file with tabs")
+            }));
+        };
+        let columns = *self.columns.get_or_insert(fields.len());
+        let (ttl, more, expected) = match (self.form.with_ttl, more) {
+            (true, [ttl, more @ ..]) => (*ttl, more, (3, "three")),
+            _ => (&[][..], more, (2, "two")),
+        };
+        if fields.len() > columns.max(expected.0) || more.iter().any(|field| !field.is_empty()) {
+            let reason = format!("found {} fields instead of {}", fields.len(), expected.1);
+            let hint = match more {
+                [third] if !self.form.with_ttl && seconds(third).is_ok() => {
+                    ", or pass --ttl if the third is a raw key's TTL"
+                }
+                _ => "",
+            };
+            return Err(format!(
+                "{reason}: escape a tab in a key or value as \\t{hint}"
+            ));
+        }
+        if key.is_empty() {
+            return Err(format!(
+                "the key is empty: write {EMPTY_KEY} if that is intended"
+            ));
+        }
+        Ok(Some(Record {
+            key: match *key == EMPTY_KEY.as_bytes() {
+                true => Bytes::new(),
+                false => field(key, "key")?,
+            },
+            value: field(value, "value")?,
+            ttl_s: seconds(ttl)?,
+        }))
+    }
+}
+
+/// Parses a TTL in seconds.
+fn seconds(text: &[u8]) -> Result<u64, String> {
+    let seconds = match std::str::from_utf8(text).map(str::trim) {
+        Ok("") => Some(0),
+        text => text.ok().and_then(|text| text.parse().ok()),
+    };
+    seconds.ok_or_else(|| "the TTL is not a whole number of seconds".into())
+}
+
+fn field(text: &[u8], name: &str) -> Result<Bytes, String> {
+    let bytes = text::unescape_bytes(text).map_err(|position| {
+        let help = "use \\t \\n \\r \\\\ or \\xNN";
+        format!("bad escape at byte {} of the {name}: {help}", position + 1)
+    })?;
+    Ok(bytes.into())
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::text::escape;
+
+    fn records(text: &[u8], form: FileFormat) -> Records<&[u8]> {
+        Records::new(text, "f.tsv".into(), form).unwrap()
+    }
+
+    fn read_as(text: &[u8], form: FileFormat) -> crate::Result<Vec<Record>> {
+        let mut records = records(text, form);
+        let mut all = Vec::new();
+        while let Some(record) = records.next()? {
+            all.push(record);
+        }
+        assert_eq!(records.position().offset, text.len() as u64);
+        assert_eq!(records.position().sum(), crc32fast::hash(text));
+        Ok(all)
+    }
+
+    fn read(text: &[u8]) -> crate::Result<Vec<Record>> {
+        read_as(text, FileFormat::plain())
+    }
+
+    #[test]
+    fn a_third_field_is_a_ttl_only_on_request() {
+        let with_ttl = FileFormat {
+            with_ttl: true,
+            ..FileFormat::plain()
+        };
+        let records = read_as(b"a\t1\nb\t2\t60\nc\t3\t\n", with_ttl).unwrap();
+        let lines: Vec<_> = records.iter().map(|record| record.line(true)).collect();
+        assert_eq!(lines, ["a\t1\t0", "b\t2\t60", "c\t3\t0"]);
+        for (text, form, reason) in [
+            ("a\t1\t60\n", FileFormat::plain(), "pass --ttl"),
+            (
+                "a\t1\t1.5\n",
+                with_ttl,
+                "line 1: the TTL is not a whole number",
+            ),
+            (
+                "a\t1\t-1\n",
+                with_ttl,
+                "line 1: the TTL is not a whole number",
+            ),
+            ("a\t1\t2\t3\n", with_ttl, "found 4 fields instead of three"),
+        ] {
+            let message = read_as(text.as_bytes(), form).unwrap_err().to_string();
+            assert!(message.contains(reason), "{message}");
+        }
+    }
+
+    fn record(key: &[u8], value: &[u8]) -> Record {
+        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        Record {
+            key,
+            value,
+            ttl_s: 0,
+        }
+    }
+
+    #[test]
+    fn every_byte_of_keys_and_values_survives() {
+        let all: Vec<u8> = (0..=255).collect();
+        let before = format!("{}\t{}\nk\t\n", escape(&all), escape(&all));
+        let expected = [record(&all, &all), record(b"k", b"")];
+        assert_eq!(read(before.as_bytes()).unwrap(), expected);
+        let form = FileFormat {
+            charset: Charset::Bytes,
+            ..FileFormat::plain()
+        };
+        assert_eq!(
+            read_as(b"\xff\t\x00\n", form).unwrap(),
+            [record(b"\xff", b"\0")]
+        );
+        for (key, value) in [
+            (&all[..], &all[..]),
+            (b"", b""),
+            (b"\\empty", b"v"),
+            (b"\"k\"", b"\"v\""),
+            (b"\"", b"\"{\"\"a\"\":1}\""),
+            ("\u{feff}é".as_bytes(), " é \"".as_bytes()),
+        ] {
+            let line = line(key, value) + "\n";
+            assert_eq!(
+                read(line.as_bytes()).unwrap(),
+                [record(key, value)],
+                "{line}"
+            );
+            assert_ne!(
+                Quoting::of(line.split('\t').next().unwrap().as_bytes()),
+                Quoting::Simple
+            );
+        }
+    }
+
+    #[test]
+    fn accepts_all_common_line_endings() {
+        let expected = [record(b"a", b"1"), record(b"b", b"")];
+        for text in [
+            "a\t1\nb\t\n",
+            "a\t1\nb\t",
+            "a\t1\r\nb\t\r\n",
+            "a\t1\r\nb\t\n\r\n\n",
+            "\na\t1\n   \n\t\nb\t\n\t\t\n",
+            "a\t1\t\nb\t\t\n",
+        ] {
+            assert_eq!(read(text.as_bytes()).unwrap(), expected, "{text:?}");
+            let form = FileFormat {
+                quoted: true,
+                ..FileFormat::plain()
+            };
+            assert_eq!(
+                read_as(text.as_bytes(), form).unwrap(),
+                expected,
+                "{text:?}"
+            );
+        }
+        let form = FileFormat {
+            line_end: b'\r',
+            ..FileFormat::plain()
+        };
+        assert_eq!(read_as(b"a\t1\r\rb\t\r", form).unwrap(), expected);
+    }
+
+    #[test]
+    fn errors_include_the_line_number() {
+        for (line, reason) in [
+            (&b"ab\n"[..], "no tab"),
+            (b"a,b\n", "commas"),
+            (b"\tb\n", "key is empty"),
+            (b"a\tb\tc\td\n", "4 fields"),
+            (b"a\tb\t\n", "3 fields"),
+            (b"a\tb\rc\n", "carriage return"),
+            (b"a\tb\\q\n", "byte 2 of the value"),
+            (b"a\\x4\tb\n", "byte 2 of the key"),
+            (b"a\tcaf\xe9\n", "byte 6 is 0xe9, which is not valid UTF-8"),
+        ] {
+            let text = [b"good\tone\n", line].concat();
+            let message = read(&text).unwrap_err().to_string();
+            assert!(message.starts_with("f.tsv, line 2: "), "{message}");
+            assert!(message.contains(reason), "{message}");
+        }
+        let form = FileFormat {
+            quoted: true,
+            ..FileFormat::plain()
+        };
+        let message = read_as(b"a\t\"1\n\nb\t2\n", form).unwrap_err().to_string();
+        assert!(message.contains("line 1: unterminated quote"), "{message}");
+    }
+
+    #[test]
+    fn skipped_text_is_checksummed() {
+        let mut all = records(b"broken\na\tb\n", FileFormat::plain());
+        all.skip(1, 7).unwrap();
+        assert_eq!(all.position().sum(), crc32fast::hash(b"broken\n"));
+        assert_eq!(&*all.next().unwrap().unwrap().key, b"a");
+        let mut short = records(b"a\tb\n", FileFormat::plain());
+        short.skip(9, 100).unwrap();
+        assert_eq!(short.position().offset, 4);
+    }
+}
