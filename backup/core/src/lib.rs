@@ -23,7 +23,6 @@ pub mod format;
 pub mod job;
 mod limits;
 #[doc(hidden)]
-pub mod planted;
 pub mod prune;
 pub mod repository;
 pub mod sort;
@@ -33,3 +32,4 @@ pub mod verify;
 
 pub use error::{Error, Result};
 pub use limits::Limits;
+pub use yadkv_planted as planted;

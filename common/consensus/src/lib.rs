@@ -44,7 +44,6 @@ pub mod log_store;
 pub mod membership;
 pub mod message;
 pub mod node;
-pub mod planted;
 pub mod read_index;
 pub mod ready;
 pub mod storage;
@@ -72,3 +71,4 @@ pub use uninitialized::uninitialized_response;
 const fn assert_send<T: Send>() {}
 const _: () = assert_send::<Node>();
 const _: () = assert_send::<Ready>();
+pub use yadkv_planted as planted;

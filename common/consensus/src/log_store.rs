@@ -93,7 +93,7 @@ impl LogStore {
         batch: &mut WriteBatch,
     ) -> Result<bool, OpenError> {
         // Group 0 is PD's, which calls this at every start.
-        let reset = planted::is(Planted::GroupStateReset) && group != RegionId(0);
+        let reset = planted::is(Planted::SplitNotSynced) && group != RegionId(0);
         if self.truncated(group)?.is_some() && !reset {
             return Ok(false);
         }

@@ -48,7 +48,6 @@ pub mod config;
 mod error;
 pub mod key_text;
 pub mod member;
-pub mod planted;
 pub mod recovery;
 pub mod replica;
 pub mod schedule;
@@ -69,3 +68,4 @@ pub use service::call::{
     AdminCommand, AdminReply, ExplainReply, OverviewReply, RegionsReply, Reply, StoreCommand,
 };
 pub use service::query::overview::Overview;
+pub use yadkv_planted as planted;

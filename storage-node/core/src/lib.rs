@@ -47,10 +47,11 @@ pub mod dispatch;
 pub mod feed;
 pub mod health;
 pub mod mvcc;
-pub mod planted;
 pub mod raftstore;
 pub mod raw;
 pub mod recovery;
 pub mod region;
 pub mod request;
 pub mod txn;
+
+pub use yadkv_planted as planted;

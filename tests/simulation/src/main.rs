@@ -20,7 +20,7 @@ use yadkv_simulation::failure_report;
 use yadkv_simulation::fault::plan::{FaultSelector, Plan, parse_list};
 use yadkv_simulation::fleet::scenario::Scenario;
 use yadkv_simulation::parallel::{cpu_count, run_many};
-use yadkv_simulation::planted::Planted;
+use yadkv_simulation::planted::{self, Planted};
 use yadkv_simulation::run::{run, run_plan, run_untraced};
 use yadkv_simulation::shrink::{RUNS_MAX, shrink};
 
@@ -238,19 +238,9 @@ fn plant(name: &str) -> Result<(), String> {
     let names: Vec<_> = Planted::ALL.iter().map(|bug| bug.name()).collect();
     let bug = Planted::named(name)
         .ok_or_else(|| format!("unknown bug {name:?}: use one of {}", names.join(", ")))?;
-    set(bug)
-}
-
-#[cfg(feature = "planted-bugs")]
-fn set(bug: Planted) -> Result<(), String> {
-    yadkv_simulation::planted::set(Some(bug));
+    if !planted::ENABLED {
+        return Err(format!("{name} needs a build with --features planted-bugs"));
+    }
+    planted::set(Some(bug));
     Ok(())
-}
-
-#[cfg(not(feature = "planted-bugs"))]
-fn set(bug: Planted) -> Result<(), String> {
-    Err(format!(
-        "{} needs a build with --features planted-bugs",
-        bug.name()
-    ))
 }

@@ -21,7 +21,7 @@ pub fn run_many(
     let next = AtomicU64::new(seeds.start);
     let bug = planted::active();
     let work = || {
-        planted::plant(bug);
+        planted::set(bug);
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {

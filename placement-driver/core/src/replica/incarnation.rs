@@ -139,7 +139,7 @@ impl Incarnations {
         if self.removed || group.membership.get(group.config.member).is_none() {
             return MemberStatus::Removed;
         }
-        if own == 0 || planted::is(Planted::LostMemberCounts) {
+        if own == 0 || planted::is(Planted::PdLostMemberCounts) {
             return MemberStatus::Active;
         }
         let other = admitted.0 != 0 && admitted.0 != own;
@@ -218,7 +218,7 @@ impl Incarnations {
             self.observe(group, &peer);
         }
         match self.status(group) {
-            MemberStatus::Active => is_current || planted::is(Planted::LostMemberCounts),
+            MemberStatus::Active => is_current || planted::is(Planted::PdLostMemberCounts),
             // Accept only the snapshot from the leader that admitted this incarnation.
             MemberStatus::Waiting => {
                 is_current && self.admitted.0 == self.own && matches!(payload, Payload::Snapshot(_))

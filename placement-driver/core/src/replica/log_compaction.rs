@@ -152,7 +152,7 @@ impl LogCompaction {
     /// Returns the end of the prefix that can be deleted now.
     pub(super) fn prefix(&self, group: &Group) -> Option<Index> {
         let due = self.due(&group.config.log)?;
-        let durable = match planted::is(Planted::LogTruncatedBeforeFlush) {
+        let durable = match planted::is(Planted::PdLogTruncatedBeforeSync) {
             true => group.cluster.applied().0,
             false => self.durable,
         };

@@ -88,7 +88,7 @@ pub(in crate::replica) fn resume(
         let reason = "the snapshot index is 0";
         return Err(LoadError::corrupt(record::META, record::SNAPSHOT_MARKER_KEY, reason).into());
     }
-    let kept = planted::is(Planted::LogKeptOnResume);
+    let kept = planted::is(Planted::PdLogKeptOnResume);
     if log.truncated_index(GROUP)? < Some(position.0) && !kept {
         let mut batch = WriteBatch::new();
         log.reset(GROUP, config.member, position, &mut batch)?;

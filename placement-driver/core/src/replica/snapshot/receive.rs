@@ -66,7 +66,7 @@ pub(in crate::replica) struct CompleteSnapshot {
 impl IncomingSnapshot {
     fn begin(id: TransferId, head: &SnapshotHead, position: (Index, Term), now: Moment) -> Self {
         let mut batch = WriteBatch::new();
-        if !planted::is(Planted::OldStateKept) {
+        if !planted::is(Planted::PdOldStateKept) {
             for family in record::ALL {
                 batch.delete_range(family, "", "");
             }

@@ -1,0 +1,180 @@
+//! Finds the seed that exposes an injected bug.
+//!
+//! The pinned seed is tried first. Any change to a core can shift what a seed does, so a stale pin
+//! is no failure: the search then tries all of the row's seeds in order.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Mutex;
+use yadkv_simulation::planted::{Planted, set};
+use yadkv_simulation::run::{late_commit, run_untraced, watches};
+use yadkv_simulation::{backup, recovery, seed};
+
+/// The number of seeds tried per bug.
+const SEEDS_MAX: u64 = 200;
+const TABLE_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/planted_bugs/table.rs");
+
+pub(crate) const ANY: Seeds = Seeds::of_cluster(0..SEEDS_MAX, |_| true);
+/// The durability check needs no power loss, and therefore few seeds.
+pub(crate) const FIRST_SEEDS: Seeds = Seeds::of_cluster(0..SEEDS_MAX / 10, |_| true);
+pub(crate) const BUSY: Seeds = Seeds::of_cluster(0..SEEDS_MAX, |seed| !seed::is_idle(seed));
+pub(crate) const FIRST_IDLE: Seeds = Seeds::of_cluster(0..SEEDS_MAX, seed::is_idle);
+pub(crate) const CLIENT_GO: Seeds = Seeds::of_cluster(0..SEEDS_MAX, seed::has_client_go);
+pub(crate) const IDLE: Seeds = Seeds::of_cluster(0..seed::WATCHES, seed::is_idle);
+pub(crate) const RULES: Seeds = Seeds::of_cluster(0..seed::WATCHES, seed::has_rules);
+pub(crate) const REPLICA_READS: Seeds =
+    Seeds::of_cluster(0..seed::WATCHES, seed::has_replica_reads);
+pub(crate) const WATCHES: Seeds = Seeds::of_cluster(seed::WATCHES..u64::MAX, |_| true);
+pub(crate) const LATE_COMMIT: Seeds = Seeds::of(Scenario::LateCommit);
+pub(crate) const CRASH_WITHOUT_PD: Seeds = Seeds::of(Scenario::CrashWithoutPd);
+pub(crate) const POWER_LOSS_WITHOUT_PD: Seeds = Seeds::of(Scenario::PowerLossWithoutPd);
+pub(crate) const MERGE_ON_ONE_STORE: Seeds = Seeds::of(Scenario::MergeOnOneStore);
+pub(crate) const BACKUP: Seeds = Seeds::of(Scenario::Backup);
+pub(crate) const POINT_IN_TIME: Seeds = Seeds::of(Scenario::PointInTime);
+pub(crate) const RECOVERY: Seeds = Seeds::of(Scenario::Recovery);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Scenario {
+    /// Clients under random faults, as `yadkv-simulation` runs them.
+    Cluster,
+    LateCommit,
+    CrashWithoutPd,
+    PowerLossWithoutPd,
+    MergeOnOneStore,
+    Backup,
+    PointInTime,
+    Recovery,
+}
+
+impl Scenario {
+    /// Runs a seed and returns its failure.
+    fn run(self, seed: u64, bug: Option<Planted>) -> Option<String> {
+        set(bug);
+        let failure = match self {
+            Self::Cluster => run_untraced(seed).failure,
+            Self::LateCommit => late_commit::run(seed).err(),
+            Self::CrashWithoutPd => watches::write_without_pd(seed, false).err(),
+            Self::PowerLossWithoutPd => watches::write_without_pd(seed, true).err(),
+            Self::MergeOnOneStore => watches::merge_on_one_store(seed).err(),
+            Self::Backup => backup::run(seed).err(),
+            Self::PointInTime => backup::run_point_in_time(seed).err(),
+            Self::Recovery => recovery::run(seed).err(),
+        };
+        set(None);
+        failure
+    }
+
+    /// Asserts that a seed passes without a bug. Many bugs share a seed, so the result is cached.
+    fn assert_passes(self, seed: u64) {
+        static PASSED: Mutex<BTreeSet<(Scenario, u64)>> = Mutex::new(BTreeSet::new());
+        if PASSED.lock().unwrap().contains(&(self, seed)) {
+            return;
+        }
+        let failure = self.run(seed, None);
+        assert_eq!(failure, None, "seed {seed} fails without the bug as well");
+        PASSED.lock().unwrap().insert((self, seed));
+    }
+}
+
+/// The first [`SEEDS_MAX`] seeds of a range that satisfy a condition.
+pub(crate) struct Seeds {
+    scenario: Scenario,
+    range: Range<u64>,
+    condition: fn(u64) -> bool,
+}
+
+impl Seeds {
+    const fn of(scenario: Scenario) -> Self {
+        Self {
+            scenario,
+            range: 0..SEEDS_MAX,
+            condition: |_| true,
+        }
+    }
+
+    const fn of_cluster(range: Range<u64>, condition: fn(u64) -> bool) -> Self {
+        Self {
+            scenario: Scenario::Cluster,
+            range,
+            condition,
+        }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = u64> {
+        let seeds = self.range.clone().filter(|seed| (self.condition)(*seed));
+        seeds.take(SEEDS_MAX as usize)
+    }
+}
+
+/// A row of the table.
+pub(crate) struct Row {
+    /// The bug's name, with underscores.
+    pub(crate) name: &'static str,
+    pub(crate) pin: u64,
+    pub(crate) seeds: Seeds,
+    pub(crate) symptoms: &'static [&'static str],
+}
+
+impl Row {
+    pub(crate) fn bug(&self) -> Planted {
+        Planted::named(&self.name.replace('_', "-")).expect("the row names a bug")
+    }
+
+    /// Asserts that one of the row's seeds finds the bug, and passes without it.
+    pub(crate) fn check(&self) {
+        let name = self.bug().name();
+        let is_searched = self.seeds.iter().any(|seed| seed == self.pin);
+        assert!(is_searched, "the pin of {name} is not among its seeds");
+        let pinned = self.seeds.scenario.run(self.pin, Some(self.bug()));
+        if pinned.is_some_and(|failure| self.is_expected(&failure)) {
+            return self.seeds.scenario.assert_passes(self.pin);
+        }
+        let seed = self.search(self.seeds.iter());
+        println!(
+            "the pin of {name} is stale: replace {} with {seed}",
+            self.pin
+        );
+        if std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
+            self.rewrite_pin(seed);
+        }
+    }
+
+    /// Returns the first seed that fails with the bug. It must show a symptom, and pass without the bug.
+    pub(crate) fn search(&self, seeds: impl Iterator<Item = u64>) -> u64 {
+        let name = self.bug().name();
+        for seed in seeds {
+            let Some(failure) = self.seeds.scenario.run(seed, Some(self.bug())) else {
+                continue;
+            };
+            println!("{name} found by seed {seed}: {failure}");
+            assert!(
+                self.is_expected(&failure),
+                "found in an unexpected way: {failure}"
+            );
+            self.seeds.scenario.assert_passes(seed);
+            return seed;
+        }
+        panic!("no seed finds {name}");
+    }
+
+    fn is_expected(&self, failure: &str) -> bool {
+        self.symptoms
+            .iter()
+            .any(|symptom| failure.contains(symptom))
+    }
+
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "it edits the test's source, outside any run"
+    )]
+    fn rewrite_pin(&self, seed: u64) {
+        // The tests run in parallel, and would overwrite each other's pins.
+        static REWRITING: Mutex<()> = Mutex::new(());
+        let _rewriting = REWRITING.lock().unwrap();
+        let table = std::fs::read_to_string(TABLE_FILE).unwrap();
+        let old = format!(" {}: {},", self.name, self.pin);
+        let new = format!(" {}: {seed},", self.name);
+        assert!(table.contains(&old), "the table has no row with{old}");
+        std::fs::write(TABLE_FILE, table.replace(&old, &new)).unwrap();
+    }
+}

@@ -1,0 +1,211 @@
+//! How each injected bug is found.
+//!
+//! A row has the bug's name, its pinned seed, the seeds that are searched, and the symptoms, of
+//! which the failure must contain one. `UPDATE_GOLDENFILES=1` rewrites the pins in this file.
+
+use crate::search::*;
+
+/// The symptoms of a store that loses acknowledged writes.
+const LOST_WRITE: [&str; 7] = [
+    "not linearizable",
+    "applies a different entry",
+    "panic",
+    "two leaders",
+    "cannot open",
+    "do not converge",
+    "finds a difference",
+];
+
+/// The symptoms of a stale raw or transactional read. If a transfer writes back what it has read,
+/// the lost update is reported first.
+const STALE_READ: [&str; 3] = ["not linearizable", "wrote it at", "was written"];
+
+/// The symptoms of a read that does not match its snapshot.
+const TORN_READ: [&str; 5] = [
+    "although",
+    "finds",
+    "no order",
+    "lost update",
+    "was written",
+];
+
+/// The symptoms of a transaction that committed partly, or was rolled back after its
+/// acknowledgement.
+const PARTIAL_COMMIT: [&str; 8] = [
+    "although",
+    "finds",
+    "no order",
+    "lost update",
+    "was written",
+    "counted",
+    "whose outcome is",
+    "cannot be",
+];
+
+/// The symptoms of a timestamp that is closed or resolved too early, or of a change that is dropped.
+const SKIPPED_CHANGE: [&str; 4] = [
+    "closed timestamp",
+    "below a checkpoint",
+    "misses the change",
+    "a stale read",
+];
+
+/// The symptom of a restore to a time that the repository should not have advertised.
+const WRONG_RESTORE: [&str; 1] = ["differs from the model"];
+
+/// Declares a test for each row.
+macro_rules! table {
+    ($($name:ident: $pin:literal, $seeds:ident, $symptoms:expr;)*) => {
+        pub(crate) const ROWS: &[Row] = &[$(Row {
+            name: stringify!($name),
+            pin: $pin,
+            seeds: $seeds,
+            symptoms: &$symptoms,
+        },)*];
+
+        $(#[test]
+        fn $name() {
+            row(stringify!($name)).check();
+        })*
+    };
+}
+
+pub(crate) fn row(name: &str) -> &'static Row {
+    let found = ROWS.iter().find(|row| row.name == name);
+    found.unwrap_or_else(|| panic!("{name} has no row"))
+}
+
+table! {
+    fsync_skipped: 0, ANY, LOST_WRITE;
+    sync_counts_for_later: 0, FIRST_SEEDS, ["before it is durable"];
+    sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
+    round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
+    clock_before_engine: 0, ANY, STALE_READ;
+    engine_before_delegate: 0, ANY, STALE_READ;
+    restarted_voter_votes: 0, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    lease_kept_after_transfer: 0, ANY, ["two lease holders", "not linearizable"];
+    vote_before_hard_state: 0, ANY, ["two leaders", "applies a different entry", "two lease holders"];
+    unknown_size_told: 0, ANY, ["it has"];
+    rests_while_values_expire: 0, ANY, ["had a TTL"];
+    // In an idle phase the bug shows differently, as an isolated leader that does not step down.
+    beats_renew_leases: 0, BUSY, ["two lease holders", "not linearizable"];
+    silence_wakes_all: 6, IDLE, ["and that wakes"];
+    rests_with_all_only: 6, IDLE, ["never hibernate"];
+    rests_cut_off: 6, IDLE, ["leads region"];
+    restart_unnoticed: 6, IDLE, ["followers wait for it"];
+    moves_uncounted: 0, ANY, ["wrong scheduler counts"];
+    lost_replicas_isolate: 0, ANY, ["is drained", "do not converge"];
+    rules_forget_voters: 5, RULES, ["violates its rule on"];
+    tso_bound_read_too_early: 0, ANY, ["timestamp"];
+    lease_renewed_during_split: 0, ANY, ["two lease holders", "not linearizable"];
+    epoch_unchecked_at_apply: 0, ANY, [
+        "not linearizable", "do not converge", "finds a difference", "panic",
+        "although it was committed at",
+    ];
+    split_not_synced: 0, ANY, [
+        "not linearizable", "two leaders", "applies a different entry", "do not converge",
+        "finds a difference", "panic", "cannot open", "two lease holders",
+    ];
+    log_truncated_before_flush: 0, ANY, ["cannot open"];
+    log_kept_on_resume: 0, ANY, ["cannot open"];
+    reset_not_synced: 0, FIRST_SEEDS, ["before it is durable"];
+    snapshot_ahead_of_data: 0, ANY, [
+        "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
+        "two lease holders",
+    ];
+    old_data_kept: 0, ANY, ["do not converge", "finds a difference", "not linearizable"];
+    // A replica that was destroyed because of stale membership may receive entries to apply.
+    members_under_old_epoch: 0, ANY, [
+        "do not converge", "finds a difference", "not linearizable", "panic", "map",
+        "not open for apply",
+    ];
+    lease_kept_by_merge: 0, ANY, ["two lease holders", "not linearizable"];
+    merge_not_synced: 0, ANY, [
+        "cannot open", "do not converge", "finds a difference", "not linearizable",
+    ];
+    rollback_without_proof: 0, ANY, [
+        "two lease holders", "do not converge", "finds a difference", "not linearizable",
+        "apply fails",
+    ];
+    check_not_paused: 0, ANY, ["finds a difference"];
+    damaged_file_discarded_early: 0, ANY, ["not linearizable", "do not converge", "finds a difference"];
+    damage_read_as_missing: 0, ANY, ["not linearizable"];
+    write_past_rows: 0, ANY, ["not linearizable"];
+    pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
+    pd_old_state_kept: 0, ANY, ["has a different state", "cannot open", "do not converge"];
+    pd_log_kept_on_resume: 0, ANY, ["cannot open"];
+    pd_lost_member_counts: 0, ANY, [
+        "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
+        "not linearizable", "panic", "map",
+    ];
+    latch_freed_early: 0, ANY, ["lost update", "finds", "although", "was written", "latches are held"];
+    repeated_prewrite_locks: 0, ANY, PARTIAL_COMMIT;
+    mark_forgotten: 0, ANY, PARTIAL_COMMIT;
+    commit_below_minimum: 0, ANY, PARTIAL_COMMIT;
+    mark_raised_late: 0, ANY, TORN_READ;
+    coming_unseen: 0, ANY, TORN_READ;
+    coming_dropped_early: 0, ANY, TORN_READ;
+    mark_not_synced: 0, ANY, TORN_READ;
+    async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
+    verdict_kept_over_terms: 11, REPLICA_READS, PARTIAL_COMMIT;
+    state_before_lock: 0, ANY, TORN_READ;
+    secondary_unmarked: 0, ANY, PARTIAL_COMMIT;
+    stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
+    mark_kept_over_merge: 11, REPLICA_READS, ["although it was read"];
+    waiter_not_woken: 0, ANY, ["which is unlocked there"];
+    old_start_accepted: 0, LATE_COMMIT, ["lost update"];
+    read_below_safe_point: 0, ANY, TORN_READ;
+    verdict_unconfirmed: 11, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
+    sweep_without_latch: 0, ANY, PARTIAL_COMMIT;
+    cleanup_of_async_primary: 0, ANY, PARTIAL_COMMIT;
+    resolver_trusted: 0, ANY, PARTIAL_COMMIT;
+    pessimistic_lock_decides: 1, CLIENT_GO, ["although"];
+    async_commit_decided_early: 1, CLIENT_GO, ["although"];
+    status_keeps_max_ts: 1, CLIENT_GO, ["had passed its lock"];
+    wait_outlives_hibernation: 6, FIRST_IDLE, ["unanswered"];
+    upload_unconfirmed: 0, BACKUP, ["is missing"];
+    manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
+    pins_ignored: 0, BACKUP, ["the restore fails"];
+    ingest_ignores_fence: 0, BACKUP, ["overwrites a later write"];
+    ttl_extended: 0, BACKUP, ["expiry"];
+    ingest_stops_clock: 0, BACKUP, ["has not expired"];
+    timestamp_before_fence: 0, BACKUP, ["snapshot has changed"];
+    cluster_unchecked: 0, BACKUP, ["another cluster"];
+    barrier_omitted: 0, BACKUP, ["too old"];
+    reads_ignore_fence: 0, BACKUP, ["during the restore"];
+    export_rereads_engine: 0, BACKUP, ["at the backup's timestamp"];
+    recovery_drops_log_tail: 0, RECOVERY, ["which a survivor held"];
+    survivor_not_clipped: 0, RECOVERY, ["overlap"];
+    lost_store_accepted: 0, RECOVERY, ["lost stores have returned"];
+    old_generation_serves: 0, RECOVERY, ["old PD"];
+    ceiling_ignored: 0, RECOVERY, ["does not follow"];
+    closed_without_quorum: 1000000, WATCHES, SKIPPED_CHANGE;
+    vote_without_floor: 0, CRASH_WITHOUT_PD, ["closed timestamp"];
+    floor_not_synced: 0, POWER_LOSS_WITHOUT_PD, ["closed timestamp"];
+    closing_ignores_memory_locks: 1000000, WATCHES, SKIPPED_CHANGE;
+    closes_during_merge: 0, MERGE_ON_ONE_STORE, ["closed timestamp"];
+    closed_before_applied: 1000000, WATCHES, SKIPPED_CHANGE;
+    stale_read_unchecked: 1000000, WATCHES, ["a stale read"];
+    checkpoint_overtakes: 1000000, WATCHES, SKIPPED_CHANGE;
+    scan_misses_live_changes: 1000000, WATCHES, SKIPPED_CHANGE;
+    moved_version_is_change: 1000000, WATCHES, ["out of order", "previous value"];
+    failed_swap_is_change: 1000000, WATCHES, ["apply publishes", "same timestamp"];
+    merge_drops_changes: 1000000, WATCHES, ["apply publishes", "misses the change"];
+    history_loss_unchecked: 1000000, WATCHES, SKIPPED_CHANGE;
+    history_not_sent: 1000000, WATCHES, SKIPPED_CHANGE;
+    snapshot_keeps_spans: 1000000, WATCHES, SKIPPED_CHANGE;
+    new_leader_stops_recording: 1000000, WATCHES, ["history must exist"];
+    stamp_per_entry: 1000000, WATCHES, ["same timestamp"];
+    locks_ignored_by_resolved: 1000000, WATCHES, SKIPPED_CHANGE;
+    overflow_drops_silently: 1000000, WATCHES, SKIPPED_CHANGE;
+    resume_skips_first_timestamp: 1000000, WATCHES, SKIPPED_CHANGE;
+    hole_ignored: 0, POINT_IN_TIME, WRONG_RESTORE;
+    interval_unresolved: 0, POINT_IN_TIME, WRONG_RESTORE;
+    too_old_ignored: 0, POINT_IN_TIME, WRONG_RESTORE;
+    base_backdated: 0, POINT_IN_TIME, WRONG_RESTORE;
+    range_delete_skipped: 0, POINT_IN_TIME, WRONG_RESTORE;
+    merge_drops_versions: 0, POINT_IN_TIME, WRONG_RESTORE;
+    parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
+    garbage_ignores_pins: 0, POINT_IN_TIME, ["the restore fails"];
+}
