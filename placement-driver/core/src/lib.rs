@@ -6,7 +6,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`member`] | routes inputs, ticks and apply results |
-//! | [`recovery`] | the planner of disaster recoveries, and the state of a rebuilt PD |
+//! | [`rebuild`] | the state of a PD that a disaster recovery rebuilds |
 //! | [`service`] | the leader's services: TSO, ids, GC, heartbeats, splits, admin commands, queries |
 //! | [`schedule`] | pure scheduling decisions, and the operators that execute them |
 //! | [`replica`] | PD's own Raft replica: log, lease reads, snapshots, membership |
@@ -48,7 +48,7 @@ pub mod config;
 mod error;
 pub mod key_text;
 pub mod member;
-pub mod recovery;
+pub mod rebuild;
 pub mod replica;
 pub mod schedule;
 pub mod service;

@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::data_dir::{DataDir, StoredMembership};
 use crate::node::NodeError;
 use std::net::SocketAddr;
-use yadkv_placement_core::recovery::rebuild::State;
+use yadkv_placement_core::rebuild::State;
 
 /// Writes the state into a directory in which no member has run. [`crate::run`] then starts its only member.
 pub fn create(config: &Config, bound: SocketAddr, state: State) -> Result<(), NodeError> {

@@ -29,7 +29,7 @@ use yadkv_client::runtime::CallError;
 use yadkv_consensus::{LogStore, Start, is_heartbeat};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
-use yadkv_placement_core::recovery::rebuild::State;
+use yadkv_placement_core::rebuild::State;
 use yadkv_placement_core::{
     AdminCommand, Config, FAMILIES, Input, Member, MemberAddress, Reply, RequestError, Round,
 };

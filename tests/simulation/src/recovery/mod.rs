@@ -22,7 +22,7 @@ use clients::Clients;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_placement_core::recovery::rebuild::MARGIN_MS;
+use yadkv_placement_core::rebuild::MARGIN_MS;
 
 /// The faults continue into the recovery.
 const BEFORE_DISASTER: Duration = Duration::from_secs(10);

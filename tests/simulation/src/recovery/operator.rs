@@ -6,7 +6,7 @@ use futures::future::{Either, select};
 use std::pin::pin;
 use std::time::Duration;
 use yadkv_client::Client;
-use yadkv_placement_core::recovery::rebuild::State;
+use yadkv_placement_core::rebuild::State;
 use yadkv_proto::recoverypb::NewRegion;
 use yadkv_recovery::{Confirmation, Error, Report, lost_pd, lost_stores};
 

@@ -1,6 +1,6 @@
 //! The coordinator of disaster recoveries: after [`lost_stores`], and after a [`lost_pd`].
 //!
-//! Both freeze all live stores, plan from their inventories, and have them execute the plan. The
+//! Both freeze all live stores, [plan](planner) from their inventories, and have them execute the plan. The
 //! coordinator keeps no state, because the stores persist the plan. It reaches them through the SDK's
 //! runtime, so the command line and the simulation run the same code.
 //!
@@ -8,6 +8,8 @@
 
 pub mod lost_pd;
 pub mod lost_stores;
+mod metadata;
+mod planner;
 mod report;
 mod stores;
 

@@ -1,6 +1,6 @@
 //! The planner's choices. Stores 1 to 3 are live, and all others are lost.
 
-use super::plan::plan;
+use super::plan;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use yadkv_proto::recoverypb::{Inventory, RecoveryRecord, Replica, Survivor};

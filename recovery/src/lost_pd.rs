@@ -3,13 +3,14 @@
 //! All stores persist the new generation before the new PD exists, and from then on no earlier PD serves
 //! them. A recovery that is interrupted just skips a generation.
 
+use crate::metadata::newest_metadata;
+use crate::planner::{assign_ids, plan};
 use crate::report::{Confirmation, Error, Report, Result};
 use crate::stores::{self, Stores};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use yadkv_client::runtime::Runtime;
-use yadkv_placement_core::recovery::plan::{assign_ids, plan};
-use yadkv_placement_core::recovery::rebuild::{State, first_id, newest_metadata};
+use yadkv_placement_core::rebuild::{State, first_id};
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::recoverypb::{Inventory, Metadata};
 

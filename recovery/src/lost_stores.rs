@@ -3,6 +3,7 @@
 //! PD only makes the lost stores tombstones. It learns of the new regions from their heartbeats, as it
 //! does after a split, and its replica checker then adds their other replicas.
 
+use crate::planner::{assign_ids, plan};
 use crate::report::{Confirmation, Error, Report, Result};
 use crate::stores::{self, Stores};
 use futures::future::join_all;
@@ -10,7 +11,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_client::{AdminClient, Client};
 use yadkv_placement_core::cluster::id_allocator::COUNT_MAX;
-use yadkv_placement_core::recovery::plan::{assign_ids, plan};
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::metapb::{Region, StoreState};
 use yadkv_proto::pdpb::{

@@ -3,10 +3,10 @@
 //! The stores' descriptors come from different times, so they overlap. Within one **segment**, all keys
 //! have the same descriptors.
 
-use crate::cluster::bootstrap;
-use crate::cluster::region_map::epoch_of;
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use yadkv_placement_core::cluster::bootstrap;
+use yadkv_placement_core::cluster::region_map::epoch_of;
 use yadkv_proto::epoch;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;

@@ -8,10 +8,14 @@
 //! Rebuilding more than necessary loses nothing. If a quorum survives, its most up-to-date log has every
 //! committed entry (Raft paper, section 5.4.1).
 
-use super::segments::{self, Segment, StoreCopy, is_log_salvaged};
-use crate::cluster::region_map::epoch_of;
-use crate::planted::{self, Planted};
+mod segments;
+#[cfg(test)]
+mod tests;
+
+use segments::{Segment, StoreCopy, is_log_salvaged};
 use std::collections::{BTreeMap, BTreeSet};
+use yadkv_placement_core::cluster::region_map::epoch_of;
+use yadkv_planted::{self as planted, Planted};
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
 use yadkv_proto::recoverypb::{Inventory, NewRegion, Outcome, Plan, Replica, Retirement};
@@ -22,7 +26,7 @@ const VERSION_STEP: u64 = 1 << 20;
 
 /// Returns the plan for the live `stores`, without ids for its new regions, and the kept regions.
 /// Together they tile the key space. `map` has PD's descriptors, if there is a PD.
-pub fn plan(stores: &[Inventory], map: &[Region]) -> (Plan, Vec<Region>) {
+pub(crate) fn plan(stores: &[Inventory], map: &[Region]) -> (Plan, Vec<Region>) {
     let segments = segments::divide(stores, map);
     let planner = Planner::new(stores, &segments);
     let same_region =
@@ -55,7 +59,7 @@ pub fn plan(stores: &[Inventory], map: &[Region]) -> (Plan, Vec<Region>) {
 }
 
 /// Gives each new region and its peer an id. `ids` must have two for each.
-pub fn assign_ids(plan: &mut Plan, ids: impl IntoIterator<Item = u64>) {
+pub(crate) fn assign_ids(plan: &mut Plan, ids: impl IntoIterator<Item = u64>) {
     let regions = plan
         .regions
         .iter_mut()

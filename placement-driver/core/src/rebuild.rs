@@ -13,14 +13,12 @@ use crate::error::OpenError;
 use crate::planted::{self, Planted};
 use crate::replica::group::GROUP;
 use crate::replica::membership::Membership;
-use std::collections::BTreeMap;
 use yadkv_consensus::{FIRST_INDEX, FIRST_TERM, LogStore};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::PeerId;
-use yadkv_proto::metapb::{Region, Store, StoreState};
+use yadkv_proto::metapb::{Region, StoreState};
 use yadkv_proto::placementpb::ClusterRecord;
-use yadkv_proto::recoverypb::{Inventory, Metadata, Plan, Replica};
-use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::recoverypb::{Metadata, Plan};
 
 /// The clock error that a recovery tolerates. Timestamps run this far ahead afterwards, and take ten
 /// times as long to return to the wall clock.
@@ -36,65 +34,13 @@ pub struct State {
     regions: Vec<Region>,
 }
 
-/// Returns the newest copy of PD's metadata, with whatever the stores have learnt since.
-pub fn newest_metadata(stores: &[Inventory]) -> Metadata {
-    let copies = stores.iter().filter_map(|store| store.metadata.as_ref());
-    let mut metadata = copies
-        .max_by_key(|copy| copy.version())
-        .cloned()
-        .unwrap_or_default();
-    let v1_owner = stores
-        .iter()
-        .map(Inventory::v1_owner)
-        .find(|owner| *owner != V1Owner::Nobody);
-    let regions = stores
-        .iter()
-        .flat_map(|store| &store.replicas)
-        .map(Replica::descriptor);
-    metadata.complete(v1_owner.unwrap_or(V1Owner::Nobody), regions.clone());
-    let mut known: BTreeMap<u64, Store> = metadata
-        .stores
-        .drain(..)
-        .map(|store| (store.id, store))
-        .collect();
-    let named = regions
-        .flat_map(|region| &region.peers)
-        .map(|peer| peer.store_id);
-    for id in named.chain(stores.iter().map(|store| store.store_id)) {
-        known.entry(id).or_insert_with(|| Store {
-            id,
-            ..Store::default()
-        });
-    }
-    let cluster = metadata.cluster.get_or_insert_default();
-    for store in stores {
-        let safe_points = store
-            .replicas
-            .iter()
-            .filter_map(|replica| Some(replica.applied?.safe_point));
-        cluster.safe_point = safe_points.fold(cluster.safe_point, u64::max);
-        cluster.tso_bound_ms = cluster.tso_bound_ms.max(store.ceiling_ms);
-        cluster.cluster_id = store.cluster_id;
-    }
-    for record in stores.iter().filter_map(|store| store.record.as_ref()) {
-        cluster.generation = cluster.generation.max(record.generation);
-        for id in &record.lost_stores {
-            known
-                .entry(*id)
-                .and_modify(|store| store.set_state(StoreState::Tombstone));
-        }
-    }
-    metadata.stores = known.into_values().collect();
-    metadata
-}
-
 /// Returns the first id of a generation.
 pub fn first_id(generation: u64) -> u64 {
     generation << ID_BITS
 }
 
 impl State {
-    /// Combines the [`newest_metadata`] with a plan whose ids start at [`first_id`], and with the regions
+    /// Combines the stores' metadata with a plan whose ids start at [`first_id`], and with the regions
     /// that it keeps.
     pub fn new(
         mut metadata: Metadata,
