@@ -19,6 +19,7 @@
 //! | [`raw`], [`mvcc`] | the two data models, evaluated on engine snapshots |
 //! | [`health`] | corruption, disk space and disk stalls |
 //! | [`region`] | region state that threads share, and the key layout |
+//! | [`closed_ts`] | closed timestamps: stamps, closing rounds and the demand of watches |
 //! | [`request`] | responders, read results and region errors |
 //! | [`config`], [`planted`] | settings and queue bounds; injected bugs |
 //!
@@ -42,6 +43,7 @@
 #![allow(clippy::result_large_err, clippy::large_enum_variant)]
 
 pub mod bulk;
+pub mod closed_ts;
 pub mod config;
 pub mod dispatch;
 pub mod feed;

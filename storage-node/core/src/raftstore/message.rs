@@ -6,7 +6,6 @@
 
 use super::apply::queue::ApplyTask;
 use super::apply::{Progress, SplitPeer};
-use super::closing::ClosingRound;
 use super::consistency_check::DigestTask;
 use super::consistency_check::compare::DigestReply;
 use super::consistency_check::report::Report;
@@ -19,6 +18,7 @@ use super::split::size_check::{SizeCheck, SizeCheckResult};
 use super::split::size_tracker::SizeTracker;
 use super::stats::RaftStats;
 use super::task::{AllocatedSplit, CheckTask, ReadTask, SplitIdRequest, SplitTask, WriteTask};
+use crate::closed_ts::round::ClosingRound;
 use crate::config::Config;
 use crate::health::disk_space::DiskSpace;
 use crate::region::view::RegionView;

@@ -13,7 +13,6 @@
 //! replicas agree.
 
 pub mod apply;
-pub mod closing;
 pub mod conf_change;
 pub mod consistency_check;
 pub mod inspect;

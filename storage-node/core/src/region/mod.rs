@@ -4,17 +4,15 @@
 //! form on disk. In memory, the [`registry`] holds a [`view`] of each local replica, which carries:
 //!
 //! - the descriptor, the read [`delegate`], the [`fence`] and the [`load`] counters;
-//! - the [`closed_ts`], for stale reads and watches;
+//! - the [closed timestamp](crate::closed_ts), for stale reads and watches;
 //! - the [`export_snapshots`] of running backups;
 //! - the transaction state of its key range: the [`latch`] table, the [`lock_wait`] queue, the
 //!   [`concurrency_manager`] and the [`resolver_queue`].
 
 pub mod changes;
-pub mod closed_ts;
 pub mod concurrency_manager;
 pub mod contended;
 pub mod delegate;
-pub mod demand;
 pub mod expirations;
 pub mod export_snapshots;
 pub mod fence;
@@ -26,6 +24,5 @@ pub mod lock_wait;
 pub mod records;
 pub mod registry;
 pub mod resolver_queue;
-pub mod stamp_clock;
 pub mod store_liveness;
 pub mod view;

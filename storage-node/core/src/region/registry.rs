@@ -3,10 +3,10 @@
 
 use super::changes::ChangeQueue;
 use super::contended::ContendedRegions;
-use super::demand::Demand;
-use super::stamp_clock::StampClock;
 use super::store_liveness::StoreLiveness;
 use super::view::RegionView;
+use crate::closed_ts::demand::Demand;
+use crate::closed_ts::stamp_clock::StampClock;
 use arc_swap::ArcSwap;
 use imbl::GenericHashMap;
 use imbl::shared_ptr::DefaultSharedPtr;

@@ -4,7 +4,6 @@
 //! changes, it first retires the old view, which fails all reads still in progress on it. Mutable
 //! state, such as the leader and the region clock, is shared between the views of a replica.
 
-use super::closed_ts::ClosedTs;
 use super::concurrency_manager::ConcurrencyManager;
 use super::contended::ContendedRegions;
 use super::delegate::ReadDelegate;
@@ -14,6 +13,7 @@ use super::fence::Fence;
 use super::latch::Latches;
 use super::load::ReadLoad;
 use super::resolver_queue::{DeferredLock, ResolverQueue};
+use crate::closed_ts::replica::ClosedTs;
 use crate::planted::{self, Planted};
 use crate::request::region_error;
 use crate::request::responder::WriteGuard;

@@ -10,7 +10,7 @@
 //! All regions must be resolved first because a lock's primary may be in another region, and its
 //! commit record is needed until the transaction's last lock is gone.
 //!
-//! A region is resolved only up to its [closed timestamp](crate::region::closed_ts), so it stays
+//! A region is resolved only up to its [closed timestamp](crate::closed_ts::replica), so it stays
 //! resolved, and a hibernating one need not wake.
 //!
 //! A scan passes at most [`LOCKS_MAX`] locks per region to the resolver. A region with

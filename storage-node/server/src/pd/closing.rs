@@ -1,4 +1,4 @@
-//! Starts the store's closing rounds (see `yadkv_storage_core::raftstore::closing`), and keeps its
+//! Starts the store's closing rounds (see `yadkv_storage_core::closed_ts::round`), and keeps its
 //! timestamp floor durable.
 
 use super::Pd;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use yadkv_consensus::LogStore;
 use yadkv_proto::yadkvpb::ReportResolvedResponse;
-use yadkv_storage_core::raftstore::closing::{self, ClosingRound, Schedule, Scope};
+use yadkv_storage_core::closed_ts::round::{self, ClosingRound, Schedule, Scope};
 use yadkv_storage_core::raftstore::message::Input;
 
 /// The interval at which the floor follows the rounds of other stores, even without PD.
@@ -55,7 +55,7 @@ impl Rounds<'_> {
         let dispatcher = &self.handler.dispatcher;
         let (stamps, asked) = (dispatcher.registry.stamps(), clock::moment());
         if stamps.floor() == 0
-            && dispatcher.entry_level.load(Ordering::Relaxed) < closing::ENTRY_LEVEL
+            && dispatcher.entry_level.load(Ordering::Relaxed) < round::ENTRY_LEVEL
         {
             return Ok(());
         }

@@ -35,10 +35,10 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_proto::yadkvpb::{
     ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse,
 };
+use yadkv_storage_core::closed_ts::round::{ClosingRound, Schedule};
 use yadkv_storage_core::dispatch::PendingLookup as Asked;
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
-use yadkv_storage_core::raftstore::closing::{ClosingRound, Schedule};
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
 use yadkv_storage_core::raftstore::split::measure::Limits;
 use yadkv_storage_core::region::history;

@@ -3,12 +3,12 @@
 
 use super::replica::Replica;
 use super::staged::{Savepoint, Staged};
+use crate::closed_ts::stamp_clock::LEAD_MAX;
 use crate::mvcc::{format, keys};
 use crate::planted::{self, Planted};
 use crate::region::changes::{Effect, KeyChange};
 use crate::region::history::{REBUILT, rows};
 use crate::region::layout::{self, HISTORY, RawValue};
-use crate::region::stamp_clock::LEAD_MAX;
 use bytes::Bytes;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{DataKind, TransactFamily, TransactRow};

@@ -7,7 +7,7 @@
 //! Every pending request is in exactly one place: the write queue, the proposals, the reads or the
 //! parked requests. A full queue returns `ServerIsBusy`.
 
-mod closing;
+mod closed_ts;
 mod compact_log;
 mod conf_change;
 mod consistency_check;
@@ -28,14 +28,14 @@ mod stale;
 
 pub use stale::LEADER_MISSING_TIMEOUT;
 
-use super::closing::floor_for;
 use super::message::Effects;
 use super::split::size_tracker::SizeTracker;
 use super::stats::RaftStats;
+use crate::closed_ts::round::floor_for;
+use crate::closed_ts::stamp_clock::StampClock;
 use crate::config::Config;
 use crate::region::records::ApplyState;
 use crate::region::registry::RegionRegistry;
-use crate::region::stamp_clock::StampClock;
 use crate::region::store_liveness::StoreLiveness;
 use crate::region::view::RegionView;
 use crate::request::region_error;
@@ -79,7 +79,7 @@ pub struct Peer {
     contacts: stale::Contacts,
     liveness: Arc<StoreLiveness>,
     stamps: Arc<StampClock>,
-    closing: closing::ClosingState,
+    closing: closed_ts::ClosingState,
     hibernation: hibernate::Hibernation,
     /// The start time of each snapshot in flight.
     snapshots_in_flight: BTreeMap<PeerId, Moment>,
@@ -120,7 +120,7 @@ impl Peer {
             contacts: stale::Contacts::new(now),
             liveness: registry.liveness().clone(),
             stamps: registry.stamps().clone(),
-            closing: closing::ClosingState::default(),
+            closing: closed_ts::ClosingState::default(),
             hibernation: hibernate::Hibernation::default(),
             snapshots_in_flight: BTreeMap::new(),
             stats: RaftStats::default(),

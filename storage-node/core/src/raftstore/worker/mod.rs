@@ -12,7 +12,7 @@
 //! The driver may also run further rounds during the sync ([`unsynced`]). An engine error is fatal.
 //! An invalid message is dropped and counted.
 
-mod closing;
+mod closed_ts;
 mod configure;
 mod hibernate;
 mod inspect;
@@ -91,7 +91,7 @@ pub struct Worker {
     effects: Effects,
     pending_votes: split::PendingVotes,
     shut_out: shut_out::ShutOut,
-    closing: closing::OpenRounds,
+    closing: closed_ts::OpenRounds,
     hibernation: hibernate::HibernationTracker,
     /// The time of the last PD lookup for released merge sources.
     released_lookup_at: Moment,
@@ -109,7 +109,7 @@ impl Worker {
         shared.registry.stamps().restore(&shared.log)?;
         let mut worker = Self {
             shut_out: shut_out::ShutOut::load(&*shared.kv)?,
-            closing: closing::OpenRounds::default(),
+            closing: closed_ts::OpenRounds::default(),
             shared,
             shard,
             peers: IndexMap::default(),

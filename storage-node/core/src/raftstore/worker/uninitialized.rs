@@ -10,7 +10,7 @@
 
 use super::Worker;
 use super::receive::DropReason;
-use crate::raftstore::closing::floor_for;
+use crate::closed_ts::round::floor_for;
 use crate::region::layout;
 use crate::region::records::{StoreError, inconsistent};
 use crate::region::view::RegionView;

@@ -1,7 +1,7 @@
-//! Closing rounds, which advance the [closed timestamps](crate::region::closed_ts) of all regions that
+//! Closing rounds, which advance the [closed timestamps](crate::closed_ts::replica) of all regions that
 //! a store leads. A round writes no Raft entry and wakes no hibernating region.
 //!
-//! 1. The store gets a timestamp T from PD and raises its [floor](crate::region::stamp_clock) to it.
+//! 1. The store gets a timestamp T from PD and raises its [floor](crate::closed_ts::stamp_clock) to it.
 //! 2. Each leader raises `max_ts` to T, and takes its last log index I.
 //! 3. The other stores raise their floors, and confirm the regions whose term is unchanged.
 //! 4. With a quorum, the leader promises all replicas that T is closed at I.
@@ -11,9 +11,9 @@
 //! syncs `max_ts` above T. Later splits, merges and membership changes have stamps above T, which
 //! the resulting regions inherit.
 
+use crate::closed_ts::demand::{Demand, Server, Wanted};
+use crate::closed_ts::stamp_clock::StampClock;
 use crate::planted::{self, Planted};
-use crate::region::demand::{Demand, Server, Wanted};
-use crate::region::stamp_clock::StampClock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,13 +43,13 @@ pub struct ClosingRound {
 /// The regions of a round.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    pub(super) watched: Arc<BTreeMap<RegionId, Wanted>>,
-    pub(super) unwatched: Unwatched,
+    pub(crate) watched: Arc<BTreeMap<RegionId, Wanted>>,
+    pub(crate) unwatched: Unwatched,
 }
 
 /// The regions that a round includes besides the watched ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unwatched {
+pub(crate) enum Unwatched {
     None,
     Awake,
     All,
@@ -88,7 +88,7 @@ impl Schedule {
 }
 
 /// Returns the floor that a message must carry, or 0.
-pub(super) fn floor_for(message: &RaftMessage, stamps: &StampClock) -> u64 {
+pub(crate) fn floor_for(message: &RaftMessage, stamps: &StampClock) -> u64 {
     match grants_vote(message) && !planted::is(Planted::VoteWithoutFloor) {
         true => stamps.floor(),
         false => 0,

@@ -1,14 +1,14 @@
-//! A leader's part in a [closing round](crate::raftstore::closing), and its decision to record history.
+//! A leader's part in a [closing round](crate::closed_ts::round), and its decision to record history.
 //!
 //! A region records from the first watch that needs it, until the GC safe point has passed the last
 //! one. No cursor can be resumed after that. A new leader does not know the last watch, and counts
 //! from its own first round.
 
 use super::Peer;
+use crate::closed_ts::demand::Wanted;
+use crate::closed_ts::replica::Promise;
+use crate::closed_ts::round::ClosingRound;
 use crate::planted::{self, Planted};
-use crate::raftstore::closing::ClosingRound;
-use crate::region::closed_ts::Promise;
-use crate::region::demand::Wanted;
 use prost::Message;
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::{Moment, Now};

@@ -6,7 +6,7 @@
 //! - every raw write with a stamp up to T;
 //! - a version or a lock of every transaction that can commit at or below T.
 //!
-//! Leaders publish [`Promise`]s in [rounds](crate::raftstore::closing). A promise concerns one key
+//! Leaders publish [`Promise`]s in [rounds](crate::closed_ts::round). A promise concerns one key
 //! range, so a split or merge starts again at 0.
 
 use crate::planted::{self, Planted};

@@ -1,49 +1,28 @@
-//! Runs the [closing rounds](crate::raftstore::closing) of a worker's leaders, with one message per step
+//! Runs the [closing rounds](crate::closed_ts::round) of a worker's leaders, with one message per step
 //! and store.
 //!
 //! Stores shard their regions differently, so any worker answers for all of its store's replicas,
 //! from their views. Nothing is resent, because the next round replaces a lost one.
 
 use super::Worker;
-use crate::planted::{self, Planted};
-use crate::raftstore::closing::{ClosingRound, Scope, Unwatched};
-use crate::region::closed_ts::Promise;
-use crate::region::demand::Server;
+use crate::closed_ts::demand::Server;
+use crate::closed_ts::quorum::{ByStore, Candidate, OpenRound};
+use crate::closed_ts::replica::Promise;
+use crate::closed_ts::round::{ClosingRound, Scope, Unwatched};
 use crate::region::view::RegionView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::id::{Index, RegionId, StoreId};
-use yadkv_proto::metapb::{self, PeerRole};
+use yadkv_proto::metapb;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Closing, ClosingRegion, ClosingStep, Envelope};
 
-/// The time after which a round stops waiting for confirmations.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of `Track` proposals per round, so that a wide watch wakes its regions gradually.
 const TRACKS_MAX: usize = 64;
 
 /// The rounds that wait for confirmations, by timestamp.
-pub(super) type OpenRounds = BTreeMap<u64, OpenRound>;
-/// The contents of one step's messages.
-type ByStore = BTreeMap<StoreId, Vec<ClosingRegion>>;
-
-pub(super) struct OpenRound {
-    began: Moment,
-    /// Sorted by region id.
-    candidates: Vec<Candidate>,
-    /// The stores that have answered. The network may duplicate a message.
-    answered: BTreeSet<StoreId>,
-}
-
-/// A promise that needs a quorum.
-struct Candidate {
-    id: u64,
-    view: Arc<RegionView>,
-    promise: Promise,
-    /// The number of confirmations that it still needs.
-    missing: usize,
-}
+pub(super) type OpenRounds = BTreeMap<u64, OpenRound<Arc<RegionView>>>;
 
 fn other_peers(view: &RegionView) -> impl Iterator<Item = &metapb::Peer> {
     view.region()
@@ -52,38 +31,10 @@ fn other_peers(view: &RegionView) -> impl Iterator<Item = &metapb::Peer> {
         .filter(|peer| peer.id != view.peer().id)
 }
 
-impl Candidate {
-    /// Adds the requests for confirmation to `asks`.
-    fn new(view: Arc<RegionView>, term: u64, promise: Promise, asks: &mut ByStore) -> Self {
-        let (id, mut voters) = (view.id().0, 1);
-        for peer in other_peers(&view).filter(|peer| peer.role() != PeerRole::Learner) {
-            asks.entry(StoreId(peer.store_id))
-                .or_default()
-                .push(ClosingRegion {
-                    id,
-                    term,
-                    ..ClosingRegion::default()
-                });
-            voters += 1;
-        }
-        let missing = if planted::is(Planted::ClosedWithoutQuorum) {
-            0
-        } else {
-            voters / 2
-        };
-        Self {
-            id,
-            view,
-            promise,
-            missing,
-        }
-    }
-}
-
 impl Worker {
     pub(super) fn start_closing(&mut self, round: &ClosingRound, now: Now) {
         self.closing
-            .retain(|_, open| now.moment.since(open.began) < ROUND_TIMEOUT);
+            .retain(|_, open| !open.has_timed_out(now.moment));
         self.forward_demand(round, now.moment);
         if !self.shared.registry.stamps().join_round(round.ts) {
             return;
@@ -99,13 +50,20 @@ impl Worker {
             else {
                 continue;
             };
+            let region = peer.id();
+            let ask = ClosingRegion {
+                id: region.0,
+                term: peer.node().term().0,
+                ..ClosingRegion::default()
+            };
+            let view = peer.view();
             candidates.push(Candidate::new(
-                peer.view().clone(),
-                peer.node().term().0,
+                view.clone(),
                 promise,
+                ask,
+                other_peers(view),
                 &mut asks,
             ));
-            let region = peer.id();
             if let Some(track) = peer.on_demand(round, watched.get(&region), now.moment)
                 && tracks < TRACKS_MAX
             {
@@ -116,11 +74,7 @@ impl Worker {
             }
         }
         self.send_closing(ClosingStep::Ask, round.ts, asks, now.moment);
-        let open = OpenRound {
-            began: now.moment,
-            candidates,
-            answered: BTreeSet::new(),
-        };
+        let open = OpenRound::new(candidates, now.moment);
         self.publish_confirmed(round.ts, open, now.moment);
     }
 
@@ -214,11 +168,11 @@ impl Worker {
     }
 
     /// Publishes the promises that have a quorum, and keeps the round open for the others.
-    fn publish_confirmed(&mut self, ts: u64, mut open: OpenRound, now: Moment) {
+    fn publish_confirmed(&mut self, ts: u64, mut open: OpenRound<Arc<RegionView>>, now: Moment) {
         let mut published = ByStore::new();
         for Candidate {
             id, view, promise, ..
-        } in open.candidates.extract_if(.., |one| one.missing == 0)
+        } in open.take_confirmed()
         {
             view.closed_ts().promise(promise);
             let region = ClosingRegion {
@@ -236,7 +190,7 @@ impl Worker {
             }
         }
         self.send_closing(ClosingStep::Publish, ts, published, now);
-        if !open.candidates.is_empty() {
+        if open.is_waiting() {
             self.closing.insert(ts, open);
         }
     }
@@ -271,23 +225,6 @@ impl Worker {
                 })),
                 ..Envelope::default()
             });
-        }
-    }
-}
-
-impl OpenRound {
-    fn count(&mut self, from: StoreId, confirmed: &[ClosingRegion]) {
-        if !self.answered.insert(from) {
-            return;
-        }
-        for region in confirmed {
-            if let Ok(position) = self
-                .candidates
-                .binary_search_by_key(&region.id, |one| one.id)
-            {
-                let missing = &mut self.candidates[position].missing;
-                *missing = missing.saturating_sub(1);
-            }
         }
     }
 }
