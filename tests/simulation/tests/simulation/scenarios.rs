@@ -19,9 +19,9 @@
 //!
 //! `leader` refers to the first region, unless `region=N` gives another zero-based index.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p yadkv-simulation --test scenarios` rewrites the scripts.
-#![allow(clippy::unwrap_used)]
+//! `UPDATE_GOLDENFILES=1 cargo test -p yadkv-simulation --test simulation scenarios` rewrites the scripts.
 
+use crate::seeds;
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use std::error::Error;
@@ -62,7 +62,7 @@ impl Runner for Script {
             let (first, end) = seeds.split_once("..").ok_or("seeds=A..B")?;
             let idle = args.take_key("idle").is_some();
             args.reject_next()?;
-            let seeds = first.parse()?..end.parse()?;
+            let seeds = seeds::limited(first.parse()?..end.parse()?);
             self.scenes = seeds
                 .map(|seed| Scene::new(seed, idle))
                 .collect::<Result<_, _>>()?;

@@ -1,5 +1,4 @@
 //! PD rebalances a small fleet in each scenario. `yadkv-simulation fleet` runs large ones.
-#![allow(clippy::print_stdout)]
 
 use yadkv_simulation::fleet::Report;
 use yadkv_simulation::fleet::scenario::Scenario;

@@ -1,26 +1,18 @@
 //! Runs random seeds, each of which must keep every invariant and converge.
-//!
-//! `SEED=7 cargo test -p yadkv-simulation --test random` runs one seed. `SEEDS=500` runs that many,
-//! starting at `SEED` or 0.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+use crate::seeds;
 use std::sync::Mutex;
 use yadkv_simulation::parallel::{cpu_count, run_many};
 use yadkv_simulation::run::{run, run_untraced};
 
-fn number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().expect("SEED and SEEDS are numbers"))
-}
-
 #[test]
 fn seeds_uphold_all_invariants() {
-    let first = number("SEED").unwrap_or(0);
-    let count = number("SEEDS").unwrap_or(if number("SEED").is_some() { 1 } else { 50 });
+    let seeds = seeds::selected(0..50);
+    let count = seeds.end - seeds.start;
     let (mut undecided, mut copies) = (0, 0);
     let (mut merged, mut compared, mut pd_snapshots) = (0, 0, 0);
     let reports = Mutex::new(Vec::new());
-    run_many(first..first + count, cpu_count(), run_untraced, |report| {
+    run_many(seeds, cpu_count(), run_untraced, |report| {
         println!("{report}");
         reports.lock().unwrap().push(report);
     });
@@ -55,7 +47,7 @@ fn seeds_uphold_all_invariants() {
 
 #[test]
 fn runs_are_deterministic() {
-    for seed in [3, 4, 5] {
+    for seed in seeds::limited(3..6) {
         let (one, other) = (run(seed), run(seed));
         assert_eq!(one.trace, other.trace, "seed {seed}");
         assert_eq!(one.tail, other.tail, "seed {seed}");

@@ -1,5 +1,4 @@
 //! Deadlock detection: clients that lock two counters in either order must keep making progress.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use std::time::Duration;
 use yadkv_simulation::run::start;

@@ -1,27 +1,13 @@
 //! Runs random seeds of the backup and the recovery simulations.
-//!
-//! `SEED=7 cargo test -p yadkv-simulation --test disasters` runs one seed. `SEEDS=500` runs that many,
-//! starting at `SEED` or 0.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+use crate::seeds;
 use std::fmt::Debug;
 use yadkv_simulation::{backup, recovery};
 
-fn number(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().expect("SEED and SEEDS are numbers"))
-}
-
 /// Runs the selected seeds, which must all pass, and returns their reports.
 fn run_seeds<R: Debug>(run: fn(u64) -> Result<R, String>, default_count: u64) -> Vec<R> {
-    let first = number("SEED").unwrap_or(0);
-    let count = number("SEEDS").unwrap_or(if number("SEED").is_some() {
-        1
-    } else {
-        default_count
-    });
     let (mut failures, mut reports) = (Vec::new(), Vec::new());
-    for seed in first..first + count {
+    for seed in seeds::selected(0..default_count) {
         let result = run(seed);
         println!("seed {seed}: {result:?}");
         match result {

@@ -1,5 +1,4 @@
 //! Tests that the checkers detect a deliberately corrupted cluster.
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 use yadkv_engine::memory::Memory;

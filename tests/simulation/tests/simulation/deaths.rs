@@ -1,6 +1,5 @@
 //! Crashes a client at each await point of a commit in turn. The transaction must be atomic, and
 //! readers must not wait for long.
-#![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
 use yadkv_simulation::run::start;

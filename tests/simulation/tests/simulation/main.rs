@@ -1,0 +1,12 @@
+//! The simulation's tests without injected bugs. [`seeds`] lists the variables that select their seeds.
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
+
+mod checks;
+mod counting;
+mod deaths;
+mod disasters;
+mod fleet;
+mod random;
+mod scenarios;
+mod seeds;
+mod watches;
