@@ -126,10 +126,15 @@ impl Row {
         let is_searched = self.seeds.iter().any(|seed| seed == self.pin);
         assert!(is_searched, "the pin of {name} is not among its seeds");
         let pinned = self.seeds.scenario.run(self.pin, Some(self.bug()));
-        if pinned.is_some_and(|failure| self.is_expected(&failure)) {
+        if pinned
+            .as_ref()
+            .is_some_and(|failure| self.is_expected(failure))
+        {
             return self.seeds.scenario.assert_passes(self.pin);
         }
-        let seed = self.search(self.seeds.iter());
+        // A pin that has just passed need not run again.
+        let may_fail = |seed: &u64| *seed != self.pin || pinned.is_some();
+        let seed = self.search(self.seeds.iter().filter(may_fail));
         println!(
             "the pin of {name} is stale: replace {} with {seed}",
             self.pin
