@@ -17,16 +17,15 @@ THREADS := $(shell cores=$$(nproc); echo $$((cores > 4 ? cores : 4)))
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # The crates that build without RocksDB.
-CORES := yadkv-access yadkv-backup yadkv-client yadkv-consensus yadkv-engine yadkv-placement-core yadkv-proto \
-	yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-verify
+CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-import \
+	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
 
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
 .PHONY: playground check build-tests test test-ecosystem test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
-# A quick release build that optimises the request path and omits the upstream TiKV client, which
-# only `yadkv bench` uses.
+# A quick release build that optimises the request path and omits `yadkv-bench`.
 playground: rocksdb
 	cargo build --release --config .cargo/playground.toml --package yadkv --no-default-features
 	./target/release/yadkv playground
@@ -98,17 +97,17 @@ bench: setup-bench
 
 figures: setup-bench
 	@xtask/scripts/test-tools debian
-	cargo build --release --package yadkv --package yadkv-simulation --package yadkv-slow-disk --package yadkv-cluster-benches
-	./target/release/figures
+	cargo build --release --package yadkv --package yadkv-slow-disk --features yadkv/cluster-benchmarks
+	./target/release/yadkv-bench cluster
 
 rolling-restart: rocksdb
-	cargo build --release --package yadkv --package yadkv-cluster-benches
-	./target/release/figures rolling-restart
+	cargo build --release --package yadkv --features cluster-benchmarks
+	./target/release/yadkv-bench cluster rolling-restart
 
 # OLDER is the binary of the release to upgrade from.
 rolling-upgrade: rocksdb
-	cargo build --release --package yadkv --package yadkv-cluster-benches
-	OLDER="$(OLDER)" ./target/release/figures rolling-upgrade
+	cargo build --release --package yadkv --features cluster-benchmarks
+	OLDER="$(OLDER)" ./target/release/yadkv-bench cluster rolling-upgrade
 
 soak: rocksdb
 	cargo build --release --package yadkv --package yadkv-cluster-tests --package yadkv-test-clock
