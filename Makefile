@@ -12,13 +12,14 @@ PROGRAM := target/release/yadkv
 
 # Parts of the names of tests to leave out. Without root, use `make test-ecosystem SKIP=a_disk_that`.
 SKIP :=
-# The tests of real processes wait much of the time, so at least four run at once.
-THREADS := $(shell cores=$$(nproc); echo $$((cores > 4 ? cores : 4)))
+# The number of tests that run at once. The real processes keep two cores busy, and more tests than cores
+# make large requests time out.
+THREADS := $(shell nproc)
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # The crates that build without RocksDB.
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-import \
-	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
+	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-verify
 
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
