@@ -1,6 +1,22 @@
-# The placement driver. `replicas` cannot change after the first start, because each member persists
-# the initial member list.
-
+# Generated from deploy/helm/yadkv; see deploy/README.md.
+---
+# A node drain evicts one member at a time, which preserves the quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: yadkv-pd
+  labels:
+    app.kubernetes.io/name: yadkv
+    app.kubernetes.io/instance: yadkv
+    app.kubernetes.io/component: pd
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: yadkv
+      app.kubernetes.io/instance: yadkv
+      app.kubernetes.io/component: pd
+---
 # Members that are not ready also get a DNS name, because they must find each other to elect a
 # leader.
 apiVersion: v1
@@ -23,8 +39,7 @@ spec:
       port: 2379
       targetPort: pd
 ---
-# The service for clients (--pd yadkv:2379), through which they discover members, regions and
-# stores.
+# The service for clients, through which they discover members, regions and stores.
 apiVersion: v1
 kind: Service
 metadata:
@@ -44,23 +59,8 @@ spec:
       port: 2379
       targetPort: pd
 ---
-# A node drain evicts one member at a time, which preserves the quorum.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: yadkv-pd
-  labels:
-    app.kubernetes.io/name: yadkv
-    app.kubernetes.io/instance: yadkv
-    app.kubernetes.io/component: pd
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: yadkv
-      app.kubernetes.io/instance: yadkv
-      app.kubernetes.io/component: pd
----
+# The placement driver. `replicas` cannot change after the first start, because each member persists
+# the initial member list.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -74,7 +74,7 @@ spec:
   serviceName: yadkv-pd
   # Pods start in parallel, because a member is ready only once a quorum has elected a leader.
   podManagementPolicy: Parallel
-  # A rolling update continues once the restarted pod has been ready for this long.
+  # A rolling update continues once the restarted pod has been ready for `minReadySeconds`.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 10
@@ -95,7 +95,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A graceful stop takes at most 10 s.
+      # A graceful stop takes at most 10 s. The rest is a margin for a slow disk.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -146,7 +146,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: YADKV_LOG
-              value: info
+              value: "info"
           ports:
             - name: pd
               containerPort: 2379
@@ -173,11 +173,11 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 3
           resources:
+            limits:
+              memory: 512Mi
             requests:
               cpu: 250m
               memory: 256Mi
-            limits:
-              memory: 512Mi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

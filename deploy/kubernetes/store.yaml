@@ -1,7 +1,22 @@
-# The storage nodes. To scale out, raise `replicas`. To scale in, run `yadkv ctl store remove ID`
-# for the pod with the highest ordinal, wait until it is gone from `yadkv ctl store`, and then lower
-# `replicas`.
-
+# Generated from deploy/helm/yadkv; see deploy/README.md.
+---
+# A node drain evicts one store at a time, so every region keeps its quorum.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: yadkv-store
+  labels:
+    app.kubernetes.io/name: yadkv
+    app.kubernetes.io/instance: yadkv
+    app.kubernetes.io/component: store
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: yadkv
+      app.kubernetes.io/instance: yadkv
+      app.kubernetes.io/component: store
+---
 # Clients and peers reach each store by its DNS name. A store that is not ready needs one too, to
 # catch up.
 apiVersion: v1
@@ -27,23 +42,9 @@ spec:
       port: 20180
       targetPort: status
 ---
-# A node drain evicts one store at a time, so every region keeps its quorum.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: yadkv-store
-  labels:
-    app.kubernetes.io/name: yadkv
-    app.kubernetes.io/instance: yadkv
-    app.kubernetes.io/component: store
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: yadkv
-      app.kubernetes.io/instance: yadkv
-      app.kubernetes.io/component: store
----
+# The storage nodes. To scale out, raise `replicas`. To scale in, run `yadkv ctl store remove ID`
+# for the pod with the highest ordinal, wait until it is gone from `yadkv ctl store`, and then lower
+# `replicas`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -55,10 +56,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: yadkv-store
-  # Pods start in parallel, because the bootstrap waits for three stores.
+  # Pods start in parallel, because the bootstrap waits for several stores.
   podManagementPolicy: Parallel
-  # A store transfers its leaders before it stops. A rolling update continues once the restarted pod
-  # has been ready for this long.
+  # A store transfers its leaders before it stops. The update continues when it is ready again.
   updateStrategy:
     type: RollingUpdate
   minReadySeconds: 15
@@ -79,7 +79,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A graceful shutdown takes at most 10 s. The rest is a margin for a slow disk.
+      # A graceful stop takes at most 10 s. The rest is a margin for a slow disk.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -130,7 +130,7 @@ spec:
                 fieldRef:
                   fieldPath: metadata.namespace
             - name: YADKV_LOG
-              value: info
+              value: "info"
           ports:
             - name: store
               containerPort: 20160
@@ -159,11 +159,11 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 3
           resources:
+            limits:
+              memory: 2Gi
             requests:
               cpu: "1"
               memory: 1536Mi
-            limits:
-              memory: 2Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
