@@ -19,9 +19,9 @@ use bytes::Bytes;
 use clap::Args;
 use std::collections::BTreeMap;
 use yadkv_client::DEFAULT_KEYSPACE;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::codec::{ceil, decode, encode, is_encoded, is_legal_border};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::space::Space;
 
 /// The raw and transactional key prefixes of keyspace DEFAULT.
 const DEFAULT: [&[u8]; 2] = [b"r\0\0\0", b"x\0\0\0"];

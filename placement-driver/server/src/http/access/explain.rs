@@ -14,8 +14,8 @@ use serde::Deserialize;
 use yadkv_access::{Credential, Need};
 use yadkv_admin_api::access::{Check, Explanation};
 use yadkv_proto::accesspb::Role;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::space::Space;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -13,9 +13,9 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_admin_api::region::Regions;
 use yadkv_placement_core::service::query::overview::RegionOverview;
-use yadkv_proto::backuppb::Space;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, PeerRole};
+use yadkv_proto::space::Space;
 
 /// The limit of a request without one, as in TiKV's PD.
 const DEFAULT_LIMIT: usize = 16;
