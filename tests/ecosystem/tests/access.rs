@@ -149,7 +149,7 @@ async fn go_rust_and_java_obey_grants_and_report_refusals() {
         .for_each(|name| std::fs::create_dir_all(built.join(name)).unwrap());
     let (go, classes) = (
         build_go("access", &built.join("go")),
-        build_java("java", &built.join("java")),
+        build_java("java", &built.join("java-access")),
     );
     let grants = [
         "access grant narrow write --keyspace DEFAULT --prefix a/",

@@ -1,6 +1,7 @@
 //! Builds the programs in `tests/ecosystem/clients`, which use the unmodified clients.
 
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use yadkv_test_kit::tools::{command, run};
 
 /// Returns the path of a folder in `tests/ecosystem/clients`.
@@ -27,6 +28,9 @@ pub(crate) fn build_java(name: &str, out: &Path) -> String {
 ///
 /// Panics if `go` is not installed or the package does not compile.
 pub(crate) fn build_go(package: &str, folder: &Path) -> PathBuf {
+    // Concurrent builds would each compile client-go, which takes minutes until Go has cached it.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
     let program = folder.join(format!("go-{package}"));
     run(command("go")
         .args(["build", "-o"])
