@@ -22,7 +22,6 @@ mod error;
 pub mod format;
 pub mod job;
 mod limits;
-#[doc(hidden)]
 pub mod prune;
 pub mod repository;
 pub mod sort;
@@ -32,4 +31,5 @@ pub mod verify;
 
 pub use error::{Error, Result};
 pub use limits::Limits;
+#[doc(hidden)]
 pub use yadkv_planted as planted;
