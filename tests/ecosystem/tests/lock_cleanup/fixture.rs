@@ -74,6 +74,21 @@ impl Fixture {
         txn
     }
 
+    /// Writes the keys in a transaction whose commit stops between its two phases.
+    ///
+    /// The transaction has a client of its own. It may stop while it waits for its commit timestamp, and it then holds a
+    /// lock that every region lookup of its client needs.
+    pub(crate) async fn paused_commit(
+        &self,
+        options: TransactionOptions,
+        keys: &[String],
+    ) -> interrupted::PausedCommit {
+        let client = interrupted::connect(self.cluster.endpoints.clone()).await;
+        let mut txn = client.begin_with_options(options).await.unwrap();
+        put_all(&mut txn, keys).await;
+        pause_after_prewrite(&self.admin, txn, keys).await
+    }
+
     /// Leaves the locks of one acknowledged async-commit transaction per key set, and returns the commit timestamps.
     pub(crate) async fn leave_async_locks(&self, key_sets: &[Vec<String>]) -> Vec<Timestamp> {
         let commit = async |keys: Vec<String>| {
@@ -87,8 +102,7 @@ impl Fixture {
     /// Leaves the locks of one two-phase transaction per key set, whose client died between the phases.
     pub(crate) async fn leave_2pc_locks(&self, key_sets: &[Vec<String>]) {
         for keys in key_sets {
-            let txn = self.writing(interrupted::options(), keys).await;
-            drop(pause_after_prewrite(&self.admin, txn, keys).await);
+            drop(self.paused_commit(interrupted::options(), keys).await);
         }
     }
 

@@ -8,7 +8,7 @@ mod fixture;
 mod interrupted;
 
 use fixture::Fixture;
-use interrupted::{async_commit_and_die, options, pause_after_prewrite, put_all};
+use interrupted::{async_commit_and_die, options, put_all};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tikv_client::transaction::{HeartbeatOption, ResolveLocksOptions};
@@ -35,10 +35,8 @@ async fn only_heartbeats_keep_a_prewritten_transaction_alive() {
     let fixture = Fixture::new("heartbeat").await;
     let (alive, silent) = ([fixture.key("a")], [fixture.key("b")]);
     let beating = options().heartbeat_option(HeartbeatOption::FixedTime(Duration::from_secs(1)));
-    let txn = fixture.writing(beating, &alive).await;
-    let alive_commit = pause_after_prewrite(&fixture.admin, txn, &alive).await;
-    let txn = fixture.writing(options(), &silent).await;
-    let silent_commit = pause_after_prewrite(&fixture.admin, txn, &silent).await;
+    let alive_commit = fixture.paused_commit(beating, &alive).await;
+    let silent_commit = fixture.paused_commit(options(), &silent).await;
     wait_for_expiry(&fixture, &silent[0]).await;
 
     let rival = fixture.writing(options(), &alive).await.commit().await;
