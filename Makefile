@@ -19,7 +19,7 @@ TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # The crates that build without RocksDB.
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-import \
-	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-verify
+	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
 
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)

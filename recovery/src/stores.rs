@@ -58,6 +58,21 @@ fn is_cancellation(plan: &Plan) -> bool {
         }
 }
 
+fn decided_plan<'a>(records: &[&'a RecoveryRecord]) -> Option<&'a Plan> {
+    let plans = records.iter().filter_map(|record| record.plan.as_ref());
+    let plan = plans.max_by_key(|plan| plan.ballot)?;
+    // A store with a salvaged log cannot thaw, and so keeps a cancellation. Finishing that would report a
+    // recovery that has recovered nothing.
+    if is_cancellation(plan) {
+        return None;
+    }
+    let is_executed = records.iter().any(|record| record.executed == plan.ballot);
+    let is_staged = records
+        .iter()
+        .all(|record| record.plan.as_ref() == Some(plan));
+    (is_executed || is_staged).then_some(plan)
+}
+
 impl Stores {
     /// Collects the inventories without changing anything. It fails if an objection persists.
     pub(crate) async fn inspect(
@@ -105,14 +120,7 @@ impl Stores {
 
     /// Returns the plan that an earlier coordinator has decided but not finished.
     pub(crate) fn decided(&self) -> Option<Plan> {
-        let plan = self
-            .records()
-            .filter_map(|record| record.plan.as_ref())
-            .max_by_key(|plan| plan.ballot)
-            .filter(|plan| !is_cancellation(plan))?;
-        let is_executed = |record: &RecoveryRecord| record.executed == plan.ballot;
-        let is_staged = |record: &RecoveryRecord| record.plan.as_ref() == Some(plan);
-        (self.records().any(is_executed) || self.records().all(is_staged)).then(|| plan.clone())
+        decided_plan(&Vec::from_iter(self.records())).cloned()
     }
 
     /// Freezes all stores, and collects inventories that can no longer change.
@@ -230,5 +238,54 @@ impl Stores {
             }
             self.runtime.sleep(RETRY).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn plan(ballot: u64, lost_stores: &[u64]) -> Plan {
+        Plan {
+            ballot,
+            lost_stores: lost_stores.to_vec(),
+            ..Plan::default()
+        }
+    }
+
+    fn staged(plan: &Plan) -> RecoveryRecord {
+        RecoveryRecord {
+            plan: Some(plan.clone()),
+            ..RecoveryRecord::default()
+        }
+    }
+
+    fn executed(plan: &Plan) -> RecoveryRecord {
+        RecoveryRecord {
+            executed: plan.ballot,
+            ..staged(plan)
+        }
+    }
+
+    fn thawed(plan: &Plan) -> RecoveryRecord {
+        RecoveryRecord {
+            plan: None,
+            ..executed(plan)
+        }
+    }
+
+    #[test]
+    fn a_plan_is_decided_once_every_store_has_staged_it() {
+        let (old, new) = (plan(1, &[4]), plan(2, &[4, 5]));
+        assert_eq!(decided_plan(&[&staged(&old), &staged(&new)]), None);
+        assert_eq!(decided_plan(&[&staged(&new), &staged(&new)]), Some(&new));
+        assert_eq!(decided_plan(&[&thawed(&new), &executed(&new)]), Some(&new));
+    }
+
+    #[test]
+    fn a_cancelled_plan_is_not_resumed_as_the_recovery() {
+        let cancellation = plan(2, &[]);
+        let records = [&thawed(&cancellation), &executed(&cancellation)];
+        assert_eq!(decided_plan(&records), None);
     }
 }

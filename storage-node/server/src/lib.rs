@@ -8,7 +8,7 @@
 //! | [`router`] | the inboxes through which every event reaches a Raft worker |
 //! | [`threads`] | Raft workers, log sync, apply and background work |
 //! | [`transport`] | Raft messages and snapshots between stores |
-//! | [`pd`] | registration, heartbeats, operators, deadlock reports, closing rounds and GC |
+//! | [`pd`] | the transport and the statistics for the store's PD tasks |
 //! | [`lock_resolver`] | recovery of abandoned transactions |
 //! | [`feed`] | the threads of the change feed |
 //! | [`watch`] | the public gRPC service for watches |

@@ -5,16 +5,13 @@ use bytes::Bytes;
 use yadkv_client::runtime::CallError;
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::id::{Index, PeerId, RegionId};
-use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
-use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberResponse, SnapshotChunk};
-use yadkv_storage_core::closed_ts::round::ClosingRound;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
-use yadkv_storage_core::raftstore::message::{ConfChangeTask, MergeTask, SizeCheckTask};
+use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, MergeTask, SizeCheckTask};
 use yadkv_storage_core::raftstore::snapshot::send::SendTask;
-use yadkv_storage_core::raftstore::task::AllocatedSplit;
 
 /// An entry of the event queue.
 #[derive(Debug)]
@@ -69,18 +66,16 @@ pub enum StoreEvent {
     ApplyFinished(usize),
     /// A read or transaction command takes its next step.
     Read(u64),
-    /// PD has returned the bootstrap regions.
-    Bootstrap(Vec<Region>),
-    /// All regions send heartbeats to a new PD leader.
-    ReportAll,
+    /// A PD task sends an input to a region's worker.
+    Input(RegionId, Box<Input>),
+    /// A PD task sends each worker its input.
+    Broadcast(Vec<Input>),
+    /// A request is dispatched again after its PD lookup.
+    Resubmit(Box<PendingLookup>),
     /// A leader transfer is requested.
     TransferLeader(u64, Peer),
     /// A manual split is requested.
     RequestSplit(u64, Bytes),
-    /// PD has allocated the ids for a split.
-    SplitIds(Box<AllocatedSplit>),
-    /// The report of the split that produced this region version has finished or failed.
-    SplitReported(RegionId, u64),
     /// A flush has made these applied indexes durable.
     Flushed(Vec<(RegionId, Index)>),
     /// A region's size check runs.
@@ -103,20 +98,12 @@ pub enum StoreEvent {
     PollCorruption,
     /// The store deletes corrupt files that no replica needs.
     DeleteCorruptFiles,
-    /// PD has returned a region's descriptor.
-    Located(Box<Region>, Moment),
-    /// PD no longer knows a region, and has returned the one that contains its start key.
-    RegionGone(RegionId, Box<Region>),
-    /// A closing round starts.
-    Close(ClosingRound),
     /// The feed takes a step.
     FeedStep,
     /// The oldest scan of the feed takes its next step.
     FeedScan,
     /// A merge is requested.
     Merge(RegionId, Box<MergeTask>),
-    /// A waiting request gets its timestamp from PD, or 0 on failure.
-    Timestamp(Box<PendingLookup>, u64),
 }
 
 /// A step of a placement driver's process.

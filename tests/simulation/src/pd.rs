@@ -465,16 +465,12 @@ impl PdHost {
         }
         let mut scheduler = scheduler.lock();
         // The thread may be descheduled here for longer than its lease.
-        let delay = if scheduler.rngs.machine(Machine::Pd(self.number)).chance(2) {
-            scheduler
-                .rngs
-                .machine(Machine::Pd(self.number))
-                .millis(50, 900)
+        let may_pause = !scheduler.steady;
+        let random = scheduler.rngs.machine(Machine::Pd(self.number));
+        let delay = if random.chance(2) && may_pause {
+            random.millis(50, 900)
         } else {
-            scheduler
-                .rngs
-                .machine(Machine::Pd(self.number))
-                .micros(2, 20)
+            random.micros(2, 20)
         };
         self.later(&mut scheduler, delay, PdEvent::Round);
     }

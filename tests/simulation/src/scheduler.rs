@@ -43,7 +43,7 @@ pub struct Scheduler {
     pub slow_disks: BTreeMap<Machine, Duration>,
     /// Machines whose data engine stalls at random, for reads and apply.
     pub slow_data: BTreeSet<Machine>,
-    /// Disables long pauses of read threads, for tests that measure time.
+    /// Disables long pauses of read threads and of PD's thread, for tests that measure time.
     pub steady: bool,
     /// The time until which each machine's apply thread is stalled.
     pub stalled_apply: BTreeMap<Machine, u64>,

@@ -1,5 +1,5 @@
 //! A deterministic executor for futures in virtual time, which runs the SDK clients and the stores'
-//! PD clients.
+//! PD tasks.
 //!
 //! After each event, tasks are polled in the order in which they were woken. A task is dropped when
 //! its process dies.

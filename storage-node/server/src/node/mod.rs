@@ -17,8 +17,7 @@ use crate::feed::FeedHandle;
 use crate::lifecycle::Lifecycle;
 use crate::lock_resolver;
 use crate::online_config::Settings;
-use crate::pd::register::RegisterError;
-use crate::pd::{Pd, register, splits};
+use crate::pd::transport;
 use crate::recovery::{Recovery, frozen};
 use crate::router::Router;
 use crate::service::RequestHandler;
@@ -43,6 +42,8 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::config::ConfigError;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_node_pd::register::RegisterError;
+use yadkv_storage_node_pd::{Pd, register, splits};
 use yadkv_tls::{LoadError, Tls};
 
 /// The reason why a node stopped.
@@ -149,7 +150,7 @@ async fn admit(
     tls: &Tls,
 ) -> Result<(StoreRecord, Pd, Recovery), NodeError> {
     let connect = |config: &Config| {
-        Pd::new(&config.store.pd, tls.clone())
+        transport::connect(&config.store.pd, tls.clone())
             .map_err(|error| NodeError::Address(error.to_string()))
     };
     let mut pd = connect(config)?;

@@ -8,13 +8,9 @@ use crate::corruption::CorruptionWatch;
 use crate::disk::DiskWatch;
 use crate::grpc::guarded::Guarded;
 use crate::grpc::messages::{LargeMessageGate, SMALL_BYTES};
-use crate::pd::closing::Rounds;
-use crate::pd::lookups::Lookups;
-use crate::pd::region_heartbeat::RegionHeartbeats;
-use crate::pd::register::RegisterError;
-use crate::pd::splits::Splits;
-use crate::pd::store_heartbeat::Heartbeat;
-use crate::pd::{deadlock, gc, metadata_copy, register};
+use crate::pd::host::NodeHost;
+use crate::pd::metadata_copy;
+use crate::pd::store_heartbeat::{MachineMonitor, Sources};
 use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
 use crate::service::{purge, repeat};
@@ -26,9 +22,11 @@ use crate::watch::WatchService;
 use crate::{clock, grpc, labels, lock_resolver, online_config, status};
 use futures::StreamExt;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use yadkv_access_server::Principal;
@@ -39,6 +37,12 @@ use yadkv_proto::tikvpb::tikv_server::SERVICE_NAME;
 use yadkv_proto::watchpb::watch_server::WatchServer;
 use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
+use yadkv_storage_node_pd::closed_ts::Rounds;
+use yadkv_storage_node_pd::gc::{self, GcState};
+use yadkv_storage_node_pd::lookups::Lookups;
+use yadkv_storage_node_pd::register::{self, RegisterError};
+use yadkv_storage_node_pd::splits::Splits;
+use yadkv_storage_node_pd::{LocalStore, deadlock, region_heartbeat, store_heartbeat};
 use yadkv_tls::{Connection, Protocol};
 
 /// The time for calls in flight to finish on shutdown.
@@ -59,6 +63,18 @@ fn guarded(service: &Service, config: &Config, connection: &Connection) -> Guard
 }
 
 impl Node {
+    fn local_store(&self) -> LocalStore {
+        LocalStore {
+            pd: self.pd.clone(),
+            dispatcher: self.handler.dispatcher.clone(),
+            kv: self.data.kv.clone(),
+            host: Arc::new(NodeHost {
+                handler: self.handler.clone(),
+                settings: self.settings.watch(),
+            }),
+        }
+    }
+
     fn raft_receiver(&self) -> RaftReceiver {
         RaftReceiver {
             cluster: ClusterId(self.record.cluster_id),
@@ -163,13 +179,8 @@ impl Node {
             .handler
             .flow_control
             .run(&self.data.rocks, config.store.background_rate.as_u64());
-        let cluster = ClusterId(self.record.cluster_id);
-        let metadata = metadata_copy::run(
-            self.recovery.metadata(),
-            &self.handler.access,
-            &self.pd,
-            (cluster, StoreId(store_id)),
-        );
+        let store = self.local_store();
+        let metadata = metadata_copy::run(&store, self.recovery.metadata(), &self.handler.access);
         tokio::select! {
             () = self.run_lookups() => Ok(()),
             () = flow_control => Ok(()),
@@ -201,16 +212,17 @@ impl Node {
 
     /// Serves the requests that wait for a PD lookup.
     async fn run_lookups(&self) {
-        let waiting = self.lookups.lock().take();
-        let lookups = waiting.map(|waiting| Lookups {
-            pd: &self.pd,
-            cluster: ClusterId(self.record.cluster_id),
-            handler: self.handler.clone(),
-            waiting,
+        let Some(mut waiting) = self.lookups.lock().take() else {
+            return;
+        };
+        // `poll_recv` alone yields after tokio's budget, which would hide queued requests from a
+        // failed lookup that rejects them all.
+        let waiting = futures::stream::poll_fn(|context| match waiting.try_recv() {
+            Ok(pending) => Poll::Ready(Some(pending)),
+            Err(_) => waiting.poll_recv(context),
         });
-        if let Some(lookups) = lookups {
-            lookups.run().await;
-        }
+        let store = &self.local_store();
+        Lookups { store }.run(waiting).await;
     }
 
     /// Gets clients past foreign locks, and removes the keys of deleted keyspaces.
@@ -226,12 +238,14 @@ impl Node {
 
     /// Runs closing rounds, deadlock reporting, GC and the lock resolver's polling.
     pub(super) async fn run_txn_tasks(&self, lock_resolver: mpsc::Sender<UnresolvedLock>) {
-        let (dispatcher, cluster) = (&self.handler.dispatcher, ClusterId(self.record.cluster_id));
-        let settings = self.settings.watch();
-        let (gc_sender, gc_state) = tokio::sync::watch::channel(Default::default());
+        let store = &self.local_store();
+        let gc_state = &GcState::default();
+        let resolve = |lock| {
+            // The next scan finds a dropped lock again.
+            let _ = lock_resolver.try_send(lock);
+        };
         let rounds = Rounds {
-            pd: &self.pd,
-            handler: &self.handler,
+            store,
             log: &self.data.log,
             gc_state,
         };
@@ -242,15 +256,13 @@ impl Node {
         };
         futures::future::join4(
             rounds,
-            deadlock::run(&self.pd, cluster, dispatcher.clone()),
-            gc::run(
-                &self.pd,
-                cluster,
-                (&self.handler, settings),
+            deadlock::run(store),
+            gc::run(store, &resolve, gc_state),
+            lock_resolver::poll_queues(
+                store.dispatcher.clone(),
+                store.kv.clone(),
                 lock_resolver.clone(),
-                gc_sender,
             ),
-            lock_resolver::poll_queues(dispatcher.clone(), self.handler.kv.clone(), lock_resolver),
         )
         .await;
     }
@@ -273,23 +285,20 @@ impl Node {
         }
     }
 
-    /// Registers, bootstraps and sends heartbeats. Runs until an error occurs.
+    /// Registers, bootstraps and sends heartbeats. Runs until an error occurs or the workers are gone.
     async fn run_pd_tasks(
         &self,
         config: &Config,
         addresses: Addresses,
     ) -> Result<(), RegisterError> {
-        let (cluster, store) = (
-            ClusterId(self.record.cluster_id),
-            StoreId(self.record.store_id),
-        );
+        let store = &self.local_store();
         let start_time = u32::try_from(clock::now().wall_ms / 1000).unwrap_or(u32::MAX);
         // The labels were validated at startup.
         let labels = labels::parse(&config.store.labels).unwrap_or_default();
         let description = release::tell(
             env!("CARGO_PKG_VERSION"),
             Store {
-                id: store.0,
+                id: self.record.store_id,
                 address: addresses.clients,
                 state: StoreState::Up as i32,
                 node_state: NodeState::Serving as i32,
@@ -300,13 +309,9 @@ impl Node {
             },
         );
         register::put_store(&self.pd, &self.record, description).await?;
-        register::create_bootstrap_regions(&self.pd, &*self.data.kv, &self.record, &self.router)
-            .await?;
+        register::create_bootstrap_regions(store, &self.record).await?;
         self.lifecycle.set_registered();
-        let heartbeat = Heartbeat {
-            pd: self.pd.clone(),
-            cluster,
-            store,
+        let monitor = MachineMonitor::new(Sources {
             dispatcher: self.handler.dispatcher.clone(),
             router: self.router.clone(),
             kv: self.data.kv.clone(),
@@ -316,27 +321,15 @@ impl Node {
             start_time,
             settings: self.settings.watch(),
             lifecycle: self.lifecycle.clone(),
-        };
+        });
         let Some(PdChannels { reports, splits }) = self.pd_channels.lock().take() else {
             return Ok(());
         };
-        let regions = RegionHeartbeats {
-            pd: self.pd.clone(),
-            cluster,
-            store,
-            reports,
-            router: self.router.clone(),
-        };
-        let splits = Splits {
-            pd: self.pd.clone(),
-            cluster,
-            store,
-            jobs: splits,
-            router: self.router.clone(),
-        };
+        let split_task = Splits { store };
         tokio::select! {
-            removed = heartbeat.run() => Err(removed),
-            _ = futures::future::join(regions.run(), splits.run()) => Ok(()),
+            removed = store_heartbeat::run(store, monitor) => Err(removed),
+            () = region_heartbeat::run(store, ReceiverStream::new(reports)) => Ok(()),
+            () = split_task.run(ReceiverStream::new(splits)) => Ok(()),
         }
     }
 }

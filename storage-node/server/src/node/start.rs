@@ -7,7 +7,7 @@ use crate::data_dir::DataDir;
 use crate::feed::{self, FeedThread, ScanThread};
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
-use crate::pd::{Pd, StoreAddresses, lookups, region_heartbeat, splits};
+use crate::pd::StoreAddresses;
 use crate::recovery::Recovery;
 use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
@@ -55,6 +55,7 @@ use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
+use yadkv_storage_node_pd::{Pd, lookups, region_heartbeat, splits};
 use yadkv_tls::Tls;
 
 /// The receiving ends of one worker.

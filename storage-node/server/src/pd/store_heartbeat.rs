@@ -1,10 +1,7 @@
-//! Store heartbeats to PD.
+//! The timing and the statistics of store heartbeats.
 //!
-//! A failed heartbeat is skipped; write counts cover the time since the last successful one.
-//! Unknown statistics are omitted. The node stops if PD reports that the store was removed.
+//! Write counts cover the time since the last successful heartbeat. Unknown statistics are omitted.
 
-use super::Pd;
-use super::register::RegisterError;
 use crate::clock;
 use crate::config::Config;
 use crate::lifecycle::Lifecycle;
@@ -12,26 +9,17 @@ use crate::metrics::Metrics;
 use crate::router::Router;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::api::{LOG_HANG, LOG_SYNC};
-use yadkv_proto::id::{ClusterId, StoreId};
-use yadkv_proto::pdpb::{ErrorType, RecordPair, StoreHeartbeatRequest, StoreStats, TimeInterval};
-use yadkv_proto::release;
+use yadkv_proto::pdpb::{RecordPair, StoreStats, TimeInterval};
 use yadkv_storage_core::dispatch::Dispatcher;
-use yadkv_storage_core::health::corruption;
+use yadkv_storage_node_pd::store_heartbeat::Monitor;
 
-/// The interval for refreshing PD's member list.
-const MEMBERS_REFRESH: Duration = Duration::from_secs(30);
-
-/// The store heartbeat task.
-pub struct Heartbeat {
-    pub pd: Arc<Pd>,
-    pub cluster: ClusterId,
-    pub store: StoreId,
+/// The sources of a heartbeat's statistics.
+pub struct Sources {
     pub dispatcher: Arc<Dispatcher>,
     pub router: Router,
     /// Data engine.
@@ -70,6 +58,15 @@ impl Written {
     }
 }
 
+/// Measures the machine at the configured interval.
+pub struct MachineMonitor {
+    sources: Sources,
+    interval: Interval,
+    /// The counters at the last heartbeat, and at the last successful one.
+    measured: Written,
+    reported: Written,
+}
+
 /// Returns an interval whose first tick is immediate.
 fn every(period: Duration) -> Interval {
     let mut interval = tokio::time::interval(period);
@@ -77,77 +74,64 @@ fn every(period: Duration) -> Interval {
     interval
 }
 
-impl Heartbeat {
-    /// Runs until the store is removed from the cluster, or until it is dropped.
-    pub async fn run(mut self) -> RegisterError {
-        let mut interval = every(self.wanted_interval());
-        let changed = self.lifecycle.changed();
-        let mut refreshed = Instant::now();
-        let mut reported = Written {
-            at: self.start_time.into(),
+impl MachineMonitor {
+    pub fn new(sources: Sources) -> Self {
+        let start = Written {
+            at: sources.start_time.into(),
             bytes: 0,
             keys: 0,
             syncs: (0, 0.0),
         };
+        Self {
+            interval: every(sources.wanted_interval()),
+            sources,
+            measured: start,
+            reported: start,
+        }
+    }
+}
+
+impl Monitor for MachineMonitor {
+    async fn due(&mut self) {
+        let changed = self.sources.lifecycle.changed();
         loop {
             tokio::select! {
-                _ = interval.tick() => {}
-                () = changed.notified() => {}
-                Ok(()) = self.settings.changed() => {
-                    let wanted = self.wanted_interval();
-                    if wanted == interval.period() {
-                        continue;
+                _ = self.interval.tick() => return,
+                () = changed.notified() => return,
+                Ok(()) = self.sources.settings.changed() => {
+                    let wanted = self.sources.wanted_interval();
+                    if wanted != self.interval.period() {
+                        self.interval = every(wanted);
+                        return;
                     }
-                    interval = every(wanted);
                 }
-            }
-            if refreshed.elapsed() >= MEMBERS_REFRESH {
-                refreshed = Instant::now();
-                // A failure is retried at the next refresh.
-                let _ = self.pd.members().await;
-            }
-            let written = self.written();
-            let latencies = [written.sync_since(&reported), self.stall()];
-            let stats = StoreStats {
-                bytes_written: written.bytes - reported.bytes,
-                keys_written: written.keys - reported.keys,
-                op_latencies: latencies.into_iter().flatten().collect(),
-                interval: Some(TimeInterval {
-                    start_timestamp: reported.at,
-                    end_timestamp: written.at.max(reported.at),
-                }),
-                ..self.stats()
-            };
-            let request = StoreHeartbeatRequest {
-                header: self.pd.header(self.cluster, self.store),
-                stats: Some(stats),
-                ..Default::default()
-            };
-            let sent = self.pd.call(|mut pd| {
-                let request = request.clone();
-                async move { pd.store_heartbeat(request).await }
-            });
-            let header = match sent.await {
-                Ok(response) => {
-                    reported = written;
-                    let entries = release::entries_of_cluster(&response.cluster_version);
-                    self.dispatcher
-                        .entry_level
-                        .store(entries, Ordering::Relaxed);
-                    response.header
-                }
-                Err(status) => {
-                    tracing::debug!(reason = status.message(), "store heartbeat failed");
-                    continue;
-                }
-            };
-            let error = header.and_then(|header| header.error);
-            if error.is_some_and(|error| error.r#type() == ErrorType::StoreTombstone) {
-                return RegisterError::Removed(self.store.0);
             }
         }
     }
 
+    fn measure(&mut self) -> StoreStats {
+        let written = self.sources.written();
+        let reported = self.reported;
+        self.measured = written;
+        let latencies = [written.sync_since(&reported), self.sources.stall()];
+        StoreStats {
+            bytes_written: written.bytes - reported.bytes,
+            keys_written: written.keys - reported.keys,
+            op_latencies: latencies.into_iter().flatten().collect(),
+            interval: Some(TimeInterval {
+                start_timestamp: reported.at,
+                end_timestamp: written.at.max(reported.at),
+            }),
+            ..self.sources.stats()
+        }
+    }
+
+    fn on_reported(&mut self) {
+        self.reported = self.measured;
+    }
+}
+
+impl Sources {
     fn wanted_interval(&self) -> Duration {
         self.settings.borrow().store.heartbeat_interval
     }
@@ -172,7 +156,6 @@ impl Heartbeat {
     }
 
     fn stats(&self) -> StoreStats {
-        let views = self.dispatcher.registry.all();
         let snapshots = |kind| {
             let now = self
                 .metrics
@@ -182,24 +165,14 @@ impl Heartbeat {
             u32::try_from(now.get()).unwrap_or(0)
         };
         let log_bytes = self.raft.recent_statistics().disk_bytes;
-        // The corruption watch stops the node on this error.
-        let corruption =
-            corruption::report(&*self.kv, &self.dispatcher.registry).unwrap_or_default();
         StoreStats {
-            damaged_regions_id: corruption.regions.iter().map(|region| region.0).collect(),
-            store_id: self.store.0,
             capacity: fs4::total_space(&self.data_dir).unwrap_or(0),
             available: fs4::available_space(&self.data_dir).unwrap_or(0),
             used_size: log_bytes + self.kv.statistics().disk_bytes,
-            region_count: u32::try_from(views.len()).unwrap_or(u32::MAX),
             sending_snap_count: snapshots("send"),
             receiving_snap_count: snapshots("receive"),
             applying_snap_count: snapshots("install"),
-            is_busy: self.dispatcher.log_full.load(Ordering::Relaxed)
-                || self.dispatcher.disk_stalls.is_stalled(clock::moment())
-                || self.router.is_backlogged()
-                || self.lifecycle.is_shutting_down()
-                || !corruption.files.is_empty(),
+            is_busy: self.router.is_backlogged() || self.lifecycle.is_shutting_down(),
             is_apply_busy: self.apply_is_behind(),
             start_time: self.start_time,
             ..Default::default()

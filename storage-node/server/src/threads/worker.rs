@@ -14,7 +14,6 @@ use crate::clock;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::metrics::raft::WORKER_IS_BEHIND;
-use crate::pd::splits::Job;
 use crate::router::{Mailbox, Message, Router};
 use crate::service::read_pool::ReadJob;
 use crate::threads::apply::ApplyQueues;
@@ -38,6 +37,7 @@ use yadkv_storage_core::raftstore::read::ConfirmedRead;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::request::region_error;
+use yadkv_storage_node_pd::splits::Job;
 
 /// Maximum inputs per round.
 const DRAIN_MAX: usize = 4096;

@@ -2,7 +2,7 @@
 //! server's threads, with one event per step and random delays in between.
 //!
 //! [`StoreHost`] is the machine, whose disks outlive each [`Process`]. A process gets its identity
-//! from the disk or from PD ([`pd_client`]), opens its regions, and then runs the [`worker`],
+//! from the disk or from PD ([`pd_tasks`]), opens its regions, and then runs the [`worker`],
 //! [`apply`] and [`read`] loops.
 //!
 //! A process can be killed between any two events. Each engine then independently keeps a random
@@ -11,7 +11,9 @@
 pub mod apply;
 mod corruption;
 mod feed;
-pub mod pd_client;
+mod lost_wake_ups;
+mod pd_tasks;
+mod pd_transport;
 pub mod read;
 mod recovery;
 pub mod snapshot;
@@ -23,8 +25,8 @@ use crate::event::{Event, Message, RpcResult, StoreEvent};
 use crate::lifecycle::{self, Disks};
 use crate::machine::Machine;
 use crate::scheduler::{Scheduler, Shared};
-use futures::channel::mpsc;
 use parking_lot::Mutex;
+use pd_transport::ProcessHost;
 use read::Job;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasherDefault, DefaultHasher};
@@ -38,22 +40,20 @@ use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
-use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use yadkv_proto::recoverypb::MetadataCopy;
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
-use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::time::Now;
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::corruption::Corruption;
 use yadkv_storage_core::health::disk_stall::StallDetector;
 use yadkv_storage_core::raftstore::apply::replay;
-use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, LoadSplitTask, MergeTask};
+use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::peer::Peer;
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
-use yadkv_storage_core::raftstore::task::SplitTask;
 use yadkv_storage_core::raftstore::worker::{Shared as Parts, Worker};
 use yadkv_storage_core::recovery::Participant;
 use yadkv_storage_core::region::layout;
@@ -62,6 +62,7 @@ use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::txn::scheduler::CommandQueue;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
+use yadkv_storage_node_pd::{LocalStore, region_heartbeat};
 
 /// The size of a store's Raft entry cache.
 const CACHE_BYTES: usize = 1 << 20;
@@ -71,8 +72,6 @@ const ROW_BYTES: usize = 64 << 10;
 type Hashes = BuildHasherDefault<DefaultHasher>;
 /// The data engine behind the process's row cache.
 type Rows = RowCache<Memory, Hashes>;
-/// The capacity of the region heartbeat queue.
-const REPORTS_MAX: usize = 256;
 
 /// A store's machine.
 pub struct StoreHost {
@@ -119,7 +118,7 @@ pub struct Running {
     pub workers: Vec<WorkerHost>,
     /// The region state that is shared with readers.
     pub registry: Arc<RegionRegistry>,
-    dispatcher: Dispatcher,
+    dispatcher: Arc<Dispatcher>,
     /// Transaction commands that are waiting for evaluation.
     commands: Arc<CommandQueue>,
     /// The data engine behind the row cache.
@@ -131,7 +130,9 @@ pub struct Running {
     /// The corruption that was last reported to the workers.
     corruption: Corruption,
     jobs: BTreeMap<u64, Job>,
-    reports: mpsc::Sender<RegionHeartbeatRequest>,
+    /// The store as its PD tasks see it, and the queues to them.
+    local: LocalStore,
+    to_pd: pd_tasks::Senders,
 }
 
 impl StoreHost {
@@ -165,8 +166,17 @@ impl StoreHost {
             running: None,
             participant: None,
         });
-        let identity = pd_client::identity(scheduler.clone(), machine, self.kv.clone());
+        let identity = pd_tasks::identity(self.process_host(scheduler), self.kv.clone());
         scheduler.lock().spawned.push((machine, Box::pin(identity)));
+    }
+
+    fn process_host(&self, scheduler: &Shared) -> ProcessHost {
+        ProcessHost {
+            scheduler: scheduler.clone(),
+            machine: self.machine(),
+            boot_id: self.boot_id(),
+            workers: self.workers,
+        }
     }
 
     fn disks(&self) -> Disks<'_> {
@@ -218,21 +228,16 @@ impl StoreHost {
             StoreEvent::ApplyWritten(number) => self.write_data(scheduler, number),
             StoreEvent::ApplyFinished(number) => self.finish(scheduler, number),
             StoreEvent::Read(job) => self.step_job(scheduler, job),
-            StoreEvent::Bootstrap(regions) => {
-                self.broadcast(scheduler, || Input::Bootstrap(regions.clone()))
+            StoreEvent::Input(region, input) => self.input(scheduler, region, *input),
+            StoreEvent::Broadcast(inputs) => self.deliver_to_each(scheduler, inputs),
+            StoreEvent::Resubmit(pending) => {
+                self.decide(scheduler, pending.request, pending.reply, None)
             }
-            StoreEvent::ReportAll => self.broadcast(scheduler, || Input::ReportAll),
             StoreEvent::TransferLeader(region, to) => {
                 let region = RegionId(region);
                 self.input(scheduler, region, Input::TransferLeader { region, to });
             }
             StoreEvent::RequestSplit(region, key) => self.request_split(scheduler, region, key),
-            StoreEvent::SplitIds(task) => {
-                self.input(scheduler, RegionId(task.region.id), Input::SplitIds(*task));
-            }
-            StoreEvent::SplitReported(region, version) => {
-                self.input(scheduler, region, Input::SplitReported(region, version));
-            }
             StoreEvent::SizeCheck(task) => self.check_size(scheduler, &task),
             StoreEvent::Digest(task) => self.digest(scheduler, *task),
             StoreEvent::Flushed(positions) => {
@@ -243,20 +248,20 @@ impl StoreHost {
                 let _ = self.kv.sync();
             }
             StoreEvent::CompactLogs => self.broadcast(scheduler, || Input::CompactLogs),
-            StoreEvent::ChangePeers(region, task) if pd_client::lacks_id(&task) => {
-                let named =
-                    pd_client::allocate_peer_id(scheduler.clone(), self.machine(), region, task);
-                scheduler
-                    .lock()
-                    .spawned
-                    .push((self.machine(), Box::pin(named)));
+            StoreEvent::ChangePeers(region, task) if pd_tasks::lacks_id(&task) => {
+                if let Some(running) = self.runs() {
+                    let host = self.process_host(scheduler);
+                    let named =
+                        pd_tasks::allocate_peer_id(host, running.local.clone(), region, task);
+                    scheduler
+                        .lock()
+                        .spawned
+                        .push((self.machine(), Box::pin(named)));
+                }
             }
             StoreEvent::ChangePeers(region, task) => {
                 let region = RegionId(region);
                 self.input(scheduler, region, Input::ChangePeers(region, *task));
-            }
-            StoreEvent::Timestamp(rpc_request, ts) => {
-                self.resume_with_timestamp(scheduler, *rpc_request, ts)
             }
             StoreEvent::SendSnapshot(task) => self.send_snapshot(scheduler, &task),
             StoreEvent::SnapshotTimeout(transfer) => {
@@ -265,17 +270,6 @@ impl StoreHost {
             StoreEvent::LifecycleStep => self.take_step(scheduler),
             StoreEvent::PollCorruption => self.poll_corruption(scheduler),
             StoreEvent::DeleteCorruptFiles => self.on_deletion_timer(scheduler),
-            StoreEvent::Located(region, asked) => {
-                self.input(
-                    scheduler,
-                    RegionId(region.id),
-                    Input::Located(*region, asked),
-                );
-            }
-            StoreEvent::RegionGone(region, owner) => {
-                self.input(scheduler, region, Input::RegionGone(region, *owner));
-            }
-            StoreEvent::Close(round) => self.broadcast(scheduler, || Input::Close(round.clone())),
             StoreEvent::FeedStep => self.step_feed(scheduler),
             StoreEvent::FeedScan => self.step_scan(scheduler),
             StoreEvent::Merge(region, task) => {
@@ -307,6 +301,7 @@ impl StoreHost {
                 scheduler.rngs.machine(machine).draw(),
             )
         };
+        let host = self.process_host(scheduler);
         let Some(process) = &mut self.process else {
             return;
         };
@@ -348,39 +343,37 @@ impl StoreHost {
             }
         };
         invariants.opened(self.number, peers(&workers));
-        let (reports, received) = mpsc::channel(REPORTS_MAX);
-        let config = config();
-        let queue = Arc::new(CommandQueue::default());
-        // No simulated client sends future timestamps, so disable that check.
-        let present = TsoEstimate::default();
-        present.update(u64::MAX, Moment(0));
-        let front = Dispatcher {
-            cluster: ClusterId(record.cluster_id),
-            store,
-            registry: directory.clone(),
-            config: config.clone(),
-            log_full: false.into(),
-            // Disk stall detection is unused, because a stall is modelled as a pause of the whole
-            // machine.
-            disk_stalls: StallDetector::new(1),
-            scheduler: queue.clone(),
-            entry_level: release::ENTRIES.into(),
-            v1_owner: V1Ownership::new(V1Owner::Raw),
-            tso: present,
+        let generation = process
+            .participant
+            .as_ref()
+            .map_or(0, Participant::generation);
+        let commands = Arc::new(CommandQueue::default());
+        let dispatcher = dispatcher(&parts, ClusterId(record.cluster_id), commands.clone());
+        let pd = pd_transport::connect(scheduler, machine);
+        let copied = self
+            .metadata
+            .as_ref()
+            .map_or(0, |copy| copy.lock().version().0);
+        pd.require_generation(dispatcher.cluster, generation.max(copied));
+        let local = LocalStore {
+            pd: Arc::new(pd),
+            dispatcher: dispatcher.clone(),
+            kv: parts.kv.clone(),
+            host: Arc::new(host.clone()),
         };
-        let seen = (self.kv.clone(), directory.clone());
-        let rounds = pd_client::Rounds {
+        let (to_pd, queues) = pd_tasks::queues();
+        let tasks = pd_tasks::Tasks {
+            host,
+            store: local.clone(),
             log: parts.log.clone(),
-            from: self.closes_from,
-            safe_point: 0.into(),
+            closes_from: self.closes_from,
         };
-        let pd_task = pd_client::run(scheduler.clone(), machine, seen, record, (received, rounds));
         process.running = Some(Running {
             store,
             workers,
             registry: directory,
-            dispatcher: front,
-            commands: queue,
+            dispatcher,
+            commands,
             rows,
             apply: apply::ApplyHost::pool(&parts, 1 + seed % 3),
             log: parts.log.clone(),
@@ -388,10 +381,11 @@ impl StoreHost {
             lifecycle: snapshot::PeerLifecycle::new(parts.engines()),
             corruption: Corruption::default(),
             jobs: BTreeMap::new(),
-            reports,
+            local: local.clone(),
+            to_pd,
         });
-        self.begin(&mut scheduler.lock(), pd_task);
-        self.copy_metadata(scheduler, &record);
+        self.begin(&mut scheduler.lock(), tasks.run(queues));
+        self.copy_metadata(scheduler, local);
     }
 
     /// Starts the ticks and background tasks.
@@ -425,7 +419,9 @@ impl StoreHost {
                     Input::Raft(envelope),
                 );
             }
-            Message::Operator(operator) => self.execute_operator(scheduler, *operator),
+            Message::Operator(operator) => {
+                region_heartbeat::dispatch_operator(&self.process_host(scheduler), *operator)
+            }
             Message::Snapshot(transit) => self.receive_snapshot(scheduler, *transit),
             Message::SnapshotEnd(transfer, arrived) => {
                 self.snapshot_ended(scheduler, transfer, arrived);
@@ -444,25 +440,6 @@ impl StoreHost {
             Message::PdCall(..) | Message::Removed(_) => {}
         }
         self.schedule_commands(scheduler);
-    }
-
-    fn execute_operator(&mut self, scheduler: &Shared, operator: RegionHeartbeatResponse) {
-        let region = RegionId(operator.region_id);
-        if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
-            self.input(scheduler, region, Input::ChangePeers(region, task));
-        }
-        if let Some(task) = SplitTask::from_heartbeat(&operator) {
-            self.input(scheduler, region, Input::Split(task));
-        }
-        if let Some(task) = LoadSplitTask::from_heartbeat(&operator) {
-            self.input(scheduler, region, Input::LoadSplit(region, task));
-        }
-        if let Some(task) = MergeTask::from_heartbeat(&operator) {
-            self.input(scheduler, region, Input::Merge(region, task));
-        }
-        if let Some(to) = operator.transfer_leader.and_then(|transfer| transfer.peer) {
-            self.input(scheduler, region, Input::TransferLeader { region, to });
-        }
     }
 
     fn submit(&mut self, scheduler: &Shared, call: u64, request: StoreRequest) {
@@ -542,6 +519,23 @@ fn config() -> Config {
         hibernate_after: Duration::from_millis(400),
         ..Config::default()
     }
+}
+
+fn dispatcher(parts: &Parts, cluster: ClusterId, commands: Arc<CommandQueue>) -> Arc<Dispatcher> {
+    Arc::new(Dispatcher {
+        cluster,
+        store: parts.store,
+        registry: parts.registry.clone(),
+        config: config(),
+        log_full: false.into(),
+        // Disk stall detection is unused, because a stall is modelled as a pause of the whole
+        // machine.
+        disk_stalls: StallDetector::new(1),
+        scheduler: commands,
+        entry_level: release::ENTRIES.into(),
+        v1_owner: V1Ownership::new(V1Owner::Raw),
+        tso: TsoEstimate::default(),
+    })
 }
 
 fn open_workers(parts: &Parts, of: u64, now: Now) -> Result<Vec<WorkerHost>, StoreError> {

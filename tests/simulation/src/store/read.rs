@@ -5,7 +5,7 @@
 //! delegate, read the engine, read the clock, and confirm the lease. If the confirmation fails, the
 //! read goes to the worker.
 
-use super::{Rows, StoreHost, pd_client};
+use super::{Rows, StoreHost};
 use crate::event::StoreEvent;
 use crate::machine::Machine;
 use crate::planted::{self, Planted};
@@ -19,7 +19,7 @@ use yadkv_engine::{Cached, Engine};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
-use yadkv_storage_core::dispatch::{Next, PdLookup, PendingLookup};
+use yadkv_storage_core::dispatch::Next;
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::raftstore::task::ReadTask;
@@ -73,7 +73,7 @@ impl StoreHost {
         }
     }
 
-    fn decide(
+    pub(super) fn decide(
         &mut self,
         scheduler: &Shared,
         request: StoreRequest,
@@ -86,13 +86,16 @@ impl StoreHost {
         };
         match running.dispatcher.submit(request, reply, now) {
             Next::Done => {}
-            Next::AskPd(rpc_request) => {
-                let fetch =
-                    pd_client::fetch_timestamp(scheduler.clone(), self.machine(), rpc_request);
-                scheduler
-                    .lock()
-                    .spawned
-                    .push((self.machine(), Box::pin(fetch)));
+            Next::AskPd(pending) => {
+                if let Err(full) = running.to_pd.lookups.try_send(pending) {
+                    let pending = full.into_inner();
+                    let busy = region_error::busy(
+                        "too many requests are waiting for the placement driver",
+                    );
+                    running
+                        .dispatcher
+                        .reject(&pending.request, pending.reply, busy);
+                }
             }
             Next::Send(region, input) => self.input(scheduler, region, input),
             Next::Read(read, task) => {
@@ -104,33 +107,6 @@ impl StoreHost {
                     lookups: Vec::new(),
                 };
                 self.schedule_job(scheduler, Job::Lease(Box::new(lease)));
-            }
-        }
-    }
-
-    /// Resumes a request that waited for a timestamp. `ts` is 0 if PD did not respond.
-    pub(super) fn resume_with_timestamp(
-        &mut self,
-        scheduler: &Shared,
-        rpc_request: PendingLookup,
-        ts: u64,
-    ) {
-        let PendingLookup {
-            lookup: about,
-            request,
-            reply,
-        } = rpc_request;
-        let Some(running) = self.running() else {
-            return;
-        };
-        match about {
-            PdLookup::MaxTs(leadership) if ts != 0 => {
-                running.dispatcher.sync(&leadership, ts);
-                self.decide(scheduler, request, reply, None);
-            }
-            _ => {
-                let busy = region_error::busy("the placement driver does not answer yet");
-                running.dispatcher.reject(&request, reply, busy);
             }
         }
     }

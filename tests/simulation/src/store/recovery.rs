@@ -1,22 +1,21 @@
 //! A simulated store's part in a disaster recovery, and its copy of PD's metadata.
 
 use super::StoreHost;
-use super::pd_client::{Pd, own_header};
 use crate::event::{Event, RpcResult};
 use crate::fault::{Action, Step};
-use crate::machine::PD_MEMBERS;
+use crate::machine::Machine;
 use crate::scheduler::Shared;
-use crate::tasks::sleep;
-use futures::future::join_all;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_engine::memory::Fault;
-use yadkv_proto::api::{PdResponse, StoreResponse};
-use yadkv_proto::recoverypb::{Inventory, RecoverRequest};
-use yadkv_proto::storagepb::StoreRecord;
+use yadkv_proto::api::StoreResponse;
+use yadkv_proto::recoverypb::{Inventory, MetadataCopy, RecoverRequest};
+use yadkv_storage_node_pd::LocalStore;
+use yadkv_storage_node_pd::metadata_copy::{self, Holder};
 
 const RESTART_TIME: Duration = Duration::from_millis(50);
-const COPY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl StoreHost {
     /// Ends the process, which restarts unless its machine is destroyed.
@@ -76,37 +75,41 @@ impl StoreHost {
         }
     }
 
-    /// Starts the task that refreshes the copy. It asks every member, which tells them the generation.
-    pub(super) fn copy_metadata(&self, scheduler: &Shared, record: &StoreRecord) {
-        let Some(file) = self.metadata.clone() else {
+    /// Starts the task that refreshes the copy, if this run has one.
+    pub(super) fn copy_metadata(&self, scheduler: &Shared, store: LocalStore) {
+        let Some(copy) = self.metadata.clone() else {
             return;
         };
-        let (pd, header) = (
-            Pd::new(scheduler.clone(), self.machine()),
-            own_header(&self.kv, record),
-        );
-        let follow = async move {
-            let (pd, file, header) = (&pd, &file, &header);
-            join_all((0..PD_MEMBERS).map(|member| async move {
-                loop {
-                    let request = file.lock().request(header.clone());
-                    if let Some(PdResponse::SyncMetadata(response)) =
-                        pd.call(member, request.into()).await
-                    {
-                        let (wall_ms, mut copy) =
-                            (pd.scheduler.lock().clock(pd.machine).wall_ms, file.lock());
-                        if let Some(next) = copy.refreshed(response, wall_ms) {
-                            *copy = next;
-                        }
-                    }
-                    sleep(&pd.scheduler, pd.machine, COPY_INTERVAL).await;
-                }
-            }))
-            .await;
+        let file = MetadataFile {
+            copy,
+            scheduler: scheduler.clone(),
+            machine: self.machine(),
         };
+        let follow = async move { metadata_copy::run(&store, &file).await };
         scheduler
             .lock()
             .spawned
             .push((self.machine(), Box::pin(follow)));
+    }
+}
+
+/// The file with the copy, whose writes are durable at once.
+struct MetadataFile {
+    copy: Arc<Mutex<MetadataCopy>>,
+    scheduler: Shared,
+    machine: Machine,
+}
+
+impl Holder for MetadataFile {
+    fn copy(&self) -> Arc<MetadataCopy> {
+        Arc::new(self.copy.lock().clone())
+    }
+
+    fn replace(&self, copy: MetadataCopy) {
+        *self.copy.lock() = copy;
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.scheduler.lock().clock(self.machine).wall_ms
     }
 }

@@ -6,7 +6,6 @@
 //! transfer without a result after [`SEND_MAX`] counts as failed.
 
 use super::StoreHost;
-use super::pd_client::Pd;
 use crate::event::{Message, SnapshotData, SnapshotId, StoreEvent};
 use crate::machine::Machine;
 use crate::scheduler::Shared;
@@ -15,10 +14,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_engine::{Engine, Ingest};
-use yadkv_proto::api::GetRegionById;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
-use yadkv_proto::pdpb::{GetRegionByIdRequest, GetRegionRequest, GetRegionResponse, RequestHeader};
-use yadkv_storage_core::raftstore::message::{Input, RegionLookup};
+use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::snapshot::install::{
     Engines, LifecycleJob, LifecycleTask, advance,
 };
@@ -240,42 +237,6 @@ impl StoreHost {
                 .lock()
                 .violated(format!("installing or destroying a peer fails: {error}")),
         }
-    }
-
-    pub(super) fn locate(&mut self, scheduler: &Shared, lookup: RegionLookup) {
-        let (region, asked) = (lookup.region, lookup.asked);
-        let machine = self.machine();
-        let pd = Pd::new(scheduler.clone(), machine);
-        let header = RequestHeader {
-            cluster_id: cluster(self).0,
-            ..RequestHeader::default()
-        };
-        let by_key = GetRegionRequest {
-            header: Some(header.clone()),
-            region_key: lookup.start,
-            ..GetRegionRequest::default()
-        };
-        let by_id = GetRegionByIdRequest {
-            header: Some(header),
-            region_id: region.0,
-            ..GetRegionByIdRequest::default()
-        };
-        let ask = async move {
-            let owner: Option<GetRegionResponse> = pd.call_any(by_key).await;
-            let known: Option<GetRegionById> = pd.call_any(by_id).await;
-            let (Some(owner), Some(known)) = (owner, known) else {
-                return;
-            };
-            let refused = known.0.header.is_none_or(|header| header.error.is_some());
-            match (known.0.region, owner.region) {
-                (Some(known), _) => pd.notify(StoreEvent::Located(Box::new(known), asked)),
-                (None, Some(owner)) if !refused => {
-                    pd.notify(StoreEvent::RegionGone(region, Box::new(owner)));
-                }
-                _ => {}
-            }
-        };
-        scheduler.lock().spawned.push((machine, Box::pin(ask)));
     }
 }
 

@@ -33,6 +33,7 @@ use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_node_pd::splits::Job;
 
 /// The maximum number of inputs per iteration.
 const DRAIN_MAX: usize = 4096;
@@ -102,9 +103,14 @@ impl StoreHost {
 
     /// Queues an input for every worker.
     pub(super) fn broadcast(&mut self, scheduler: &Shared, input: impl Fn() -> Input) {
-        for number in 0..self.workers as usize {
+        self.deliver_to_each(scheduler, (0..self.workers).map(|_| input()).collect());
+    }
+
+    /// Queues the first input for the first worker, and so on.
+    pub(super) fn deliver_to_each(&mut self, scheduler: &Shared, inputs: Vec<Input>) {
+        for (number, input) in inputs.into_iter().enumerate() {
             if let Some(worker) = self.worker(number) {
-                worker.inbox.push_back(input());
+                worker.inbox.push_back(input);
                 self.wake(scheduler, number);
             }
         }
@@ -382,9 +388,6 @@ impl StoreHost {
         for task in snapshots {
             self.send_later(scheduler, task);
         }
-        for lookup in lookups {
-            self.locate(scheduler, lookup);
-        }
         for read in reads {
             self.serve_later(scheduler, read);
         }
@@ -392,7 +395,9 @@ impl StoreHost {
             let region = RegionId(adopted.region.id);
             self.input(scheduler, region, Input::StartSplitPeers(vec![adopted]));
         }
-        self.send_split_requests(scheduler, ids, split_reports);
+        let jobs = ids.into_iter().map(Job::Ids);
+        let jobs = jobs.chain(split_reports.into_iter().map(Job::Report));
+        self.queue_pd_jobs(jobs.chain(lookups.into_iter().map(Job::Locate)));
         if !flush.is_empty() {
             let mut scheduler = scheduler.lock();
             let delay = scheduler.rngs.machine(self.machine()).millis(1, 400);
@@ -424,7 +429,7 @@ impl StoreHost {
         if let Some(running) = self.running() {
             for report in reports {
                 // If the queue is full, the next heartbeat makes up for this one.
-                let _ = running.reports.try_send(report);
+                let _ = running.to_pd.reports.try_send(report);
             }
         }
     }

@@ -80,36 +80,36 @@ table! {
     sync_counts_for_later: 0, FIRST_SEEDS, ["before it is durable"];
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
-    clock_before_engine: 0, ANY, STALE_READ;
-    engine_before_delegate: 0, ANY, STALE_READ;
-    restarted_voter_votes: 0, ANY, ["two lease holders", "not linearizable", "timestamp"];
-    lease_kept_after_transfer: 2, ANY, ["two lease holders", "not linearizable"];
-    vote_before_hard_state: 0, ANY, ["two leaders", "applies a different entry", "two lease holders"];
-    unknown_size_told: 0, ANY, ["it has"];
+    clock_before_engine: 10, ANY, STALE_READ;
+    engine_before_delegate: 7, ANY, STALE_READ;
+    restarted_voter_votes: 24, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    lease_kept_after_transfer: 18, ANY, ["two lease holders", "not linearizable"];
+    vote_before_hard_state: 5, ANY, ["two leaders", "applies a different entry", "two lease holders"];
+    unknown_size_told: 23, ANY, ["it has"];
     rests_while_values_expire: 6, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     beats_renew_leases: 7, BUSY, ["two lease holders", "not linearizable"];
     silence_wakes_all: 6, IDLE, ["and that wakes"];
     rests_with_all_only: 6, IDLE, ["never hibernate"];
     rests_cut_off: 6, IDLE, ["leads region"];
-    restart_unnoticed: 6, IDLE, ["followers wait for it"];
+    restart_unnoticed: 30, IDLE, ["followers wait for it"];
     moves_uncounted: 0, ANY, ["wrong scheduler counts"];
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
-    rules_forget_voters: 5, RULES, ["violates its rule on"];
-    tso_bound_read_too_early: 0, ANY, ["timestamp"];
-    lease_renewed_during_split: 4, ANY, ["two lease holders", "not linearizable"];
-    epoch_unchecked_at_apply: 0, ANY, [
+    rules_forget_voters: 29, RULES, ["violates its rule on"];
+    tso_bound_read_too_early: 20, ANY, ["timestamp"];
+    lease_renewed_during_split: 5, ANY, ["two lease holders", "not linearizable"];
+    epoch_unchecked_at_apply: 16, ANY, [
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 0, ANY, [
+    split_not_synced: 26, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 2, ANY, ["cannot open"];
+    log_kept_on_resume: 52, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
-    snapshot_ahead_of_data: 0, ANY, [
+    snapshot_ahead_of_data: 1, ANY, [
         "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
         "two lease holders",
     ];
@@ -119,7 +119,7 @@ table! {
         "do not converge", "finds a difference", "not linearizable", "panic", "map",
         "not open for apply",
     ];
-    lease_kept_by_merge: 1, ANY, ["two lease holders", "not linearizable"];
+    lease_kept_by_merge: 3, ANY, ["two lease holders", "not linearizable"];
     merge_not_synced: 9, ANY, [
         "cannot open", "do not converge", "finds a difference", "not linearizable",
     ];
@@ -129,12 +129,12 @@ table! {
     ];
     check_not_paused: 0, ANY, ["finds a difference"];
     damaged_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
-    damage_read_as_missing: 4, ANY, ["not linearizable"];
+    damage_read_as_missing: 1, ANY, ["not linearizable"];
     write_past_rows: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
-    pd_old_state_kept: 0, ANY, ["has a different state", "cannot open", "do not converge"];
-    pd_log_kept_on_resume: 0, ANY, ["cannot open"];
-    pd_lost_member_counts: 0, ANY, [
+    pd_old_state_kept: 7, ANY, ["has a different state", "cannot open", "do not converge"];
+    pd_log_kept_on_resume: 5, ANY, ["cannot open"];
+    pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
         "not linearizable", "panic", "map",
     ];
@@ -143,46 +143,50 @@ table! {
     mark_forgotten: 1, ANY, PARTIAL_COMMIT;
     commit_below_minimum: 7, ANY, PARTIAL_COMMIT;
     mark_raised_late: 0, ANY, TORN_READ;
-    coming_unseen: 1, ANY, TORN_READ;
-    coming_dropped_early: 1, ANY, TORN_READ;
-    mark_not_synced: 0, ANY, TORN_READ;
+    coming_unseen: 0, ANY, TORN_READ;
+    coming_dropped_early: 0, ANY, TORN_READ;
+    mark_not_synced: 11, ANY, TORN_READ;
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
-    verdict_kept_over_terms: 11, REPLICA_READS, PARTIAL_COMMIT;
-    state_before_lock: 2, ANY, TORN_READ;
-    secondary_unmarked: 0, ANY, PARTIAL_COMMIT;
+    verdict_kept_over_terms: 59, REPLICA_READS, PARTIAL_COMMIT;
+    state_before_lock: 9, ANY, TORN_READ;
+    secondary_unmarked: 40, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    mark_kept_over_merge: 27, REPLICA_READS, ["although it was read"];
+    mark_kept_over_merge: 43, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
-    read_below_safe_point: 9, ANY, TORN_READ;
-    verdict_unconfirmed: 11, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    read_below_safe_point: 39, ANY, TORN_READ;
+    verdict_unconfirmed: 427, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
-    sweep_without_latch: 0, ANY, PARTIAL_COMMIT;
+    sweep_without_latch: 11, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 1, ANY, PARTIAL_COMMIT;
     resolver_trusted: 5, ANY, PARTIAL_COMMIT;
-    pessimistic_lock_decides: 1, CLIENT_GO, ["although"];
+    pessimistic_lock_decides: 5, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
     status_keeps_max_ts: 5, CLIENT_GO, ["had passed its lock"];
-    wait_outlives_hibernation: 6, FIRST_IDLE, ["unanswered"];
-    upload_unconfirmed: 3, BACKUP, ["is missing"];
+    wait_outlives_hibernation: 30, FIRST_IDLE, ["unanswered"];
+    upload_unconfirmed: 17, BACKUP, ["is missing"];
     manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
     pins_ignored: 1, BACKUP, ["the restore fails"];
-    ingest_ignores_fence: 0, BACKUP, ["overwrites a later write"];
+    ingest_ignores_fence: 1, BACKUP, ["overwrites a later write"];
     ttl_extended: 0, BACKUP, ["expiry"];
     ingest_stops_clock: 3, BACKUP, ["has not expired"];
-    timestamp_before_fence: 3, BACKUP, ["snapshot has changed"];
+    timestamp_before_fence: 6, BACKUP, ["snapshot has changed"];
     cluster_unchecked: 0, BACKUP, ["another cluster"];
     barrier_omitted: 0, BACKUP, ["too old"];
     reads_ignore_fence: 0, BACKUP, ["during the restore"];
-    export_rereads_engine: 1, BACKUP, ["at the backup's timestamp"];
+    export_rereads_engine: 2, BACKUP, ["at the backup's timestamp"];
     recovery_drops_log_tail: 0, RECOVERY, ["which a survivor held"];
     survivor_not_clipped: 0, RECOVERY, ["overlap"];
     lost_store_accepted: 0, RECOVERY, ["lost stores have returned"];
     old_generation_serves: 2, RECOVERY, ["old PD"];
     ceiling_ignored: 8, RECOVERY, ["does not follow"];
-    closed_without_quorum: 1000000, WATCHES, SKIPPED_CHANGE;
+    // The last symptom is a stale row in the snapshot of a watch.
+    closed_without_quorum: 1000008, WATCHES, [
+        "closed timestamp", "below a checkpoint", "misses the change", "a stale read",
+        "was never committed",
+    ];
     vote_without_floor: 0, CRASH_WITHOUT_PD, ["closed timestamp"];
-    floor_not_synced: 2, POWER_LOSS_WITHOUT_PD, ["closed timestamp"];
+    floor_not_synced: 62, POWER_LOSS_WITHOUT_PD, ["closed timestamp"];
     closing_ignores_memory_locks: 1000000, WATCHES, SKIPPED_CHANGE;
     closes_during_merge: 0, MERGE_ON_ONE_STORE, ["closed timestamp"];
     closed_before_applied: 1000000, WATCHES, SKIPPED_CHANGE;
@@ -191,11 +195,11 @@ table! {
     scan_misses_live_changes: 1000000, WATCHES, SKIPPED_CHANGE;
     moved_version_is_change: 1000000, WATCHES, ["out of order", "previous value"];
     failed_swap_is_change: 1000000, WATCHES, ["apply publishes", "same timestamp"];
-    merge_drops_changes: 1000005, WATCHES, ["apply publishes", "misses the change"];
+    merge_drops_changes: 1000007, WATCHES, ["apply publishes", "misses the change"];
     history_loss_unchecked: 1000003, WATCHES, SKIPPED_CHANGE;
     history_not_sent: 1000000, WATCHES, SKIPPED_CHANGE;
-    snapshot_keeps_spans: 1000000, WATCHES, SKIPPED_CHANGE;
-    new_leader_stops_recording: 1000000, WATCHES, ["history must exist"];
+    snapshot_keeps_spans: 1000002, WATCHES, SKIPPED_CHANGE;
+    new_leader_stops_recording: 1000002, WATCHES, ["history must exist"];
     stamp_per_entry: 1000000, WATCHES, ["same timestamp"];
     locks_ignored_by_resolved: 1000000, WATCHES, SKIPPED_CHANGE;
     overflow_drops_silently: 1000000, WATCHES, SKIPPED_CHANGE;
@@ -206,6 +210,6 @@ table! {
     base_backdated: 0, POINT_IN_TIME, WRONG_RESTORE;
     range_delete_skipped: 0, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 0, POINT_IN_TIME, WRONG_RESTORE;
-    parent_pruned: 2, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 2, POINT_IN_TIME, ["the restore fails"];
+    parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
+    garbage_ignores_pins: 1, POINT_IN_TIME, ["the restore fails"];
 }

@@ -14,6 +14,8 @@ fn steady() -> World {
     start(&mut world).unwrap();
     world.scheduler.lock().steady = true;
     assert!(world.run_until(Duration::from_secs(20), World::is_serving));
+    // Some steps of these tests do not retry, so PD must know the leaders first.
+    world.run_for(Duration::from_secs(1));
     world
 }
 

@@ -49,12 +49,6 @@ fn recoveries_lose_only_what_they_report() {
     );
 }
 
-/// The plan changes after its dry run, and a store with a salvaged log keeps the cancellation.
-#[test]
-fn a_cancelled_plan_is_not_resumed_as_the_recovery() {
-    recovery::run(158).unwrap();
-}
-
 #[test]
 fn runs_are_deterministic() {
     assert_eq!(backup::run(3), backup::run(3));

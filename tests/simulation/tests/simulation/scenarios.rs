@@ -6,6 +6,7 @@
 //! | command | effect |
 //! |---|---|
 //! | `cluster seeds=A..B [idle=true]` | Starts clusters of three stores and runs them for 2 s, with four clients unless idle. |
+//! | `steady` | Ends the random pauses of threads, which last up to 1.5 s. |
 //! | `kill TARGET`, `power_loss TARGET` | Stops `leader`, `pd_leader`, `all`, `storeN` or `pdN`. |
 //! | `isolate TARGET TIME` | Partitions the target from its peers, but not from clients. |
 //! | `jump_clocks MS` | Shifts each server's wall clock for 1 s, alternately ahead and back. |
@@ -105,6 +106,10 @@ impl Scene {
         let repeats = args.take_key("repeats").is_some();
         let mut next = || args.next_pos().ok_or("an argument is missing");
         match name {
+            "steady" => {
+                self.world.scheduler.lock().steady = true;
+                Ok(String::new())
+            }
             "kill" => self.end(next()?, region, false),
             "power_loss" => self.end(next()?, region, true),
             "isolate" => {

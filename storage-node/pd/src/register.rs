@@ -4,10 +4,12 @@
 //! once (`StoreRecord.regions_created`). Transient errors are retried. Permanent ones, such as a
 //! wrong cluster or a rejected address, stop the node.
 
-use super::{Pd, checked};
-use crate::router::Router;
+use crate::client::{check, reason, unavailable};
+use crate::{LocalStore, Pd};
+use futures::future::{Either, select};
+use std::pin::pin;
 use std::time::Duration;
-use tonic::{Code, Status};
+use yadkv_client::runtime::CallError;
 use yadkv_engine::Engine;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{PeerRole, Region, Store, StoreState};
@@ -17,7 +19,6 @@ use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::region::layout::FORMAT;
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_tls::error_text;
 
 const RETRY: Duration = Duration::from_millis(200);
 /// The time for which a store with unreplicated regions waits for PD before it serves them.
@@ -45,35 +46,38 @@ pub enum RegisterError {
     Store(#[from] StoreError),
 }
 
-fn is_permanent(status: &Status) -> bool {
-    matches!(
-        status.code(),
-        Code::FailedPrecondition | Code::InvalidArgument
-    )
-}
-
-async fn retry<T, F, Fut>(what: &str, mut call: F) -> Result<T, RegisterError>
+async fn retry<T, F, Fut>(pd: &Pd, what: &str, mut call: F) -> Result<T, RegisterError>
 where
     F: FnMut() -> Fut,
-    Fut: Future<Output = Result<T, Status>>,
+    Fut: Future<Output = Result<T, CallError>>,
 {
     let mut last_reason = None;
     loop {
         match call().await {
             Ok(response) => return Ok(response),
-            Err(status) if is_permanent(&status) => {
-                return Err(RegisterError::Refused(status.message().into()));
-            }
-            Err(status) => {
-                let reason = error_text::of_status(&status);
+            Err(CallError::Refused(reason)) => return Err(RegisterError::Refused(reason)),
+            Err(error) => {
+                let reason = reason(&error).to_owned();
                 if last_reason.as_ref() != Some(&reason) {
                     tracing::info!(reason, "waiting for the placement driver to {what}");
                     last_reason = Some(reason);
                 }
-                tokio::time::sleep(RETRY).await;
+                pd.sleep(RETRY).await;
             }
         }
     }
+}
+
+/// Waits until PD has a cluster id.
+async fn cluster_id(pd: &Pd) -> Result<u64, RegisterError> {
+    retry(pd, "answer", || async {
+        let members = pd.members().await?;
+        match members.header.map_or(0, |header| header.cluster_id) {
+            0 => Err(unavailable("the cluster has no id yet")),
+            id => Ok(id),
+        }
+    })
+    .await
 }
 
 /// Returns the stored identity, or allocates and persists a new one.
@@ -85,31 +89,17 @@ pub async fn identity(
     if let Some(record) = record {
         return Ok(record);
     }
-    let members = retry("answer", || async {
-        let members = pd.members().await?;
-        match members
-            .header
-            .as_ref()
-            .map_or(0, |header| header.cluster_id)
-        {
-            0 => Err(Status::unavailable("the cluster has no id yet")),
-            id => Ok(ClusterId(id)),
-        }
-    });
-    let cluster = members.await?;
-    let allocated = retry("allocate a store id", || async {
+    let cluster = ClusterId(cluster_id(pd).await?);
+    let allocated = retry(pd, "allocate a store id", || async {
         let request = pdpb::AllocIdRequest {
             header: pd.header(cluster, StoreId::NONE),
             count: 1,
         };
-        let response = pd.call(|mut pd| {
-            let request = request.clone();
-            async move { pd.alloc_id(request).await }
-        });
-        let response = response.await?;
-        checked(response.header.clone().as_ref(), response)
+        let response: pdpb::AllocIdResponse = pd.call(request).await?;
+        check(response.header.as_ref())?;
+        Ok(response.id)
     });
-    let store_id = allocated.await?.id;
+    let store_id = allocated.await?;
     let record = StoreRecord {
         format: FORMAT,
         cluster_id: cluster.0,
@@ -140,20 +130,17 @@ pub async fn check_membership(
     {
         return Ok(());
     }
-    let header = &pd.header(ClusterId(record.cluster_id), StoreId::NONE);
-    let asked = retry("confirm this store", || {
-        pd.call(|mut pd| async move {
-            pd.get_store(pdpb::GetStoreRequest {
-                header: header.clone(),
-                store_id,
-            })
-            .await
-        })
-    });
-    let response = tokio::time::timeout(MEMBERSHIP_WAIT, asked)
-        .await
-        .ok()
-        .and_then(Result::ok);
+    let request = pdpb::GetStoreRequest {
+        header: pd.header(ClusterId(record.cluster_id), StoreId::NONE),
+        store_id,
+    };
+    let asked = pin!(retry(pd, "confirm this store", || {
+        pd.call::<pdpb::GetStoreResponse>(request.clone())
+    }));
+    let response = match select(asked, pd.sleep(MEMBERSHIP_WAIT)).await {
+        Either::Left((response, _)) => response.ok(),
+        Either::Right(_) => None,
+    };
     match response
         .and_then(|response| response.store)
         .map(|store| store.state())
@@ -165,18 +152,7 @@ pub async fn check_membership(
 
 /// Checks the cluster id and registers the store.
 pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<(), RegisterError> {
-    let members = retry("answer", || async {
-        let members = pd.members().await?;
-        match members
-            .header
-            .as_ref()
-            .map_or(0, |header| header.cluster_id)
-        {
-            0 => Err(Status::unavailable("the cluster has no id yet")),
-            id => Ok(id),
-        }
-    });
-    let theirs = members.await?;
+    let theirs = cluster_id(pd).await?;
     if theirs != record.cluster_id {
         return Err(RegisterError::OtherCluster {
             ours: record.cluster_id,
@@ -187,47 +163,38 @@ pub async fn put_store(pd: &Pd, record: &StoreRecord, store: Store) -> Result<()
         header: pd.header(ClusterId(record.cluster_id), StoreId(record.store_id)),
         store: Some(store),
     };
-    retry("register this store", || async {
-        let response = pd.call(|mut pd| {
-            let request = request.clone();
-            async move { pd.put_store(request).await }
-        });
-        let response = response.await?;
-        checked(response.header.clone().as_ref(), response)
+    retry(pd, "register this store", || async {
+        let response: pdpb::PutStoreResponse = pd.call(request.clone()).await?;
+        check(response.header.as_ref())
     })
     .await
-    .map(|_| ())
 }
 
 /// Waits until the cluster is bootstrapped and creates the regions assigned to this store.
 pub async fn create_bootstrap_regions(
-    pd: &Pd,
-    kv: &dyn Engine,
+    store: &LocalStore,
     record: &StoreRecord,
-    router: &Router,
 ) -> Result<(), RegisterError> {
+    let pd = &*store.pd;
     if record.regions_created {
         return Ok(());
     }
-    let header = pd.header(ClusterId(record.cluster_id), StoreId(record.store_id));
-    let regions = retry("bootstrap the cluster", || async {
+    let header = store.header();
+    let regions = retry(pd, "bootstrap the cluster", || async {
         let request = pdpb::IsBootstrappedRequest {
             header: header.clone(),
         };
-        let ask = pd.call(|mut pd| {
-            let request = request.clone();
-            async move { pd.is_bootstrapped(request).await }
-        });
-        if !ask.await?.bootstrapped {
-            return Err(Status::unavailable("not enough stores have registered yet"));
+        let response: pdpb::IsBootstrappedResponse = pd.call(request).await?;
+        if !response.bootstrapped {
+            return Err(unavailable("not enough stores have registered yet"));
         }
         scan_regions(pd, header.clone()).await
     });
     let regions = regions.await?;
-    router.broadcast(|| Input::Bootstrap(regions.clone()));
-    wait_until_created(kv, record.store_id, &regions).await?;
+    store.host.broadcast(&|| Input::Bootstrap(regions.clone()));
+    wait_until_created(store, &regions).await?;
     records::write_store_record(
-        kv,
+        &*store.kv,
         &StoreRecord {
             regions_created: true,
             ..*record
@@ -237,34 +204,34 @@ pub async fn create_bootstrap_regions(
 }
 
 /// Waits until the workers have persisted all bootstrap regions.
-async fn wait_until_created(
-    kv: &dyn Engine,
-    store: u64,
-    regions: &[Region],
-) -> Result<(), StoreError> {
+async fn wait_until_created(store: &LocalStore, regions: &[Region]) -> Result<(), StoreError> {
     let ours = regions
         .iter()
-        .filter(|region| region.peers.iter().any(|peer| peer.store_id == store))
+        .filter(|region| {
+            region
+                .peers
+                .iter()
+                .any(|peer| peer.store_id == store.dispatcher.store.0)
+        })
         .count();
-    while records::load_regions(kv)?.len() < ours {
-        tokio::time::sleep(Duration::from_millis(10)).await;
+    while records::load_regions(&*store.kv)?.len() < ours {
+        store.pd.sleep(Duration::from_millis(10)).await;
     }
     Ok(())
 }
 
-async fn scan_regions(pd: &Pd, header: Option<pdpb::RequestHeader>) -> Result<Vec<Region>, Status> {
+async fn scan_regions(
+    pd: &Pd,
+    header: Option<pdpb::RequestHeader>,
+) -> Result<Vec<Region>, CallError> {
     // An unbounded scan returns the exact region boundaries.
     let request = pdpb::ScanRegionsRequest {
         header,
         limit: 0,
         ..Default::default()
     };
-    let response = pd.call(|mut pd| {
-        let request = request.clone();
-        async move { pd.scan_regions(request).await }
-    });
-    let response = response.await?;
-    let response = checked(response.header.clone().as_ref(), response)?;
+    let response: pdpb::ScanRegionsResponse = pd.call(request).await?;
+    check(response.header.as_ref())?;
     Ok(response
         .regions
         .into_iter()

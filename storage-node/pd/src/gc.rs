@@ -4,18 +4,13 @@
 //! Regions are collected one at a time, at a rate that grows with the backlog. Without PD, nothing
 //! is collected.
 
-use super::Pd;
-use crate::config::Config;
-use crate::service::RequestHandler;
-use std::time::{Duration, Instant};
-use tokio::sync::mpsc::Sender;
-use tokio::sync::watch;
-use tokio::time::sleep;
-use yadkv_proto::id::ClusterId;
-use yadkv_proto::yadkvpb::placement_client::PlacementClient;
-use yadkv_proto::yadkvpb::{
-    ReportResolvedRequest, ReportResolvedResponse, ResolvedRange, SweepResponse,
-};
+use crate::LocalStore;
+use crate::client::reason;
+use futures::StreamExt;
+use futures::channel::mpsc::{Receiver, Sender, channel};
+use parking_lot::Mutex;
+use std::time::Duration;
+use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
 use yadkv_storage_core::region::history;
 use yadkv_storage_core::txn::gc;
@@ -32,59 +27,62 @@ const RATE_MIN: u64 = 2000;
 /// The number of deletions in a region whose tombstones would slow scans.
 const FLUSH_AFTER_ROWS: u64 = 10_000;
 
+/// PD's latest response to a report.
+#[derive(Default)]
+pub struct GcState(Mutex<ReportResolvedResponse>);
+
+impl GcState {
+    pub(crate) fn safe_point(&self) -> u64 {
+        self.0.lock().safe_point
+    }
+}
+
+/// Queues an abandoned lock for resolution. It may drop the lock, which the next scan finds again.
+pub type LockResolver<'a> = &'a (dyn Fn(UnresolvedLock) + Sync);
+
 /// Runs until it is dropped. Abandoned locks go to `lock_resolver`, and PD's responses to `gc_state`.
-pub async fn run(
-    pd: &Pd,
-    cluster: ClusterId,
-    (handler, settings): (&RequestHandler, watch::Receiver<Config>),
-    lock_resolver: Sender<UnresolvedLock>,
-    gc_state: watch::Sender<ReportResolvedResponse>,
-) {
-    let updates = gc_state.subscribe();
+pub async fn run(store: &LocalStore, lock_resolver: LockResolver<'_>, gc_state: &GcState) {
+    // Each channel holds one wake-up, so a slow task skips to the latest state.
+    let (wake_history, history_updates) = channel(0);
+    let (wake_collector, collector_updates) = channel(0);
     futures::future::join3(
-        truncate_history(handler, updates.clone()),
-        report(pd, cluster, (handler, settings), (lock_resolver, gc_state)),
-        collect_garbage(handler, updates),
+        truncate_history(store, gc_state, history_updates),
+        report(
+            store,
+            lock_resolver,
+            gc_state,
+            [wake_history, wake_collector],
+        ),
+        collect_garbage(store, gc_state, collector_updates),
     )
     .await;
 }
 
 async fn report(
-    pd: &Pd,
-    cluster: ClusterId,
-    (handler, settings): (&RequestHandler, watch::Receiver<Config>),
-    (lock_resolver, gc_state): (
-        Sender<UnresolvedLock>,
-        watch::Sender<ReportResolvedResponse>,
-    ),
+    store: &LocalStore,
+    lock_resolver: LockResolver<'_>,
+    gc_state: &GcState,
+    mut wake_ups: [Sender<()>; 2],
 ) {
     let mut target = 0;
     loop {
         let ranges = match target {
             0 => Vec::new(),
-            target => scan_locks(handler, target, &lock_resolver).await,
+            target => scan_locks(store, target, lock_resolver).await,
         };
-        let garbage = gc::garbage_rows(&handler.dispatcher.registry);
-        let (split_bytes, split_keys) = {
-            let region = &settings.borrow().region;
-            (region.split_size.as_u64(), region.split_keys)
-        };
-        let mut parts = ranges.chunks(RANGES_MAX).map(<[_]>::to_vec);
+        let garbage = gc::garbage_rows(&store.dispatcher.registry);
+        let limits = store.host.split_limits();
+        let mut parts = ranges.chunks(RANGES_MAX);
         let mut part = parts.next().unwrap_or_default();
         let response = loop {
             let request = ReportResolvedRequest {
-                header: pd.header(cluster, handler.dispatcher.store),
-                ranges: part,
+                header: store.header(),
+                ranges: part.to_vec(),
                 garbage,
-                split_bytes,
-                split_keys,
+                split_bytes: limits.bytes,
+                split_keys: limits.keys,
             };
-            let asked = pd.call_with_channel(|channel| {
-                let mut placement = PlacementClient::new(channel);
-                let request = request.clone();
-                async move { placement.report_resolved(request).await }
-            });
-            let response = asked.await;
+            let response = store.pd.call::<ReportResolvedResponse>(request).await;
             match parts.next() {
                 Some(next) if response.is_ok() => part = next,
                 _ => break response,
@@ -94,30 +92,32 @@ async fn report(
             Ok(response) => {
                 target = response.target;
                 let interval = Duration::from_millis(response.again_ms);
-                let _ = gc_state.send(response);
+                *gc_state.0.lock() = response;
+                for wake_up in &mut wake_ups {
+                    // A full channel has a wake-up already.
+                    let _ = wake_up.try_send(());
+                }
                 interval
             }
-            Err(status) => {
+            Err(error) => {
                 tracing::debug!(
-                    reason = status.message(),
+                    reason = reason(&error),
                     "cannot report resolved timestamps to PD"
                 );
                 RETRY
             }
         };
-        sleep(interval).await;
+        store.pd.sleep(interval).await;
     }
 }
 
 /// Deletes the recorded changes of raw keys as the safe point passes them.
-async fn truncate_history(
-    handler: &RequestHandler,
-    mut updates: watch::Receiver<ReportResolvedResponse>,
-) {
-    while updates.changed().await.is_ok() {
-        let (kv, safe_point) = (handler.kv.clone(), updates.borrow_and_update().safe_point);
-        if let Ok(Err(error)) =
-            tokio::task::spawn_blocking(move || history::rows::truncate(&*kv, safe_point)).await
+async fn truncate_history(store: &LocalStore, gc_state: &GcState, mut updates: Receiver<()>) {
+    while updates.next().await.is_some() {
+        let (kv, safe_point) = (store.kv.clone(), gc_state.safe_point());
+        if let Some(Err(error)) = store
+            .run_blocking(move || history::rows::truncate(&*kv, safe_point))
+            .await
         {
             tracing::warn!(%error, "cannot delete old history");
         }
@@ -126,12 +126,12 @@ async fn truncate_history(
 
 /// Scans the locks of the led regions and returns their resolved timestamps.
 async fn scan_locks(
-    handler: &RequestHandler,
+    store: &LocalStore,
     target: u64,
-    lock_resolver: &Sender<UnresolvedLock>,
+    lock_resolver: LockResolver<'_>,
 ) -> Vec<ResolvedRange> {
-    let (kv, views) = (handler.kv.clone(), handler.dispatcher.registry.all());
-    let scan = tokio::task::spawn_blocking(move || {
+    let (kv, views) = (store.kv.clone(), store.dispatcher.registry.all());
+    let scan = store.run_blocking(move || {
         let mut found = Vec::new();
         for view in views {
             match gc::resolved_ts(&view, &*kv, target) {
@@ -144,10 +144,7 @@ async fn scan_locks(
     let mut ranges = Vec::new();
     for resolved in scan.await.unwrap_or_default() {
         ranges.push(resolved.range);
-        for lock in resolved.unresolved {
-            // The next scan finds a dropped lock again.
-            let _ = lock_resolver.try_send(lock);
-        }
+        resolved.unresolved.into_iter().for_each(lock_resolver);
     }
     gc::coalesce(ranges)
 }
@@ -170,45 +167,34 @@ impl GcRate {
     }
 }
 
-async fn collect_garbage(
-    handler: &RequestHandler,
-    mut updates: watch::Receiver<ReportResolvedResponse>,
-) {
-    while updates.changed().await.is_ok() {
+async fn collect_garbage(store: &LocalStore, gc_state: &GcState, mut updates: Receiver<()>) {
+    while updates.next().await.is_some() {
         let gc_state = {
-            let updates = updates.borrow_and_update();
-            (updates.safe_point, updates.life_ms)
+            let latest = gc_state.0.lock();
+            (latest.safe_point, latest.life_ms)
         };
-        let (dispatcher, kv) = (handler.dispatcher.clone(), handler.kv.clone());
-        let due = tokio::task::spawn_blocking(move || {
-            gc::due_regions(&dispatcher.registry, &*kv, gc_state)
-        });
+        let (dispatcher, kv) = (store.dispatcher.clone(), store.kv.clone());
+        let due = store.run_blocking(move || gc::due_regions(&dispatcher.registry, &*kv, gc_state));
         let mut pace = GcRate(RATE_MIN);
         for view in due.await.unwrap_or_default() {
-            pace.keep_up_with(gc::garbage_rows(&handler.dispatcher.registry));
+            pace.keep_up_with(gc::garbage_rows(&store.dispatcher.registry));
             let (mut deleted, mut batch) = (0, Some(gc::first_batch(&view, gc_state.0)));
             while let Some(request) = batch {
-                let began = Instant::now();
-                let response = handler.call::<SweepResponse>(request.clone().into()).await;
-                let Ok(done) = response else {
+                let began = store.pd.now();
+                let Some(done) = store.host.sweep(request.clone()).await else {
                     break;
                 };
                 deleted += done.deleted;
-                handler
-                    .metrics
-                    .requests
-                    .transactions
-                    .gc_rows
-                    .inc_by(done.deleted);
                 batch = gc::next_batch(&request, &done);
-                sleep(pace.pause(done.deleted, began.elapsed())).await;
+                let took = store.pd.now().since(began);
+                store.pd.sleep(pace.pause(done.deleted, took)).await;
             }
             tracing::debug!(region = view.id().0, deleted, "GC finished");
             if deleted >= FLUSH_AFTER_ROWS {
                 // Flush the tombstones, so that compaction can drop them. Scans must skip them
                 // until then.
-                let kv = handler.kv.clone();
-                let _ = tokio::task::spawn_blocking(move || kv.sync()).await;
+                let kv = store.kv.clone();
+                let _ = store.run_blocking(move || kv.sync()).await;
             }
         }
     }

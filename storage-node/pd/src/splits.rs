@@ -3,19 +3,17 @@
 //! The results return through the workers' inboxes. Without PD no new split starts, but an applied
 //! one takes effect, and region heartbeats report it later.
 
-use super::{Pd, checked};
-use crate::router::Router;
-use futures::StreamExt;
-use std::sync::Arc;
+use crate::LocalStore;
+use crate::client::{check, reason};
+use futures::{Stream, StreamExt};
 use std::time::Duration;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
-use yadkv_proto::id::{ClusterId, RegionId, StoreId};
+use yadkv_client::runtime::CallError;
+use yadkv_proto::api::GetRegionById;
+use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{
-    AskBatchSplitRequest, GetRegionByIdRequest, GetRegionRequest, ReportBatchSplitRequest, SplitId,
-    SplitReason,
+    AskBatchSplitRequest, AskBatchSplitResponse, GetRegionByIdRequest, GetRegionRequest,
+    GetRegionResponse, ReportBatchSplitRequest, ReportBatchSplitResponse, SplitId, SplitReason,
 };
 use yadkv_storage_core::raftstore::message::{Input, RegionLookup, SplitReport};
 use yadkv_storage_core::raftstore::task::SplitIdRequest;
@@ -47,33 +45,27 @@ impl Job {
 }
 
 /// The task that runs the jobs.
-pub struct Splits {
-    pub pd: Arc<Pd>,
-    pub cluster: ClusterId,
-    pub store: StoreId,
-    pub jobs: mpsc::Receiver<Job>,
-    pub router: Router,
+pub struct Splits<'a> {
+    pub store: &'a LocalStore,
 }
 
-impl Splits {
+impl Splits<'_> {
     /// Runs until the workers are gone or it is dropped.
-    pub async fn run(mut self) {
-        let (_, none) = mpsc::channel(1);
-        let jobs = std::mem::replace(&mut self.jobs, none);
-        let this = &self;
-        ReceiverStream::new(jobs)
-            .for_each_concurrent(CONCURRENCY, |job| async move {
-                match job {
-                    Job::Ids(request) => this.allocate_ids(request).await,
-                    Job::Report(split) => {
-                        this.report(split.regions).await;
-                        let reported = Input::SplitReported(split.region, split.version);
-                        this.router.send(split.region, reported);
-                    }
-                    Job::Locate(lookup) => this.locate(lookup).await,
-                }
-            })
+    pub async fn run(&self, jobs: impl Stream<Item = Job>) {
+        jobs.for_each_concurrent(CONCURRENCY, |job| self.execute(job))
             .await;
+    }
+
+    async fn execute(&self, job: Job) {
+        match job {
+            Job::Ids(request) => self.allocate_ids(request).await,
+            Job::Report(split) => {
+                self.report(split.regions).await;
+                let reported = Input::SplitReported(split.region, split.version);
+                self.store.host.send(split.region, reported);
+            }
+            Job::Locate(lookup) => self.locate(lookup).await,
+        }
     }
 
     /// Looks up a region; the worker retries on failure.
@@ -87,77 +79,75 @@ impl Splits {
             asked: since,
         } = lookup;
         let request = GetRegionRequest {
-            header: self.pd.header(self.cluster, self.store),
+            header: self.store.header(),
             region_key: start,
             ..Default::default()
         };
-        let asked = self.pd.call(|mut pd| {
-            let request = request.clone();
-            async move { pd.get_region(request).await }
-        });
-        let Ok(owner) = asked.await else { return };
+        let Ok(owner) = self.store.pd.call::<GetRegionResponse>(request).await else {
+            return;
+        };
         let request = GetRegionByIdRequest {
-            header: self.pd.header(self.cluster, self.store),
+            header: self.store.header(),
             region_id: region.0,
             ..Default::default()
         };
-        let asked = self.pd.call(|mut pd| {
-            let request = request.clone();
-            async move { pd.get_region_by_id(request).await }
-        });
-        let Ok(known) = asked.await else { return };
+        let Ok(GetRegionById(known)) = self.store.pd.call(request).await else {
+            return;
+        };
         let rejected = known.header.is_none_or(|header| header.error.is_some());
         match (known.region, owner.region) {
-            (Some(known), _) => self.router.send(region, Input::Located(known, since)),
-            (None, Some(owner)) if !rejected => {
-                self.router.send(region, Input::RegionGone(region, owner))
-            }
-            _ => false,
-        };
+            (Some(known), _) => self.store.host.send(region, Input::Located(known, since)),
+            (None, Some(owner)) if !rejected => self
+                .store
+                .host
+                .send(region, Input::RegionGone(region, owner)),
+            _ => {}
+        }
     }
 
     async fn allocate_ids(&self, request: SplitIdRequest) {
         let region = RegionId(request.region.id);
-        match self.ask_batch_split(&request).await {
-            Err(status) => reject(request, status.message()),
+        let ask = self.ask_for(&request);
+        match self.ask_batch_split(ask).await {
+            Err(error) => reject(request, reason(&error)),
             Ok(ids) => {
                 if let Some(task) = request.with_ids(ids) {
-                    self.router.send(region, Input::SplitIds(task));
+                    self.store.host.send(region, Input::SplitIds(task));
                 }
             }
         }
     }
 
-    async fn ask_batch_split(&self, request: &SplitIdRequest) -> Result<Vec<SplitId>, Status> {
+    fn ask_for(&self, request: &SplitIdRequest) -> AskBatchSplitRequest {
         let is_manual = request.responder.is_some();
         let reason = match is_manual {
             true => SplitReason::Admin,
             false => SplitReason::Size,
         };
-        let ask = AskBatchSplitRequest {
-            header: self.pd.header(self.cluster, self.store),
+        AskBatchSplitRequest {
+            header: self.store.header(),
             region: Some(request.region.clone()),
             split_count: u32::try_from(request.keys.len()).unwrap_or(u32::MAX),
             reason: reason as i32,
-        };
-        let asked = self.pd.call(|mut pd| {
-            let ask = ask.clone();
-            async move { pd.ask_batch_split(ask).await }
-        });
-        let response = asked.await?;
-        Ok(checked(response.header.clone().as_ref(), response)?.ids)
+        }
+    }
+
+    async fn ask_batch_split(&self, ask: AskBatchSplitRequest) -> Result<Vec<SplitId>, CallError> {
+        let response: AskBatchSplitResponse = self.store.pd.call(ask).await?;
+        check(response.header.as_ref())?;
+        Ok(response.ids)
     }
 
     async fn report(&self, regions: Vec<Region>) {
         let report = ReportBatchSplitRequest {
-            header: self.pd.header(self.cluster, self.store),
+            header: self.store.header(),
             regions,
         };
         for _ in 0..REPORT_TRIES {
-            let sent = self.pd.call(|mut pd| {
-                let report = report.clone();
-                async move { pd.report_batch_split(report).await }
-            });
+            let sent = self
+                .store
+                .pd
+                .call::<ReportBatchSplitResponse>(report.clone());
             match sent.await {
                 Ok(response) => {
                     if let Some(error) = response.header.and_then(|header| header.error) {
@@ -165,9 +155,9 @@ impl Splits {
                     }
                     return;
                 }
-                Err(status) => {
-                    tracing::debug!(reason = status.message(), "split report failed");
-                    tokio::time::sleep(RETRY).await;
+                Err(error) => {
+                    tracing::debug!(reason = reason(&error), "split report failed");
+                    self.store.pd.sleep(RETRY).await;
                 }
             }
         }

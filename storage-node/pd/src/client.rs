@@ -1,0 +1,197 @@
+//! A PD client that fails over between members.
+//!
+//! A call tries the members in turn, each for up to [`CALL_TIMEOUT`]. PD followers forward it to
+//! their leader.
+
+use futures::channel::mpsc::Receiver;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use yadkv_client::runtime::{CallError, Runtime};
+use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::id::{ClusterId, StoreId};
+use yadkv_proto::pdpb::{
+    self, GetMembersResponse, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader,
+};
+use yadkv_proto::time::Moment;
+use yadkv_util::host_and_port;
+
+/// Longest wait for one member.
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The responses of a region heartbeat stream. It ends or fails if the member stops leading.
+pub type Operators = BoxStream<'static, Result<RegionHeartbeatResponse, CallError>>;
+
+/// The SDK's runtime, with what only a store needs.
+///
+/// [`Runtime::now`] must be the clock of the store's Raft workers, because the tasks compare their
+/// moments with those of the workers.
+pub trait Transport: Runtime {
+    /// Opens a region heartbeat stream to a member within `timeout`.
+    fn open_region_heartbeats(
+        &self,
+        address: &str,
+        reports: Receiver<RegionHeartbeatRequest>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Operators, CallError>>;
+
+    /// Closes the connections to all other members.
+    fn retain_members(&self, addresses: &[String]);
+}
+
+/// A PD client that fails over between members.
+pub struct Pd {
+    pub(crate) transport: Arc<dyn Transport>,
+    /// The configured addresses, tried after the discovered ones.
+    configured: Vec<String>,
+    members: Mutex<Vec<String>>,
+    last_good: AtomicUsize,
+    /// The cluster, and the newest generation of its PD that this store knows.
+    generation: Mutex<(ClusterId, u64)>,
+}
+
+/// Converts an error in a response header into a refusal.
+pub(crate) fn check(header: Option<&pdpb::ResponseHeader>) -> Result<(), CallError> {
+    match header.and_then(|header| header.error.as_ref()) {
+        None => Ok(()),
+        Some(error) => Err(CallError::Refused(error.message.clone())),
+    }
+}
+
+/// Returns an error's text without its class, for a log line.
+pub(crate) fn reason(error: &CallError) -> &str {
+    match error {
+        CallError::NotSent(reason)
+        | CallError::Lost(reason)
+        | CallError::Refused(reason)
+        | CallError::NotServed(reason) => reason,
+    }
+}
+
+/// Returns an error after which the caller tries again.
+pub(crate) fn unavailable(reason: &str) -> CallError {
+    CallError::NotSent(reason.into())
+}
+
+/// Returns the `host:port` of a member.
+pub(crate) fn address_of(member: &pdpb::Member) -> Option<String> {
+    Some(host_and_port(member.client_urls.first()?).to_owned())
+}
+
+impl Pd {
+    /// A client of these members, `host:port` each.
+    pub fn new(transport: Arc<dyn Transport>, addresses: Vec<String>) -> Self {
+        Self {
+            transport,
+            members: Mutex::new(addresses.clone()),
+            configured: addresses,
+            last_good: AtomicUsize::new(0),
+            generation: Mutex::default(),
+        }
+    }
+
+    pub fn header(&self, cluster: ClusterId, store: StoreId) -> Option<RequestHeader> {
+        let header = RequestHeader {
+            cluster_id: cluster.0,
+            sender_id: store.0,
+            ..Default::default()
+        };
+        Some(header.with_generation(self.generation.lock().1))
+    }
+
+    /// Makes every PD of an earlier generation reject this client's requests.
+    pub fn require_generation(&self, cluster: ClusterId, generation: u64) {
+        let mut known = self.generation.lock();
+        *known = (cluster, known.1.max(generation));
+    }
+
+    /// Tells every configured address of a rebuilt PD, so that an earlier one stops serving clients too.
+    pub(crate) async fn announce_generation(&self) {
+        let (cluster, generation) = *self.generation.lock();
+        if generation == 0 {
+            return;
+        }
+        let request = pdpb::GetMembersRequest {
+            header: self.header(cluster, StoreId::NONE),
+        };
+        let members = self.members.lock().clone();
+        let ask = |address: &String| {
+            self.transport
+                .pd(address, request.clone().into(), CALL_TIMEOUT)
+        };
+        let calls: Vec<_> = members.iter().map(ask).collect();
+        // Only the request matters, and the next announcement repeats it.
+        futures::future::join_all(calls).await;
+    }
+
+    /// Replaces the member list, keeping existing connections.
+    fn update_members(&self, response: &GetMembersResponse) {
+        let mut addresses: Vec<String> = response.members.iter().filter_map(address_of).collect();
+        addresses.sort();
+        let others = self
+            .configured
+            .iter()
+            .filter(|one| !addresses.contains(one));
+        let all: Vec<String> = addresses.iter().chain(others).cloned().collect();
+        self.transport.retain_members(&all);
+        *self.members.lock() = all;
+    }
+
+    /// Tries each member until one responds or rejects the request as invalid. Otherwise returns
+    /// the last error.
+    pub async fn call<T>(&self, request: impl Into<PdRequest>) -> Result<T, CallError>
+    where
+        T: TryFrom<PdResponse, Error = PdResponse>,
+    {
+        T::try_from(self.fail_over(request.into()).await?)
+            .map_err(|other| CallError::Lost(format!("unexpected response {}", other.name())))
+    }
+
+    async fn fail_over(&self, request: PdRequest) -> Result<PdResponse, CallError> {
+        let first = self.last_good.load(Ordering::Relaxed);
+        let mut last = unavailable("no placement driver is configured");
+        let members = self.members.lock().clone();
+        for offset in 0..members.len() {
+            let number = (first + offset) % members.len();
+            match self
+                .transport
+                .pd(&members[number], request.clone(), CALL_TIMEOUT)
+                .await
+            {
+                Ok(response) => {
+                    self.last_good.store(number, Ordering::Relaxed);
+                    return Ok(response);
+                }
+                Err(refusal @ CallError::Refused(_)) => return Err(refusal),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// Fetches and updates the member list.
+    pub(crate) async fn members(&self) -> Result<GetMembersResponse, CallError> {
+        let cluster = self.generation.lock().0;
+        let request = pdpb::GetMembersRequest {
+            header: self.header(cluster, StoreId::NONE),
+        };
+        let response = self.call(request).await?;
+        self.update_members(&response);
+        Ok(response)
+    }
+
+    pub(crate) fn now(&self) -> Moment {
+        self.transport.now()
+    }
+
+    pub(crate) fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.transport.sleep(duration)
+    }
+
+    pub(crate) fn sleep_until(&self, moment: Moment) -> BoxFuture<'static, ()> {
+        self.sleep(moment.since(self.now()))
+    }
+}

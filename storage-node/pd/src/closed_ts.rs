@@ -1,0 +1,92 @@
+//! Starts the store's closing rounds (see `yadkv_storage_core::closed_ts::round`), and keeps its
+//! timestamp floor durable.
+
+use crate::LocalStore;
+use crate::gc::GcState;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use yadkv_consensus::LogStore;
+use yadkv_storage_core::closed_ts::round::{self, ClosingRound, Schedule, Scope};
+use yadkv_storage_core::raftstore::message::Input;
+
+/// The interval at which the floor follows the rounds of other stores, even without PD.
+const FLOOR_INTERVAL: Duration = Duration::from_millis(500);
+
+pub struct Rounds<'a> {
+    pub store: &'a LocalStore,
+    pub log: &'a LogStore,
+    pub gc_state: &'a GcState,
+}
+
+impl Rounds<'_> {
+    /// Runs until it is dropped, or until the floor cannot be written.
+    pub async fn run(self) -> yadkv_engine::Result<()> {
+        futures::future::try_join(self.start_rounds(), self.follow_floor()).await?;
+        Ok(())
+    }
+
+    async fn start_rounds(&self) -> yadkv_engine::Result<()> {
+        let pd = &self.store.pd;
+        let mut schedule = Schedule::default();
+        loop {
+            let now = pd.now();
+            let (scope, pause) = schedule.next(self.store.dispatcher.registry.demand(), now);
+            if let Some(scope) = scope {
+                self.start_round(scope).await?;
+            }
+            pd.sleep_until(now.after(pause)).await;
+        }
+    }
+
+    async fn follow_floor(&self) -> yadkv_engine::Result<()> {
+        loop {
+            self.store.pd.sleep(FLOOR_INTERVAL).await;
+            self.persist_floor().await?;
+        }
+    }
+
+    async fn start_round(&self, scope: Scope) -> yadkv_engine::Result<()> {
+        let dispatcher = &self.store.dispatcher;
+        let (stamps, asked) = (dispatcher.registry.stamps(), self.store.pd.now());
+        if stamps.floor() == 0
+            && dispatcher.entry_level.load(Ordering::Relaxed) < round::ENTRY_LEVEL
+        {
+            return Ok(());
+        }
+        // The store's heartbeats already log an unreachable PD.
+        let Ok(ts) = self.store.timestamp().await else {
+            return Ok(());
+        };
+        stamps.observe(
+            ts,
+            (asked, self.store.pd.now()),
+            dispatcher.config.stale_max,
+        );
+        if !stamps.join_round(ts) {
+            self.persist_floor().await?;
+        }
+        let round = ClosingRound {
+            ts,
+            safe_point: self.gc_state.safe_point(),
+            scope,
+        };
+        self.store.host.offer(&|| Input::Close(round.clone()));
+        Ok(())
+    }
+
+    async fn persist_floor(&self) -> yadkv_engine::Result<()> {
+        let (stamps, log) = (
+            self.store.dispatcher.registry.stamps().clone(),
+            self.log.clone(),
+        );
+        if stamps.needs_bound()
+            && let Some(written) = self
+                .store
+                .run_blocking(move || stamps.raise_bound(&log))
+                .await
+        {
+            written?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,34 @@
+//! A store's PD client and the tasks that use it.
+//!
+//! The crate has no threads, sockets or clocks. It reaches PD through a [`Transport`], which extends
+//! the SDK's runtime, and the rest of its store through a [`Host`]. The server and the simulation
+//! implement both, and run the same tasks.
+//!
+//! | task | purpose |
+//! |---|---|
+//! | [`register`] | gets the store's id, registers it and creates its bootstrap regions |
+//! | [`store_heartbeat`] | reports the store's statistics |
+//! | [`region_heartbeat`] | reports the led regions, and receives operator steps |
+//! | [`splits`] | allocates ids for splits, reports them, and looks up regions |
+//! | [`lookups`] | fetches what a request waits for |
+//! | [`closed_ts`] | starts closing rounds |
+//! | [`deadlock`] | reports lock waits |
+//! | [`gc`] | reports resolved timestamps, and collects garbage |
+//! | [`metadata_copy`] | refreshes the store's copy of PD's metadata |
+//!
+//! Ordinary reads and writes continue without PD; only the requests in [`lookups`] wait for it.
+
+mod client;
+pub mod closed_ts;
+pub mod deadlock;
+pub mod gc;
+mod host;
+pub mod lookups;
+pub mod metadata_copy;
+pub mod region_heartbeat;
+pub mod register;
+pub mod splits;
+pub mod store_heartbeat;
+
+pub use client::{Operators, Pd, Transport};
+pub use host::{Host, LocalStore};
