@@ -135,6 +135,9 @@ async fn invalid_split_keys_are_rejected() {
     whole(&[], "required arguments were not provided");
     let regions = ctl(&["--json"]);
     assert_eq!(String::from_utf8_lossy(&regions.stdout).lines().count(), 8);
+    // The health of a new region's peers is not known yet, so they have no marks.
+    let table = String::from_utf8(run(&["p"]).stdout).unwrap();
+    assert!(table.contains("stores ") && !table.contains('('), "{table}");
 }
 
 /// A client pre-splits and scatters a range before a bulk load.

@@ -277,7 +277,8 @@ fn cells(row: &RegionRow, keyspaces: &KeyspaceNames) -> Vec<String> {
         if peer.role != "Voter" {
             marks.push(peer.role.clone());
         }
-        if peer.health.as_ref().map(|health| health.state) != Some(PeerState::Normal) {
+        let health = peer.health.as_ref();
+        if health.is_some_and(|health| health.state != PeerState::Normal) {
             marks.push(peer_state(peer));
         }
         if marks.is_empty() {
