@@ -80,7 +80,8 @@ async fn manual_splits_cause_no_client_errors() {
     // The workload must see splits only as short delays.
     let load = Load::start(&client.raw(), 16, |writer, number| {
         format!("{}-{writer}", user((number * 97 + writer * 131) % 10_000))
-    });
+    })
+    .with_timeout(Duration::from_secs(10));
     for number in [5000, 2500, 7500] {
         load.wait_for_progress(100, "before a split");
         let key = user(number);

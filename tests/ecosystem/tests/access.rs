@@ -225,7 +225,5 @@ async fn a_token_opens_the_console_in_a_browser_without_a_certificate() {
             .contains(&token)
     );
     browser.close().await.unwrap();
-    for server in cluster.pds.iter().chain(&cluster.stores) {
-        assert!(!server.log().contains(&token), "{}", server.name());
-    }
+    cluster.assert_never_logged(&token);
 }

@@ -3,6 +3,7 @@
 use crate::certificates::{Certificates, NODE};
 use crate::{Cluster, Setup, outcome};
 use serde_json::Value;
+use std::fs;
 use std::ops::{Deref, DerefMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
@@ -48,6 +49,28 @@ impl Secured {
     /// Runs a `ctl` command as a node.
     pub fn admin(&self, command: &str) -> Vec<Value> {
         self.ctl(&Vec::from_iter(command.split(' ')))
+    }
+
+    /// Returns the entries of every server's audit log.
+    pub fn audit_lines(&self) -> Vec<Value> {
+        let servers = self.pds.iter().chain(&self.stores);
+        let files = servers.map(|server| server.data().join("audit.log"));
+        // A server creates the file with its first entry.
+        let text = String::from_iter(files.filter_map(|file| fs::read_to_string(file).ok()));
+        let parse = |line| serde_json::from_str(line).expect("a line of JSON");
+        text.lines().map(parse).collect()
+    }
+
+    /// Panics if a server's log, its audit log or the access log contains `secret`.
+    pub fn assert_never_logged(&self, secret: &str) {
+        for server in self.pds.iter().chain(&self.stores) {
+            assert!(!server.log().contains(secret), "{}", server.name());
+        }
+        for entry in self.audit_lines() {
+            assert!(!entry.to_string().contains(secret), "{entry}");
+        }
+        let changes = self.run_as(NODE, "ctl access log").expect("the access log");
+        assert!(!changes.contains(secret), "{changes}");
     }
 
     pub fn files(&self, principal: &str) -> TlsFiles {

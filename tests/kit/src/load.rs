@@ -36,6 +36,12 @@ impl Load {
         }
     }
 
+    /// Replaces the time after which the workload counts as stalled.
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.writers.timeout = timeout;
+        self
+    }
+
     /// Waits for `more` writes.
     pub fn wait_for_progress(&self, more: u64, when: &str) {
         self.writers.wait_for_progress(more, when);

@@ -30,7 +30,7 @@ impl Control {
 pub struct Workers<T> {
     control: Arc<Control>,
     tasks: Vec<JoinHandle<T>>,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl<T: Send + 'static> Workers<T> {

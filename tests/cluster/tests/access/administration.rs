@@ -2,27 +2,13 @@
 
 use crate::access::{TIMEOUT, assert_fails};
 use serde_json::{Value, json};
-use std::fs;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{
     DeleteGcBarrierRequest, GetMembersRequest, RequestHeader, SetGcBarrierRequest,
 };
 use yadkv_test_kit::access::{Secured, http};
-use yadkv_test_kit::certificates::NODE;
 use yadkv_test_kit::eventually;
 use yadkv_test_kit::poll::wait_for;
-
-fn audit_lines(cluster: &Secured) -> Vec<Value> {
-    let files = cluster
-        .pds
-        .iter()
-        .chain(&cluster.stores)
-        .map(|server| server.data().join("audit.log"));
-    let text = String::from_iter(files.filter_map(|file| fs::read_to_string(file).ok()));
-    text.lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_admin_learns_why_a_client_is_refused_and_cannot_lock_itself_out() {
@@ -158,7 +144,7 @@ fn check_audit_log(cluster: &Secured) {
             .any(|one| one["author"] == "ada" && one["action"] == "revoke-certificate")
             && log.iter().any(|one| one["action"] == "revert")
     );
-    let lines = audit_lines(cluster);
+    let lines = cluster.audit_lines();
     let has = |wanted: Value| {
         lines.iter().any(|line| {
             wanted
@@ -240,11 +226,5 @@ async fn a_token_opens_the_console_without_a_certificate_until_it_expires() {
     );
     cluster.admin("access token eve --revoke");
     assert_eq!(status(address, "GET /pd/api/v1/glance", &token).await, 401);
-    let shown = format!(
-        "{:?} {} {}",
-        audit_lines(&cluster),
-        cluster.logs(),
-        cluster.run_as(NODE, "ctl access log").unwrap()
-    );
-    assert!(!shown.contains(&token));
+    cluster.assert_never_logged(&token);
 }
