@@ -4,6 +4,7 @@
 
 mod access;
 mod backup;
+mod baselines;
 mod client_go;
 mod client_rust;
 mod console;
