@@ -12,9 +12,8 @@ PROGRAM := target/release/yadkv
 
 # Parts of the names of tests to leave out. Without root, use `make test-ecosystem SKIP=a_disk_that`.
 SKIP :=
-# The number of tests that run at once. The real processes keep two cores busy, and more tests than cores
-# make large requests time out.
-THREADS := $(shell nproc)
+# The number of tests that run at once. It exceeds the number of cores, because many tests wait for timers.
+THREADS := $(shell echo $$(($$(nproc) + 2)))
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # The crates that build without RocksDB.

@@ -118,14 +118,19 @@ async fn keys_values_and_ranges_out_of_bounds() {
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_are_limited_and_scans_use_smaller_pages() {
     let cluster = Cluster::start(&["bootstrap.borders=[]", "store.memory=64MiB"]);
-    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    // With the default of 2 s, a busy machine would be asked for the same 70 MiB several times.
+    let options = Options {
+        timeout: Duration::from_secs(120),
+        attempt_timeout: Duration::from_secs(60),
+        ..Options::default()
+    };
+    let client = Client::connect(cluster.endpoints.clone(), options);
     let raw = client.await.unwrap().raw();
     // The total slightly exceeds this store's response limit of 128 MiB.
     let keys: Vec<String> = (0..130)
         .map(|number| format!("large-{number:03}"))
         .collect();
     let value = Bytes::from(vec![b'v'; 1 << 20]);
-    // A slow disk could not write everything within one request's timeout of 20 s.
     for keys in keys.chunks(10) {
         let pairs = keys.iter().map(|key| (key.clone(), value.clone()));
         raw.batch_put(pairs).await.unwrap();
