@@ -68,8 +68,7 @@ lint-clients:
 	cd tests/ecosystem/clients/python && ruff check --no-cache --exclude walk.py
 
 lint-rust: rocksdb
-	cargo clippy --workspace --all-targets -- -D warnings
-	cargo clippy --workspace --test ecosystem -- -D warnings
+	cargo clippy --workspace --features planted-bugs --all-targets --test ecosystem -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 setup:
@@ -114,7 +113,8 @@ soak: rocksdb
 	./target/release/soak
 
 planted-bugs: setup
-	cargo test --package yadkv-simulation --features planted-bugs --test planted_bugs
+	cargo test --package yadkv-consensus --package yadkv-simulation --features planted-bugs --no-fail-fast \
+		--test consensus --test planted_bugs
 
 # Tests with TiKV applications that take too long to build for `make test-ecosystem`.
 programs: build-tests
