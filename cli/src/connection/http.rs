@@ -20,6 +20,9 @@ use yadkv_util::host_and_port;
 
 pub(crate) const KEYSPACES: &str = "/pd/api/v2/keyspaces";
 
+/// The response of a member that knows no leader to forward to.
+const NO_LEADER: &str = "not leader";
+
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the initial probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -96,6 +99,7 @@ async fn request_with_failover<T: DeserializeOwned>(
     let last_try = std::iter::once((first, TIMEOUT));
     let order = brief.into_iter().chain(before).chain(last_try).chain(after);
     let mut last = String::new();
+    let mut without_leader = None;
     for (member, limit) in order {
         let attempt = exchange((pd, member), method.clone(), path, body.clone());
         match tokio::time::timeout(limit, attempt).await {
@@ -103,13 +107,23 @@ async fn request_with_failover<T: DeserializeOwned>(
                 return serde_json::from_slice(&response)
                     .map_err(|error| CliError(format!("{member}{path}: {error}")));
             }
-            Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => last = text(&response),
+            Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => {
+                last = text(&response);
+                if last == NO_LEADER {
+                    without_leader = Some(member);
+                }
+            }
             Ok(Ok((_, response))) => return Err(CliError(text(&response))),
             Ok(Err(error)) => last = format!("{member}: {}", error_text::cause(&*error)),
             Err(_) => last = format!("{member} did not respond"),
         }
     }
-    Err(CliError(last))
+    Err(CliError(match without_leader {
+        Some(member) => format!(
+            "{member}: {NO_LEADER}, and it knows of none: check that a majority of PD's members are running"
+        ),
+        None => last,
+    }))
 }
 
 /// Fetches the unparsed response body from one server within `limit`.

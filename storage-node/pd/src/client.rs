@@ -1,7 +1,7 @@
 //! A PD client that fails over between members.
 //!
 //! A call tries the members in turn, each for up to [`CALL_TIMEOUT`]. PD followers forward it to
-//! their leader.
+//! their leader. An address at which another cluster's PD answers counts as a failed member.
 
 use futures::channel::mpsc::Receiver;
 use futures::future::BoxFuture;
@@ -21,6 +21,9 @@ use yadkv_util::host_and_port;
 
 /// Longest wait for one member.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The start of the refusal that PD gives to a store of another cluster.
+const CLUSTER_MISMATCH: &str = "mismatch cluster id";
 
 /// The responses of a region heartbeat stream. It ends or fails if the member stops leading.
 pub type Operators = BoxStream<'static, Result<RegionHeartbeatResponse, CallError>>;
@@ -74,6 +77,11 @@ pub(crate) fn reason(error: &CallError) -> &str {
 /// Returns an error after which the caller tries again.
 pub(crate) fn unavailable(reason: &str) -> CallError {
     CallError::NotSent(reason.into())
+}
+
+fn cluster_of(response: &GetMembersResponse) -> ClusterId {
+    let header = response.header.as_ref();
+    ClusterId(header.map_or(0, |header| header.cluster_id))
 }
 
 /// Returns the `host:port` of a member.
@@ -153,14 +161,24 @@ impl Pd {
     async fn fail_over(&self, request: PdRequest) -> Result<PdResponse, CallError> {
         let first = self.last_good.load(Ordering::Relaxed);
         let mut last = unavailable("no placement driver is configured");
+        // The caller gets this only if no member of our own cluster responds.
+        let mut from_other_cluster = None;
         let members = self.members.lock().clone();
         for offset in 0..members.len() {
             let number = (first + offset) % members.len();
+            let address = &members[number];
             match self
                 .transport
-                .pd(&members[number], request.clone(), CALL_TIMEOUT)
+                .pd(address, request.clone(), CALL_TIMEOUT)
                 .await
             {
+                Ok(PdResponse::GetMembers(response)) if self.is_of_other_cluster(&response) => {
+                    from_other_cluster = Some(Ok(PdResponse::GetMembers(response)));
+                }
+                Err(CallError::Refused(reason)) if reason.starts_with(CLUSTER_MISMATCH) => {
+                    let reason = format!("{address} belongs to another cluster: {reason}");
+                    from_other_cluster = Some(Err(CallError::Refused(reason)));
+                }
                 Ok(response) => {
                     self.last_good.store(number, Ordering::Relaxed);
                     return Ok(response);
@@ -169,17 +187,41 @@ impl Pd {
                 Err(error) => last = error,
             }
         }
-        Err(last)
+        from_other_cluster.unwrap_or(Err(last))
+    }
+
+    /// Returns whether both clusters are known, and differ. PD lists its members for any caller.
+    fn is_of_other_cluster(&self, response: &GetMembersResponse) -> bool {
+        let ours = self.generation.lock().0;
+        let theirs = cluster_of(response);
+        ours.0 != 0 && theirs.0 != 0 && ours != theirs
     }
 
     /// Fetches and updates the member list.
     pub(crate) async fn members(&self) -> Result<GetMembersResponse, CallError> {
+        let response = self.members_of_any_cluster().await?;
+        if self.is_of_other_cluster(&response) {
+            return Err(unavailable("only the PD of another cluster responds"));
+        }
+        Ok(response)
+    }
+
+    /// Returns the id of our own cluster if one of its members responds, and otherwise that of another.
+    /// It is 0 while PD has none.
+    pub(crate) async fn cluster_id(&self) -> Result<ClusterId, CallError> {
+        Ok(cluster_of(&self.members_of_any_cluster().await?))
+    }
+
+    async fn members_of_any_cluster(&self) -> Result<GetMembersResponse, CallError> {
         let cluster = self.generation.lock().0;
         let request = pdpb::GetMembersRequest {
             header: self.header(cluster, StoreId::NONE),
         };
         let response = self.call(request).await?;
-        self.update_members(&response);
+        // Another cluster's list would replace the discovered addresses of our own members.
+        if !self.is_of_other_cluster(&response) {
+            self.update_members(&response);
+        }
         Ok(response)
     }
 

@@ -71,8 +71,7 @@ where
 /// Waits until PD has a cluster id.
 async fn cluster_id(pd: &Pd) -> Result<u64, RegisterError> {
     retry(pd, "answer", || async {
-        let members = pd.members().await?;
-        match members.header.map_or(0, |header| header.cluster_id) {
+        match pd.cluster_id().await?.0 {
             0 => Err(unavailable("the cluster has no id yet")),
             id => Ok(id),
         }

@@ -1,6 +1,6 @@
 //! Store heartbeats to PD.
 //!
-//! A failed heartbeat is skipped. The node stops if PD reports that the store was removed.
+//! A failed heartbeat is skipped, and logged if its cause is new. The node stops if PD reports that the store was removed.
 
 use crate::LocalStore;
 use crate::client::reason;
@@ -30,6 +30,7 @@ pub trait Monitor {
 pub async fn run(store: &LocalStore, mut monitor: impl Monitor) -> RegisterError {
     let pd = &store.pd;
     let mut refreshed = pd.now();
+    let mut logged_failure: Option<String> = None;
     loop {
         monitor.due().await;
         if pd.now().since(refreshed) >= MEMBERS_REFRESH {
@@ -45,10 +46,17 @@ pub async fn run(store: &LocalStore, mut monitor: impl Monitor) -> RegisterError
         let response: StoreHeartbeatResponse = match pd.call(request).await {
             Ok(response) => response,
             Err(error) => {
-                tracing::debug!(reason = reason(&error), "store heartbeat failed");
+                let reason = reason(&error);
+                if logged_failure.as_deref() != Some(reason) {
+                    tracing::warn!(reason, "cannot reach the placement driver; retrying");
+                    logged_failure = Some(reason.to_owned());
+                }
                 continue;
             }
         };
+        if logged_failure.take().is_some() {
+            tracing::info!("the placement driver responds again");
+        }
         monitor.on_reported();
         let entries = release::entries_of_cluster(&response.cluster_version);
         store

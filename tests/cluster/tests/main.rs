@@ -28,6 +28,7 @@ mod manual;
 mod members;
 mod merge;
 mod operations;
+mod pd_outage;
 mod recovery;
 mod released_interface;
 mod split;

@@ -1,0 +1,54 @@
+//! What stores and commands do while PD has no quorum.
+
+use yadkv_test_kit::poll::TIMEOUT;
+use yadkv_test_kit::{Cluster, Process, assert_has, eventually};
+
+fn wait_for_log(stores: &[Process], text: &str) {
+    eventually(&format!("every store logs {text:?}"), TIMEOUT, || {
+        let all_have = stores.iter().all(|store| store.log().contains(text));
+        all_have.then_some(())
+    });
+}
+
+#[test]
+fn stores_return_from_another_clusters_pd_on_a_members_address() {
+    let mut cluster = Cluster::start(&["store.heartbeat_interval=500ms"]);
+    cluster.pds.iter_mut().for_each(Process::kill);
+    let address = cluster.endpoints[0].clone();
+    let empty = cluster.folder.path().join("empty").display().to_string();
+    let other = [
+        "pd",
+        "--addr",
+        &address,
+        "--data-dir",
+        &empty,
+        "--pd",
+        &address,
+    ];
+    cluster.pds[0].set_command(other.map(String::from).into());
+    cluster.pds[0].start();
+    let warning = format!("{address} belongs to another cluster");
+    wait_for_log(&cluster.stores, &warning);
+
+    cluster.pds[1..].iter_mut().for_each(Process::start);
+    wait_for_log(&cluster.stores, "the placement driver responds again");
+    // A split needs the store's calls, and a known leader its heartbeat stream.
+    cluster.endpoints.remove(0);
+    eventually("every region has reported its leader", TIMEOUT, || {
+        let regions = cluster.rows(&["region"])?;
+        let has_reported = |region: &serde_json::Value| region["leader"]["term"].is_u64();
+        regions.iter().all(has_reported).then_some(())
+    });
+    cluster.ctl(&["region", "split", "m"]);
+}
+
+#[test]
+fn a_command_says_that_pd_lacks_a_majority() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.pds[1..].iter_mut().for_each(Process::kill);
+    let error = eventually("the last member knows no leader", TIMEOUT, || {
+        let error = cluster.command("ctl store").err()?;
+        error.contains("majority").then_some(error)
+    });
+    assert_has(&error, &[&cluster.endpoints[0], "not leader"]);
+}
