@@ -282,6 +282,17 @@ fn limits(facts: &Facts, report: &mut Report) -> String {
 }
 
 fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
+    // Stores send no heartbeats before the bootstrap, so their states mean nothing yet.
+    if cluster.regions.is_empty() {
+        report.error(
+            format!(
+                "the cluster is not bootstrapped: {} stores have registered",
+                cluster.stores.len()
+            ),
+            "Start as many stores as PD's setting bootstrap.stores says.",
+        );
+        return String::new();
+    }
     let checker = HealthChecker::new(&cluster.stores, cluster.replicas);
     let count = |problem| {
         Some(
@@ -574,7 +585,7 @@ mod tests {
     #[test]
     fn each_fault_of_the_cluster_is_one_finding() {
         type Fault = fn(&mut ClusterFacts);
-        let faults: [(Fault, &str); 12] = [
+        let faults: [(Fault, &str); 13] = [
             (
                 |cluster| cluster.stores[1].status.is_hung = Some(true),
                 "error disks",
@@ -587,6 +598,7 @@ mod tests {
                 |cluster| cluster.stores[1].store.address = "h1:2".into(),
                 "warning replication",
             ),
+            (|cluster| cluster.regions.clear(), "error replication"),
             (
                 |cluster| cluster.regions[0].leader = None,
                 "error replication",

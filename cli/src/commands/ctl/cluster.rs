@@ -111,6 +111,11 @@ fn warnings(row: &Summary, balance: Option<&Balance>, backup: &BackupStatus) -> 
     let stalled = stalled
         .map(|id| format!("job {id} has left a key range fenced: see `yadkv backup status`"));
     let mut human_lines: Vec<String> = stalled.chain(lagging).collect();
+    if row.regions == 0 {
+        let waiting =
+            "the cluster is not bootstrapped: PD waits for as many stores as bootstrap.stores says";
+        human_lines.push(waiting.into());
+    }
     let stuck = balance.into_iter().flat_map(|balance| &balance.stuck);
     human_lines.extend(row.slow_stores.iter().map(|id| {
         format!("store {id} has its leaders evicted: its disk is much slower than the others")

@@ -245,7 +245,7 @@ pub(super) async fn explanation(pd: &Endpoints, args: &ExplainArgs) -> CliResult
     );
     match (explanation.is_node, grants.is_empty()) {
         (true, _) => lines.push(format!(
-            "{principal:?} counts as a node, by tls.node_names, and may do everything"
+            "{principal:?} counts as a node and may do everything, because tls.node_names matches it or is not set"
         )),
         (false, true) => lines.push(format!(
             "{principal:?} has no grants: add one with `yadkv ctl access grant`"
