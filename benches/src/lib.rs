@@ -66,6 +66,12 @@ async fn run(args: BenchArgs) -> CliResult {
 }
 
 async fn measure(mut args: BenchArgs) -> CliResult {
+    // Releases have accepted these combinations, so they cannot be refused.
+    for flag in args.ignored_flags() {
+        eprintln!(
+            "yadkv: {flag} applies only to a yadkv cluster, and has no effect on this target"
+        );
+    }
     let options = args.options();
     let yadkv = args.server_binary.get_or_insert_with(programs::yadkv);
     if let Some(folder) = &args.suite {

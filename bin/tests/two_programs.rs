@@ -60,6 +60,20 @@ fn the_program_is_found_on_the_path() {
 }
 
 #[test]
+fn a_flag_without_effect_is_reported() {
+    let empty = TempDir::new().unwrap();
+    let output = bench(
+        Path::new(YADKV),
+        empty.path(),
+        "--target echo --seconds 1 --tls",
+    );
+    assert!(output.status.success(), "{output:?}");
+    let warnings = String::from_utf8(output.stderr).unwrap();
+    assert!(warnings.contains("--tls applies only to"), "{warnings}");
+    assert!(!warnings.contains("--server-binary"), "{warnings}");
+}
+
+#[test]
 fn a_missing_program_is_named_with_the_remedy() {
     let alone = Alone::install();
     for flags in ["--target redis", "--compare", "--suite results"] {

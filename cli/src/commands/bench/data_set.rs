@@ -42,7 +42,15 @@ pub(super) async fn run(
     }
     print(data_set.fill("load", Duration::ZERO).await)?;
     for workload in WORKLOADS {
-        print(data_set.run(workload).await)?;
+        if running.target.supports(workload) {
+            print(data_set.run(workload).await)?;
+        } else {
+            let target = running.target.name();
+            eprintln!(
+                "yadkv: {target} does not support workload {}, which is left out",
+                workload.name()
+            );
+        }
     }
     match overwrite {
         Some(idle) => print(data_set.fill("overwrite", idle).await),

@@ -173,6 +173,23 @@ impl BenchArgs {
         }
     }
 
+    /// Returns the given flags that have no effect, because the target is not a yadkv cluster.
+    pub fn ignored_flags(&self) -> Vec<&'static str> {
+        use TargetName::{Floor, TikvClient, Yadkv, YadkvSnapshot, YadkvTxn};
+        if matches!(self.target, Yadkv | YadkvTxn | YadkvSnapshot | TikvClient) {
+            return Vec::new();
+        }
+        let flags = [
+            ("--pd", self.pd.is_some()),
+            ("--tls", self.tls),
+            ("--server-binary", self.server_binary.is_some()),
+            // The floor takes its engine sizes from the settings.
+            ("--set", !self.set.is_empty() && self.target != Floor),
+        ];
+        let given = flags.into_iter().filter(|(_, is_given)| *is_given);
+        given.map(|(flag, _)| flag).collect()
+    }
+
     /// Returns the cluster that yadkv's targets use.
     pub fn cluster(&self) -> CliResult<Cluster> {
         let options = self.options();
