@@ -31,6 +31,7 @@ playground: rocksdb
 	./target/release/yadkv playground
 
 check:
+	@xtask/scripts/install-packages build-essential ca-certificates curl
 	YADKV_SEEDS=few cargo test $(addprefix --package ,$(CORES)) --no-fail-fast -- $(TEST_FLAGS)
 	cargo xtask tidy
 
@@ -47,7 +48,7 @@ test-ecosystem: setup-ecosystem build-tests
 
 # Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation.
 test-long: setup-ecosystem build-tests
-	cargo test --workspace --test ecosystem -- --ignored mixed_clients:: backup::
+	cargo test --workspace --test ecosystem -- $(TEST_FLAGS) --ignored mixed_clients:: backup::
 	$(MAKE) planted-bugs
 
 # Tests the last commit, not the working tree.
