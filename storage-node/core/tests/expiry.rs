@@ -2,7 +2,7 @@
 
 use crate::harness::Cluster;
 use std::sync::Arc;
-use yadkv_engine::{Engine, LogEngine};
+use yadkv_engine::{Durability, Engine, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest};
 use yadkv_storage_core::raw::ttl::{self, ExpiryFilter};
@@ -85,4 +85,21 @@ fn a_region_is_reported_once_when_a_quarter_has_expired() {
     cluster.crash(1);
     cluster.start(1);
     assert_eq!(expired(&cluster), Some(200), "the values are still on disk");
+}
+
+#[test]
+fn a_region_is_reported_although_a_compaction_has_dropped_its_values_first() {
+    let mut cluster = cluster();
+    let kv: Arc<dyn Engine> = Arc::new(cluster.stores[&1].kv.clone());
+    let view = registry(&cluster).get(RegionId(1)).unwrap();
+    let expired = || ttl::find_expired(&kv, &view).unwrap();
+    put(&mut cluster, "a", 3);
+    put(&mut cluster, "b", 0);
+    wait(&mut cluster, 1);
+    assert_eq!(expired(), None);
+    wait(&mut cluster, 5);
+    let mut compaction = WriteBatch::new();
+    compaction.delete(RAW, "a");
+    kv.write(compaction, Durability::Synced).unwrap();
+    assert_eq!([expired(), expired()], [Some(0), None]);
 }

@@ -204,6 +204,12 @@ impl Router {
         }
     }
 
+    /// Sends an input to a region's worker; blocks while its inbox is full.
+    pub fn send_blocking(&self, region: RegionId, input: Input) {
+        // An error means that the node is stopping.
+        let _ = self.worker(region).sender.send(Message::of(input));
+    }
+
     /// Sends an input to every worker whose inbox is not full.
     pub fn offer(&self, mut input: impl FnMut() -> Input) {
         for handle in self.workers.iter() {

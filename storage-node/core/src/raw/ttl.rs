@@ -63,18 +63,21 @@ impl ExpiryFilter {
     }
 }
 
-/// Returns the size of a region's expired values if they are worth reclaiming, and then forgets
-/// them. This scans the region if its estimate says so, or if it has TTLs but no estimate yet.
+/// Reports once that much of a region has expired. Returns the size of the values that are worth
+/// compacting, which is 0 if a compaction has dropped them already.
+///
+/// This scans the region if its estimate says so, or if it has TTLs but no estimate yet.
 pub fn find_expired(kv: &Arc<dyn Engine>, view: &RegionView) -> Result<Option<u64>, StoreError> {
     let clock_ms = view.clock_ms();
-    {
-        let mut estimate = view.expirations();
-        if estimate.permanent_bytes.is_some() && reclaimable(&estimate, clock_ms).is_none() {
-            return Ok(None);
-        }
-        // Apply keeps recording new values during the scan.
-        *estimate = Expirations::default();
+    let mut estimate = view.expirations();
+    let expected = reclaimable(&estimate, clock_ms);
+    if estimate.permanent_bytes.is_some() && expected.is_none() {
+        return Ok(None);
     }
+    // Apply keeps recording new values during the scan.
+    *estimate = Expirations::default();
+    drop(estimate);
+
     let applied = records::load_apply_state(&**kv, view.id())?;
     let (mut found, mut permanent_bytes) = (Expirations::default(), 0);
     if applied.is_some_and(|applied| applied.latest_expiry_ms > 0) {
@@ -97,12 +100,15 @@ pub fn find_expired(kv: &Arc<dyn Engine>, view: &RegionView) -> Result<Option<u6
         }
     }
     found.permanent_bytes = Some(permanent_bytes);
+    let some_are_dropped = expected.is_some_and(|bytes| found.expired_bytes(clock_ms) < bytes);
     let expired = reclaimable(&found, clock_ms);
     if expired.is_some() {
         found.remove_expired(clock_ms);
     }
     view.expirations().absorb(found);
-    Ok(expired)
+    // The region's size counts dropped values until the next size check, and on an idle region only
+    // this report causes one.
+    Ok(expired.or(some_are_dropped.then_some(0)))
 }
 
 fn reclaimable(expirations: &Expirations, clock_ms: u64) -> Option<u64> {

@@ -135,8 +135,13 @@ impl ReclaimThread {
             }
             *next_region = (*next_region + 1) % views.len();
             let view = &views[*next_region];
-            if let Some(expired) = ttl::find_expired(&kv, view)? {
-                self.router.offer_to(view.id(), Input::Expired(view.id()));
+            let Some(expired) = ttl::find_expired(&kv, view)? else {
+                continue;
+            };
+            // The report is not repeated, so a full inbox must not drop it.
+            self.router
+                .send_blocking(view.id(), Input::Expired(view.id()));
+            if expired > 0 {
                 let KeyRange { start, end } = view.range();
                 ranges.extend(RAW_FAMILIES.map(|family| FamilyRange {
                     family,

@@ -28,7 +28,8 @@ impl Peer {
             self.size.begin(&check, self.view.version(), now);
             effects.size_checks.push(SizeCheckTask {
                 region: self.view.region().clone(),
-                clock_ms: self.applied.clock_ms,
+                // Expiry is reported by the view's clock, which apply advances before the peer's.
+                clock_ms: self.view.clock_ms(),
                 check,
             });
         }
