@@ -6,7 +6,7 @@ mod prebuilt;
 use std::ops::{ControlFlow, Range};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tempfile::{TempDir, tempdir};
 use yadkv_engine::rocks::{
@@ -127,6 +127,33 @@ fn a_filter_waits_for_older_snapshots_and_spares_other_column_families() {
         [(DATA, 0), (DATA, 1), (Family(1), 0)].map(exists),
         [false, true, true]
     );
+}
+
+#[test]
+fn a_range_compaction_filters_the_output_of_a_compaction_with_an_older_filter() {
+    let directory = tempdir().unwrap();
+    let engine = open(&directory);
+    let (started, has_started) = mpsc::channel();
+    let slow: CompactionFilter = Arc::new(move |_, _| {
+        started.send(()).unwrap();
+        // RocksDB does not tell when a range compaction has begun to wait for this one.
+        std::thread::sleep(Duration::from_millis(200));
+        false
+    });
+    engine.set_compaction_filter(&slow, || false);
+    for _ in 0..options().families[0].level0_files {
+        flush(&engine, 0..2, 8);
+    }
+    has_started.recv_timeout(Duration::from_secs(60)).unwrap();
+
+    engine.set_compaction_filter(&drop_below(1), || false);
+    engine.compact_range(&FamilyRange {
+        family: DATA,
+        start: "".into(),
+        end: "".into(),
+    });
+    let exists = |key| engine.get(DATA, &[0, key]).unwrap().is_some();
+    assert_eq!([0, 1].map(exists), [false, true]);
 }
 
 #[test]

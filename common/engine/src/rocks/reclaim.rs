@@ -7,7 +7,7 @@ use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Options, Rocks};
 use crate::{Error, Family, Operation, Result, WriteBatch};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rocksdb::{AsRawPtr, properties};
+use rocksdb::{AsRawPtr, BottommostLevelCompaction, CompactOptions, properties};
 
 /// Further deleted ranges are not recorded, and wait for automatic compaction.
 const DELETED_RANGES_MAX: usize = 4096;
@@ -95,10 +95,17 @@ impl Rocks {
         } else {
             end
         };
-        if self.corrupt_list.is_empty() {
-            self.db
-                .compact_range_cf(self.family(*family), Some(start), Some(end));
+        if !self.corrupt_list.is_empty() {
+            return;
         }
+        let mut options = CompactOptions::default();
+        // RocksDB takes every file that is created from now on for this call's own output, and does
+        // not filter it again. A running compaction may write such files with an older filter.
+        if self.property(properties::NUM_RUNNING_COMPACTIONS) > 0 {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+        }
+        self.db
+            .compact_range_cf_opt(self.family(*family), Some(start), Some(end), &options);
     }
 
     /// Aborts all current and future calls of [`Self::compact_range`], before a shutdown.
