@@ -327,12 +327,6 @@ impl Cluster {
         self.entry_version
     }
 
-    /// Returns the stores that are draining, offline or tombstones.
-    pub fn leaving_stores(&self) -> Vec<StoreId> {
-        let leaving = (self.stores.iter()).filter(|(_, store)| store.state() != StoreState::Up);
-        leaving.map(|(id, _)| *id).collect()
-    }
-
     pub fn regions(&self) -> &RegionMap {
         &self.regions
     }

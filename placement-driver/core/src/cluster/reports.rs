@@ -34,6 +34,11 @@ pub enum StoreStatus {
 }
 
 impl StoreStatus {
+    /// Returns whether the store's replicas must be replaced.
+    pub fn is_lost(self) -> bool {
+        !matches!(self, Self::Up | Self::Disconnected)
+    }
+
     /// Returns the name used by the HTTP API and the CLI.
     pub fn name(self) -> &'static str {
         match self {

@@ -131,7 +131,7 @@ impl StoreView {
 
     /// Returns whether its replicas must be replaced on other stores.
     pub fn is_lost(&self) -> bool {
-        !matches!(self.status, StoreStatus::Up | StoreStatus::Disconnected)
+        self.status.is_lost()
     }
 }
 

@@ -441,7 +441,7 @@ mod tests {
             leader: peer(leader),
             unhealthy: &unhealthy,
             corrupt: &[],
-            leaving: &[],
+            lost_stores: &[],
             map: &RegionMap::default(),
         };
         operators.observe(&reported, &mut ids(), Moment(0))

@@ -67,8 +67,8 @@ pub struct Reported<'a> {
     pub unhealthy: &'a [PeerId],
     /// The corrupt peers, which will never recover.
     pub corrupt: &'a [PeerId],
-    /// The draining, offline and tombstone stores, which get no new replicas.
-    pub leaving: &'a [StoreId],
+    /// The down, draining, offline and tombstone stores, which get no new replicas.
+    pub lost_stores: &'a [StoreId],
     pub map: &'a RegionMap,
 }
 
@@ -83,7 +83,8 @@ impl Reported<'_> {
 
     /// Returns whether a peer can never be promoted.
     fn is_unpromotable(&self, peer: &Peer) -> bool {
-        self.corrupt.contains(&PeerId(peer.id)) || self.leaving.contains(&StoreId(peer.store_id))
+        self.corrupt.contains(&PeerId(peer.id))
+            || self.lost_stores.contains(&StoreId(peer.store_id))
     }
 
     /// Returns a healthy voter that can take over leadership.
@@ -354,7 +355,7 @@ mod tests {
         step: Step,
         peers: &[Peer],
         leader: u64,
-        (unhealthy, corrupt, leaving): (&[u64], &[u64], &[u64]),
+        (unhealthy, corrupt, lost_stores): (&[u64], &[u64], &[u64]),
     ) -> Progress {
         let region = Region {
             peers: peers.to_vec(),
@@ -363,13 +364,13 @@ mod tests {
         let ids =
             |stores: &[u64]| -> Vec<_> { stores.iter().map(|store| PeerId(store * 10)).collect() };
         let (unhealthy, corrupt) = (ids(unhealthy), ids(corrupt));
-        let leaving: Vec<_> = leaving.iter().copied().map(StoreId).collect();
+        let lost_stores: Vec<_> = lost_stores.iter().copied().map(StoreId).collect();
         step.progress(&Reported {
             region: &region,
             leader: peer(leader, PeerRole::Voter),
             unhealthy: &unhealthy,
             corrupt: &corrupt,
-            leaving: &leaving,
+            lost_stores: &lost_stores,
             map: &RegionMap::default(),
         })
     }
@@ -433,8 +434,8 @@ mod tests {
             let add = Step::AddLearner(peer(4, Learner));
             let leaves = progress_with(add, &[one, two], 1, (&[], &[], &[4]));
             assert_eq!(leaves, Progress::Impossible);
-            for (corrupt, leaving) in [(&[4][..], &[][..]), (&[], &[4])] {
-                let result = progress_with(step, &peers, 1, (&[4], corrupt, leaving));
+            for (corrupt, lost_stores) in [(&[4][..], &[][..]), (&[], &[4])] {
+                let result = progress_with(step, &peers, 1, (&[4], corrupt, lost_stores));
                 assert_eq!(result, Progress::Impossible);
             }
         }

@@ -71,7 +71,7 @@ impl OperatorController {
             leader,
             unhealthy: &ctx.reports.unhealthy_peers(region),
             corrupt: &ctx.reports.corrupt_peers(region),
-            leaving: &ctx.cluster.leaving_stores(),
+            lost_stores: &lost_stores(ctx),
             map: ctx.cluster.regions(),
         };
         let instruction = self.operators.observe(&reported, ctx.ids, ctx.now.moment)?;
@@ -158,4 +158,17 @@ fn to_response(instruction: Instruction, region: &Region, leader: Peer) -> Regio
         }
     }
     response
+}
+
+fn lost_stores(ctx: &Context<'_>) -> Vec<StoreId> {
+    let mut lost = Vec::new();
+    for (id, store) in ctx.cluster.stores() {
+        let status = ctx
+            .reports
+            .status(store, &ctx.config.schedule, ctx.now.moment);
+        if status.is_lost() {
+            lost.push(*id);
+        }
+    }
+    lost
 }
