@@ -122,7 +122,9 @@ fn replicas_spread_over_zones_and_follow_placement_rules() {
     let in_three_zones = |cluster: &Cluster| {
         let apart = |region: &Value| {
             let peers = region["peers"].as_array().into_iter().flatten();
-            let live = peers.filter(|peer| peer["store_state"] == "Up");
+            // A region with two voters and a learner would not survive the loss of a store.
+            let voters = peers.filter(|peer| peer["role"] == "Voter");
+            let live = voters.filter(|peer| peer["store_state"] == "Up");
             let zones = live.filter_map(|peer| zones.get(&peer["store_id"].to_string()));
             zones.collect::<BTreeSet<_>>().len() == 3
         };

@@ -198,6 +198,30 @@ impl Cluster {
         self.stores.len() - 1
     }
 
+    /// Kills a PD member, and starts the only member of a new cluster at its address, which it returns.
+    pub fn replace_member_with_empty_pd(&mut self, place: usize) -> String {
+        let address = self.endpoints[place].clone();
+        let data = self.folder.path().join(format!("empty-{place}"));
+        let data = data.display().to_string();
+        let args = [
+            "pd",
+            "--addr",
+            &address,
+            "--data-dir",
+            &data,
+            "--pd",
+            &address,
+        ];
+        let member = &mut self.pds[place];
+        member.kill();
+        member.set_command(args.map(String::from).into());
+        member.start();
+        eventually("the new PD serves", Duration::from_secs(60), || {
+            outcome(&self.yadkv(&["ctl", "--pd", &address, "store"])).ok()
+        });
+        address
+    }
+
     fn start_store(&mut self, listens: &str, status: &str) {
         let mut settings = vec![
             format!("store.status_addr={status}"),
@@ -258,10 +282,17 @@ impl Cluster {
     /// Waits until the store at an index of `stores` has registered, and returns its id.
     pub fn store_id(&self, place: usize) -> u64 {
         let address = self.stores[place].address();
+        // A removed store may have had the same address. A stopped store is Up only until PD notices.
+        let states: &[&str] = if self.stores[place].id().is_some() {
+            &["Up"]
+        } else {
+            &["Up", "Disconnected", "Down"]
+        };
         eventually("the store registers", Duration::from_secs(60), || {
             let stores = self.rows(&["store"])?;
-            // A removed store may have had the same address.
-            let is_it = |store: &&Value| store["address"] == address && store["state"] == "Up";
+            let is_it = |store: &&Value| {
+                store["address"] == address && states.iter().any(|state| store["state"] == *state)
+            };
             stores.iter().find(is_it)?["id"].as_u64()
         })
     }

@@ -113,10 +113,13 @@ pub(crate) fn corrupt(directory: &Path, text: &[u8]) {
     assert!(changed.count() > 0, "no file in {directory:?} has the text");
 }
 
-/// Waits until every region has three identical replicas.
+/// Waits until every region has three identical voters.
 pub(crate) fn wait_for_replicas(cluster: &Cluster) {
-    eventually("every region has three identical replicas", TIMEOUT, || {
-        let is_whole = |region: &Value| region["peers"].as_array().unwrap().len() == 3;
+    eventually("every region has three identical voters", TIMEOUT, || {
+        let is_whole = |region: &Value| {
+            let peers = region["peers"].as_array().unwrap();
+            peers.len() == 3 && peers.iter().all(|peer| peer["role"] == "Voter")
+        };
         cluster
             .rows(&["region"])
             .filter(|regions| regions.iter().all(is_whole))?;
