@@ -84,10 +84,13 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
         );
     };
     run("servers", &|report| servers(facts, report));
-    run("versions", &|report| versions(facts, report));
-    run("clocks", &|report| clocks(&facts.servers, report));
-    run("disks", &|report| disks(facts, report));
-    run("limits", &|report| limits(facts, report));
+    let skipped = skipped_servers(facts);
+    run("versions", &|report| versions(facts, report) + &skipped);
+    run("clocks", &|report| {
+        clocks(&facts.servers, report) + &skipped
+    });
+    run("disks", &|report| disks(facts, report) + &skipped);
+    run("limits", &|report| limits(facts, report) + &skipped);
     if let Ok(cluster) = &facts.cluster {
         run("replication", &|report| replication(cluster, report));
         run("scheduling", &|report| scheduling(cluster, report));
@@ -97,6 +100,20 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
         });
     }
     findings
+}
+
+/// Returns a remark that names the servers which could not be asked. It is empty if there are none.
+fn skipped_servers(facts: &Facts) -> String {
+    let silent = facts.servers.iter().filter(|one| one.system.is_err());
+    let mut names = Vec::from_iter(silent.map(|one| one.name.as_str()));
+    // Only PD's leader lists the stores.
+    if facts.cluster.is_err() {
+        names.push("all stores");
+    }
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(" (not checked: {})", names.join(", "))
 }
 
 /// Returns the servers that have described their system.
@@ -289,7 +306,8 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
                 "the cluster is not bootstrapped: {} stores have registered",
                 cluster.stores.len()
             ),
-            "Start as many stores as PD's setting bootstrap.stores says.",
+            "Start as many stores as PD's setting bootstrap.stores says. If PD has lost its data, \
+             keep the stores' directories and rebuild it with `yadkv pd --recover`.",
         );
         return String::new();
     }
@@ -564,6 +582,27 @@ mod tests {
         assert_eq!(
             problems(|facts| facts.cluster = Err("no leader".into())),
             ["error servers"]
+        );
+    }
+
+    #[test]
+    fn a_passed_check_names_the_servers_that_it_has_skipped() {
+        let disks = |facts: &Facts| {
+            let finding = all(facts).into_iter().find(|one| one.check == "disks");
+            finding.unwrap().message
+        };
+        let mut facts = healthy();
+        assert_eq!(disks(&facts), "the fullest disk is 79 % full");
+        facts.servers[0].system = Err("down".into());
+        assert_eq!(
+            disks(&facts),
+            "the fullest disk is 79 % full (not checked: server 0)"
+        );
+        facts.cluster = Err("no leader".into());
+        facts.servers.retain(|server| !server.is_store);
+        assert_eq!(
+            disks(&facts),
+            "the fullest disk is 79 % full (not checked: server 0, all stores)"
         );
     }
 

@@ -14,19 +14,7 @@ fn wait_for_log(stores: &[Process], text: &str) {
 fn stores_return_from_another_clusters_pd_on_a_members_address() {
     let mut cluster = Cluster::start(&["store.heartbeat_interval=500ms"]);
     cluster.pds.iter_mut().for_each(Process::kill);
-    let address = cluster.endpoints[0].clone();
-    let empty = cluster.folder.path().join("empty").display().to_string();
-    let other = [
-        "pd",
-        "--addr",
-        &address,
-        "--data-dir",
-        &empty,
-        "--pd",
-        &address,
-    ];
-    cluster.pds[0].set_command(other.map(String::from).into());
-    cluster.pds[0].start();
+    let address = cluster.replace_member_with_empty_pd(0);
     let warning = format!("{address} belongs to another cluster");
     wait_for_log(&cluster.stores, &warning);
 
@@ -51,4 +39,17 @@ fn a_command_says_that_pd_lacks_a_majority() {
         error.contains("majority").then_some(error)
     });
     assert_has(&error, &[&cluster.endpoints[0], "not leader"]);
+}
+
+#[test]
+fn an_empty_pd_is_reported_with_both_remedies() {
+    let mut cluster = Cluster::start(&[]);
+    let address = cluster.replace_member_with_empty_pd(0);
+    for command in ["cluster", "doctor"] {
+        let output = cluster.yadkv(&["ctl", "--pd", &address, command]);
+        assert_has(
+            &String::from_utf8(output.stdout).unwrap(),
+            &["not bootstrapped", "bootstrap.stores", "yadkv pd --recover"],
+        );
+    }
 }

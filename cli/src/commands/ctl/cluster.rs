@@ -112,8 +112,8 @@ fn warnings(row: &Summary, balance: Option<&Balance>, backup: &BackupStatus) -> 
         .map(|id| format!("job {id} has left a key range fenced: see `yadkv backup status`"));
     let mut human_lines: Vec<String> = stalled.chain(lagging).collect();
     if row.regions == 0 {
-        let waiting =
-            "the cluster is not bootstrapped: PD waits for as many stores as bootstrap.stores says";
+        let waiting = "the cluster is not bootstrapped: PD waits for as many stores as bootstrap.stores says; \
+             if it has lost its data, rebuild it with `yadkv pd --recover`";
         human_lines.push(waiting.into());
     }
     let stuck = balance.into_iter().flat_map(|balance| &balance.stuck);
