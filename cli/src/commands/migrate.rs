@@ -1,8 +1,8 @@
 //! `yadkv migrate`: copies a running cluster that speaks TiKV's protocol.
 
 use super::{ApiVersion, KeyspaceArgs, job};
-use crate::connection::Endpoints;
 use crate::connection::args::ClusterArgs;
+use crate::connection::{Endpoints, one_cluster};
 use crate::error::CliResult;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
@@ -84,11 +84,16 @@ pub(crate) async fn run(args: MigrateArgs) -> CliResult {
         ca,
         identity: args.from_tls_cert.zip(args.from_tls_key),
     });
-    let target = args.cluster.endpoints()?.connect(args.space.api()?).await?;
+    let from_pd = Endpoints::new(&args.from_pd, from_tls)?;
+    one_cluster::check(&from_pd).await?;
+    let target = args
+        .cluster
+        .endpoints()
+        .await?
+        .connect(args.space.api()?)
+        .await?;
     let source = Source {
-        client: Endpoints::new(&args.from_pd, from_tls)?
-            .connect(from.api()?)
-            .await?,
+        client: from_pd.connect(from.api()?).await?,
         with_ttl: !args.no_ttl,
         is_final: args.is_final,
     };

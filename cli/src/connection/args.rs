@@ -1,6 +1,6 @@
 //! The flags with which a client command finds its cluster.
 
-use super::Endpoints;
+use super::{Endpoints, one_cluster};
 use crate::error::CliResult;
 use crate::tls::TlsArgs;
 use clap::Args;
@@ -17,16 +17,18 @@ pub(crate) struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    pub(crate) fn endpoints(&self) -> CliResult<Endpoints> {
+    pub(crate) async fn endpoints(&self) -> CliResult<Endpoints> {
         let named = || {
             std::env::var("YADKV_PD")
                 .ok()
                 .filter(|list| !list.trim().is_empty())
         };
         let addresses = self.pd.clone().or_else(named);
-        Endpoints::new(
+        let endpoints = Endpoints::new(
             addresses.as_deref().unwrap_or(DEFAULT_PD),
             self.tls.files()?,
-        )
+        )?;
+        one_cluster::check(&endpoints).await?;
+        Ok(endpoints)
     }
 }

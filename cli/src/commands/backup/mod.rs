@@ -42,7 +42,11 @@ struct CommonArgs {
 
 impl CommonArgs {
     async fn connect(&self) -> CliResult<Client> {
-        self.cluster.endpoints()?.connect(Api::default()).await
+        self.cluster
+            .endpoints()
+            .await?
+            .connect(Api::default())
+            .await
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Dropping a target without stopping it kills its processes and removes their temporary directory.
 
-use crate::connection::{Endpoints, http};
+use crate::connection::{Endpoints, http, one_cluster};
 use crate::error::{CliResult, Context};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
@@ -140,7 +140,10 @@ impl Running {
         connect: impl AsyncFnOnce(ReadyCluster) -> Result<T, yadkv_load::Error>,
     ) -> CliResult<Self> {
         let (pd, playground) = match &cluster.running {
-            Some(pd) => (pd.clone(), None),
+            Some(pd) => {
+                one_cluster::check(pd).await?;
+                (pd.clone(), None)
+            }
             None => {
                 let playground = cluster.start_playground().await?;
                 (playground.pd.clone(), Some(playground))

@@ -304,7 +304,7 @@ impl RegionAction {
 }
 
 pub(crate) async fn run(args: CtlArgs) -> CliResult {
-    let pd = args.cluster.endpoints()?;
+    let pd = args.cluster.endpoints().await?;
     if let CtlCommand::Region {
         action: Some(RegionAction::Check { region }),
         ..

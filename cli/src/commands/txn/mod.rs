@@ -120,7 +120,7 @@ enum TxnCommand {
 }
 
 pub(crate) async fn run(args: TxnArgs) -> CliResult {
-    let pd = args.cluster.endpoints()?;
+    let pd = args.cluster.endpoints().await?;
     let options = Options {
         api: args.space.api()?,
         observer: Some(Arc::new(wait_notice::LockNotice::default())),

@@ -43,7 +43,7 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) async fn run(args: VerifyArgs) -> CliResult {
-    let client = connect(&args.cluster.endpoints()?, &args.keyspace).await?;
+    let client = connect(&args.cluster.endpoints().await?, &args.keyspace).await?;
     if let Err(error) = partition(&client).await {
         eprintln!("yadkv: the keys may be in fewer regions than planned: {error}");
     }
