@@ -5,6 +5,8 @@
 //!
 //! This is a library so that `yadkv-bench` can share the flags and the playground of [`mod@bench`].
 //! It exports nothing else of the commands, and is not a stable interface.
+// `eprintln!` panics on a closed pipe. Use `notice!`.
+#![warn(clippy::print_stderr)]
 
 mod commands;
 mod connection;
@@ -23,6 +25,7 @@ pub use commands::bench;
 pub use error::{CliError, CliResult, Context};
 pub use output::print_line;
 
+use crate::output::notice;
 use clap::{CommandFactory, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 use server::debug_routes::LogFilter;
@@ -101,6 +104,8 @@ fn initialize_process() -> LogFilter {
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(false)
+        // The logger would report a failed write with `eprintln!`, which then panics.
+        .log_internal_errors(false)
         .with_filter_reloading();
     let log = LogFilter::new(subscriber.reload_handle());
     subscriber.init();
@@ -114,7 +119,7 @@ fn run_to_end(mut runtime: Builder, task: impl Future<Output = CliResult>) -> Ex
     let runtime = match runtime.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("yadkv: cannot start threads: {error}");
+            notice!("yadkv: cannot start threads: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -124,7 +129,7 @@ fn run_to_end(mut runtime: Builder, task: impl Future<Output = CliResult>) -> Ex
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("yadkv: {failure}");
+            notice!("yadkv: {failure}");
             ExitCode::FAILURE
         }
     }
@@ -182,8 +187,9 @@ fn prepare(
         Command::Certificate(args) => Box::pin(async move { commands::certificate::run(args) }),
         Command::Bench(args) => Box::pin(commands::bench::run(args)),
         Command::Completions { shell } => Box::pin(async move {
-            clap_complete::generate(shell, &mut Cli::command(), "yadkv", &mut std::io::stdout());
-            Ok(())
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Cli::command(), "yadkv", &mut script);
+            print_line(String::from_utf8_lossy(&script).trim_end())
         }),
     }
 }

@@ -1,11 +1,24 @@
-//! Writes results to standard output.
+//! Writes results to standard output, and messages to standard error.
 //!
-//! A broken pipe, as in `yadkv ctl region | head -1`, is not an error. Any other write failure,
-//! such as a full disk, is.
+//! A broken pipe, as in `yadkv ctl region | head -1`, is not an error. Any other failure to write a
+//! result, such as a full disk, is.
 
 use crate::error::{CliResult, Context};
 use std::fmt::Display;
 use std::io::{ErrorKind, Write};
+
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic if that fails.
+macro_rules! notice {
+    ($($format:tt)*) => {
+        $crate::output::write_to_stderr(format_args!("{}\n", format_args!($($format)*)))
+    };
+}
+pub(crate) use notice;
+
+pub(crate) fn write_to_stderr(text: impl Display) {
+    // There is no other place to report this failure, and the work must not stop halfway for it.
+    let _ = write!(std::io::stderr(), "{text}");
+}
 
 /// Writes one line and flushes it.
 pub fn print_line(line: impl Display) -> CliResult {

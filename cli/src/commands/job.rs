@@ -1,7 +1,7 @@
 //! Runs or follows a job with a progress bar, and reports its result.
 
 use crate::error::{CliError, CliResult, Context};
-use crate::output::print_line;
+use crate::output::{notice, print_line};
 use crate::table::{bytes, duration};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
@@ -49,7 +49,7 @@ pub(super) async fn run_here(
     let claim = Claim::submit(client.clone(), spec).await?;
     let (id, bar) = (claim.job().id, progress_bar());
     if !claim.job().fenced.is_empty() {
-        eprintln!("yadkv: resuming job {id}");
+        notice!("yadkv: resuming job {id}");
     }
     let draw = async {
         loop {
@@ -59,7 +59,7 @@ pub(super) async fn run_here(
     };
     let interrupt = async {
         if cancels_on_interrupt && tokio::signal::ctrl_c().await.is_ok() {
-            eprintln!("yadkv: cancelling job {id}; press Ctrl-C again to stop at once");
+            notice!("yadkv: cancelling job {id}; press Ctrl-C again to stop at once");
             // If PD is unavailable, the job fails by itself.
             let cancel = async { drop(client.admin().cancel_job(id).await) };
             let _ = tokio::join!(cancel, tokio::signal::ctrl_c());

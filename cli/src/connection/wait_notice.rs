@@ -1,5 +1,6 @@
 //! Tells the user what a slow command is waiting for.
 
+use crate::output::notice;
 use std::fmt::Display;
 use std::io::IsTerminal;
 use std::pin::pin;
@@ -14,7 +15,7 @@ pub(crate) async fn with_notice<T>(what: impl Display, work: impl Future<Output 
     let mut work = pin!(work);
     match tokio::time::timeout(NOTICE_DELAY, &mut work).await {
         Ok(done) => return done,
-        Err(_) if std::io::stderr().is_terminal() => eprintln!("yadkv: waiting for {what}"),
+        Err(_) if std::io::stderr().is_terminal() => notice!("yadkv: waiting for {what}"),
         Err(_) => {}
     }
     work.await
@@ -27,7 +28,7 @@ pub(crate) struct LockNotice(AtomicBool);
 impl Observer for LockNotice {
     fn blocked(&self, _: &'static str, waited: Duration, reason: &str) {
         if waited >= NOTICE_DELAY && !self.0.swap(true, Ordering::Relaxed) {
-            eprintln!("yadkv: waiting, because {reason}; `yadkv ctl locks` lists the locks");
+            notice!("yadkv: waiting, because {reason}; `yadkv ctl locks` lists the locks");
         }
     }
 

@@ -14,7 +14,7 @@ use super::ports::Ports;
 use super::shutdown;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
-use crate::output::print_line;
+use crate::output::{notice, print_line};
 use crate::settings;
 use clap::Args;
 use std::fs::{self, File};
@@ -267,7 +267,7 @@ impl Playground {
     /// Reports the children that have exited since the last call.
     fn report_exited(&mut self) {
         while let Some((name, status)) = self.first_exited() {
-            eprintln!("yadkv: {name} exited: {status}");
+            notice!("yadkv: {name} exited: {status}");
             self.children.retain(|(other, _)| *other != name);
         }
     }
@@ -281,7 +281,7 @@ impl Playground {
         for (name, child) in &mut self.children {
             let left = deadline.saturating_duration_since(Instant::now());
             if tokio::time::timeout(left, child.wait()).await.is_err() {
-                eprintln!("yadkv: {name} did not stop in time: killed");
+                notice!("yadkv: {name} did not stop in time: killed");
                 // The child may have exited in the meantime.
                 let _ = child.kill().await;
             }

@@ -6,7 +6,7 @@
 use super::debug_routes::{LogFilter, routes};
 use super::{ServerArgs, bind, shutdown, system};
 use crate::error::{CliResult, Context};
-use crate::output::print_line;
+use crate::output::{notice, print_line};
 use crate::settings;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -52,7 +52,7 @@ pub(crate) async fn run(args: ServerArgs, config: CliResult<Config>, log: LogFil
     .await;
     match ended {
         Err(NodeError::Corrupt(reason)) if restarts() < RESTARTS_MAX => {
-            eprintln!(
+            notice!(
                 "yadkv: {reason}: restarting the store so that its corrupt replicas can be replaced"
             );
             Err(restart(restarts() + 1)).context(format!("store at {}", data_dir.display()))
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: ServerArgs, config: CliResult<Config>, log: LogFil
             Err(restart(restarts())).context(format!("store at {}", data_dir.display()))
         }
         Err(NodeError::DiskFull(reason)) => {
-            eprintln!(
+            notice!(
                 "yadkv: {reason}: waiting for free disk space at {}",
                 data_dir.display()
             );
@@ -75,7 +75,7 @@ pub(crate) async fn run(args: ServerArgs, config: CliResult<Config>, log: LogFil
                 () = wait_for_space(&data_dir) => {}
                 () = stopped => return Ok(()),
             }
-            eprintln!("yadkv: disk space was freed: restarting the store");
+            notice!("yadkv: disk space was freed: restarting the store");
             Err(restart(restarts())).context(format!("store at {}", data_dir.display()))
         }
         ended => ended.context(format!("store at {}", data_dir.display())),

@@ -5,7 +5,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
-use yadkv_test_kit::{Cluster, binary, eventually};
+use yadkv_test_kit::poll::TIMEOUT;
+use yadkv_test_kit::{Cluster, assert_has, binary, eventually, free_addresses, outcome};
 
 #[test]
 fn raw_and_ctl() {
@@ -228,6 +229,45 @@ fn unresponsive_pd_does_not_block_commands() {
             );
         }
     }
+}
+
+#[test]
+fn addresses_of_two_clusters_are_refused() {
+    let mut cluster = Cluster::start(&[]);
+    let other = cluster.replace_member_with_empty_pd(0);
+    let own = &cluster.endpoints[1];
+    for command in [
+        format!("ctl --pd {own},{other} store"),
+        format!("raw --pd {other},{own} get ready"),
+        format!("txn --pd {own},{other} get ready"),
+        format!("backup --pd {own},{other} status"),
+        format!("bench --pd {own},{other} --seconds 1 --records 1"),
+        format!("migrate --pd {own} --kind raw --from-pd {own},{other}"),
+    ] {
+        let args = Vec::from_iter(command.split(' '));
+        // The command does not wait long for a slow member.
+        let error = eventually(&format!("{command} is refused"), TIMEOUT, || {
+            let error = outcome(&cluster.yadkv(&args)).err()?;
+            error.contains("different clusters").then_some(error)
+        });
+        assert_has(&error, &[own, &other]);
+    }
+}
+
+#[test]
+fn a_closed_pipe_does_not_abort_a_command() {
+    let nobody = free_addresses(1).remove(0);
+    let exit_code = |args: &[&str]| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut command = Command::new(binary());
+        command.args(args).env("YADKV_LOG", "trace");
+        command.stdout(writer.try_clone().unwrap()).stderr(writer);
+        command.status().unwrap().code()
+    };
+    assert_eq!(exit_code(&["ctl", "--pd", &nobody, "doctor"]), Some(1));
+    assert_eq!(exit_code(&["raw", "--pd", &nobody, "get", "a"]), Some(1));
+    assert_eq!(exit_code(&["completions", "bash"]), Some(0));
 }
 
 #[test]

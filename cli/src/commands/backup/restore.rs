@@ -5,6 +5,7 @@ use super::destination::{LocalArgs, SelectionArgs, follow_unless};
 use super::time::{self, Time};
 use crate::commands::job;
 use crate::error::CliResult;
+use crate::output::notice;
 use crate::text::unescape;
 use clap::{Args, ValueEnum};
 use yadkv_backup::repository::clock::utc;
@@ -81,7 +82,7 @@ pub(crate) async fn run(args: RestoreArgs) -> CliResult {
         Some(Time::Wall { ms, precision_ms }) => (0, ms, precision_ms),
         Some(Time::Relative { ms }) => {
             // The same words would mean another time when the command is repeated.
-            eprintln!(
+            notice!(
                 "yadkv: restoring as of {0}; to resume after an interruption, pass --at {0}",
                 utc(ms)
             );

@@ -2,7 +2,7 @@
 
 use super::target::Running;
 use crate::error::{CliResult, Context};
-use crate::output::print_line;
+use crate::output::{notice, print_line};
 use bytesize::ByteSize;
 use std::time::Duration;
 use yadkv_load::Options;
@@ -46,7 +46,7 @@ pub(super) async fn run(
             print(data_set.run(workload).await)?;
         } else {
             let target = running.target.name();
-            eprintln!(
+            notice!(
                 "yadkv: {target} does not support workload {}, which is left out",
                 workload.name()
             );

@@ -3,6 +3,7 @@
 use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::CliResult;
+use crate::output::notice;
 use std::time::{Duration, Instant};
 use yadkv_admin_api::access::{ServerAccess, Servers};
 
@@ -45,7 +46,7 @@ pub(super) async fn wait(pd: &Endpoints) -> CliResult<Vec<String>> {
         .iter()
         .filter_map(|server| Some((server, problem(server)?)))
     {
-        eprintln!("yadkv: {problem}; it gets the change once it reaches PD");
+        notice!("yadkv: {problem}; it gets the change once it reaches PD");
         missing.push(server.name.clone());
     }
     Ok(missing)

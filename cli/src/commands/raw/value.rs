@@ -4,7 +4,7 @@
 //! never unescaped, and reading them stops with an error beyond [`VALUE_BYTES_MAX`].
 
 use crate::error::{CliError, CliResult, Context};
-use crate::output::ignore_broken_pipe;
+use crate::output::{ignore_broken_pipe, notice};
 use crate::text::{show, unescape_bytes};
 use clap::Args;
 use std::ffi::OsStr;
@@ -37,7 +37,7 @@ impl EscapeArgs {
             });
         }
         if has_hex_escape(typed) {
-            eprintln!(
+            notice!(
                 "yadkv: the value is used verbatim, with \\xNN as four characters; --escaped makes it a byte"
             );
         }
@@ -66,7 +66,7 @@ pub(crate) fn given(
         (Some(value), None) if value == "-" && !typed.escaped => {
             let input = std::io::stdin();
             if input.is_terminal() {
-                eprintln!("yadkv: type the value; Ctrl-D at the beginning of a line ends it");
+                notice!("yadkv: type the value; Ctrl-D at the beginning of a line ends it");
             }
             whole(input, "standard input")
         }
@@ -97,7 +97,7 @@ pub(crate) fn print(value: &[u8], verbatim: bool) -> CliResult {
     let text = show(value);
     ignore_broken_pipe(writeln!(out, "{text}").and_then(|()| out.flush()))?;
     if text.as_bytes() != value && out.is_terminal() {
-        eprintln!("yadkv: shown with escapes, \\ as \\\\; --raw prints the exact bytes");
+        notice!("yadkv: shown with escapes, \\ as \\\\; --raw prints the exact bytes");
     }
     Ok(())
 }

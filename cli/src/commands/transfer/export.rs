@@ -11,7 +11,7 @@
 use super::partial::{Partial, Range, check_destination};
 use super::{KeyKind, Keys};
 use crate::error::{CliError, CliResult, Context};
-use crate::output::ignore_broken_pipe;
+use crate::output::{ignore_broken_pipe, notice};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
@@ -64,7 +64,7 @@ pub(super) async fn run(keys: &Keys, mut range: Range, file: Option<&Path>) -> C
         (export.write(&range, file).await?, warning.to_owned())
     };
     export.bar.finish_and_clear();
-    eprintln!("yadkv: {count} records exported{consistency}");
+    notice!("yadkv: {count} records exported{consistency}");
     Ok(())
 }
 

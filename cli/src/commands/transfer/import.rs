@@ -18,7 +18,7 @@
 
 use super::{KeyKind, Keys};
 use crate::error::{CliError, CliResult, Context};
-use crate::output::print_line;
+use crate::output::{notice, print_line};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
@@ -280,7 +280,7 @@ impl Checkpoint {
             text => text.context(&name)?,
         };
         let start_over = |reason: &str| {
-            eprintln!("yadkv: {name}: {reason}: starting over");
+            notice!("yadkv: {name}: {reason}: starting over");
             Ok(false)
         };
         let read: Value = serde_json::from_str(&text).unwrap_or_default();
@@ -304,7 +304,7 @@ impl Checkpoint {
             return start_over(&format!("the first {line} lines have changed"));
         }
         if line > 0 {
-            eprintln!("yadkv: resuming after line {line} (remove {name} to start over)");
+            notice!("yadkv: resuming after line {line} (remove {name} to start over)");
         }
         Ok(true)
     }

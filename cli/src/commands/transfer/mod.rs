@@ -10,6 +10,7 @@ mod partial;
 pub(super) use keys::{KeyKind, Keys};
 
 use crate::error::{CliResult, Context};
+use crate::output::notice;
 use crate::text::unescape;
 use clap::{Args, ValueEnum};
 use std::path::{Path, PathBuf};
@@ -88,7 +89,7 @@ pub(super) async fn import(keys: Keys, args: ImportArgs) -> CliResult {
     let with_ttl = keys.kind == KeyKind::RawWithTtl;
     let found = detect_format::find(&source, &name, &args.overrides.into_overrides(), with_ttl);
     let Detected { form, bytes, notes } = found.context("nothing was imported")?;
-    notes.iter().for_each(|note| eprintln!("yadkv: {note}"));
+    notes.iter().for_each(|note| notice!("yadkv: {note}"));
     let bar = super::job::progress_bar();
     if source.is_complete() {
         bar.set_length(bytes);

@@ -8,6 +8,7 @@
 //! an export could not have written.
 
 use crate::error::{CliError, CliResult, Context};
+use crate::output::notice;
 use crate::text::escape;
 use serde_json::{Value, json};
 use std::ffi::OsString;
@@ -111,7 +112,7 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
         )));
     }
     fs::rename(destination, &kept).context(&name)?;
-    eprintln!(
+    notice!(
         "yadkv: {name} ended in the middle of a line: keeping it as {} and starting over",
         kept.display()
     );
@@ -159,7 +160,7 @@ impl Partial {
                     true => "is more than an hour old",
                     false => "belongs to another range, cluster or snapshot",
                 };
-                eprintln!("yadkv: {name} {reason}: starting over");
+                notice!("yadkv: {name} {reason}: starting over");
             }
             partial.file.set_len(0).context(&name)?;
             partial.file.sync_all().context(&name)?;
@@ -192,7 +193,7 @@ impl Partial {
         self.file.set_len(end).context(&name)?;
         self.file.seek(SeekFrom::End(0)).context(&name)?;
         if count > 0 {
-            eprintln!(
+            notice!(
                 "yadkv: resuming after the {count} records in {name} (remove it to start over)"
             );
         }
@@ -219,7 +220,7 @@ impl Partial {
             File::open(folder.unwrap_or(Path::new("."))).and_then(|folder| folder.sync_all());
         folder.context(&name)?;
         if is_replaced {
-            eprintln!("yadkv: {name}: replaced the previous export");
+            notice!("yadkv: {name}: replaced the previous export");
         }
         Ok(())
     }

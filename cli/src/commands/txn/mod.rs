@@ -14,7 +14,7 @@ use super::watch::{self, WatchArgs};
 use crate::connection::args::ClusterArgs;
 use crate::connection::wait_notice;
 use crate::error::{CliError, CliResult, Context};
-use crate::output::ignore_broken_pipe;
+use crate::output::{ignore_broken_pipe, notice};
 use crate::text::{show, unescape};
 use clap::{Args, Subcommand};
 use futures::StreamExt;
@@ -137,7 +137,7 @@ pub(crate) async fn run(args: TxnArgs) -> CliResult {
     if let Err(error) =
         wait_notice::with_notice("the remaining locks to be removed", background).await
     {
-        eprintln!(
+        notice!(
             "yadkv: some keys may still be locked, and the next client that uses them will resolve the locks: {error}"
         );
     }

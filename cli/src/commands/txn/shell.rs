@@ -6,7 +6,7 @@
 use super::print;
 use super::statement::{self, Access, Statement, show_key};
 use crate::error::{CliError, CliResult, Context};
-use crate::output::print_line;
+use crate::output::{notice, print_line, write_to_stderr};
 use crate::text::show;
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::ops::ControlFlow;
@@ -35,7 +35,7 @@ pub(super) async fn run(client: &TransactionClient) -> CliResult {
     for number in 1_u64.. {
         if is_terminal {
             let prompt = if open.is_some() { "txn* " } else { "txn> " };
-            eprint!("{prompt}");
+            write_to_stderr(prompt);
             let _ = std::io::stderr().flush();
         }
         let Some(line) = read_line().context(format_args!("line {number}"))? else {
@@ -44,7 +44,7 @@ pub(super) async fn run(client: &TransactionClient) -> CliResult {
         match execute(client, &mut open, &line).await {
             Ok(ControlFlow::Continue(())) => {}
             Ok(ControlFlow::Break(())) => break,
-            Err(failure) if is_terminal => eprintln!("{failure}"),
+            Err(failure) if is_terminal => notice!("{failure}"),
             Err(failure) => return Err(failure).context(format_args!("line {number}")),
         }
     }

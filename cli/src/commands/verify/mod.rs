@@ -9,6 +9,7 @@ mod workloads;
 use crate::connection::args::ClusterArgs;
 use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
+use crate::output::notice;
 use crate::table::{Output, columns};
 use clap::Args;
 use hyper::Method;
@@ -45,14 +46,15 @@ pub(crate) struct VerifyArgs {
 pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     let client = connect(&args.cluster.endpoints().await?, &args.keyspace).await?;
     if let Err(error) = partition(&client).await {
-        eprintln!("yadkv: the keys may be in fewer regions than planned: {error}");
+        notice!("yadkv: the keys may be in fewer regions than planned: {error}");
     }
     let run = client.timestamp().await.context("timestamp")?.version();
     let bank = Bank::new(client.transactions(), run);
     bank.open().await.context("cannot create the accounts")?;
-    eprintln!(
+    notice!(
         "yadkv: verifying for {} s in keyspace {}, with keys under */{run}/",
-        args.seconds, args.keyspace
+        args.seconds,
+        args.keyspace
     );
     let tallies = workloads::run(
         &client,
@@ -69,7 +71,7 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     if verdict != Verdict::Violated
         && let Err(error) = clean_up(&client, &bank, run).await
     {
-        eprintln!("yadkv: some keys of this run remain: {error}");
+        notice!("yadkv: some keys of this run remain: {error}");
     }
     report(&tallies).print(args.json)?;
     match verdict {

@@ -1,6 +1,7 @@
 //! Runs the workloads concurrently on one thread, until the time is over, Ctrl-C or the first violation.
 
 use super::tally::Tally;
+use crate::output::notice;
 use futures::future::{join_all, join3};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -69,7 +70,7 @@ impl Run {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
                 let (registers, bank) = (self.registers.borrow(), self.bank.borrow());
-                eprintln!(
+                notice!(
                     "yadkv: {} s: {} raw calls and {} transactions have succeeded, and {} have failed",
                     self.began.elapsed().as_secs(),
                     registers.succeeded,

@@ -3,7 +3,7 @@
 mod cursor_file;
 
 use crate::error::{CliError, CliResult};
-use crate::output::ignore_broken_pipe;
+use crate::output::{ignore_broken_pipe, notice};
 use crate::text::{escape, show, unescape};
 use clap::Args;
 use futures::StreamExt;
@@ -95,7 +95,7 @@ async fn run(mut watch: WatchBuilder, args: &WatchArgs) -> CliResult {
             let event = match event {
                 Ok(event) => event,
                 Err(error) if error.is_transient() => {
-                    eprintln!("yadkv: still trying: {error}");
+                    notice!("yadkv: still trying: {error}");
                     continue;
                 }
                 Err(error) => {

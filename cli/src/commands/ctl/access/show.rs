@@ -4,6 +4,7 @@ use super::PATH;
 use crate::commands::ctl::{pd_api, propagation};
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
+use crate::output::notice;
 use crate::table::{Output, amended, cell, columns, date_time, line};
 use crate::text::{escape, show, unescape};
 use clap::Args;
@@ -140,7 +141,7 @@ async fn all_refusals(pd: &Endpoints) -> CliResult<Vec<ServerRefusal>> {
     let mut all = Vec::new();
     for server in propagation::servers(pd).await? {
         if let Some(problem) = propagation::problem(&server) {
-            eprintln!("yadkv: {problem}");
+            notice!("yadkv: {problem}");
         }
         for refusal in server.refusals.unwrap_or_default() {
             let server = server.name.clone();
