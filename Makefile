@@ -13,7 +13,7 @@ PROGRAM := target/release/yadkv
 # Parts of the names of tests to leave out. Without root, use `make test-ecosystem SKIP=a_disk_that`.
 SKIP :=
 # The number of tests that run at once. It exceeds the number of cores, because many tests wait for timers.
-THREADS := $(shell echo $$(($$(nproc) + 2)))
+THREADS := $(shell echo $$(($$(nproc) + 1)))
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # The crates that build without RocksDB.
