@@ -6,6 +6,7 @@ pub(crate) mod certificate;
 pub(crate) mod ctl;
 mod job;
 pub(crate) mod migrate;
+mod new_keyspace;
 pub(crate) mod offline;
 pub(crate) mod raw;
 mod transfer;

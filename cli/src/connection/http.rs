@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 use yadkv_admin_client::Error;
+use yadkv_placement_driver::KEYSPACE_NOT_SPLIT;
 use yadkv_tls::error_text;
 use yadkv_util::host_and_port;
 
@@ -109,6 +110,10 @@ async fn request_with_failover<T: DeserializeOwned>(
             }
             Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => {
                 last = text(&response);
+                // The next member would refuse the request as a duplicate.
+                if last == KEYSPACE_NOT_SPLIT {
+                    return Err(CliError(last));
+                }
                 if last == NO_LEADER {
                     without_leader = Some(member);
                 }

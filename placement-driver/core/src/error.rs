@@ -6,6 +6,11 @@ use crate::config::ConfigError;
 use yadkv_proto::id::{ClusterId, Index};
 use yadkv_proto::recovery::BEFORE_ERASING_A_MEMBER;
 
+/// The reason of a [`RequestError::Unavailable`] whose request has taken effect. A retry would be
+/// refused as a duplicate.
+pub const KEYSPACE_NOT_SPLIT: &str =
+    "the keyspace was created, but its regions are not split yet: clients can use it once they are";
+
 /// The reason why a request failed. It had no effect, unless the message says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {

@@ -58,7 +58,7 @@ pub use config::{
     BootstrapConfig, CHUNK_BYTES_MAX, Config, ConfigError, GcConfig, LogConfig, MemberAddress,
     OnlineConfig, ScheduleConfig,
 };
-pub use error::{Fatal, OpenError, RequestError};
+pub use error::{Fatal, KEYSPACE_NOT_SPLIT, OpenError, RequestError};
 pub use member::{Input, Leadership, Member};
 pub use replica::group::GROUP;
 pub use replica::incarnation::MemberStatus;

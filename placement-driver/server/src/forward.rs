@@ -2,7 +2,7 @@
 //!
 //! If the leader is unreachable or deposed, the caller retries every [`RETRY_INTERVAL`] for up to
 //! [`HOLD_MAX`]. A forwarded request is marked and never forwarded again, so it cannot loop between
-//! members. A write may reach two leaders; every write is idempotent or at worst wastes ids.
+//! members. A write may reach two leaders. At worst, the second wastes ids or refuses it as a duplicate.
 
 use axum::http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
@@ -12,6 +12,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use yadkv_access_server::{FORWARDED_FOR, Principal};
+use yadkv_placement_core::KEYSPACE_NOT_SPLIT;
 use yadkv_placement_core::config::HOLD_MAX;
 use yadkv_proto::api::{
     GetPrevRegionResponse, GetRegionById, LoadKeyspaceById, PdRequest, PdResponse,
@@ -36,6 +37,9 @@ pub struct Forwarder {
 }
 
 pub fn is_retryable(status: &Status) -> bool {
+    if status.message() == KEYSPACE_NOT_SPLIT {
+        return false;
+    }
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown
@@ -60,7 +64,12 @@ impl Forwarder {
         request: PdRequest,
     ) -> Result<PdResponse, Status> {
         let channel = self.channel(url)?;
-        let requested = tokio::time::timeout(HOLD_MAX, call(channel, principal, request));
+        let timeout = match request {
+            // The leader waits twice: for the commit, and then for the keyspace's splits.
+            PdRequest::MakeKeyspace(_) => 2 * HOLD_MAX,
+            _ => HOLD_MAX,
+        };
+        let requested = tokio::time::timeout(timeout, call(channel, principal, request));
         match requested.await {
             Ok(response) => response,
             Err(_) => {

@@ -35,3 +35,4 @@ pub mod transport;
 
 pub use config::Config;
 pub use node::{NodeError, run};
+pub use yadkv_placement_core::KEYSPACE_NOT_SPLIT;

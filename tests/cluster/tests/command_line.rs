@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use yadkv_test_kit::poll::TIMEOUT;
-use yadkv_test_kit::{Cluster, assert_has, binary, eventually, free_addresses, outcome};
+use yadkv_test_kit::{Cluster, Process, assert_has, binary, eventually, free_addresses, outcome};
 
 #[test]
 fn raw_and_ctl() {
@@ -252,6 +252,35 @@ fn addresses_of_two_clusters_are_refused() {
         });
         assert_has(&error, &[own, &other]);
     }
+}
+
+#[test]
+fn creating_a_keyspace_waits_for_slow_splits() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.stores.iter_mut().for_each(Process::kill);
+    // Neither a follower nor the command may send the request again.
+    let lists = cluster.endpoints.iter().cloned().chain([cluster.pd()]);
+    let mut waiting = Vec::new();
+    for (number, pd) in lists.enumerate() {
+        let name = format!("shop{number}");
+        let mut create = Command::new(binary())
+            .args(["ctl", "--pd", &pd, "keyspace", "create", &name])
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut messages = BufReader::new(create.stderr.as_mut().unwrap()).lines();
+        assert_has(&messages.next().unwrap().unwrap(), &["waiting", &name]);
+        waiting.push(create);
+    }
+    cluster.stores.iter_mut().for_each(Process::start);
+    for create in waiting {
+        let created = outcome(&create.wait_with_output().unwrap()).unwrap();
+        assert_has(&created, &["shop", "enabled"]);
+    }
+    cluster.command("raw --keyspace shop3 put a 1").unwrap();
+    let again = cluster.command("ctl keyspace create shop3").unwrap_err();
+    assert_has(&again, &["already exists"]);
 }
 
 #[test]

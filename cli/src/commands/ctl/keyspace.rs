@@ -3,6 +3,7 @@
 
 use super::pd_api::{self, encoded};
 use super::propagation;
+use crate::commands::new_keyspace;
 use crate::connection::http::KEYSPACES;
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
@@ -13,9 +14,7 @@ use hyper::Method;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use yadkv_admin_api::Verbatim;
-use yadkv_admin_api::keyspace::{
-    CreateBody, DeletedKeyspace, Keyspace, Quota, QuotaBody, Quotas, StateBody,
-};
+use yadkv_admin_api::keyspace::{DeletedKeyspace, Keyspace, Quota, QuotaBody, Quotas, StateBody};
 
 const QUOTAS: &str = "/pd/api/v1/quotas";
 
@@ -67,11 +66,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&KeyspaceAction>) -> CliR
     let rows = match action {
         None => pd_api::keyspaces(pd).await?,
         Some(KeyspaceAction::Create { name }) => {
-            let wanted = CreateBody {
-                name: name.clone(),
-                config: None,
-            };
-            vec![pd_api::send(pd, Method::POST, KEYSPACES, &wanted).await?]
+            vec![new_keyspace::create(pd, name).await?]
         }
         Some(KeyspaceAction::Disable { name }) => vec![state(name, "DISABLED").await?],
         Some(KeyspaceAction::Enable { name }) => vec![state(name, "ENABLED").await?],

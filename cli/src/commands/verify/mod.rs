@@ -6,17 +6,15 @@
 mod tally;
 mod workloads;
 
+use crate::commands::new_keyspace;
+use crate::connection::Endpoints;
 use crate::connection::args::ClusterArgs;
-use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::notice;
 use crate::table::{Output, columns};
 use clap::Args;
-use hyper::Method;
-use serde_json::json;
 use std::time::Duration;
 use tally::{Tally, Verdict};
-use yadkv_admin_api::keyspace::{CreateBody, Keyspace};
 use yadkv_client::{Api, Client, Options};
 use yadkv_proto::key::KeyRange;
 use yadkv_verify::bank::Bank;
@@ -94,12 +92,7 @@ async fn connect(pd: &Endpoints, keyspace: &str) -> CliResult<Client> {
         Ok(client) => return Ok(client),
         Err(error) => error,
     };
-    let wanted = json!(CreateBody {
-        name: keyspace.to_owned(),
-        config: None,
-    });
-    let created =
-        http::request_json::<Keyspace>(pd, Method::POST, http::KEYSPACES, Some(wanted)).await;
+    let created = new_keyspace::create(pd, keyspace).await;
     created.context(format!("{first}; creating the keyspace"))?;
     pd.connect_with(options).await
 }

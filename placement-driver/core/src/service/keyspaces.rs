@@ -13,7 +13,7 @@ use super::query::{error, header};
 use super::scheduler::Scheduler;
 use super::split::request::SplitRequests;
 use crate::cluster::{ApplyResult, CommandError, keyspace_boundaries};
-use crate::error::RequestError;
+use crate::error::{KEYSPACE_NOT_SPLIT, RequestError};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::keyspacepb::update_keyspace_state_request::Keyspace;
 use yadkv_proto::keyspacepb::{UpdateKeyspaceStateRequest, UpdateKeyspaceStateResponse};
@@ -161,10 +161,7 @@ fn split_and_respond(
                 finished_percentage: 100,
                 ..
             })) => Ok(PdResponse::MakeKeyspace(response)),
-            Ok(_) => Err(RequestError::Unavailable(
-                "the keyspace was created, but its regions are not split yet: clients can \
-                     use it once they are",
-            )),
+            Ok(_) => Err(RequestError::Unavailable(KEYSPACE_NOT_SPLIT)),
             Err(error) => Err(error),
         });
     });

@@ -189,8 +189,11 @@ impl Observed {
     /// Lets one PD member fall behind the log.
     fn pd_snapshot(&mut self) {
         self.cluster.pds[0].kill();
-        for number in 0..64 {
+        // An attempt that fails during the election may still take effect, so no name is used twice.
+        let mut number = 0;
+        for _ in 0..64 {
             eventually("PD accepts a write", TIMEOUT, || {
+                number += 1;
                 self.cluster
                     .rows(&["keyspace", "create", &format!("k{number}")])
             });
