@@ -2,7 +2,7 @@
 # Debian; without root it prints the line to run and stops. CONTRIBUTING.md describes the other test tiers.
 
 PACKAGES := build-essential ca-certificates clang curl libclang-dev pkg-config
-TEST_PACKAGES := age procps strace tzdata util-linux
+TEST_PACKAGES := age openssl procps strace tzdata util-linux
 BENCH_PACKAGES := etcd-server redis-server
 # The mdBook version that builds the manual.
 MDBOOK_VERSION := 0.5.4
@@ -68,8 +68,10 @@ lint-clients:
 	cd tests/ecosystem/clients/go && go generate ./... && go vet ./...
 	cd tests/ecosystem/clients/python && ruff check --no-cache --exclude walk.py
 
+# `--all-targets` leaves the ecosystem tests out, even if they are named beside it.
 lint-rust: rocksdb
-	cargo clippy --workspace --features planted-bugs --all-targets --test ecosystem -- -D warnings
+	cargo clippy --workspace --features planted-bugs --all-targets -- -D warnings
+	cargo clippy --workspace --features planted-bugs --test ecosystem -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 setup:

@@ -45,9 +45,9 @@ impl Cursor {
         wanted.min(self.page as usize)
     }
 
-    /// Halves the page size after a response with `limit` pairs was too large.
+    /// Limits the page size to half of `limit`, after a response with that many pairs was too large.
     pub(crate) fn shrink_page(&mut self, limit: usize) {
-        self.page = (limit / 2).max(1) as u32;
+        self.page = self.page.min((limit / 2).max(1) as u32);
     }
 
     pub(crate) fn target(&self, keyspace: &Keyspace) -> Target {

@@ -7,6 +7,10 @@ pub enum Planted {
     PessimisticLockDecides,
     /// An async-commit transaction is decided by its secondary locks before the primary's TTL is over.
     AsyncCommitDecidedEarly,
+    /// The status of one transaction is applied to all locks with its start timestamp.
+    StatusSharedByTimestamp,
+    /// A lock whose primary can never decide it is not rolled back.
+    OrphanLockKept,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -33,6 +33,17 @@ groups:
         That exceeds 1.5 times the store.memory budgets plus 256 MiB, and risks an OOM
         kill.
       runbook_url: operate/runbooks/resident-memory.html
+  - alert: YadkvCertificateExpiring
+    expr: yadkv_pd_certificates_expiring > 0 or yadkv_store_certificates_expiring > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: A certificate or CA of {{ $labels.instance }} expires soon, or has expired
+      description: >-
+        Clients and other servers reject new connections after that. `yadkv ctl doctor`
+        names the file.
+      runbook_url: operate/runbooks/certificate-expiring.html
 - name: yadkv-cluster
   rules:
   - alert: YadkvPdLeader

@@ -589,6 +589,26 @@ tests:
             value: 1
           - labels: '{instance="jumped"}'
             value: 1
+  - name: certificates that expire soon, and one that is renewed in time
+    interval: 1m
+    input_series:
+      - series: 'yadkv_pd_certificates_expiring{job="yadkv-pd", instance="pd"}'
+        values: "0x2 1x10"
+      - series: 'yadkv_store_certificates_expiring{job="yadkv-store", instance="store"}'
+        values: "0x2 2x10"
+      - series: 'yadkv_store_certificates_expiring{job="yadkv-store", instance="renewed"}'
+        values: "0x13"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvCertificateExpiring", alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvCertificateExpiring", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - labels: '{instance="pd"}'
+            value: 1
+          - labels: '{instance="store"}'
+            value: 1
   - name: a watch that stays behind, and one that catches up
     interval: 1m
     input_series:

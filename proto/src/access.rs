@@ -7,3 +7,7 @@ pub const REFUSED: &str = "access refused: ";
 /// The `Context.request_source` of backups and restores. Such a request of an admin ignores the state
 /// and the quota of its keyspace.
 pub const MAINTENANCE: &str = "yadkv-maintenance";
+
+/// The reason why a node's certificate cannot be revoked.
+pub const NODE_REVOCATION: &str = "this is the certificate of a node, to which the policy does not apply: give the servers a \
+    certificate with a new name, and then remove the old name from tls.node_names on all of them";

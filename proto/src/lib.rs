@@ -22,7 +22,9 @@ pub mod recovery;
 pub mod region_error;
 pub mod release;
 pub mod space;
+pub mod tenant;
 pub mod time;
+pub mod transaction;
 pub mod work;
 
 /// Messages of each package, generated from `proto/proto/*.proto`.
@@ -44,6 +46,7 @@ package!(
     eraftpb,
     errorpb,
     etcdserverpb,
+    extensionpb,
     feedpb,
     keyspacepb,
     kvrpcpb,

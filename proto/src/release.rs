@@ -19,7 +19,8 @@ pub const TIKV: &str = "6.1.0";
 /// | 3 | fences and ingestion |
 /// | 4 | stamps and the history of raw keys |
 /// | 5 | no entry, but the store enforces the access policy |
-pub const ENTRIES: u32 = 5;
+/// | 6 | no entry, but the store knows the policy's `new_principals` |
+pub const ENTRIES: u32 = 6;
 
 /// The feature level of the commands that this release's PD can apply, which members exchange.
 ///
@@ -36,7 +37,8 @@ pub const ENTRIES: u32 = 5;
 /// | 8 | stores that move to another store's address |
 /// | 9 | the access policy, and the deletion of keyspaces |
 /// | 10 | the tuning of stores and schedulers |
-pub const COMMANDS: u32 = 10;
+/// | 11 | the limits on each tenant's jobs and barriers, and the policy's `new_principals` |
+pub const COMMANDS: u32 = 11;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry
 /// level, which is 0 while any server's level is unknown.

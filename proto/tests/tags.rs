@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// The packages that are not part of TiKV's protocol.
-const OURS: [&str; 8] = [
+const OURS: [&str; 9] = [
     "accesspb",
+    "extensionpb",
     "recoverypb",
     "feedpb",
     "watchpb",
@@ -19,6 +20,9 @@ const OURS: [&str; 8] = [
     "placementpb",
     "backuppb",
 ];
+
+/// The first number of the fields that yadkv adds to TiKV's messages.
+const EXTENSIONS: i32 = 1000;
 
 /// One line for each message, field, enum, value, service and method.
 type Facts = BTreeSet<String>;
@@ -95,7 +99,7 @@ fn add_file(facts: &mut Facts, file: &FileDescriptorProto) {
 fn add_message(facts: &mut Facts, scope: &str, message: &DescriptorProto) {
     let name = format!("{scope}.{}", message.name());
     facts.insert(format!("message {name}"));
-    for field in &message.field {
+    for field in message.field.iter().filter(|one| one.number() < EXTENSIONS) {
         facts.insert(format!(
             "message {name} {} {}: {}",
             field.number(),

@@ -1,21 +1,20 @@
 //! Classifies and authorizes PD's requests, and limits its responses to what the caller may see.
 //!
-//! Every client gets timestamps and routes, even without a grant. The store then refuses its first request
-//! with the reason, whereas TiKV's clients retry an error of PD until they time out.
+//! Every certificate gets timestamps and routes, even without a grant or after its revocation. The store then
+//! refuses its first request with the reason, whereas TiKV's clients retry an error of PD until they time out.
 
-use crate::store::point;
-use crate::{Need, Refusal, Rights, boundaries};
+use crate::{Need, Refusal, Rights};
 use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::backuppb::Job;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::job::physical_ms;
 use yadkv_proto::keyspacepb::{KeyspaceMeta, keyspace_meta};
+use yadkv_proto::pdpb::GcState;
+use yadkv_proto::tenant::{self, BARRIER_OWNER};
 
 /// The longest time for which the barrier role can hold GC back.
 const BARRIER_MS_MAX: u64 = 24 * 3_600_000;
-/// Separates a barrier's name from the principal that owns it.
-const OWNER: char = '@';
 /// The service id with which TiDB's GC worker asks for the lowest barrier. It sets none.
 const GC_WORKER: &[u8] = b"gc_worker";
 
@@ -38,14 +37,13 @@ pub fn need(request: &PdRequest) -> Need {
         | R::QueryRegion(_)
         | R::LoadKeyspace(_)
         | R::LookupKeyspace(_)
-        | R::LoadKeyspaceById(_)
-        | R::GetAllKeyspaces(_)
-        | R::GetMetadata(_)
-        | R::GetJobs(_) => Need::Client,
+        | R::GetGcSafePoint(_)
+        | R::GetGcState(_) => Need::Certificate,
+        R::LoadKeyspaceById(_) | R::GetAllKeyspaces(_) | R::GetMetadata(_) | R::GetJobs(_) => {
+            Need::Client
+        }
         // PD moves the safe point itself, so these calls only report it.
-        R::GetGcSafePoint(_)
-        | R::UpdateGcSafePoint(_)
-        | R::GetGcState(_)
+        R::UpdateGcSafePoint(_)
         | R::GetAllKeyspacesGcStates(_)
         | R::AdvanceTxnSafePoint(_)
         | R::AdvanceGcSafePoint(_) => Need::Client,
@@ -89,7 +87,7 @@ pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<()
         true => rights.has(Need::Admin),
         false => keys
             .iter()
-            .try_for_each(|key| rights.check_owned(&point(key.clone()))),
+            .try_for_each(|key| rights.check_split_key(key.clone())),
     };
     match request {
         _ if rights.is_admin() => Ok(()),
@@ -132,7 +130,7 @@ fn check_job(rights: &Rights, job: Option<&Job>) -> Result<(), Refusal> {
 }
 
 fn check_barrier(name: &[u8], (ts, ttl_s): (u64, i64), now_ms: u64) -> Result<(), Refusal> {
-    if name.contains(&(OWNER as u8)) {
+    if name.contains(&(BARRIER_OWNER as u8)) {
         return Err(Refusal::Limit(
             "the name of its GC barrier must not contain \"@\"",
         ));
@@ -148,50 +146,89 @@ fn check_barrier(name: &[u8], (ts, ttl_s): (u64, i64), now_ms: u64) -> Result<()
     }
 }
 
-/// Confines the request of a principal that is not an admin to its own barriers and jobs.
+/// Confines a tenant's request to its own barriers and jobs. It also marks the requests for which PD keeps
+/// a limit per tenant, or hides foreign region boundaries.
 pub fn confine(principal: &str, request: &mut PdRequest) {
-    let owned = |name: &str| format!("{name}{OWNER}{principal}");
-    match request {
-        PdRequest::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
+    use PdRequest as R;
+    let owned = |name: &str| format!("{name}{BARRIER_OWNER}{principal}");
+    let header = match request {
+        R::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
             update.service_id = [&update.service_id[..], owned("").as_bytes()]
                 .concat()
                 .into();
+            &mut update.header
         }
-        PdRequest::SetGcBarrier(set) => set.barrier_id = owned(&set.barrier_id),
-        PdRequest::DeleteGcBarrier(delete) => delete.barrier_id = owned(&delete.barrier_id),
-        PdRequest::SaveJob(save) => {
-            save.job.get_or_insert_default().principal = principal.to_owned()
+        R::SetGcBarrier(set) => {
+            set.barrier_id = owned(&set.barrier_id);
+            &mut set.header
         }
-        _ => {}
-    }
+        R::DeleteGcBarrier(delete) => {
+            delete.barrier_id = owned(&delete.barrier_id);
+            &mut delete.header
+        }
+        R::SaveJob(save) => {
+            save.job.get_or_insert_default().principal = principal.to_owned();
+            &mut save.header
+        }
+        R::AllocId(request) => &mut request.header,
+        R::GetMetadata(request) => &mut request.header,
+        R::UpdateGcSafePoint(request) => &mut request.header,
+        R::SplitRegions(request) => &mut request.header,
+        R::SplitAndScatterRegions(request) => &mut request.header,
+        R::GetRegion(request) => &mut request.header,
+        R::GetPrevRegion(request) => &mut request.0.header,
+        R::GetRegionById(request) => &mut request.header,
+        R::ScanRegions(request) => &mut request.header,
+        R::BatchScanRegions(request) => &mut request.header,
+        R::QueryRegion(request) => &mut request.header,
+        _ => return,
+    };
+    tenant::mark(header, principal);
 }
 
 /// Removes from a response what a principal that is not an admin may not see.
 pub fn filter(rights: &Rights, principal: &str, response: &mut PdResponse) {
     let is_operator = rights.has(Need::Operator).is_ok();
+    let keep_own_barriers = |state: &mut GcState| {
+        let is_own = |name: &str| tenant::of_barrier(name) == Some(principal);
+        let barriers = &mut state.gc_barriers;
+        barriers.retain(|barrier| is_operator || is_own(&barrier.barrier_id));
+    };
     match response {
+        PdResponse::GetGcState(found) => found.gc_state.iter_mut().for_each(keep_own_barriers),
+        PdResponse::GetAllKeyspacesGcStates(all) => {
+            all.gc_states.iter_mut().for_each(keep_own_barriers)
+        }
         PdResponse::GetAllKeyspaces(all) => {
             all.keyspaces.retain(|keyspace| is_known(rights, keyspace))
         }
         PdResponse::GetMetadata(found) => {
             let metadata = found.metadata.get_or_insert_default();
+            let count = metadata.keyspaces.len();
             metadata
                 .keyspaces
                 .retain(|keyspace| rights.knows_keyspace(keyspace.id));
+            found.is_partial = metadata.keyspaces.len() < count;
+            found
+                .quotas
+                .retain(|quota| rights.knows_keyspace(quota.keyspace));
+            found
+                .usage
+                .retain(|usage| rights.knows_keyspace(usage.keyspace));
             (metadata.rules, metadata.settings) = Default::default();
         }
         PdResponse::GetJobs(table) => {
+            // The jobs of admins have no principal, and neither has a certificate without a name.
+            let is_own = |job: &Job| job.principal == principal && !principal.is_empty();
             table.schedules.retain(|_| is_operator);
-            table
-                .jobs
-                .retain(|job| is_operator || job.principal == principal);
+            table.jobs.retain(|job| is_operator || is_own(job));
             table
                 .jobs
                 .iter_mut()
-                .filter(|job| job.principal != principal)
+                .filter(|job| !is_own(job))
                 .for_each(redact_job);
         }
-        response => boundaries::hide_in_response(rights, response),
+        _ => {}
     }
 }
 

@@ -1,6 +1,7 @@
 //! Validates and applies changes of the policy. PD's state machine calls this, so it is deterministic.
 
 use prost::Message;
+use std::collections::BTreeSet;
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Change, Grant, Mode, Policy, Quota, Role, SetMode, Token};
 
@@ -52,10 +53,12 @@ fn require(holds: bool, error: PolicyError) -> Checked {
     holds.then_some(()).ok_or(error)
 }
 
-/// Returns the policy after a change. `has_keyspace` says whether a keyspace id exists.
+/// Returns the policy after a change. `has_keyspace` says whether a keyspace id exists, and
+/// `records_new_principals` whether all servers know that field.
 pub fn apply(
     policy: &Policy,
     change: &Change,
+    records_new_principals: bool,
     has_keyspace: impl Fn(u32) -> bool,
 ) -> Result<Policy, PolicyError> {
     let mut next = policy.clone();
@@ -65,6 +68,9 @@ pub fn apply(
         Action::Grant(grant) => {
             check_grant(grant)?;
             grant.keyspace.map_or(Ok(()), exists)?;
+            if records_new_principals && !has_grant(&next.grants, &grant.principal) {
+                add(&mut next.new_principals, &grant.principal);
+            }
             add(&mut next.grants, grant);
         }
         Action::Revoke(grant) => {
@@ -74,6 +80,7 @@ pub fn apply(
                 PolicyError::NoGrant(grant.principal.clone()),
             )?;
             next.grants.retain(|known| known != grant);
+            forget_principals_without_grants(&mut next);
         }
         Action::RevokeCertificate(fingerprint) => {
             check_hash(fingerprint)?;
@@ -119,6 +126,36 @@ pub fn apply(
 pub fn forget_keyspace(policy: &mut Policy, id: u32) {
     policy.grants.retain(|grant| grant.keyspace != Some(id));
     policy.quotas.retain(|quota| quota.keyspace != id);
+    forget_principals_without_grants(policy);
+}
+
+fn has_grant(grants: &[Grant], principal: &str) -> bool {
+    grants.iter().any(|grant| grant.principal == principal)
+}
+
+fn forget_principals_without_grants(policy: &mut Policy) {
+    let granted = BTreeSet::from_iter(policy.grants.iter().map(|grant| &grant.principal));
+    let new = BTreeSet::from_iter(policy.new_principals.iter().cloned());
+    let former = Vec::from_iter(granted.iter().filter(|name| !new.contains(**name)));
+    // A certificate that lost its last grant would otherwise get those of its former name back. An escaped name is
+    // kept without a comparison.
+    let may_fall_back = |name: &str| {
+        let is_part =
+            |former: &&&String| name.contains('%') || name.contains(&format!("CN={former}"));
+        name.matches("CN=").count() > 1 && former.iter().any(is_part)
+    };
+    policy
+        .new_principals
+        .retain(|name| granted.contains(name) || may_fall_back(name));
+}
+
+/// Returns whether a principal may have GC barriers.
+pub fn allows_barriers(policy: &Policy, principal: &str) -> bool {
+    let mut own = policy
+        .grants
+        .iter()
+        .filter(|one| one.principal == principal);
+    own.any(|grant| matches!(grant.role(), Role::Barrier | Role::Admin))
 }
 
 fn add<T: Clone + PartialEq>(list: &mut Vec<T>, item: &T) {
@@ -217,7 +254,7 @@ mod tests {
             now_ms: 1000,
             action: Some(action),
         };
-        *policy = apply(policy, &change, |id| id < 2)?;
+        *policy = apply(policy, &change, true, |id| id < 2)?;
         Ok(())
     }
 

@@ -72,6 +72,12 @@ impl Bucket {
         Some(delay)
     }
 
+    /// Returns whether [`Self::admit`] would reject a request.
+    pub fn is_exhausted(&mut self, now: Moment) -> bool {
+        self.refill(now);
+        -self.balance > self.rate * WAIT_MAX.as_secs_f64()
+    }
+
     /// Charges units that are known only afterwards.
     pub fn charge(&mut self, units: f64) {
         self.balance -= units;
@@ -90,6 +96,40 @@ impl Bucket {
             true => self.demand.max(2.0 * self.rate),
             false => self.demand,
         }
+    }
+}
+
+/// The bytes that a store still writes for new keys of a keyspace which is full or not enabled.
+///
+/// Ending a transaction can need a rollback record for a key that was never locked, so such records cannot be
+/// refused outright. GC deletes them again.
+#[derive(Debug, Default)]
+pub struct Trickle {
+    /// The bytes that have been written and not yet earned back.
+    spent: f64,
+    refilled: Moment,
+}
+
+impl Trickle {
+    const BYTES_PER_SECOND: f64 = 4096.0;
+    const BURST_BYTES: f64 = 65_536.0;
+
+    /// Charges a write, or returns false if it must be refused. Half of the burst is kept for status checks,
+    /// because readers wait for those.
+    pub fn admit(&mut self, bytes: usize, is_status_check: bool, now: Moment) -> bool {
+        let earned = Self::BYTES_PER_SECOND * now.since(self.refilled).as_secs_f64();
+        self.spent = (self.spent - earned).max(0.0);
+        self.refilled = self.refilled.max(now);
+        let limit = if is_status_check {
+            Self::BURST_BYTES
+        } else {
+            Self::BURST_BYTES / 2.0
+        };
+        let fits = self.spent + bytes as f64 <= limit;
+        if fits {
+            self.spent += bytes as f64;
+        }
+        fits
     }
 }
 
@@ -132,6 +172,15 @@ mod tests {
         bucket.charge(units_of(500 << 10));
         assert_eq!(bucket.admit(1.0, second(3)), None);
         assert_eq!(bucket.admit(1.0, second(6)), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_flood_of_rollbacks_gets_a_trickle_and_leaves_room_for_status_checks() {
+        let mut trickle = Trickle::default();
+        let arrivals = (0..10_000).map(|ms| Moment(0).after(Duration::from_millis(ms)));
+        let admitted = arrivals.filter(|now| trickle.admit(1024, false, *now));
+        assert_eq!(admitted.count(), 32 + 39);
+        assert!(trickle.admit(16 << 10, true, Moment(10_000_000_000)));
     }
 
     proptest! {

@@ -3,7 +3,9 @@
 use crate::keys::{self, KeySet, PREFIX_BYTES};
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use yadkv_proto::accesspb::{Grant, Role};
+use yadkv_proto::codec;
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::space::Space;
 use yadkv_proto::yadkvpb::DataKind;
@@ -13,6 +15,9 @@ use yadkv_proto::yadkvpb::DataKind;
 pub enum Need {
     /// Nothing, as for health probes.
     Nothing,
+    /// Any certificate, even a revoked one, for the calls that lead a client to a store. TiKV's clients
+    /// report a store's refusal at once, whereas they retry that of PD without a word.
+    Certificate,
     /// The holder of a certificate or token that has not been revoked.
     Client,
     Barrier,
@@ -56,6 +61,13 @@ impl Refusal {
     }
 }
 
+/// A principal that is limited to its grants: it is not an admin, and the policy is enforced.
+#[derive(Clone, Debug)]
+pub struct Tenant {
+    pub name: Arc<str>,
+    pub rights: Arc<Rights>,
+}
+
 /// Everything that a principal's grants allow. The default allows only what every client may do.
 #[derive(Clone, Debug, Default)]
 pub struct Rights {
@@ -70,8 +82,10 @@ pub struct Rights {
     spaces: BTreeSet<Option<u32>>,
     /// Those in which it may write every key.
     whole_spaces: BTreeSet<Option<u32>>,
-    /// The routing keys whose region boundaries it may see.
+    /// The routing keys of its grants. It may see and address the regions that have one of them.
     visible: RangeSet,
+    /// The routing keys among which it may read every transactional key.
+    readable_txn: RangeSet,
     /// The routing keys whose regions it may split and fence.
     owned: RangeSet,
 }
@@ -79,6 +93,28 @@ pub struct Rights {
 fn routing_keys<'a>(spaces: impl Iterator<Item = &'a Option<u32>>) -> RangeSet {
     let both = |&keyspace| [false, true].map(|txn| Space { keyspace, txn }.routing_range());
     spaces.flat_map(both).collect()
+}
+
+/// Converts the keys of a grant to routing keys.
+fn routing_range(kind: DataKind, range: &KeyRange) -> KeyRange {
+    let bound = |key: &Bytes| {
+        if kind == DataKind::RawV1Data || key.is_empty() {
+            key.clone()
+        } else {
+            codec::encode(key)
+        }
+    };
+    KeyRange::new(bound(&range.start), bound(&range.end))
+}
+
+/// Returns the routing keys among which a grant has every transactional key.
+fn txn_routing_ranges(kind: DataKind, range: &KeyRange) -> Vec<KeyRange> {
+    let range = routing_range(kind, range);
+    match kind {
+        DataKind::TxnV2Data => vec![range],
+        DataKind::TxnV1Data => RangeSet::from_iter([codec::keyspaces(b'x')]).gaps(&range),
+        DataKind::RawV1Data | DataKind::RawV2Data => Vec::new(),
+    }
 }
 
 impl Rights {
@@ -121,8 +157,15 @@ impl Rights {
         Self {
             read: KeySet::new(&read),
             write: KeySet::new(&write),
-            // The V1 key space surrounds the keyspaces, and its clients walk through their regions.
-            visible: routing_keys(rights.spaces.iter()),
+            // The V1 key space surrounds the keyspaces, so a V1 grant can reach into their regions.
+            visible: read
+                .iter()
+                .map(|(kind, range)| routing_range(*kind, range))
+                .collect(),
+            readable_txn: read
+                .iter()
+                .flat_map(|(kind, range)| txn_routing_ranges(*kind, range))
+                .collect(),
             owned: routing_keys(rights.whole_spaces.iter().filter(|space| space.is_some())),
             ..rights
         }
@@ -135,7 +178,7 @@ impl Rights {
 
     pub fn has(&self, need: Need) -> Result<(), Refusal> {
         let has = match need {
-            Need::Nothing => true,
+            Need::Nothing | Need::Certificate => true,
             Need::Node => self.is_node,
             Need::PolicyAdmin => self.is_admin,
             _ if self.is_revoked => return Err(Refusal::Revoked),
@@ -203,8 +246,19 @@ impl Rights {
         }
     }
 
+    /// Checks that the principal may split a region at a routing key.
+    pub(crate) fn check_split_key(&self, key: Bytes) -> Result<(), Refusal> {
+        self.check_owned(&KeyRange::new(key.clone(), [&key[..], &[0]].concat()))?;
+        // Any other boundary would give the V1 key space to raw clients.
+        if self.is_admin || codec::is_encoded(&key) {
+            Ok(())
+        } else {
+            Err(Refusal::Limit("its split keys must be API V2 keys"))
+        }
+    }
+
     /// Returns whether the principal has a grant on any keys.
-    pub(crate) fn has_data(&self) -> bool {
+    pub fn has_data(&self) -> bool {
         self.is_admin || !self.spaces.is_empty()
     }
 
@@ -212,8 +266,29 @@ impl Rights {
         self.is_admin || self.is_operator || self.spaces.contains(&Some(id))
     }
 
-    pub(crate) fn visible(&self) -> &RangeSet {
+    /// Returns the routing keys of the principal's grants. They say nothing about an admin.
+    pub fn visible(&self) -> &RangeSet {
         &self.visible
+    }
+
+    /// Returns whether the principal may address the region with this range, and learn its boundaries.
+    pub fn sees_region(&self, range: &KeyRange) -> bool {
+        self.is_admin || self.visible.overlaps(range)
+    }
+
+    /// Returns whether a region may have transactional keys that the principal may not read.
+    pub fn shares_region(&self, range: &KeyRange) -> bool {
+        let overlapping = self.readable_txn.overlapping(range);
+        !self.is_admin && !overlapping.first().is_some_and(|own| own.covers(range))
+    }
+
+    pub(crate) fn reads_txn_key(&self, key: &[u8]) -> bool {
+        self.is_admin || self.read.contains(DataKind::TxnV1Data, key)
+    }
+
+    /// Returns whether the principal may write a transactional key of either API version.
+    pub fn writes_txn_key(&self, key: &[u8]) -> bool {
+        self.is_admin || self.write.contains(DataKind::TxnV1Data, key)
     }
 
     /// Returns whether the principal may write every key in the space of a transactional key.
@@ -225,7 +300,8 @@ impl Rights {
     /// Returns whether the principal could resolve a lock, which is the condition for seeing it. The
     /// status of an async-commit transaction depends on keys that its secondary locks do not name.
     pub fn may_resolve(&self, key: &[u8], primary: &[u8], is_async_commit: bool) -> bool {
-        let writes = |key| self.is_admin || self.write.contains(DataKind::TxnV1Data, key);
-        writes(key) && writes(primary) && (!is_async_commit || self.writes_all_around(key))
+        self.writes_txn_key(key)
+            && self.writes_txn_key(primary)
+            && (!is_async_commit || self.writes_all_around(key))
     }
 }

@@ -34,11 +34,11 @@ pub fn grpc(path: &str) -> Option<Need> {
         | ("yadkvpb.Placement", "Announce")
         | ("pdpb.PD", "RegionHeartbeat") => Need::Node,
         ("yadkvpb.Operations", "Recover" | "RunTask") => Need::Admin,
-        ("etcdserverpb.KV" | "etcdserverpb.Cluster", _) => Need::Client,
+        ("etcdserverpb.KV" | "etcdserverpb.Cluster", _) => Need::Certificate,
         ("grpc.health.v1.Health", _) => Need::Nothing,
         _ if CHECKED_BY_HANDLER.contains(&service) => Need::Nothing,
         // Clients fall back to older calls after `UNIMPLEMENTED`, but not after a refusal.
-        _ if service.contains('.') => Need::Client,
+        _ if service.contains('.') => Need::Certificate,
         _ => return None,
     })
 }
@@ -51,7 +51,7 @@ pub fn http(is_read: bool, path: &str) -> Need {
         _ if path.starts_with("/pd/api/v1/quotas") && !is_read => Need::PolicyAdmin,
         _ if !is_read || path.starts_with("/debug/") => Need::Admin,
         _ if PROBES.contains(&path) => Need::Nothing,
-        _ if DISCOVERY.contains(&path) => Need::Client,
+        _ if DISCOVERY.contains(&path) => Need::Certificate,
         _ => Need::Operator,
     }
 }

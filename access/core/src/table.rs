@@ -34,6 +34,7 @@ pub struct Table {
     ungranted: Arc<Rights>,
     revoked: Arc<Rights>,
     revoked_certificates: BTreeSet<String>,
+    new_principals: BTreeSet<String>,
     /// The tokens by hash.
     tokens: BTreeMap<String, Token>,
     keyspaces: BTreeMap<u32, KeyspaceRecord>,
@@ -67,6 +68,7 @@ impl Table {
             ungranted: Arc::default(),
             revoked: Rights::revoked().into(),
             revoked_certificates: policy.revoked.iter().cloned().collect(),
+            new_principals: policy.new_principals.iter().cloned().collect(),
             tokens: policy
                 .tokens
                 .iter()
@@ -106,12 +108,31 @@ impl Table {
     pub fn rights(&self, principal: &str, credential: &Credential) -> &Arc<Rights> {
         match credential {
             Credential::Node => &self.node,
-            Credential::Certificate(hash) if self.revoked_certificates.contains(&**hash) => {
-                &self.revoked
-            }
+            Credential::Certificate(hash) if self.is_revoked(hash) => &self.revoked,
             Credential::Token(hash) if !self.tokens.contains_key(&**hash) => &self.revoked,
-            _ => self.rights.get(principal).unwrap_or(&self.ungranted),
+            _ => self.granted(principal),
         }
+    }
+
+    /// Returns what a principal's grants allow, whatever its credential is.
+    pub fn granted(&self, principal: &str) -> &Arc<Rights> {
+        self.rights.get(principal).unwrap_or(&self.ungranted)
+    }
+
+    /// Returns whether a principal has any grant.
+    pub fn knows(&self, principal: &str) -> bool {
+        self.rights.contains_key(principal)
+    }
+
+    pub fn is_revoked(&self, fingerprint: &str) -> bool {
+        self.revoked_certificates.contains(fingerprint)
+    }
+
+    /// Returns whether a certificate still acts under the name that 0.3 has derived from it. It does until
+    /// its own name gets its first grant, so that an upgrade locks no client out.
+    pub fn keeps_former_name(&self, name: &str, former_name: &str) -> bool {
+        let is_new = |name| self.new_principals.contains(name);
+        !self.knows(name) && !is_new(name) && self.knows(former_name) && !is_new(former_name)
     }
 
     /// Returns the token with a hash, unless it has expired.
@@ -182,21 +203,45 @@ impl Table {
             Refusal::Lacks(_) => "it lacks the admin role".into(),
             Refusal::Revoked => "its certificate or token has been revoked".into(),
             Refusal::Key { role, keyspace, .. } => {
-                let role = if *role == Role::Read { "read" } else { "write" };
+                let role = role_name(*role);
                 format!("it lacks the {role} role in {}", self.space_name(*keyspace))
             }
             Refusal::Limit(reason) => (*reason).into(),
         }
     }
 
-    /// Says what a principal lacks, and for which key.
+    /// Says what a principal lacks, and for which key. This is for admins.
     pub fn explain(&self, refusal: &Refusal) -> String {
+        self.lack(refusal) + &for_key(refusal)
+    }
+
+    /// The same for the refused principal, which learns the name only of a keyspace that it knows.
+    pub fn explain_to(&self, rights: &Rights, refusal: &Refusal) -> String {
         match refusal {
-            Refusal::Key { key, .. } if !key.is_empty() => {
-                let shown = key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii();
-                format!("{} for the key \"{shown}\"", self.lack(refusal))
+            Refusal::Key {
+                role,
+                keyspace: Some(id),
+                ..
+            } if !rights.knows_keyspace(*id) => {
+                let (role, key) = (role_name(*role), for_key(refusal));
+                format!("it lacks the {role} role in the keyspace with the id {id}{key}")
             }
-            _ => self.lack(refusal),
+            _ => self.explain(refusal),
         }
+    }
+}
+
+fn role_name(role: Role) -> &'static str {
+    if role == Role::Read { "read" } else { "write" }
+}
+
+/// Returns the words that name the key of a refusal, if it has one.
+fn for_key(refusal: &Refusal) -> String {
+    match refusal {
+        Refusal::Key { key, .. } if !key.is_empty() => {
+            let shown = key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii();
+            format!(" for the key \"{shown}\"")
+        }
+        _ => String::new(),
     }
 }

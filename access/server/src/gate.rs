@@ -6,10 +6,11 @@ use crate::{Principal, now_ms};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
-use yadkv_access::{Credential, Need, Refusal, Rights, Table};
+use yadkv_access::{Credential, Need, Refusal, Rights, Table, Tenant};
 use yadkv_admin_api::access::Enforcement;
 use yadkv_metrics::IntCounter;
 use yadkv_proto::access::REFUSED;
@@ -44,7 +45,8 @@ struct Shared {
 #[derive(Debug)]
 pub struct Session<'a> {
     gate: &'a Shared,
-    pub principal: &'a Principal,
+    /// The caller as this version of the policy knows it.
+    pub principal: Cow<'a, Principal>,
     pub table: Arc<Table>,
     pub rights: Arc<Rights>,
     mode: Mode,
@@ -114,15 +116,16 @@ impl Gate {
 
     pub fn session<'a>(&'a self, principal: &'a Principal) -> Session<'a> {
         let table = self.table();
+        let principal = principal.under(&table);
         Session {
             gate: &self.0,
-            principal,
             rights: table.rights(&principal.name, &principal.credential).clone(),
             // A token lets in a caller without a certificate, so it never allows more than its grants.
             mode: match principal.credential {
                 Credential::Token(_) => Mode::Enforce,
                 _ => table.mode(),
             },
+            principal,
             table,
         }
     }
@@ -175,6 +178,24 @@ impl Session<'_> {
         self.mode == Mode::Enforce && !self.rights.is_admin()
     }
 
+    /// Returns the principal's name, or an empty one if it has no grant or its credential is revoked.
+    pub fn granted_name(&self) -> &str {
+        let name = &self.principal.name;
+        if self.table.knows(name) && self.rights.has(Need::Client).is_ok() {
+            name
+        } else {
+            ""
+        }
+    }
+
+    /// Returns the principal if it is restricted.
+    pub fn tenant(&self) -> Option<Tenant> {
+        self.is_restricted().then(|| Tenant {
+            name: self.principal.name.clone(),
+            rights: self.rights.clone(),
+        })
+    }
+
     /// Checks that the principal has a role, as [`Self::decide`] does.
     pub fn require(&self, action: &str, need: Need) -> Result<(), String> {
         self.decide(action, self.rights.has(need))
@@ -190,14 +211,21 @@ impl Session<'_> {
             return Ok(());
         }
         let action = &action[..action.floor_char_boundary(ACTION_BYTES_MAX)];
-        let (name, reason) = (&self.principal.name, self.table.explain(&refusal));
         self.record(action, &refusal, is_enforced);
-        match is_enforced {
-            true => Err(format!(
-                "{REFUSED}{name:?} may not call {action}, because {reason}. An admin can see its grants with `yadkv ctl access explain`"
-            )),
-            false => Ok(()),
+        if !is_enforced {
+            return Ok(());
         }
+        let name = &self.principal.name;
+        if name.is_empty() && !self.principal.fingerprint.is_empty() && refusal != Refusal::Revoked
+        {
+            return Err(format!(
+                "{REFUSED}this certificate may not call {action}, because it has no name that a grant could match: get one with a common name"
+            ));
+        }
+        let reason = self.table.explain_to(&self.rights, &refusal);
+        Err(format!(
+            "{REFUSED}{name:?} may not call {action}, because {reason}. An admin can see its grants with `yadkv ctl access explain`"
+        ))
     }
 
     fn record(&self, action: &str, refusal: &Refusal, is_enforced: bool) {
@@ -217,7 +245,7 @@ impl Session<'_> {
             };
             drop(self.gate.audit.write(audit::line(
                 event,
-                self.principal,
+                &self.principal,
                 action,
                 ("reason", &lack),
             )));

@@ -3,7 +3,7 @@
 //! It authenticates the caller, checks the role that the path needs, and writes the audit log for requests
 //! that change something. Handlers find the [`Principal`] in the request's extensions.
 
-use crate::{FORWARDED_FOR, Gate, Principal, now_ms, token};
+use crate::{FORWARDED_FOR, Gate, Principal, certificates, now_ms, token};
 use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{Method, StatusCode, header};
@@ -26,9 +26,16 @@ struct Guard {
     is_static: fn(&str) -> bool,
 }
 
-/// Returns `GET /access`, which shows this server's version of the policy and its refusals.
+/// Returns `GET /access`, which shows this server's version of the policy and its refusals, and
+/// `GET /certificates`.
 pub fn routes(gate: Gate) -> Router {
-    Router::new().route("/access", get(async move || Json(gate.status())))
+    let shown = gate.clone();
+    Router::new()
+        .route("/access", get(async move || Json(gate.status())))
+        .route(
+            "/certificates",
+            get(async move || Json(certificates::status(&shown))),
+        )
 }
 
 /// Protects all routes. `is_static` names the files that reveal nothing, which a browser loads before it
@@ -116,7 +123,7 @@ fn authenticate(
         Some(header) => direct
             .forwarding(header)
             .ok_or("the forwarded principal is malformed\n"),
-        None => Ok(direct),
+        None => Ok(direct.under(&gate.table()).into_owned()),
     }
 }
 

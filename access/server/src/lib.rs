@@ -8,15 +8,18 @@
 //! [`loopback_only`] keeps some endpoints for clients on the server's host.
 
 mod audit;
+pub mod certificates;
 pub mod cross_site;
 mod gate;
 pub mod http;
 pub mod loopback_only;
+mod per_tenant;
 mod principal;
 mod refusals;
 pub mod token;
 
 pub use gate::{Gate, Session};
+pub use per_tenant::PerTenant;
 pub use principal::{FORWARDED_FOR, Principal};
 
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -1,10 +1,11 @@
 //! The identity of a request's caller, and the header in which a node forwards it.
 
 use axum::http::HeaderValue;
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use yadkv_access::Credential;
-use yadkv_tls::Caller;
+use yadkv_access::{Credential, Table};
+use yadkv_tls::{Caller, Identity};
 
 /// The HTTP header and gRPC metadata key with the original caller. Servers accept it only from a node.
 pub const FORWARDED_FOR: &str = "yadkv-principal";
@@ -21,6 +22,8 @@ pub struct Principal {
     pub is_relayed: bool,
     /// True if the caller's connection has TLS.
     pub is_encrypted: bool,
+    /// The certificate that the caller has shown to this server.
+    pub(crate) identity: Option<Identity>,
 }
 
 impl Principal {
@@ -36,6 +39,7 @@ impl Principal {
             fingerprint: identity.fingerprint,
             is_relayed: false,
             is_encrypted: caller.is_encrypted,
+            identity: caller.identity.clone(),
         }
     }
 
@@ -48,7 +52,31 @@ impl Principal {
             fingerprint: Arc::default(),
             is_relayed: true,
             is_encrypted: false,
+            identity: None,
         }
+    }
+
+    /// Returns the principal with the name and the fingerprint by which a policy knows its certificate.
+    pub(crate) fn under(&self, table: &Table) -> Cow<'_, Self> {
+        let (Credential::Certificate(current), Some(identity)) = (&self.credential, &self.identity)
+        else {
+            return Cow::Borrowed(self);
+        };
+        let name = match &identity.former_name {
+            Some(former) if table.keeps_former_name(&identity.name, former) => former,
+            _ => &identity.name,
+        };
+        // The holder of a revoked certificate can change its signature, and with it the fingerprint.
+        let revoked = identity.fingerprints().find(|one| table.is_revoked(one));
+        let fingerprint = revoked.unwrap_or(&identity.fingerprint);
+        if *name == self.name && fingerprint == current {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self {
+            name: name.clone(),
+            credential: Credential::Certificate(fingerprint.clone()),
+            ..self.clone()
+        })
     }
 
     /// Returns the same principal for a further request on its behalf.
@@ -90,6 +118,7 @@ impl Principal {
                 _ => return None,
             },
             fingerprint: Arc::default(),
+            identity: None,
             ..self.relayed()
         })
     }

@@ -122,6 +122,9 @@ pub enum Arguments {
 pub struct Explanation {
     pub mode: String,
     pub is_node: bool,
+    /// The `former_name` of the request, if the certificate has its rights under that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acts_as: Option<String>,
     pub grants: Vec<Verbatim<Grant>>,
     /// What enforcement would decide, whatever the mode is.
     pub checks: Vec<Check>,

@@ -15,6 +15,47 @@ pub struct BackupStatus {
     pub lagging: bool,
     pub recent_gaps: usize,
     pub windows: Vec<Window>,
+    /// Absent in 0.3, and while no key range is fenced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fences: Vec<Fence>,
+}
+
+/// The key ranges that one job has closed to clients, or all that are closed without a job.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Fence {
+    pub job: Option<u64>,
+    /// The owner of the job, unless that is an admin.
+    pub principal: Option<String>,
+    /// The keyspaces in which the ranges start. It is empty for the API V1 key space.
+    pub keyspaces: Vec<String>,
+    pub ranges: Vec<FencedRange>,
+}
+
+/// A range of region boundaries, in hexadecimal.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct FencedRange {
+    pub start_key: String,
+    pub end_key: String,
+}
+
+impl Fence {
+    /// Says where the fenced keys lie.
+    pub fn keys(&self) -> String {
+        if self.keyspaces.is_empty() {
+            return "keys of the API V1 key space".to_owned();
+        }
+        format!("keys of keyspace {}", self.keyspaces.join(", "))
+    }
+
+    /// Says who has fenced what.
+    pub fn describe(&self) -> String {
+        let keys = self.keys();
+        match (self.job, &self.principal) {
+            (None, _) => format!("{keys} are fenced without a job"),
+            (Some(id), None) => format!("job {id} fences {keys}"),
+            (Some(id), Some(principal)) => format!("job {id} of {principal:?} fences {keys}"),
+        }
+    }
 }
 
 /// A period to which a destination can restore, or the gap between two of them.

@@ -19,6 +19,7 @@
 pub mod access;
 pub mod backup;
 pub mod balance;
+pub mod certificate;
 pub mod gc;
 pub mod keyspace;
 pub mod member;

@@ -1,5 +1,6 @@
 //! The checks of `yadkv ctl doctor`. An **error** endangers data or availability now, and a **warning** may later.
 
+use crate::certificates;
 use crate::facts::{ClusterFacts, Facts, ServerFacts};
 use crate::health::{HealthChecker, RegionProblem};
 use serde::Serialize;
@@ -45,14 +46,14 @@ pub struct Finding {
 
 /// The findings of one check.
 #[derive(Default)]
-struct Report(Vec<(Level, String, &'static str)>);
+pub(crate) struct Report(Vec<(Level, String, &'static str)>);
 
 impl Report {
-    fn warn(&mut self, message: String, advice: &'static str) {
+    pub(crate) fn warn(&mut self, message: String, advice: &'static str) {
         self.0.push((Level::Warning, message, advice));
     }
 
-    fn error(&mut self, message: String, advice: &'static str) {
+    pub(crate) fn error(&mut self, message: String, advice: &'static str) {
         self.0.push((Level::Error, message, advice));
     }
 }
@@ -91,6 +92,17 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
     });
     run("disks", &|report| disks(facts, report) + &skipped);
     run("limits", &|report| limits(facts, report) + &skipped);
+    let has_tls = |server: &ServerFacts| {
+        server
+            .certificates
+            .iter()
+            .any(|shown| !shown.certificates.is_empty())
+    };
+    if facts.servers.iter().any(has_tls) {
+        run("certificates", &|report| {
+            certificates::check(facts, report) + &skipped
+        });
+    }
     if let Ok(cluster) = &facts.cluster {
         run("replication", &|report| replication(cluster, report));
         run("scheduling", &|report| scheduling(cluster, report));
@@ -475,6 +487,19 @@ fn backups(backup: &BackupStatus, report: &mut Report) -> String {
     for id in &backup.stalled_jobs {
         report.error(format!("job {id} has left a key range fenced"), STATUS);
     }
+    for fence in &backup.fences {
+        match fence.job {
+            Some(id) if backup.stalled_jobs.contains(&id) => {}
+            Some(_) => report.warn(
+                fence.describe(),
+                "Clients and backups wait for these keys. Wait for the job, or run `yadkv backup cancel ID`.",
+            ),
+            None => report.error(
+                fence.describe(),
+                "They may be half restored. Restore them again with --replace, or open them as they are with `yadkv ctl unfence`.",
+            ),
+        }
+    }
     age
 }
 
@@ -483,7 +508,38 @@ fn backups(backup: &BackupStatus, report: &mut Report) -> String {
 mod tests {
     use super::*;
     use crate::health::tests::region;
+    use yadkv_admin_api::certificate::{Certificate, Certificates};
     use yadkv_admin_api::store::StoreInfo;
+
+    #[test]
+    fn an_expired_certificate_is_an_error_unless_it_is_a_ca_with_a_successor() {
+        let level = |seconds_left: [u64; 3]| {
+            let files = ["own.pem", "ca.pem", "ca.pem"]
+                .into_iter()
+                .zip(seconds_left);
+            let certificates = files.map(|(file, seconds_left)| Certificate {
+                file: file.into(),
+                seconds_left,
+                is_expiring: seconds_left < 100,
+                ..Certificate::default()
+            });
+            let mut facts = healthy();
+            facts.servers[0].certificates = Some(Certificates {
+                certificates: certificates.collect(),
+                ..Certificates::default()
+            });
+            all(&facts)
+                .iter()
+                .find(|finding| finding.check == "certificates")
+                .unwrap()
+                .level
+        };
+        assert_eq!(level([100, 100, 100]), Level::Ok);
+        assert_eq!(level([99, 100, 100]), Level::Warning);
+        assert_eq!(level([100, 0, 100]), Level::Warning);
+        assert_eq!(level([0, 100, 100]), Level::Error);
+        assert_eq!(level([100, 0, 0]), Level::Error);
+    }
 
     fn healthy() -> Facts {
         let server = |number: usize| ServerFacts {
@@ -500,6 +556,7 @@ mod tests {
                 available: Some(21),
                 ..System::default()
             })),
+            certificates: None,
             clock: Some((-5, 5)),
         };
         let store = |id| StoreInfo {

@@ -3,6 +3,7 @@
 
 use yadkv_admin_api::backup::BackupStatus;
 use yadkv_admin_api::balance::Balance;
+use yadkv_admin_api::certificate::Certificates;
 use yadkv_admin_api::gc::Gc;
 use yadkv_admin_api::region::Region;
 use yadkv_admin_api::server::System;
@@ -32,6 +33,8 @@ pub struct ServerFacts {
     pub is_store: bool,
     /// Its `/system`, which is `None` if it responds but runs an earlier release.
     pub system: Result<Option<System>, String>,
+    /// Its `/certificates`, which an earlier release lacks.
+    pub certificates: Option<Certificates>,
     /// The least and the most by which its clock can be ahead of this machine's, in milliseconds.
     pub clock: Option<(i64, i64)>,
 }

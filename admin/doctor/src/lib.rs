@@ -3,6 +3,7 @@
 //! [`checks`] turns the [`facts`] into the findings of `yadkv ctl doctor`, and [`health`] classifies single regions.
 //! The crate does no I/O: the command line collects the facts and prints the findings.
 
+mod certificates;
 pub mod checks;
 pub mod facts;
 pub mod health;

@@ -4,12 +4,13 @@
 //! ever overwritten.
 
 use crate::error::{CliError, CliResult, Context};
+use crate::output::notice;
 use crate::table::Output;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use yadkv_tls::authority::{Authority, Pair};
 
 /// The longest common name that X.509 allows.
@@ -121,5 +122,9 @@ fn issue(dir: &Path, name: &str, hosts: &[String], ttl: Duration) -> CliResult<P
     let (cert, key) = files(dir, "ca");
     let authority = Authority::load(&cert, &key)
         .context("cannot load the CA, which `yadkv certificate authority` creates")?;
+    if authority.expires() < SystemTime::now() + ttl {
+        let date = humantime::format_rfc3339_seconds(authority.expires());
+        notice!("yadkv: the CA expires on {date}, and this certificate is of no use after that");
+    }
     authority.issue(name, &hosts, ttl).context(name)
 }

@@ -13,7 +13,7 @@ use yadkv_backup::repository::Repository;
 use yadkv_backup::task::{Dispatcher, RateLimit, Worker};
 use yadkv_client::{AdminClient, Client};
 use yadkv_proto::backuppb::job_spec::Kind;
-use yadkv_proto::backuppb::{Job, JobSpec, JobState};
+use yadkv_proto::backuppb::{Job, JobSpec, JobState, Phase};
 
 /// The number of key ranges that a command works on at once.
 pub(super) const LOCAL_TASKS: usize = 4;
@@ -140,12 +140,15 @@ pub(super) fn report(job: &Job, json: bool) -> CliResult {
             .try_for_each(|note| print_line(printable(note)))?;
         summary(job, &row).map_or(Ok(()), print_line)?;
     }
-    let next = match job.fenced.is_empty() {
-        true => String::new(),
-        false => format!(
+    let mut next = String::new();
+    if !job.fenced.is_empty() {
+        if matches!(job.phase(), Phase::Clearing | Phase::Ingesting) {
+            next += ". Any keys that the range had before may already be deleted";
+        }
+        next += &format!(
             ". The range stays fenced: repeat the command to resume, or run `yadkv backup cancel {id}`"
-        ),
-    };
+        );
+    }
     match job.state() {
         JobState::Failed => Err(CliError(format!(
             "{kind} job {id} failed: {}{next}",

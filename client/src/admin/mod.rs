@@ -280,7 +280,18 @@ impl AdminClient {
     /// change in any release.
     #[doc(hidden)]
     pub async fn locks_in(&self, range: KeyRange, limit: usize) -> Result<Vec<kvrpcpb::LockInfo>> {
+        Ok(self.list_locks(range, limit).await?.locks)
+    }
+
+    /// As [`Self::locks_in`], but also says whether the caller's grants may hide some locks.
+    #[doc(hidden)]
+    pub async fn list_locks(
+        &self,
+        range: KeyRange,
+        limit: usize,
+    ) -> Result<kvrpcpb::ScanLockResponse> {
         let mut budget = self.router.budget("locks", Effect::Read);
+        let mut is_incomplete = false;
         let (mut locks, mut start_key, mut place) = (Vec::new(), Bytes::new(), range.start.clone());
         while locks.len() < limit {
             let page =
@@ -303,6 +314,7 @@ impl AdminClient {
             }
             let is_full = response.locks.len() >= page as usize;
             locks.extend(response.locks);
+            is_incomplete |= response.is_incomplete;
             (start_key, place) = match locks.last().filter(|_| is_full) {
                 Some(last) => {
                     let next = Bytes::from([&last.key[..], &[0]].concat());
@@ -315,7 +327,11 @@ impl AdminClient {
             }
             budget.renew(&self.options);
         }
-        Ok(locks)
+        Ok(kvrpcpb::ScanLockResponse {
+            locks,
+            is_incomplete,
+            ..Default::default()
+        })
     }
 
     /// Returns a key's lock, MVCC versions and rollback records.

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::{GetPrevRegionResponse, GetRegionById, PdRequest, PdResponse};
 use yadkv_proto::time::Moment;
-use yadkv_proto::{keyspacepb, pdpb, recoverypb, yadkvpb};
+use yadkv_proto::{accesspb, keyspacepb, pdpb, recoverypb, yadkvpb};
 
 /// The timeout of `GetMembers`, which members serve from memory.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -90,6 +90,7 @@ with_header!(
     yadkvpb::GetJobsResponse;
     yadkvpb::SaveJobResponse;
     yadkvpb::SetScheduleResponse;
+    accesspb::ChangeAccessResponse;
     recoverypb::SyncMetadataResponse;
     recoverypb::RemoveLostStoreResponse;
 );

@@ -98,7 +98,7 @@ impl Scan {
             .router
             .budget(CALL, self.snapshot.reads);
         loop {
-            let limit = self.cursor.limit(self.remaining);
+            let mut limit = self.cursor.limit(self.remaining);
             let shared = &self.snapshot.shared;
             let target = self.cursor.target(&shared.router.keyspace);
             let sent = shared.router.send(&mut budget, &target, |context, _| {
@@ -122,18 +122,29 @@ impl Scan {
                 }
                 sent => sent.map_err(without_effect)?,
             };
-            let response: ScanResponse = expect(&budget, response)?;
+            let mut response: ScanResponse = expect(&budget, response)?;
             if let Some(error) = response.error {
                 return Err(self.snapshot.failed(CALL, *error));
             }
-            if let Some(error) = response.pairs.iter().find_map(|pair| pair.error.clone()) {
+            if let Some(error) = response.pairs.first().and_then(|pair| pair.error.clone()) {
                 self.snapshot.handle_key_error(&mut budget, *error).await?;
                 continue;
+            }
+            // The page ends before its first lock. Reading it again could take for ever, because a snapshot
+            // remembers only so many pushed transactions.
+            let first_lock = response.pairs.iter().position(|pair| pair.error.is_some());
+            if let Some(locked) = first_lock {
+                response.pairs.truncate(locked);
+                limit = locked;
             }
             let keyspace = &self.snapshot.shared.router.keyspace;
             let covered = self
                 .cursor
                 .advance(keyspace, &response.pairs, limit, &route);
+            if first_lock.is_some() {
+                // More locks may follow, and the rest of each such page is read in vain.
+                self.cursor.shrink_page(4 * limit);
+            }
             let mut page = self.overlay_writes(response.pairs, &covered);
             page.truncate(self.remaining);
             self.remaining -= page.len();

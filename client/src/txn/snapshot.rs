@@ -9,10 +9,16 @@ use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use yadkv_proto::api::StoreResponse;
+use yadkv_proto::extensionpb::Transaction;
 use yadkv_proto::kvrpcpb::{BatchGetRequest, Context, GetRequest, GetResponse, KeyError};
+use yadkv_proto::transaction;
+
+/// The number of pushed transactions that every request names. An older one is pushed again when a read
+/// encounters it.
+const PUSHED_MAX: usize = 64;
 
 /// A consistent, read-only view of the data at one timestamp. It is cheap to clone.
 ///
@@ -29,7 +35,7 @@ pub struct Snapshot {
     pub(super) shared: Arc<Shared>,
     timestamp: Timestamp,
     /// Transactions that will commit above this snapshot, whose locks reads may ignore.
-    pushed: Arc<Mutex<Vec<u64>>>,
+    pushed: Arc<Mutex<VecDeque<Transaction>>>,
     /// Says whether followers may serve the reads.
     pub(super) reads: Effect,
 }
@@ -73,7 +79,9 @@ impl Snapshot {
     }
 
     pub(super) fn context(&self, mut context: Box<Context>) -> Option<Box<Context>> {
-        context.resolved_locks.clone_from(&self.pushed.lock());
+        for pushed in self.pushed.lock().iter() {
+            transaction::mark_resolved(&mut context, pushed.clone());
+        }
         Some(context)
     }
 
@@ -195,7 +203,11 @@ impl Snapshot {
             .resolve_or_wait(budget, lock, self.timestamp.version())
             .await;
         if resolution.map_err(without_effect)? == Resolution::Pushed {
-            self.pushed.lock().push(lock.lock_version);
+            let mut pushed = self.pushed.lock();
+            if pushed.len() >= PUSHED_MAX {
+                pushed.pop_front();
+            }
+            pushed.push_back(transaction::of_lock(lock));
         }
         Ok(())
     }

@@ -242,6 +242,8 @@ bugs! {
     LostReplicasIsolate = "lost-replicas-isolate",
     /// Voters stay on stores that their placement rule forbids.
     RulesForgetVoters = "rules-forget-voters",
+    /// A tenant's lookup of a foreign key returns the id of the region that has the key.
+    ForeignRegionNamed = "foreign-region-named",
 
     // Disaster recovery.
     /// A recovery gives a stale survivor its whole range, although healthy regions own a part of it.
@@ -284,6 +286,10 @@ bugs! {
     PessimisticLockDecides = "pessimistic-lock-decides",
     /// An async-commit transaction is decided by its secondary locks before the primary's TTL is over.
     AsyncCommitDecidedEarly = "async-commit-decided-early",
+    /// The status of one transaction is applied to all locks with its start timestamp.
+    StatusSharedByTimestamp = "status-shared-by-timestamp",
+    /// A lock whose primary can never decide it is not rolled back.
+    OrphanLockKept = "orphan-lock-kept",
 }
 
 impl Planted {

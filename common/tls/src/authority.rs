@@ -1,7 +1,7 @@
-//! A certificate authority for the command line, the playground and tests. It issues P-256 certificates.
+//! A certificate authority for the command line, the playground and tests. It issues P-384 certificates.
 
-use crate::LoadError;
 use crate::files::{self, malformed};
+use crate::{Lifetime, LoadError, fingerprint};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose,
@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -23,6 +23,7 @@ const CLOCK_SKEW_MAX: time::Duration = time::Duration::hours(1);
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
+    expires: SystemTime,
 }
 
 /// A certificate with its key, both as PEM.
@@ -38,14 +39,17 @@ pub struct Pair {
 pub struct AuthorityError(#[from] Error);
 
 impl Authority {
-    /// Creates a CA that is valid for `time`.
+    /// Creates a CA that is valid for `time`. Its name gets a unique suffix, because OpenSSL tries only
+    /// one of several CAs with the same name.
     pub fn new(name: &str, time: Duration) -> Result<Self, AuthorityError> {
-        let mut params = params(name, &[])?;
+        let key = KeyPair::generate()?;
+        let suffix = fingerprint::of(key.public_key_raw());
+        let mut params = params(&format!("{name} {}", &suffix[..8]), &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.not_after = OffsetDateTime::now_utc() + time;
-        let key = KeyPair::generate()?;
         Ok(Self {
+            expires: params.not_after.into(),
             pem: params.self_signed(&key)?.pem(),
             issuer: Issuer::new(params, key),
         })
@@ -55,7 +59,7 @@ impl Authority {
     pub fn load(cert: &Path, key: &Path) -> Result<Self, LoadError> {
         const FORMAT: &str =
             "it has no unencrypted PKCS#8 key: convert it with `openssl pkcs8 -topk8 -nocrypt`";
-        let private = PrivatePkcs8KeyDer::from_pem_slice(&files::read(key)?)
+        let private = PrivatePkcs8KeyDer::from_pem_slice(&files::read_key(key)?)
             .map_err(|_| malformed(key, FORMAT))?;
         let pair = KeyPair::try_from(&private).map_err(|error| malformed(key, error))?;
         // During a rotation, the file has several CAs.
@@ -72,10 +76,22 @@ impl Authority {
                 format!("it has no CA certificate for the key {}", key.display()),
             )
         })?;
+        let expires = Lifetime::of(cert, own).map_or(SystemTime::UNIX_EPOCH, |own| own.expires);
+        if expires <= SystemTime::now() {
+            return Err(LoadError::Expired {
+                path: cert.to_owned(),
+                on: OffsetDateTime::from(expires).date().to_string(),
+            });
+        }
         Ok(Self {
+            expires,
             issuer: Issuer::from_ca_cert_der(own, pair).map_err(|error| malformed(cert, error))?,
             pem: String::from_utf8_lossy(&files::read(cert)?).into_owned(),
         })
+    }
+
+    pub fn expires(&self) -> SystemTime {
+        self.expires
     }
 
     /// Returns the CA's own certificate and key.
@@ -123,6 +139,9 @@ impl Authority {
         let mut params = params(name, hosts)?;
         params.not_before = params.not_before.min(end - CLOCK_SKEW_MAX);
         params.not_after = end;
+        // These add the key identifiers, by which a verifier finds the right CA during a rotation.
+        params.use_authority_key_identifier_extension = true;
+        params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params

@@ -4,6 +4,7 @@
 //! completed. An outbound connection therefore translates an error in its first read into a
 //! handshake error message.
 
+use crate::peers::{Peer, Side};
 use crate::{ClientAuth, Identity, PEERS, PEERS_FIRST, Tls, error_text};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};
@@ -28,6 +29,8 @@ pub(crate) fn buffered(stream: TcpStream) -> Buffered {
 #[derive(Debug)]
 pub struct Connection {
     transport: Transport,
+    /// The other side, if it has shown a certificate.
+    peer: Option<Arc<Peer>>,
     /// Set on an outbound connection until the first read.
     silent: Option<Dialled>,
     /// True for the store-to-store protocol, false for HTTP.
@@ -69,6 +72,7 @@ impl Connection {
     pub(crate) fn plain(stream: TcpStream) -> Self {
         Self {
             transport: Transport::Plain(stream),
+            peer: None,
             // A server with node names accepts no plain text.
             is_node: true,
             silent: None,
@@ -78,8 +82,15 @@ impl Connection {
     }
 
     pub(crate) fn tls(stream: impl Into<TlsStream<Buffered>>) -> Self {
+        let stream = stream.into();
+        let side = match stream {
+            TlsStream::Client(_) => Side::Server,
+            TlsStream::Server(_) => Side::Client,
+        };
+        let chain = stream.get_ref().1.peer_certificates();
         Self {
-            transport: Transport::Tls(Box::new(stream.into())),
+            peer: chain.and_then(|chain| Peer::new(chain, side)),
+            transport: Transport::Tls(Box::new(stream)),
             is_node: false,
             silent: None,
             is_of_peer: false,
@@ -103,19 +114,22 @@ impl Connection {
         Self {
             is_of_peer,
             only_probes: tls.client_auth() == ClientAuth::ExceptProbes && !certified,
-            is_node: tls.is_node(&self.identity().unwrap_or_default().name),
+            is_node: tls.is_node_certificate(&self.identity().unwrap_or_default()),
             ..self
         }
     }
 
     /// Returns the identity in the other side's certificate.
     pub(crate) fn identity(&self) -> Option<Identity> {
-        match &self.transport {
-            Transport::Plain(_) => None,
-            Transport::Tls(stream) => Some(Identity::of(
-                stream.get_ref().1.peer_certificates()?.first()?,
-            )),
-        }
+        Some(self.peer.as_ref()?.identity.clone())
+    }
+
+    pub(crate) fn peer(&self) -> Option<&Arc<Peer>> {
+        self.peer.as_ref()
+    }
+
+    fn check_peer(&self) -> Result<()> {
+        self.peer.as_ref().map_or(Ok(()), |peer| peer.check())
     }
 
     /// Returns the client of an inbound connection.
@@ -182,6 +196,9 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
+        if let Some(peer) = &self.peer {
+            peer.check_and_register(context.waker())?;
+        }
         let before = buffer.filled().len();
         let polled = match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
@@ -200,6 +217,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
+        self.check_peer()?;
         match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Transport::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
@@ -211,6 +229,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
+        self.check_peer()?;
         match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Transport::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),

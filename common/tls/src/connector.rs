@@ -103,11 +103,14 @@ impl Connector {
             None => Connection::plain(stream),
             Some(loaded) => {
                 let config = loaded.client.of(self.protocol);
-                self::handshake(config, &host, &address, stream).await?
+                let connection = self::handshake(config, &host, &address, stream).await?;
+                self.tls.track(&connection, &loaded);
+                connection
             }
         };
-        let name = connection.identity().unwrap_or_default().name;
-        if !self.tls.is_node(&name) {
+        let identity = connection.identity().unwrap_or_default();
+        if !self.tls.is_node_certificate(&identity) {
+            let name = identity.name;
             return Err(ConnectError::Tls(format!(
                 "{address} has a certificate for {name:?}, which is not in tls.node_names: add it on every server"
             )));

@@ -3,6 +3,10 @@
 use rustls::{AlertDescription, CertificateError, Error};
 use std::io;
 
+/// Completes a sentence about a certificate of X.509 version 1.
+pub(crate) const OLD_VERSION: &str = "has X.509 version 1, which is not supported: sign it again with extensions, for example \
+    with `openssl x509 -req -extfile FILE`, where FILE has the line extendedKeyUsage=clientAuth,serverAuth";
+
 /// Describes a failed outbound handshake.
 pub(crate) fn of_server(address: &str, error: &io::Error) -> String {
     let Some(reason) = tls_error(error) else {
@@ -100,14 +104,14 @@ fn tls_error(error: &io::Error) -> Option<&Error> {
 fn of_certificate(wrong: &CertificateError) -> String {
     match wrong {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "is expired: it needs a new one".into()
+            "is expired: it needs a new one, or its intermediate CA does".into()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "is not valid yet: are the clocks right?".into()
         }
         // A different CA with the same name yields `BadSignature`.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "is not signed by our CA (tls.ca)".into()
+            "is not signed by our CA (tls.ca), or lacks the certificate of an intermediate CA in its file".into()
         }
         CertificateError::NotValidForName => "is for other names".into(),
         CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
@@ -119,6 +123,8 @@ fn of_certificate(wrong: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "is not made for this use (extended key usage)".into()
         }
+        // rustls passes this error of webpki on without a type that we can name.
+        CertificateError::Other(other) if other.to_string().contains("UnsupportedCertVersion") => OLD_VERSION.into(),
         other => format!("cannot be trusted: {other}"),
     }
 }
@@ -136,11 +142,17 @@ fn of_alert(address: &str, alert: AlertDescription) -> String {
             )
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            format!("{address} refuses our certificate: it is not signed by the CA there")
+            format!(
+                "{address} refuses our certificate: it is not signed by the CA there. If an intermediate CA has signed it, append that CA's certificate to its file"
+            )
+        }
+        AlertDescription::UnsupportedCertificate => {
+            format!(
+                "{address} refuses our certificate: does its extended key usage include clientAuth?"
+            )
         }
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
-        | AlertDescription::UnsupportedCertificate
         | AlertDescription::CertificateRevoked
         | AlertDescription::AccessDenied => {
             format!("{address} refuses our certificate ({alert:?})")

@@ -1,22 +1,25 @@
 //! Loads and validates certificate files, and builds the rustls configurations.
 //!
 //! The files are used only if all of them load. The process's own certificate must be valid now,
-//! but the dates of CA certificates are not checked.
+//! whereas an expired CA certificate causes only a warning.
 
-use crate::{ClientAuth, Identity, Protocol, Settings};
-use rustls::client::Resumption;
+use crate::identity::distinguished_name;
+use crate::lifetime::system_time;
+use crate::peers::Side;
+use crate::{ClientAuth, Identity, Lifetime, Protocol, Settings, error_text};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use std::time::SystemTime;
+use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use x509_parser::time::ASN1Time;
 
 /// The size limit of a PEM file, which allows for many CAs and their chains.
@@ -42,6 +45,14 @@ pub enum LoadError {
     Nothing { path: PathBuf, what: &'static str },
     #[error("{path}: {reason}")]
     Malformed { path: PathBuf, reason: String },
+    #[error(
+        "{path}: the certificate is not for {host}, which this server advertises: issue one for that host, or correct advertise_addr"
+    )]
+    WrongHost { path: PathBuf, host: String },
+    #[error(
+        "{path}: no CA in tls.ca vouches for the certificate, whose issuer is {issuer:?}: keep a CA until all its certificates are replaced, and append an intermediate CA's certificate to this file"
+    )]
+    UnknownIssuer { path: PathBuf, issuer: String },
     #[error("the key {key} does not match the certificate {cert}")]
     KeyMismatch { key: PathBuf, cert: PathBuf },
     #[error("{path}: the certificate expired on {on}: get a new one")]
@@ -70,6 +81,11 @@ pub(crate) struct LoadedConfig {
     pub(crate) client: PerProtocol<ClientConfig>,
     /// The expiry of the process's own certificate, if it has one.
     pub(crate) valid_until: Option<SystemTime>,
+    /// The process's own certificate and its intermediates. It is empty if there is none.
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    /// The lifetimes of those, and of the CAs.
+    pub(crate) lifetimes: Vec<Lifetime>,
+    roots: Arc<RootCertStore>,
 }
 
 impl LoadedConfig {
@@ -78,39 +94,131 @@ impl LoadedConfig {
         if let Some(field) = settings.missing() {
             return Err(LoadError::NotSet(field));
         }
-        let roots = Arc::new(roots(&settings.ca)?);
+        let authorities = certificates(&settings.ca)?;
         let (pair, valid_until) = pair(settings)?;
         let own = pair
             .cert
             .first()
             .map(|leaf| Identity::of(leaf))
             .unwrap_or_default();
-        if !settings.is_node(&own.name) {
+        if !settings.is_node_certificate(&own) {
             return Err(LoadError::NotANode {
                 path: settings.cert.clone(),
                 name: own.name.to_string(),
             });
         }
-        Ok(Self {
-            server: Some(server(settings, &roots, &pair)?),
-            client: client(settings, &roots, Some(&pair))?,
-            valid_until: Some(valid_until),
-        })
+        let mut loaded = Self::new(settings, &authorities, Some(&pair))?;
+        loaded.server = Some(server(settings, &loaded.roots, &pair)?);
+        loaded.valid_until = Some(valid_until);
+        // The others may trust a CA that this server does not.
+        if let Err(error) = loaded.check_issuer(settings) {
+            tracing::warn!(%error, "other servers may refuse our certificate");
+        }
+        Ok(loaded)
     }
 
     pub(crate) fn of_client(settings: &Settings) -> Result<Self, LoadError> {
         if let Some(field) = settings.missing_to_connect() {
             return Err(LoadError::NotSet(field));
         }
-        let roots = Arc::new(roots(&settings.ca)?);
-        let own = match settings.cert.as_os_str().is_empty() {
-            true => None,
-            false => Some(pair(settings)?),
-        };
+        let authorities = certificates(&settings.ca)?;
+        if settings.cert.as_os_str().is_empty() {
+            return Self::new(settings, &authorities, None);
+        }
+        let (pair, valid_until) = pair(settings)?;
+        let mut loaded = Self::new(settings, &authorities, Some(&pair))?;
+        loaded.valid_until = Some(valid_until);
+        Ok(loaded)
+    }
+
+    fn new(
+        settings: &Settings,
+        authorities: &[CertificateDer<'static>],
+        pair: Option<&Arc<CertifiedKey>>,
+    ) -> Result<Self, LoadError> {
+        let roots = Arc::new(roots(&settings.ca, authorities)?);
+        let chain = pair.map(|pair| pair.cert.clone()).unwrap_or_default();
+        let own = chain
+            .iter()
+            .filter_map(|der| Lifetime::of(&settings.cert, der));
+        let trusted = authorities
+            .iter()
+            .filter_map(|der| Lifetime::of(&settings.ca, der));
         Ok(Self {
             server: None,
-            client: client(settings, &roots, own.as_ref().map(|(pair, _)| pair))?,
-            valid_until: own.map(|(_, valid_until)| valid_until),
+            client: client(settings, &roots, pair)?,
+            valid_until: None,
+            lifetimes: own.chain(trusted).collect(),
+            chain,
+            roots,
+        })
+    }
+
+    /// Returns whether the CAs vouch for a chain at a certain time.
+    pub(crate) fn trusts(&self, chain: &[CertificateDer<'_>], side: Side, time: UnixTime) -> bool {
+        let Some((leaf, intermediates)) = chain.split_first() else {
+            return false;
+        };
+        match side {
+            Side::Client => {
+                let verifier =
+                    WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
+                        .build();
+                verifier.is_ok_and(|verifier| {
+                    verifier
+                        .verify_client_cert(leaf, intermediates, time)
+                        .is_ok()
+                })
+            }
+            Side::Server => ParsedCertificate::try_from(leaf).is_ok_and(|leaf| {
+                let algorithms = provider().signature_verification_algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(
+                    &leaf,
+                    &self.roots,
+                    intermediates,
+                    time,
+                    algorithms,
+                )
+                .is_ok()
+            }),
+        }
+    }
+
+    /// Checks that the process's own CAs vouch for its certificate.
+    pub(crate) fn check_issuer(&self, settings: &Settings) -> Result<(), LoadError> {
+        let is_trusted = |side| self.trusts(&self.chain, side, UnixTime::now());
+        if is_trusted(Side::Server) || is_trusted(Side::Client) {
+            return Ok(());
+        }
+        let last = self
+            .chain
+            .last()
+            .and_then(|der| X509Certificate::from_der(der).ok());
+        Err(LoadError::UnknownIssuer {
+            path: settings.cert.clone(),
+            issuer: last
+                .map(|(_, last)| distinguished_name(last.issuer()))
+                .unwrap_or_default(),
+        })
+    }
+
+    /// Checks that the process's own certificate is valid for a host name or an IP address.
+    pub(crate) fn check_host(&self, settings: &Settings, host: &str) -> Result<(), LoadError> {
+        let is_valid = |leaf: &CertificateDer<'_>| {
+            let (Ok(leaf), Ok(name)) = (
+                ParsedCertificate::try_from(leaf),
+                ServerName::try_from(host),
+            ) else {
+                return false;
+            };
+            verify_server_name(&leaf, &name).is_ok()
+        };
+        if self.chain.first().is_some_and(is_valid) {
+            return Ok(());
+        }
+        Err(LoadError::WrongHost {
+            path: settings.cert.clone(),
+            host: host.to_owned(),
         })
     }
 }
@@ -121,6 +229,25 @@ pub fn identity_in(path: &Path) -> Result<Identity, LoadError> {
         .first()
         .map(|leaf| Identity::of(leaf))
         .unwrap_or_default())
+}
+
+/// Returns the identity in the only certificate of a PEM file that is not a CA's.
+pub fn holder_in(path: &Path) -> Result<Identity, LoadError> {
+    let is_ca =
+        |der: &CertificateDer<'_>| X509Certificate::from_der(der).is_ok_and(|(_, one)| one.is_ca());
+    let mut leaves = certificates(path)?;
+    leaves.retain(|der| !is_ca(der));
+    match &leaves[..] {
+        [leaf] => Ok(Identity::of(leaf)),
+        [] => Err(malformed(
+            path,
+            "it has only the certificate of a CA, which is no principal: name a certificate that the CA has issued, or rotate the CA",
+        )),
+        _ => Err(malformed(
+            path,
+            "it has the certificates of several principals: put each into its own file",
+        )),
+    }
 }
 
 /// Reads a PEM file. Some editors begin it with a byte order mark.
@@ -140,6 +267,18 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, LoadError> {
         .strip_prefix(b"\xEF\xBB\xBF")
         .unwrap_or(&bytes)
         .to_vec())
+}
+
+/// Reads the PEM file of a private key.
+pub(crate) fn read_key(path: &Path) -> Result<Vec<u8>, LoadError> {
+    let pem = read(path)?;
+    let text = String::from_utf8_lossy(&pem);
+    // PKCS#8 has the first form, and OpenSSL's older formats the second.
+    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        let reason = "the key is encrypted with a passphrase: decrypt it with `openssl pkcs8 -topk8 -nocrypt -in FILE -out NEW_FILE`";
+        return Err(malformed(path, reason));
+    }
+    Ok(pem)
 }
 
 pub(crate) fn malformed(path: &Path, reason: impl ToString) -> LoadError {
@@ -162,10 +301,10 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     }
 }
 
-fn roots(path: &Path) -> Result<RootCertStore, LoadError> {
+fn roots(path: &Path, authorities: &[CertificateDer<'static>]) -> Result<RootCertStore, LoadError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        let added = roots.add(certificate);
+    for certificate in authorities {
+        let added = roots.add(certificate.clone());
         added.map_err(|error| malformed(path, error))?;
     }
     Ok(roots)
@@ -175,7 +314,7 @@ fn roots(path: &Path) -> Result<RootCertStore, LoadError> {
 fn pair(settings: &Settings) -> Result<(Arc<CertifiedKey>, SystemTime), LoadError> {
     let (cert, key) = (&settings.cert, &settings.key);
     let chain = certificates(cert)?;
-    let private = PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| match error {
+    let private = PrivateKeyDer::from_pem_slice(&read_key(key)?).map_err(|error| match error {
         rustls::pki_types::pem::Error::NoItemsFound => LoadError::Nothing {
             path: key.clone(),
             what: "private key (PKCS#8, PKCS#1 or SEC1, not encrypted)",
@@ -183,7 +322,7 @@ fn pair(settings: &Settings) -> Result<(Arc<CertifiedKey>, SystemTime), LoadErro
         error => malformed(key, error),
     })?;
     let valid_until = match chain.first() {
-        Some(leaf) => check_dates(cert, leaf)?,
+        Some(leaf) => check_leaf(cert, leaf)?,
         None => return Err(malformed(cert, "it is empty")),
     };
     let pair = CertifiedKey::from_der(chain, private, &provider());
@@ -197,8 +336,15 @@ fn pair(settings: &Settings) -> Result<(Arc<CertifiedKey>, SystemTime), LoadErro
     Ok((Arc::new(pair), valid_until))
 }
 
-fn check_dates(path: &Path, leaf: &CertificateDer<'_>) -> Result<SystemTime, LoadError> {
+/// Checks the version and the dates of a certificate, and returns its expiry.
+fn check_leaf(path: &Path, leaf: &CertificateDer<'_>) -> Result<SystemTime, LoadError> {
     let parsed = X509Certificate::from_der(leaf).map_err(|error| malformed(path, error))?;
+    if parsed.1.version() != X509Version::V3 {
+        return Err(malformed(
+            path,
+            format!("the certificate {}", error_text::OLD_VERSION),
+        ));
+    }
     let validity = parsed.1.validity();
     let now = ASN1Time::now();
     if now < validity.not_before {
@@ -213,9 +359,7 @@ fn check_dates(path: &Path, leaf: &CertificateDer<'_>) -> Result<SystemTime, Loa
             on: validity.not_after.to_string(),
         });
     }
-    // The expiry lies in the future, so it is not negative.
-    let seconds = u64::try_from(validity.not_after.timestamp()).unwrap_or(0);
-    Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+    Ok(system_time(validity.not_after))
 }
 
 /// Returns the provider that the process has installed, or else ring.

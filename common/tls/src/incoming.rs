@@ -155,8 +155,9 @@ async fn handshake(tls: Tls, protocol: Protocol, stream: TcpStream) -> Result<Co
         };
         match &loaded.server {
             Some(server) => {
-                let handshake_result = accept_tls(server.of(protocol), stream).await;
-                handshake_result.map(|connection| connection.accepted_under(&tls))
+                let connection = accept_tls(server.of(protocol), stream).await?;
+                tls.track(&connection, &loaded);
+                Ok(connection.accepted_under(&tls))
             }
             None => Err(Failure::Refused(
                 "this process has no server certificate".into(),

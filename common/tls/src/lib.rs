@@ -3,8 +3,8 @@
 //! A process builds one [`Tls`] from its [`Settings`] and uses it for all inbound ([`Incoming`])
 //! and outbound ([`Connector`]) connections. Without certificate files it uses plain TCP.
 //!
-//! Both sides verify each other unless [`ClientAuth`] relaxes that. Changed files are reloaded for
-//! new connections. A connection reports its peer's [`Identity`], and access control decides what
+//! Both sides verify each other unless [`ClientAuth`] relaxes that. Changed files are reloaded, and the
+//! connections that depend on a removed CA end. A connection reports its peer's [`Identity`], and access control decides what
 //! that may do.
 
 #[cfg(feature = "axum")]
@@ -15,16 +15,20 @@ mod connection;
 mod connector;
 pub mod error_text;
 mod files;
+mod fingerprint;
 mod identity;
 mod incoming;
+mod lifetime;
+mod peers;
 mod reload;
 pub mod settings;
 
 pub use connection::{Caller, Connection};
 pub use connector::{ConnectError, Connector};
-pub use files::{LoadError, identity_in};
+pub use files::{LoadError, holder_in, identity_in};
 pub use identity::Identity;
 pub use incoming::Incoming;
+pub use lifetime::Lifetime;
 pub use reload::Tls;
 pub use settings::{ClientAuth, Settings, Transition};
 

@@ -1,21 +1,25 @@
 //! A process's TLS configuration, which reloads changed certificate files.
 //!
-//! A new connection checks the files if [`crate::Settings::reload_interval`] has passed. Open
-//! connections are unaffected. If the new files do not load, the old ones stay in use, one warning
-//! is logged, and every later check retries: the files may be half replaced or not yet valid.
+//! A server checks the files every [`crate::Settings::reload_interval`], and a client does so before a new
+//! connection. Open connections end only if their CA is gone. If the new files do not load, the old ones stay in
+//! use, one warning is logged, and every later check retries: the files may be half replaced or not yet valid.
 //!
 //! One check runs at a time, on a blocking thread, so a hung disk stalls only one handshake.
 
 use crate::files::{LoadError, LoadedConfig};
-use crate::{ClientAuth, Connector, Incoming, Protocol, Settings};
+use crate::peers::Peers;
+use crate::{ClientAuth, Connection, Connector, Identity, Incoming, Lifetime, Protocol, Settings};
 use arc_swap::ArcSwap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{Instant, SystemTime};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tonic::transport::{Endpoint, Uri};
+
+/// The interval at which the warning about an expiring certificate is repeated.
+const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The TLS configuration of a process, which may be off. It is cheap to clone.
 #[derive(Clone, Default)]
@@ -26,6 +30,11 @@ struct Shared {
     load: fn(&Settings) -> Result<LoadedConfig, LoadError>,
     current: ArcSwap<LoadedConfig>,
     state: Arc<Mutex<ReloadState>>,
+    /// The reason why the last check has not loaded the files.
+    error: parking_lot::Mutex<Option<String>>,
+    peers: Peers,
+    /// The host for which a server's certificate must be valid.
+    host: OnceLock<String>,
 }
 
 struct ReloadState {
@@ -34,8 +43,8 @@ struct ReloadState {
     used: Fingerprints,
     /// The files that failed to load and have been reported.
     refused: Option<Fingerprints>,
-    /// True once the current certificate's expiry has been logged.
-    expiry_logged: bool,
+    /// The time of the last warning about the current certificates' expiry.
+    warned: Option<Instant>,
 }
 
 /// The modification time, length and inode of the three files.
@@ -87,17 +96,21 @@ impl Tls {
         // Taking the metadata first lets the next check notice a change during the load.
         let used = fingerprints(settings);
         let loaded = load(settings)?;
-        let state = ReloadState {
+        let mut state = ReloadState {
             next: Instant::now() + settings.reload_interval,
             used,
             refused: None,
-            expiry_logged: false,
+            warned: None,
         };
+        warn_of_expiry(&loaded, &mut state);
         Ok(Self(Some(Arc::new(Shared {
             settings: settings.clone(),
             load,
             current: ArcSwap::from_pointee(loaded),
             state: Arc::new(Mutex::new(state)),
+            error: Default::default(),
+            peers: Peers::default(),
+            host: OnceLock::new(),
         }))))
     }
 
@@ -120,6 +133,86 @@ impl Tls {
     pub fn is_node(&self, name: &str) -> bool {
         self.settings()
             .is_none_or(|settings| settings.is_node(name))
+    }
+
+    /// The same for a certificate, which also counts under the name that 0.3 derived from it.
+    pub fn is_node_certificate(&self, identity: &Identity) -> bool {
+        self.settings()
+            .is_none_or(|settings| settings.is_node_certificate(identity))
+    }
+
+    /// Returns the identities in this process's own certificate and in those of its open connections, and the
+    /// ambiguous ones that have connected before.
+    pub fn identities(&self) -> Vec<Identity> {
+        let Some(shared) = &self.0 else {
+            return Vec::new();
+        };
+        let own = shared
+            .current
+            .load()
+            .chain
+            .first()
+            .map(|leaf| Identity::of(leaf));
+        own.into_iter().chain(shared.peers.identities()).collect()
+    }
+
+    /// Returns the reason why the files on disk are not in use, if they are not.
+    pub fn reload_error(&self) -> Option<String> {
+        self.0.as_ref()?.error.lock().clone()
+    }
+
+    /// Returns whether a fingerprint is that of this node, or of one that is connected to it.
+    pub fn is_of_known_node(&self, fingerprint: &str) -> bool {
+        let has_it = |identity: &Identity| identity.fingerprints().any(|one| **one == *fingerprint);
+        self.has_node_names()
+            && self
+                .identities()
+                .iter()
+                .any(|one| has_it(one) && self.is_node_certificate(one))
+    }
+
+    /// Checks that the server's certificate, and each that replaces it, is valid for the address that it
+    /// advertises. The server could otherwise join the cluster although nobody can connect to it.
+    pub fn require_address(&self, address: &str) -> Result<(), LoadError> {
+        let Some(shared) = &self.0 else {
+            return Ok(());
+        };
+        let address = yadkv_util::host_and_port(address);
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let host = shared
+            .host
+            .get_or_init(|| host.trim_matches(['[', ']']).to_owned());
+        shared.current.load().check_host(&shared.settings, host)
+    }
+
+    /// Returns the lifetimes of the current certificate, its intermediates and the CAs.
+    pub fn lifetimes(&self) -> Vec<Lifetime> {
+        let current = self.0.as_ref().map(|shared| shared.current.load_full());
+        current
+            .map(|loaded| loaded.lifetimes.clone())
+            .unwrap_or_default()
+    }
+
+    /// Waits until the next check of the files is due, and runs it. It never returns if TLS is off.
+    pub async fn next_check(&self) {
+        let Some(settings) = self.settings() else {
+            return std::future::pending().await;
+        };
+        tokio::time::sleep(settings.reload_interval).await;
+        self.current().await;
+    }
+
+    /// Makes a connection end once its CA is removed. `used` is the configuration of its handshake.
+    pub(crate) fn track(&self, connection: &Connection, used: &Arc<LoadedConfig>) {
+        let (Some(shared), Some(peer)) = (&self.0, connection.peer()) else {
+            return;
+        };
+        shared.peers.add(peer);
+        // A reload during the handshake has missed this connection.
+        let current = shared.current.load();
+        if !Arc::ptr_eq(&current, used) {
+            peer.verify(&current);
+        }
     }
 
     pub(crate) fn accepts_plain_text(&self) -> bool {
@@ -202,34 +295,71 @@ impl Shared {
     fn reload_if_changed(&self, mut state: OwnedMutexGuard<ReloadState>) {
         state.next = Instant::now() + self.settings.reload_interval;
         let now = fingerprints(&self.settings);
+        let mut problem = None;
         if now != state.used {
-            match (self.load)(&self.settings) {
+            match self.load_checked() {
                 Ok(loaded) => {
-                    self.current.store(Arc::new(loaded));
+                    self.current.store(loaded.clone());
+                    for peer in self.peers.all() {
+                        peer.verify(&loaded);
+                    }
                     *state = ReloadState {
                         next: state.next,
                         used: now,
                         refused: None,
-                        expiry_logged: false,
+                        warned: None,
                     };
                     let (ca, cert) = (&self.settings.ca, &self.settings.cert);
                     tracing::info!(?ca, ?cert, "new certificate files are in use");
                 }
-                Err(error) if state.refused != Some(now) => {
-                    tracing::warn!(%error, "cannot load the new certificate files; keeping the old ones");
-                    state.refused = Some(now);
+                Err(error) => {
+                    if state.refused.replace(now) != Some(now) {
+                        tracing::warn!(%error, "cannot load the new certificate files; keeping the old ones");
+                    }
+                    problem = Some(error.to_string());
                 }
-                Err(_) => {}
             }
         }
-        let end = self.current.load().valid_until;
-        if !state.expiry_logged && end.is_some_and(|end| end < SystemTime::now()) {
-            let cert = &self.settings.cert;
-            tracing::warn!(
-                ?cert,
-                "our certificate has expired: peers will reject new connections"
-            );
-            state.expiry_logged = true;
+        *self.error.lock() = problem;
+        warn_of_expiry(&self.current.load(), &mut state);
+    }
+
+    fn load_checked(&self) -> Result<Arc<LoadedConfig>, LoadError> {
+        let loaded = (self.load)(&self.settings)?;
+        if let Some(host) = self.host.get() {
+            loaded.check_host(&self.settings, host)?;
+            // The servers could no longer reach each other. A server that never trusted itself has other peers.
+            if self.current.load().check_issuer(&self.settings).is_ok() {
+                loaded.check_issuer(&self.settings)?;
+            }
         }
+        Ok(Arc::new(loaded))
+    }
+}
+
+fn warn_of_expiry(loaded: &LoadedConfig, state: &mut ReloadState) {
+    if state
+        .warned
+        .is_some_and(|last| last.elapsed() < WARNING_INTERVAL)
+    {
+        return;
+    }
+    let now = SystemTime::now();
+    for lifetime in loaded.lifetimes.iter().filter(|one| one.is_expiring(now)) {
+        let Lifetime { file, subject, .. } = lifetime;
+        match lifetime.expires.duration_since(now) {
+            Ok(left) => tracing::warn!(
+                ?file,
+                subject,
+                seconds_left = left.as_secs(),
+                "a certificate expires soon: replace it"
+            ),
+            Err(_) => tracing::warn!(
+                ?file,
+                subject,
+                "a certificate has expired: others may reject new connections"
+            ),
+        }
+        state.warned = Some(Instant::now());
     }
 }

@@ -1,5 +1,6 @@
 //! The `tls.*` settings, which PD, stores and clients share.
 
+use crate::Identity;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,8 +24,8 @@ pub struct Settings {
     /// The stage of a move from plain text to TLS: `dial-plain`, then `dial-tls`, and finally `off` (the
     /// default). In the first two, the server accepts both protocols.
     pub transition: Transition,
-    /// The minimum time between checks for changed files, from 10 ms to 1 h; default 5 s. A short
-    /// interval slows down new connections, and a long one delays a new certificate.
+    /// The time between checks for changed files, from 10 ms to 1 h; default 5 s. A long interval delays a new
+    /// certificate and the removal of a CA.
     #[serde(with = "humantime_serde")]
     pub reload_interval: Duration,
 }
@@ -114,6 +115,12 @@ impl Settings {
                 .map_or(pattern == name, |prefix| name.starts_with(prefix))
         };
         self.node_names.is_empty() || self.node_names.iter().any(matches)
+    }
+
+    /// The same for a certificate, which also counts under the name that 0.3 derived from it.
+    pub(crate) fn is_node_certificate(&self, identity: &Identity) -> bool {
+        let former = identity.former_name.as_deref();
+        self.is_node(&identity.name) || former.is_some_and(|name| self.is_node(name))
     }
 
     /// Explains a combination of settings with which a server would be less secure than it seems.

@@ -28,7 +28,10 @@ const STORE: &[TopicPrefixes] = &[
         "Client requests",
         &["request_", "lease_reads", "index_reads"],
     ),
-    ("Access control and quotas", &["access_", "over_quota"]),
+    (
+        "Access control and quotas",
+        &["access_", "over_quota", "certificate"],
+    ),
     ("Transactions", &["transaction_", "swept_"]),
     ("Watches and stale reads", &["watch", "closed_", "stale_"]),
     ("Raft and its log", &["raft_", "worker_", "queue_"]),
@@ -67,7 +70,7 @@ const PD: &[TopicPrefixes] = &[
             "leads", "term", "leader_", "log_", "raft_", "state_", "map_",
         ],
     ),
-    ("Access control", &["access_"]),
+    ("Access control", &["access_", "certificate"]),
     ("Clocks", &["clock_"]),
     ("Connections", &["runtime_"]),
 ];

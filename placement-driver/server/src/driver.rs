@@ -36,6 +36,8 @@ const HEARTBEATS_MAX: usize = 32;
 /// The batching delay for region heartbeats. A large cluster sends thousands per second, and each
 /// iteration has a fixed cost.
 const BATCH_DELAY: Duration = Duration::from_millis(2);
+/// The time after which the oracle has timestamps again, once a large request has used up a millisecond's.
+const TIMESTAMP_DELAY: Duration = Duration::from_millis(1);
 const TICK: Duration = Duration::from_millis(100);
 
 pub struct Driver {
@@ -97,7 +99,14 @@ impl Driver {
         let mut next_tick = Instant::now() + TICK;
         while !self.stop.is_cancelled() {
             let continues = self.member.has_scheduling_work();
-            let until = if continues { Instant::now() } else { next_tick };
+            let awaits_timestamps = self.member.has_waiting_timestamps();
+            let until = if continues {
+                Instant::now()
+            } else if awaits_timestamps {
+                next_tick.min(Instant::now() + TIMESTAMP_DELAY)
+            } else {
+                next_tick
+            };
             self.wait(until);
             match self.inbox.inputs.try_recv() {
                 Ok(first) => self.handle_inputs(first)?,
@@ -111,6 +120,8 @@ impl Driver {
                 next_tick = Instant::now() + TICK;
             } else if continues {
                 self.member.handle(Input::ContinueScheduling, now);
+            } else if awaits_timestamps {
+                self.member.handle(Input::ContinueTimestamps, now);
             }
             self.run_rounds()?;
         }

@@ -8,7 +8,7 @@ use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use yadkv_placement_core::schedule::explain::Explanation;
 use yadkv_placement_core::service::query::overview::{RegionOverview, append};
 use yadkv_placement_core::{
@@ -70,8 +70,22 @@ impl Handle {
         &self,
         request: PdRequest,
     ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
+        self.request_holding(request, None)
+    }
+
+    /// The same with a permit, which is released only when the driver has responded. A caller that cancels its
+    /// requests can therefore not exceed its share.
+    pub fn request_holding(
+        &self,
+        request: PdRequest,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
         let (sender, response) = oneshot::channel();
-        let reply = Box::new(move |result| drop(sender.send(result)));
+        let reply = Box::new(move |result| {
+            drop(permit);
+            // The caller may have gone.
+            drop(sender.send(result));
+        });
         let sent = self.send(Input::Request(request, reply));
         async move {
             sent?;

@@ -96,6 +96,7 @@ pub async fn run(
     let bound = listener
         .local_addr()
         .map_err(|error| NodeError::Serve(error.to_string()))?;
+    tls.require_address(&config.own_address(bound)?)?;
     let stop = stop.child_token();
     let reported = tokio::select! {
         reported = join::configuration(&config, bound, &tls, &stop) => reported?,
@@ -124,6 +125,8 @@ pub async fn run(
         .clone()
         .run(config.configured_addresses(), tls.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(announcing));
+    let certificates = metrics.certificates.clone().watch(tls.clone());
+    tasks.spawn(stop.clone().run_until_cancelled_owned(certificates));
     let DataDir {
         kv,
         log,
@@ -152,6 +155,7 @@ pub async fn run(
         stop.clone(),
     ));
     let dispatcher = Dispatcher {
+        shares: Arc::default(),
         handle,
         forwarder: Arc::new(Forwarder::new(tls.clone())),
         metrics,

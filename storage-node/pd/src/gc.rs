@@ -91,6 +91,10 @@ async fn report(
         let interval = match response {
             Ok(response) => {
                 target = response.target;
+                store
+                    .dispatcher
+                    .registry
+                    .set_lock_floor(response.lock_floor);
                 let interval = Duration::from_millis(response.again_ms);
                 *gc_state.0.lock() = response;
                 for wake_up in &mut wake_ups {
@@ -132,20 +136,25 @@ async fn scan_locks(
 ) -> Vec<ResolvedRange> {
     let (kv, views) = (store.kv.clone(), store.dispatcher.registry.all());
     let scan = store.run_blocking(move || {
-        let mut found = Vec::new();
+        let (mut ranges, mut unresolved) = (Vec::new(), Vec::new());
         for view in views {
             match gc::resolved_ts(&view, &*kv, target) {
-                Ok(resolved) => found.extend(resolved),
+                Ok(Some(resolved)) => {
+                    ranges.push(resolved.range);
+                    unresolved.extend(resolved.unresolved);
+                }
+                Ok(None) => {}
                 Err(error) => tracing::warn!(%error, "GC lock scan failed"),
             }
+            if unresolved.len() > gc::LOCKS_MAX {
+                unresolved.sort_by_key(|one| one.lock.lock_version);
+                unresolved.truncate(gc::LOCKS_MAX);
+            }
         }
-        found
+        (ranges, unresolved)
     });
-    let mut ranges = Vec::new();
-    for resolved in scan.await.unwrap_or_default() {
-        ranges.push(resolved.range);
-        resolved.unresolved.into_iter().for_each(lock_resolver);
-    }
+    let (ranges, unresolved) = scan.await.unwrap_or_default();
+    unresolved.into_iter().for_each(lock_resolver);
     gc::coalesce(ranges)
 }
 

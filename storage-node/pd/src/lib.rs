@@ -13,6 +13,7 @@
 //! | [`lookups`] | fetches what a request waits for |
 //! | [`closed_ts`] | starts closing rounds |
 //! | [`deadlock`] | reports lock waits |
+//! | [`foreign_locks`] | gets a tenant past the locks that it may not resolve |
 //! | [`gc`] | reports resolved timestamps, and collects garbage |
 //! | [`metadata_copy`] | refreshes the store's copy of PD's metadata |
 //!
@@ -21,6 +22,7 @@
 mod client;
 pub mod closed_ts;
 pub mod deadlock;
+pub mod foreign_locks;
 pub mod gc;
 mod host;
 pub mod lookups;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use yadkv_access::Tenant;
 use yadkv_engine::Engine;
 use yadkv_metrics::gauge_value;
 use yadkv_proto::api::StoreResponse;
@@ -17,6 +18,7 @@ use yadkv_proto::time::Moment;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::feed::{self, Feed, Limits, Scan, Scanned, SessionStatus};
 use yadkv_storage_core::request::responder::Reply;
+use yadkv_storage_core::request::tenant::TenantCaller;
 
 /// More would take CPU time and disk bandwidth from requests.
 pub const SCAN_THREADS: usize = 2;
@@ -36,13 +38,19 @@ enum Message {
 pub struct FeedHandle(Sender<Message>);
 
 impl FeedHandle {
-    pub async fn poll(&self, request: PollRequest) -> Result<StoreResponse, Status> {
+    pub async fn poll(
+        &self,
+        request: PollRequest,
+        tenant: Option<Tenant>,
+    ) -> Result<StoreResponse, Status> {
         let (sender, response) = oneshot::channel();
+        let reply = Box::new(TenantCaller {
+            tenant,
+            // The client may already have gone.
+            respond: |response| drop(sender.send(response)),
+        });
         // A full inbox drops the reply, and the client then opens a new session.
-        let _ = self.0.try_send(Message::Poll(
-            request.into(),
-            Box::new(|response| drop(sender.send(response))),
-        ));
+        let _ = self.0.try_send(Message::Poll(request.into(), reply));
         response
             .await
             .map_err(|_| Status::aborted("the feed is busy or stopping"))

@@ -13,8 +13,9 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::MissedTickBehavior;
-use yadkv_client::{Api, Client, Error, Options, TlsFiles};
+use yadkv_client::{Api, Client, Error, Options, TlsFiles, TransactionClient};
 use yadkv_engine::Engine;
+use yadkv_proto::yadkvpb::DataKind;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 
@@ -52,34 +53,54 @@ pub async fn poll_queues(
 pub(crate) struct Clients {
     pd: Vec<String>,
     tls: Option<TlsFiles>,
-    v1: OnceCell<Client>,
-    v2: OnceCell<Client>,
+    dispatcher: Arc<Dispatcher>,
+    v1: OnceCell<Resolvers>,
+    v2: OnceCell<Resolvers>,
+}
+
+/// The clients for the locks of one API version.
+pub(crate) struct Resolvers {
+    /// Exempt from the state and the quota of a keyspace, so that its tenant cannot hold back GC with them.
+    own: TransactionClient,
+    /// Subject to both, because a tenant decides how much work it gets.
+    pub(crate) for_tenants: TransactionClient,
 }
 
 impl Clients {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, dispatcher: Arc<Dispatcher>) -> Self {
         Self {
             pd: config.store.pd.clone(),
             tls: config.client_tls(),
+            dispatcher,
             v1: OnceCell::new(),
             v2: OnceCell::new(),
         }
     }
 
-    /// Returns the client for the locks of API V2 or V1.
-    pub(crate) async fn get(&self, v2: bool) -> Result<&Client, Error> {
-        let (client, api) = match v2 {
-            true => (&self.v2, Api::default()),
-            false => (&self.v1, Api::V1),
+    /// Returns the clients for a lock within or outside the keyspaces.
+    pub(crate) async fn get(&self, is_in_keyspace: bool) -> Result<&Resolvers, Error> {
+        // If raw clients own the V1 key space, only API V2 can have left a lock, whatever its key is.
+        let v1_owner = &self.dispatcher.v1_owner;
+        let is_v2 = is_in_keyspace || v1_owner.denies_reading(DataKind::TxnV1Data).is_some();
+        let (resolvers, api) = if is_v2 {
+            (&self.v2, Api::default())
+        } else {
+            (&self.v1, Api::V1)
         };
-        let options = || Options {
+        resolvers.get_or_try_init(|| self.connect(api)).await
+    }
+
+    async fn connect(&self, api: Api) -> Result<Resolvers, Error> {
+        let options = Options {
             api,
             tls: self.tls.clone(),
             ..Options::default()
         };
-        client
-            .get_or_try_init(|| Client::connect(self.pd.clone(), options()))
-            .await
+        let client = Client::connect(self.pd.clone(), options).await?;
+        Ok(Resolvers {
+            own: client.space(client.own_space(true)).transactions(),
+            for_tenants: client.transactions().clone(),
+        })
     }
 }
 
@@ -105,5 +126,5 @@ async fn resolve(
     clients: &Clients,
     UnresolvedLock { lock, v2 }: UnresolvedLock,
 ) -> Result<(), Error> {
-    clients.get(v2).await?.transactions().settle(lock).await
+    clients.get(v2).await?.own.settle(lock).await
 }

@@ -10,10 +10,10 @@ use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use prost::Message;
 use std::sync::Arc;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
-use yadkv_access_server::{Gate, Principal};
+use yadkv_access_server::{Gate, PerTenant, Principal};
 use yadkv_client::watch::{Cursor, Event, KeyRange, Previous, Watch, WatchBuilder, WatchError};
 use yadkv_client::{Api, Client, Error, Options};
 use yadkv_proto::access::REFUSED;
@@ -38,6 +38,10 @@ pub struct WatchService {
     client: OnceCell<Client>,
     /// One permit per byte.
     memory: Arc<Semaphore>,
+    /// Each tenant may reserve half of that, so that it cannot keep the others from watching. The largest watch
+    /// always fits.
+    shares: PerTenant<Semaphore>,
+    share_bytes: usize,
     stop: CancellationToken,
 }
 
@@ -52,8 +56,36 @@ impl WatchService {
             },
             client: OnceCell::new(),
             memory: Arc::new(Semaphore::new(config.watch_bytes())),
+            shares: PerTenant::default(),
+            share_bytes: (config.watch_bytes() / 2).max((BASE_BYTES + BUFFER_BYTES_MAX) as usize),
             stop,
         }
+    }
+
+    /// Reserves a watch's memory until the permits are dropped.
+    fn reserve(
+        &self,
+        principal: &Principal,
+        bytes: u32,
+    ) -> Result<Vec<OwnedSemaphorePermit>, Status> {
+        let mut permits = Vec::new();
+        let session = self.gate.session(principal);
+        if session.is_restricted() {
+            let share = self
+                .shares
+                .of(&session, || Semaphore::new(self.share_bytes));
+            permits.push(share.try_acquire_many_owned(bytes).map_err(|_| {
+                Status::resource_exhausted(
+                    "this principal has used up its share of the store's memory for watches: use another store, or fewer watches",
+                )
+            })?);
+        }
+        permits.push(self.memory.clone().try_acquire_many_owned(bytes).map_err(|_| {
+            Status::resource_exhausted(
+                "this store's memory for watches is used up: use another store, or raise store.memory",
+            )
+        })?);
+        Ok(permits)
     }
 
     async fn connect(&self, api: Api) -> Result<Client, Error> {
@@ -142,16 +174,7 @@ impl watch_server::Watch for WatchService {
             }
         };
         let reserved = BASE_BYTES + if request.ordered { buffer_bytes } else { 0 };
-        let full = |_| {
-            Status::resource_exhausted(
-                "this store's memory for watches is used up: use another store, or raise store.memory",
-            )
-        };
-        let permit = self
-            .memory
-            .clone()
-            .try_acquire_many_owned(reserved)
-            .map_err(full)?;
+        let permit = self.reserve(&caller.principal, reserved)?;
         let watch = self
             .build(request, caller.range.clone())
             .await?

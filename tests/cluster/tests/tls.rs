@@ -228,10 +228,12 @@ fn certificate_errors_are_explained() {
 fn check_server_certificate_errors(cluster: &Cluster, untrusted: &TlsFiles, expired: &TlsFiles) {
     let data = cluster.folder.path().join("stray").display().to_string();
     let pd = cluster.pd();
+    // The certificates are for the cluster's own loopback address.
+    let address = format!("{}:0", cluster.endpoints[0].rsplit_once(':').unwrap().0);
     let store = [
         "store",
         "--addr",
-        "127.0.0.1:0",
+        &address,
         "--set",
         "store.status_addr=",
         "--pd",

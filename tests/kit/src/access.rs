@@ -30,20 +30,30 @@ impl DerefMut for Secured {
 impl Secured {
     /// Starts a cluster, runs these `ctl` commands, and enforces the result.
     pub fn start(settings: &[&str], commands: &[&str]) -> Self {
+        let cluster = Self::without_policy(settings);
+        cluster.enforce(commands);
+        cluster
+    }
+
+    /// Starts a cluster that tells nodes from clients, and has no policy yet.
+    pub fn without_policy(settings: &[&str]) -> Self {
         let names = format!("tls.node_names=[{NODE:?}]");
         let settings = &[settings, &[&names]].concat();
-        let cluster = Self(Cluster::start_with(Setup {
+        Self(Cluster::start_with(Setup {
             settings,
             tls: true,
             ..Setup::default()
-        }));
+        }))
+    }
+
+    /// Runs these `ctl` commands, and enforces the result.
+    pub fn enforce(&self, commands: &[&str]) {
         for command in commands
             .iter()
             .chain(&["access mode enforce", "access confirm"])
         {
-            cluster.admin(command);
+            self.admin(command);
         }
-        cluster
     }
 
     /// Runs a `ctl` command as a node.

@@ -7,9 +7,9 @@ use yadkv_tls::authority::{Authority, Pair, replace};
 
 /// Longer than any test.
 const VALID: Duration = Duration::from_secs(24 * 3600);
-/// Makes the servers notice rotated certificates quickly.
 /// The principal of the servers, and of the harness's own commands.
 pub const NODE: &str = "test-node";
+/// Makes the servers notice rotated certificates quickly.
 const RELOAD: &str = "tls.reload_interval=100ms";
 
 /// A directory of certificates and the CA that issues them.

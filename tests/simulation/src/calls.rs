@@ -40,7 +40,7 @@ pub fn call(
         };
         scheduler.calls.0.insert(id, pending);
         let message = match rpc_request {
-            RpcRequest::Store(request) => Message::StoreCall(id, Box::new(request)),
+            RpcRequest::Store(request) => Message::StoreCall(id, from, Box::new(request)),
             RpcRequest::Pd(request) => Message::PdCall(id, Box::new(request), false),
         };
         scheduler.send(from, to, message);

@@ -131,8 +131,8 @@ pub enum PdEvent {
 pub enum Message {
     /// A Raft message between stores or between PD members.
     Raft(Envelope),
-    /// An RPC to a store, with its id.
-    StoreCall(u64, Box<StoreRequest>),
+    /// An RPC to a store, with its id and its sender.
+    StoreCall(u64, Machine, Box<StoreRequest>),
     /// An RPC to PD, with its id and whether another member has forwarded it.
     PdCall(u64, Box<PdRequest>, bool),
     /// All chunks of a snapshot.

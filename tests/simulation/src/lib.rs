@@ -10,7 +10,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | Running seeds | [`run`], [`backup`], [`recovery`], [`parallel`], [`shrink`], [`failure_report`] |
+//! | Running seeds | [`run`], [`backup`], [`recovery`], [`tenants`], [`parallel`], [`shrink`], [`failure_report`] |
 //! | The cluster and its faults | [`world`], [`nemesis`] |
 //! | Simulated processes | [`pd`], [`store`], [`workload`] |
 //! | Checkers | [`check`] |
@@ -48,6 +48,7 @@ pub mod seed;
 pub mod shrink;
 pub mod store;
 pub mod tasks;
+pub mod tenants;
 pub mod trace;
 pub mod waiters;
 pub mod workload;

@@ -78,7 +78,7 @@ pub struct PdHost {
     split_keys: Vec<bytes::Bytes>,
     /// True if PD merges regions soon after they split.
     merges: bool,
-    gc_life: Duration,
+    pub gc_life: Duration,
 }
 
 /// A crash that triggers during a snapshot installation.

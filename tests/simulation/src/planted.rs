@@ -12,6 +12,8 @@ pub fn set(bug: Option<Planted>) {
         sdk::set(match bug {
             Some(Planted::PessimisticLockDecides) => Some(Sdk::PessimisticLockDecides),
             Some(Planted::AsyncCommitDecidedEarly) => Some(Sdk::AsyncCommitDecidedEarly),
+            Some(Planted::StatusSharedByTimestamp) => Some(Sdk::StatusSharedByTimestamp),
+            Some(Planted::OrphanLockKept) => Some(Sdk::OrphanLockKept),
             _ => None,
         });
     }

@@ -217,7 +217,7 @@ impl Scheduler {
                 let Some(mut delay) = self.network.call(link, from, to) else {
                     return;
                 };
-                if let Message::StoreCall(_, request) = &other
+                if let Message::StoreCall(_, _, request) = &other
                     && describe(request).is_some_and(|(kind, _)| kind.is_txn_command())
                 {
                     delay += self.network.late(link);

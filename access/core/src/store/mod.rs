@@ -4,8 +4,8 @@
 //! key and the API version, never from the keyspace id in the context.
 //!
 //! The commands that resolve locks trust the caller's verdict, so they count as writes. `ScanLock` and the
-//! commands without keys cover whole regions. They are allowed, and the store limits them to the locks that
-//! the caller [may resolve](Rights::may_resolve).
+//! commands without keys cover whole regions. They need a grant on any keys, and the store limits them to
+//! the locks that the caller [may resolve](Rights::may_resolve).
 
 mod spans;
 #[cfg(test)]
@@ -33,7 +33,7 @@ pub enum Effect {
     /// Deletes or locks keys, or shows their locks.
     Change,
     /// Ends a transaction or checks its status. Refusing or delaying that would only prolong the locks, so
-    /// the keyspace's state and quota do not apply.
+    /// the keyspace's state and quota apply only to the records that it adds for keys without a lock.
     Finish,
     /// Touches no keys in particular.
     Other(Need),
@@ -101,9 +101,19 @@ pub fn authorize(rights: &Rights, request: &mut StoreRequest) -> Result<(), Refu
         Effect::Read => (Need::Client, Role::Read),
         Effect::Put | Effect::Change | Effect::Finish => (Need::Client, Role::Write),
     };
+    if let StoreRequest::GetStoreSafeTs(safe_ts) = request {
+        // The result for a foreign range would show where its regions end. That for all keys is a bound too.
+        let range = safe_ts.key_range.clone().unwrap_or_default();
+        let range = KeyRange::new(range.start_key, range.end_key);
+        let kind = keys::kind_of_key(DataKind::TxnV1Data, &range.start);
+        if range.is_empty() || rights.check_range(Role::Read, kind, &range).is_err() {
+            safe_ts.key_range = None;
+        }
+    }
     rights.has(need)?;
     match request {
         _ if rights.is_admin() => Ok(()),
+        StoreRequest::GetStoreSafeTs(_) | StoreRequest::GetHealthFeedback(_) => Ok(()),
         StoreRequest::PollFeed(poll) => authorize_poll(rights, poll),
         StoreRequest::Fence(request) => {
             let fence = request.fence.clone().unwrap_or_default();
@@ -114,21 +124,43 @@ pub fn authorize(rights: &Rights, request: &mut StoreRequest) -> Result<(), Refu
             rights.check_owned(&KeyRange::new(fence.start, fence.end))
         }
         StoreRequest::SplitRegion(split) => {
-            spans::split_keys(split).try_for_each(|key| rights.check_owned(&point(key)))
+            spans::split_keys(split).try_for_each(|key| rights.check_split_key(key))
         }
-        _ => spans::visit(request, &mut |kind, span| match span {
-            Span::Key(key) => rights.check_key(role, kind, key),
-            Span::Range(start, end) => {
-                keys::close(kind, start, end);
-                rights.check_range(role, kind, &KeyRange::new(start.clone(), end.clone()))
+        _ => {
+            spans::visit(request, &mut |kind, span| match span {
+                Span::Key(key) => rights.check_key(role, kind, key),
+                Span::Range(start, end) => {
+                    keys::close(kind, start, end);
+                    rights.check_range(role, kind, &KeyRange::new(start.clone(), end.clone()))
+                }
+            })?;
+            // A request that names no key, or only an empty range, has passed every check so far.
+            if rights.has_data() {
+                Ok(())
+            } else {
+                Err(Refusal::Limit("it has no grant on any keys"))
             }
-        }),
+        }
     }
 }
 
-/// Returns the range that has only this key.
-pub(crate) fn point(key: Bytes) -> KeyRange {
-    KeyRange::new(key.clone(), [&key[..], &[0]].concat())
+/// Returns whether a request names a key of the API V1 key space. A V1 request may also name none at all,
+/// or only the transactional keys of a keyspace.
+pub fn names_v1_key(request: &mut StoreRequest) -> bool {
+    match request {
+        StoreRequest::SplitRegion(_) => return true,
+        StoreRequest::KvPrewrite(prewrite) if prewrite.mutations.is_empty() => return false,
+        StoreRequest::KvPessimisticLock(lock) if lock.mutations.is_empty() => return false,
+        _ => {}
+    }
+    let search = spans::visit(request, &mut |kind, span| {
+        let is_v1 = match span {
+            Span::Key(key) => !keys::is_v2(keys::kind_of_key(kind, key)),
+            Span::Range(start, end) => !keys::is_v2(kind) && (end.is_empty() || start < end),
+        };
+        if is_v1 { Err(()) } else { Ok(()) }
+    });
+    search.is_err()
 }
 
 fn authorize_poll(rights: &Rights, poll: &PollRequest) -> Result<(), Refusal> {

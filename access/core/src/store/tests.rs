@@ -129,7 +129,9 @@ proptest! {
         let wanted = KeyRange::new(start, end);
         let expected = user_keys().iter().all(|key| !wanted.contains(key) || allows(&grants, Role::Read, keyspace, key));
         let rights = Rights::of(&Vec::from_iter(&grants));
-        prop_assert_eq!(authorize(&rights, &mut scan(txn, keyspace.is_some(), reverse, range)).is_ok(), expected);
+        // Even an empty range needs a grant on some keys.
+        let is_allowed = expected && !grants.is_empty();
+        prop_assert_eq!(authorize(&rights, &mut scan(txn, keyspace.is_some(), reverse, range)).is_ok(), is_allowed);
         let space = yadkv_proto::space::Space { keyspace, txn };
         prop_assert_eq!(rights.check_user_range(Role::Read, space, &wanted).is_ok(), expected);
     }

@@ -36,7 +36,8 @@ pub(super) async fn run(
         .iter()
         .flat_map(|target| target.parts(&state))
         .collect();
-    load::precheck(claim, &targets, spec.replace).await?;
+    let bytes = pieces.iter().map(|piece| piece.bytes).sum();
+    load::precheck(claim, &targets, spec.replace, |_| bytes).await?;
     let token = load::begin(claim, &targets, spec.replace).await?;
     load::ingest(claim, tasks, &parts, (token, 0)).await?;
     load::finish(claim).await

@@ -53,7 +53,7 @@ pub(super) async fn run(
             "the source and the target are the same keyspace of one cluster".into(),
         ));
     }
-    load::precheck(claim, &targets, spec.replace).await?;
+    load::precheck(claim, &targets, spec.replace, |_| 0).await?;
     let ts = source.client.timestamp().await?;
     // A source that refuses the scan must do so before the target is fenced or cleared.
     rows(claim, source, space.txn, ts).await?.try_next().await?;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::collections::BTreeMap;
-use yadkv_admin_api::backup::BackupStatus;
+use yadkv_admin_api::backup::{BackupStatus, Fence};
 use yadkv_admin_api::balance::Balance;
 use yadkv_admin_api::member::{Members, V1Owner};
 use yadkv_admin_api::operator::{OperatorStatus, Operators};
@@ -46,6 +46,8 @@ struct Summary {
     backup_age_s: Option<u64>,
     backup_overdue: Option<bool>,
     running_operators: usize,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fences: Vec<Fence>,
 }
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
@@ -96,6 +98,10 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         backup_age_s: backup.as_ref().and_then(|backup| backup.age_s),
         backup_overdue: backup.as_ref().map(|backup| backup.overdue),
         running_operators: running.count(),
+        fences: backup
+            .iter()
+            .flat_map(|backup| backup.fences.clone())
+            .collect(),
     };
     let warnings = warnings(&row, balance.as_ref(), &backup.unwrap_or_default());
     let human_lines = [describe(&row), warnings].concat();
@@ -111,6 +117,14 @@ fn warnings(row: &Summary, balance: Option<&Balance>, backup: &BackupStatus) -> 
     let stalled = stalled
         .map(|id| format!("job {id} has left a key range fenced: see `yadkv backup status`"));
     let mut human_lines: Vec<String> = stalled.chain(lagging).collect();
+    for fence in &backup.fences {
+        let advice = match fence.job {
+            Some(id) if backup.stalled_jobs.contains(&id) => continue,
+            Some(_) => "see `yadkv backup status`",
+            None => "restore them again, or run `yadkv ctl unfence`",
+        };
+        human_lines.push(format!("{}: {advice}", fence.describe()));
+    }
     if row.regions == 0 {
         let waiting = "the cluster is not bootstrapped: PD waits for as many stores as bootstrap.stores says; \
              if it has lost its data, rebuild it with `yadkv pd --recover`";

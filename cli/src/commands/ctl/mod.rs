@@ -24,6 +24,7 @@ mod rule;
 mod servers;
 mod store;
 mod transactions;
+mod unfence;
 mod watch;
 mod why;
 
@@ -67,7 +68,7 @@ enum CtlCommand {
     /// Show cluster health: stores, unhealthy regions and running operators.
     #[command(visible_alias = "status")]
     Cluster,
-    /// Check clocks, disks, limits, versions, replication, GC and backups, and say what to do. The command fails
+    /// Check clocks, disks, limits, versions, certificates, replication, GC and backups, and say what to do. The command fails
     /// if a finding is an error.
     Doctor,
     /// Write the cluster's state, settings and metrics to one file for a bug report, without keys or values.
@@ -160,6 +161,8 @@ enum CtlCommand {
     /// Rebuild the regions that have permanently lost their quorum. Without --apply, only show which
     /// keys survive and which may lose writes.
     Recover(LossArgs),
+    /// Open the key ranges that are fenced without a job. Their keys stay as they are, and may be half restored.
+    Unfence,
     /// Fetch a timestamp from PD's timestamp oracle (TSO).
     Tso,
     /// Show server settings or change them online.
@@ -377,6 +380,7 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
         CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
         CtlCommand::Gc { action } => gc::run(pd, action.as_ref()).await,
+        CtlCommand::Unfence => unfence::run(pd).await,
         CtlCommand::Watch => watch::show(pd).await,
         CtlCommand::Recover(loss) => recover::run(pd, loss, args.json).await,
         CtlCommand::Profile(args) => profile::run(pd, args).await.map(Output::rows),

@@ -6,6 +6,7 @@
 use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
+use crate::output::notice;
 use crate::table::{Output, columns, date_time, duration, text, truncated};
 use crate::text::{escape, show};
 use bytes::Bytes;
@@ -47,18 +48,25 @@ pub(super) async fn locks(
     };
     let client = pd.connect(Api::V1).await?;
     let now = client.timestamp().await.context("timestamp")?.version();
-    let locks = client
+    let found = client
         .admin()
-        .locks_in(range, limit)
+        .list_locks(range, limit)
         .await
         .context("locks")?;
     let keyspaces = KeyspaceNames::load(pd).await;
-    let rows: Vec<Value> = locks
+    if found.is_incomplete {
+        notice!(
+            "yadkv: only an admin sees all locks; this principal sees those that its write grants let it resolve"
+        );
+    }
+    let rows: Vec<Value> = found
+        .locks
         .iter()
         .map(|lock| lock_row(lock, now, &keyspaces))
         .collect();
     let cells: Vec<_> = rows.iter().map(lock_cells).collect();
     let mut human_lines = match rows.is_empty() {
+        true if found.is_incomplete => vec!["no locks that this principal may see".to_owned()],
         true => vec!["no locks".to_owned()],
         false => columns(
             &[

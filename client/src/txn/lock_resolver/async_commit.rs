@@ -9,7 +9,7 @@
 //! The primary is resolved first and the other keys in the background, so that the next resolver finds the status at once.
 
 use super::{Caller, Resolution, resolve_request};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::txn::{Shared, TransactionClient, without_effect};
 use bytes::Bytes;
@@ -57,10 +57,10 @@ impl Shared {
             // reads.
             return Ok(AsyncStatus::Open);
         }
-        let (shared, others) = (self.clone(), primary.secondaries.clone());
-        let start = primary.lock_version;
+        let (shared, primary) = (self.clone(), primary.clone());
+        let others = self.possible_secondaries(&primary);
         let end_others = async move {
-            let make = |context, keys| resolve_request(context, keys, start, commit);
+            let make = |context, keys| resolve_request(context, keys, &primary, commit);
             let sent = shared
                 .router
                 .send_sharded(CALL, Effect::Checked, others, make);
@@ -71,6 +71,14 @@ impl Shared {
         Ok(AsyncStatus::Ended(commit))
     }
 
+    /// Returns the secondary keys that can have a lock.
+    fn possible_secondaries(&self, primary: &LockInfo) -> Vec<Bytes> {
+        let keys = primary.secondaries.iter();
+        keys.filter(|key| !self.is_impossible(primary, key))
+            .cloned()
+            .collect()
+    }
+
     /// Looks for a secondary key at which the transaction has ended, and changes nothing.
     async fn probe_secondaries(
         &self,
@@ -78,12 +86,8 @@ impl Shared {
         primary: &LockInfo,
     ) -> Result<AsyncStatus> {
         let start = primary.lock_version;
-        let keys: Vec<Bytes> = primary
-            .secondaries
-            .iter()
-            .take(PROBES_MAX)
-            .cloned()
-            .collect();
+        let mut keys = self.possible_secondaries(primary);
+        keys.truncate(PROBES_MAX);
         let probes = stream::iter(keys).map(async |key: Bytes| {
             let mut budget = budget.clone();
             match self.lock_at(&mut budget, &key).await? {
@@ -145,6 +149,20 @@ impl Shared {
 
     /// Decides by `CheckSecondaryLocks`, after which a key that is not locked can never be.
     async fn check_secondaries(&self, primary: &LockInfo) -> Result<AsyncStatus> {
+        let all = primary.secondaries.clone();
+        let error = match self.check_keys(primary, all).await {
+            Err(error @ Error::Refused { .. }) => error,
+            result => return result,
+        };
+        let possible = self.possible_secondaries(primary);
+        if possible.len() == primary.secondaries.len() {
+            return Err(error);
+        }
+        // One key can never be locked, so the set of locks can never be complete.
+        Ok(AsyncStatus::Ended(0))
+    }
+
+    async fn check_keys(&self, primary: &LockInfo, keys: Vec<Bytes>) -> Result<AsyncStatus> {
         let make = |context, keys| {
             CheckSecondaryLocksRequest {
                 context: Some(context),
@@ -154,8 +172,7 @@ impl Shared {
             .into()
         };
         let mut budget = self.router.budget(CALL, Effect::Checked);
-        let others = primary.secondaries.clone();
-        let sent = self.router.send_all(&mut budget, others, make).await;
+        let sent = self.router.send_all(&mut budget, keys, make).await;
         let (mut locks, mut ended) = (Vec::new(), None);
         for (keys, answer) in sent.map_err(without_effect)? {
             let response: CheckSecondaryLocksResponse = crate::routing::expect(&budget, answer)?;

@@ -5,8 +5,15 @@
 //!
 //! A pessimistic lock proves nothing about its transaction, because client-go may have chosen another primary since it took the lock.
 //! Such a lock is rolled back alone, and the status of the key that it names is never cached.
+//!
+//! A status applies only to the locks that name the same primary key, because another client can use the same
+//! start timestamp. A lock whose primary can never decide it, such as a key that is too long or one that names
+//! yet another primary, is rolled back after its TTL. Otherwise it would hold back GC for ever.
 
 mod async_commit;
+mod status_cache;
+
+pub(super) use status_cache::StatusCache;
 
 use super::Shared;
 use crate::error::{LOCKED, Result, quote};
@@ -14,38 +21,22 @@ use crate::planted::{self, Planted};
 use crate::routing::retry::{Backoff, Retry, RetryBudget};
 use async_commit::AsyncStatus;
 use bytes::Bytes;
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::kvrpcpb::{
-    Action, CheckTxnStatusRequest, CheckTxnStatusResponse, Context, LockInfo, Op,
-    PessimisticRollbackRequest, PessimisticRollbackResponse, ResolveLockRequest,
+    Action, ApiVersion, CheckTxnStatusRequest, CheckTxnStatusResponse, Context, KeyError, LockInfo,
+    Op, PessimisticRollbackRequest, PessimisticRollbackResponse, ResolveLockRequest,
     ResolveLockResponse,
 };
+use yadkv_proto::time::ts_elapsed;
+use yadkv_proto::transaction::{self, LIFE_MAX, is_backup_overdue};
 
-/// Transactions whose status is cached. A smaller cache asks the same primary again for each of its locks.
-const STATUS_CACHE_MAX: usize = 4096;
 /// A transaction with more keys has all its locks in a region resolved by one request.
 pub(super) const SMALL_TXN_KEYS: u64 = 16;
 const LOGICAL_BITS: u32 = 18;
-/// A transaction with locks lives an hour at most, because it holds back GC.
-const LIFE_MAX_MS: u64 = 3_600_000;
-
-/// Commit timestamps of ended transactions by `start_ts`; 0 means rolled back.
-#[derive(Default)]
-pub(super) struct StatusCache(Mutex<BTreeMap<u64, u64>>);
-
-impl StatusCache {
-    fn insert(&self, start: u64, commit: u64) {
-        let mut statuses = self.0.lock();
-        statuses.insert(start, commit);
-        if statuses.len() > STATUS_CACHE_MAX {
-            // The oldest transaction is the least likely to be encountered again.
-            statuses.pop_first();
-        }
-    }
-}
+/// The stores' limit on the length of a key, without its keyspace prefix.
+const KEY_BYTES_MAX: usize = 8 << 10;
+const KEYSPACE_PREFIX_BYTES: usize = 4;
 
 /// The party on whose behalf a lock is resolved.
 #[derive(Clone, Copy)]
@@ -94,8 +85,7 @@ impl Shared {
         lock: &LockInfo,
         caller: Caller,
     ) -> Result<Resolution> {
-        let known = self.statuses.0.lock().get(&lock.lock_version).copied();
-        let commit = match known {
+        let commit = match self.statuses.get(lock) {
             Some(commit) => commit,
             None => match self.determine_status(budget, lock, caller).await? {
                 Ok(commit) => commit,
@@ -109,7 +99,7 @@ impl Shared {
         if is_pessimistic(lock) {
             self.roll_back_pessimistic(budget, lock, keys).await?;
         } else {
-            self.statuses.insert(lock.lock_version, commit);
+            self.statuses.insert(lock, commit);
             // It makes no difference if another resolver removed the lock first.
             self.resolve_locks(budget, lock, keys, commit).await?;
         }
@@ -124,7 +114,7 @@ impl Shared {
         keys: Vec<Bytes>,
     ) -> Result<()> {
         let request = |context| PessimisticRollbackRequest {
-            context: Some(context),
+            context: Some(verified(context, lock, &keys)),
             start_version: lock.lock_version,
             for_update_ts: lock.lock_for_update_ts,
             keys: keys.clone(),
@@ -154,7 +144,7 @@ impl Shared {
         keys: Vec<Bytes>,
         commit: u64,
     ) -> Result<bool> {
-        let make = |context| resolve_request(context, keys.clone(), lock.lock_version, commit);
+        let make = |context| resolve_request(context, keys.clone(), lock, commit);
         let response: ResolveLockResponse = self.point(budget, &lock.key, make).await?;
         let Some(error) = response.error else {
             return Ok(true);
@@ -173,7 +163,7 @@ impl Shared {
         caller: Caller,
     ) -> Result<std::result::Result<u64, Resolution>> {
         let mut now = self.tso.timestamp().await?.version();
-        if (now - lock.lock_version.min(now)) >> LOGICAL_BITS > LIFE_MAX_MS {
+        if ts_elapsed(lock.lock_version, now) > LIFE_MAX {
             // The transaction has expired regardless of its heartbeats.
             now = u64::MAX;
         }
@@ -183,7 +173,9 @@ impl Shared {
         };
         let status = match self.status(budget, lock, (read_ts, now), false).await? {
             Status::AsyncCommit(primary) => {
+                // An async-commit lock that blocks an overdue backup is older than its snapshot.
                 let is_expired = is_declared_expired
+                    || (lock.use_async_commit && self.is_overdue(read_ts, now))
                     || has_expired(&primary, now)
                     || planted::is(Planted::AsyncCommitDecidedEarly);
                 match self
@@ -191,6 +183,12 @@ impl Shared {
                     .await?
                 {
                     AsyncStatus::Ended(commit) => Status::Ended(commit),
+                    // A lock without async commit means that the transaction has fallen back to 2PC.
+                    AsyncStatus::Open
+                        if self.is_overdue(read_ts, now) && !lock.use_async_commit =>
+                    {
+                        self.status(budget, lock, (read_ts, now), true).await?
+                    }
                     AsyncStatus::Open => Status::Alive(Resolution::Alive),
                     AsyncStatus::TwoPhase => {
                         self.status(budget, lock, (read_ts, now), true).await?
@@ -235,16 +233,7 @@ impl Shared {
             .await?;
         let action = response.action();
         if let Some(error) = response.error {
-            return match error.txn_not_found {
-                Some(_) => Ok(Status::Alive(Resolution::Alive)),
-                // The transaction has another primary by now, so it has abandoned this lock.
-                None if error.primary_mismatch.is_some() && is_pessimistic(lock) => {
-                    Ok(Status::Ended(0))
-                }
-                None => {
-                    Err(budget.refused(format!("cannot check a transaction's status: {error:?}")))
-                }
-            };
+            return self.status_after_error(budget, lock, (read_ts, now), &error);
         }
         Ok(match response.lock_info {
             Some(primary) if primary.use_async_commit && !force_2pc => Status::AsyncCommit(primary),
@@ -254,6 +243,56 @@ impl Shared {
             Some(_) => Status::Alive(Resolution::Alive),
             None => Status::Ended(response.commit_version),
         })
+    }
+
+    /// Interprets the error of a `CheckTxnStatus`.
+    fn status_after_error(
+        &self,
+        budget: &RetryBudget,
+        lock: &LockInfo,
+        (read_ts, now): (u64, u64),
+        error: &KeyError,
+    ) -> Result<Status> {
+        let mismatch = error.primary_mismatch.as_ref();
+        if mismatch.is_some() && is_pessimistic(lock) {
+            // The transaction has another primary by now, so it has abandoned this lock.
+            return Ok(Status::Ended(0));
+        }
+        // All prewrites of a correct client name the same primary.
+        let names_another = mismatch
+            .and_then(|mismatch| mismatch.lock_info.as_deref())
+            .is_some_and(|other| other.lock_type() != Op::PessimisticLock);
+        let is_orphan = (names_another || self.is_impossible(lock, &lock.primary_lock))
+            && !planted::is(Planted::OrphanLockKept);
+        if is_orphan && has_expired(lock, now) {
+            return Ok(Status::Ended(0));
+        }
+        if !is_orphan && error.txn_not_found.is_none() {
+            return Err(budget.refused(format!("cannot check a transaction's status: {error:?}")));
+        }
+        // The primary has not been prewritten yet, so the transaction cannot commit below the present.
+        if self.is_overdue(read_ts, now) {
+            return Ok(Status::Alive(Resolution::Pushed));
+        }
+        Ok(Status::Alive(Resolution::Alive))
+    }
+
+    /// Returns whether a lock names a key that no store accepts. TiKV's limit is a setting, so this counts
+    /// only after a store has rejected the key.
+    fn is_impossible(&self, lock: &LockInfo, key: &[u8]) -> bool {
+        let is_v2 =
+            self.router.keyspace.api_version() == ApiVersion::V2 || lock.key.starts_with(b"x\0");
+        if !is_v2 {
+            return key.len() > KEY_BYTES_MAX;
+        }
+        let lengths = KEYSPACE_PREFIX_BYTES..=KEYSPACE_PREFIX_BYTES + KEY_BYTES_MAX;
+        !key.starts_with(b"x") || !lengths.contains(&key.len())
+    }
+
+    /// Returns whether this is a backup that has waited long enough. A lock with a long TTL could otherwise
+    /// keep the whole cluster from being backed up.
+    fn is_overdue(&self, read_ts: u64, now: u64) -> bool {
+        self.router.is_maintenance && is_backup_overdue(read_ts, now)
     }
 
     /// Tries to resolve a lock, and backs off if its transaction is alive.
@@ -282,18 +321,27 @@ impl Shared {
     }
 }
 
-/// Builds a `ResolveLock` request.
-pub(super) fn resolve_request(
-    mut context: Box<Context>,
+/// Tells the store that the status of a lock's transaction is verified, so that it does not look it up again.
+/// A command without keys is limited to the locks with the same primary key.
+fn verified(mut context: Box<Context>, lock: &LockInfo, keys: &[Bytes]) -> Box<Context> {
+    if keys.is_empty() && !planted::is(Planted::StatusSharedByTimestamp) {
+        transaction::mark_resolved(&mut context, transaction::of_lock(lock));
+    } else {
+        context.resolved_locks.push(lock.lock_version);
+    }
+    context
+}
+
+/// Builds a `ResolveLock` request for the transaction of a lock.
+fn resolve_request(
+    context: Box<Context>,
     keys: Vec<Bytes>,
-    start_version: u64,
+    lock: &LockInfo,
     commit_version: u64,
 ) -> StoreRequest {
-    // Tells the store that the status is verified, so that it does not look it up again.
-    context.resolved_locks = vec![start_version];
     ResolveLockRequest {
-        context: Some(context),
-        start_version,
+        context: Some(verified(context, lock, &keys)),
+        start_version: lock.lock_version,
         commit_version,
         keys,
         ..Default::default()

@@ -2,7 +2,7 @@
 
 use super::{Alert, Severity};
 
-pub const ALERTS: [Alert; 3] = [
+pub const ALERTS: [Alert; 4] = [
     Alert {
         name: "TargetDown",
         expr: "up{job=~\"yadkv-(pd|store)\"} == 0",
@@ -26,5 +26,13 @@ pub const ALERTS: [Alert; 3] = [
         severity: Severity::Warning,
         summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory",
         description: "That exceeds 1.5 times the store.memory budgets plus 256 MiB, and risks an OOM kill.",
+    },
+    Alert {
+        name: "CertificateExpiring",
+        expr: "yadkv_pd_certificates_expiring > 0 or yadkv_store_certificates_expiring > 0",
+        hold: "1m",
+        severity: Severity::Warning,
+        summary: "A certificate or CA of {{ $labels.instance }} expires soon, or has expired",
+        description: "Clients and other servers reject new connections after that. `yadkv ctl doctor` names the file.",
     },
 ];

@@ -3,8 +3,9 @@
 use super::record::{self, FORMAT};
 use super::{ApplyResult, Cluster};
 use std::sync::LazyLock;
-use yadkv_access::policy;
+use yadkv_access::{Rights, Table, policy};
 use yadkv_engine::WriteBatch;
+use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Change, Policy};
 
 /// The number of changes that `yadkv ctl access log` can show. The oldest is dropped.
@@ -21,10 +22,27 @@ impl Cluster {
         &self.access.log
     }
 
+    /// Returns what a principal's grants allow.
+    pub fn rights(&self, principal: &str) -> &Rights {
+        let table = self.table.get_or_init(|| Table::new(self.policy(), []));
+        table.granted(principal)
+    }
+
     pub(super) fn change_access(&mut self, change: Change, batch: &mut WriteBatch) -> ApplyResult {
-        let next = policy::apply(self.policy(), &change, |id| {
-            self.keyspace_by_id(id).is_some()
-        })?;
+        let has_keyspace = |id| self.keyspace_by_id(id).is_some();
+        let next = policy::apply(
+            self.policy(),
+            &change,
+            self.limits_each_tenant(),
+            has_keyspace,
+        )?;
+        if let Some(Action::Revoke(grant)) = &change.action
+            && self.limits_each_tenant()
+            && policy::allows_barriers(self.policy(), &grant.principal)
+            && !policy::allows_barriers(&next, &grant.principal)
+        {
+            self.delete_barriers_of(&grant.principal);
+        }
         let log = &mut self.access.log;
         log.push(change);
         log.drain(..log.len().saturating_sub(LOG_MAX));
@@ -34,6 +52,7 @@ impl Cluster {
 
     pub(super) fn save_policy(&mut self, policy: Policy, batch: &mut WriteBatch) {
         (self.access.format, self.access.policy) = (FORMAT, Some(policy));
+        self.table.take();
         batch.put(
             record::META,
             record::ACCESS_KEY,

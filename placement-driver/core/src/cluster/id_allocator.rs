@@ -16,6 +16,8 @@ pub const COUNT_MAX: u64 = 100_000;
 /// The id allocator of one leader term.
 #[derive(Debug)]
 pub struct IdAllocator {
+    /// The first id of this term.
+    first: u64,
     next: u64,
     /// The applied bound, exclusive.
     bound: u64,
@@ -28,6 +30,7 @@ impl IdAllocator {
     pub fn new(bound: u64) -> Self {
         let next = bound.max(1);
         Self {
+            first: next,
             next,
             bound: next,
             proposed: next,
@@ -62,6 +65,15 @@ impl IdAllocator {
     }
 
     // ANCHOR_END: ids
+    /// Returns whether an id will not be allocated any more.
+    pub fn is_used(&self, id: u64) -> bool {
+        id < self.next
+    }
+
+    pub fn is_of_earlier_term(&self, id: u64) -> bool {
+        id < self.first
+    }
+
     /// Records that a higher bound was applied.
     pub fn on_bound_applied(&mut self, bound: u64) {
         self.bound = self.bound.max(bound);

@@ -12,12 +12,18 @@ use yadkv_proto::backuppb::{Job, JobSpec, JobState, Range, Schedule};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::placementpb::{JobRecord, ScheduleRecord};
 
-/// The table's capacity. A new job replaces the oldest one that has ended.
+/// The number of records of admins. A new job replaces the oldest one that has ended.
 const JOBS_MAX: usize = 100;
-/// The limit on jobs that are active or hold a fence. Further ones are rejected.
+/// The limit on their jobs that are active or hold a fence. Further ones are rejected.
 const OPEN_JOBS_MAX: usize = 32;
-/// The part of those that tenants may have, so that they cannot stop the scheduled backups.
-const TENANT_JOBS_MAX: usize = OPEN_JOBS_MAX / 2;
+/// The same two limits for one tenant.
+const TENANT_JOBS_MAX: usize = 10;
+const TENANT_OPEN_JOBS_MAX: usize = 4;
+/// The same two limits for all tenants together.
+const ALL_TENANTS_JOBS_MAX: usize = 128;
+const ALL_TENANTS_OPEN_JOBS_MAX: usize = 64;
+/// Until all members are upgraded from 0.3, tenants share the admins' limits, and may have this many open jobs.
+const SHARED_OPEN_JOBS_MAX: usize = OPEN_JOBS_MAX / 2;
 const SCHEDULES_MAX: usize = 16;
 /// The longest wait before a schedule retries a failed backup.
 const RETRY_MS: u64 = 3_600_000;
@@ -87,7 +93,12 @@ impl Jobs {
         other.map_or(Ok(()), |other| Err(JobError::Overlaps(other.id)))
     }
 
-    pub(super) fn save(&mut self, job: Job, batch: &mut WriteBatch) -> Result<(), JobError> {
+    pub(super) fn save(
+        &mut self,
+        job: Job,
+        limits_each_tenant: bool,
+        batch: &mut WriteBatch,
+    ) -> Result<(), JobError> {
         if self
             .get(job.id)
             .is_some_and(|known| known.principal != job.principal)
@@ -99,16 +110,9 @@ impl Jobs {
             return Err(JobError::Outdated);
         }
         self.check_unfenced(&job.fenced, job.id)?;
-        let is_of_tenant = |one: &Job| !one.principal.is_empty() && !has_ended(one, job.updated_ms);
-        let others = self
-            .all()
-            .filter(|other| other.id != job.id && is_of_tenant(other))
-            .count();
-        if is_of_tenant(&job) && others >= TENANT_JOBS_MAX {
-            return Err(JobError::TooManyJobs(TENANT_JOBS_MAX));
-        }
+        self.check_open_jobs_of_tenants(&job, limits_each_tenant)?;
         if revision == 0 {
-            self.admit(&job, batch)?;
+            self.admit(&job, limits_each_tenant, batch)?;
         }
         if let Some(known) = self.schedules.get(&job.schedule) {
             let is_sibling = |other: &Job| {
@@ -128,17 +132,65 @@ impl Jobs {
         Ok(())
     }
 
+    /// Checks every save of a tenant's open job, because a save can also reopen one that has ended.
+    fn check_open_jobs_of_tenants(
+        &self,
+        job: &Job,
+        limits_each_tenant: bool,
+    ) -> Result<(), JobError> {
+        let counts = |one: &Job| !one.principal.is_empty() && !has_ended(one, job.updated_ms);
+        if !counts(job) {
+            return Ok(());
+        }
+        let others = Vec::from_iter(self.all().filter(|one| one.id != job.id && counts(one)));
+        if !limits_each_tenant {
+            if others.len() >= SHARED_OPEN_JOBS_MAX {
+                return Err(JobError::TooManyJobs(SHARED_OPEN_JOBS_MAX));
+            }
+            return Ok(());
+        }
+        // A job that 0.3 has admitted beyond these limits must be able to finish.
+        if self.get(job.id).is_some_and(counts) {
+            return Ok(());
+        }
+        let own = others.iter().filter(|one| one.principal == job.principal);
+        if own.count() >= TENANT_OPEN_JOBS_MAX {
+            return Err(JobError::TooManyJobs(TENANT_OPEN_JOBS_MAX));
+        }
+        if others.len() >= ALL_TENANTS_OPEN_JOBS_MAX {
+            return Err(JobError::TooManyJobs(ALL_TENANTS_OPEN_JOBS_MAX));
+        }
+        Ok(())
+    }
+
     /// Checks a new job, and makes room for it.
-    fn admit(&mut self, job: &Job, batch: &mut WriteBatch) -> Result<(), JobError> {
+    fn admit(
+        &mut self,
+        job: &Job,
+        limits_each_tenant: bool,
+        batch: &mut WriteBatch,
+    ) -> Result<(), JobError> {
         if !job.schedule.is_empty() && !self.is_due(&job.schedule, job.created_ms) {
             return Err(JobError::Outdated);
         }
-        let has_ended = |other: &&Job| has_ended(other, job.created_ms);
-        if self.jobs.len() - self.all().filter(has_ended).count() >= OPEN_JOBS_MAX {
-            return Err(JobError::TooManyJobs(OPEN_JOBS_MAX));
-        }
-        let oldest = self.all().find(has_ended).map(|oldest| oldest.id);
-        if let Some(id) = oldest.filter(|_| self.jobs.len() >= JOBS_MAX) {
+        let now_ms = job.created_ms;
+        let replaced = if limits_each_tenant && !job.principal.is_empty() {
+            let own = self.all().filter(|one| one.principal == job.principal);
+            let of_tenants = self.all().filter(|one| !one.principal.is_empty());
+            oldest_beyond(own, TENANT_JOBS_MAX, now_ms)
+                .or_else(|| oldest_beyond(of_tenants, ALL_TENANTS_JOBS_MAX, now_ms))
+        } else {
+            let competes = |one: &&Job| !limits_each_tenant || one.principal.is_empty();
+            let open = self
+                .all()
+                .filter(competes)
+                .filter(|one| !has_ended(one, now_ms));
+            if open.count() >= OPEN_JOBS_MAX {
+                return Err(JobError::TooManyJobs(OPEN_JOBS_MAX));
+            }
+            oldest_beyond(self.all().filter(competes), JOBS_MAX, now_ms)
+        };
+        if let Some(id) = replaced {
             self.jobs.remove(&id);
             batch.delete(META, record::job_key(id));
         }
@@ -212,6 +264,17 @@ fn has_ended(job: &Job, now_ms: u64) -> bool {
     job.fenced.is_empty() && (!job.is_active() || job.is_interrupted(now_ms))
 }
 
+/// Returns the oldest of some jobs that has ended, if there is no room for another of them.
+fn oldest_beyond<'a>(
+    jobs: impl Iterator<Item = &'a Job>,
+    limit: usize,
+    now_ms: u64,
+) -> Option<u64> {
+    let jobs = Vec::from_iter(jobs);
+    let oldest = jobs.iter().find(|job| has_ended(job, now_ms))?;
+    (jobs.len() >= limit).then_some(oldest.id)
+}
+
 /// Updates a schedule for a save of its job. `has_sibling` says whether it has another active one.
 fn advance(mut schedule: Schedule, job: &Job, has_sibling: bool) -> Schedule {
     if job.revision == 1 {
@@ -273,7 +336,7 @@ mod tests {
     }
 
     fn save(jobs: &mut Jobs, job: Job) -> Result<(), JobError> {
-        jobs.save(job, &mut WriteBatch::new())
+        jobs.save(job, true, &mut WriteBatch::new())
     }
 
     #[test]
@@ -297,18 +360,52 @@ mod tests {
         save(jobs, of("shop", 2)).unwrap();
     }
 
-    #[test]
-    fn tenants_cannot_fill_the_table_even_by_reopening_jobs() {
-        let jobs = &mut Jobs::default();
-        let of_tenant = |id, revision, state| Job {
-            principal: "shop".into(),
+    fn of_tenant(principal: &str, id: u64, revision: u64, state: JobState) -> Job {
+        Job {
+            principal: principal.into(),
             ..job(id, revision, state)
-        };
-        (1..=40).for_each(|id| save(jobs, of_tenant(id, 1, JobState::Failed)).unwrap());
+        }
+    }
+
+    #[test]
+    fn a_tenant_takes_neither_the_places_nor_the_history_of_others() {
+        let jobs = &mut Jobs::default();
+        save(jobs, job(1, 1, JobState::Succeeded)).unwrap();
+        save(jobs, of_tenant("blog", 2, 1, JobState::Succeeded)).unwrap();
+        for id in 3..300 {
+            save(jobs, of_tenant("shop", id, 1, JobState::Failed)).unwrap();
+        }
+        assert_eq!(jobs.all().count(), 2 + TENANT_JOBS_MAX);
+        assert!(jobs.get(1).is_some() && jobs.get(2).is_some());
         let reopened =
-            (1..=40).filter(|id| save(jobs, of_tenant(*id, 2, JobState::Queued)).is_ok());
-        assert_eq!(reopened.count(), TENANT_JOBS_MAX);
-        save(jobs, job(50, 1, JobState::Queued)).unwrap();
+            (290..300).filter(|id| save(jobs, of_tenant("shop", *id, 2, JobState::Queued)).is_ok());
+        assert_eq!(reopened.count(), TENANT_OPEN_JOBS_MAX);
+        save(jobs, of_tenant("blog", 300, 1, JobState::Queued)).unwrap();
+    }
+
+    #[test]
+    fn all_tenants_together_leave_the_admins_their_places() {
+        let jobs = &mut Jobs::default();
+        let saved = (1..200)
+            .filter(|id| save(jobs, of_tenant(&id.to_string(), *id, 1, JobState::Queued)).is_ok());
+        assert_eq!(saved.count(), ALL_TENANTS_OPEN_JOBS_MAX);
+        let saved = (200..300).filter(|id| save(jobs, job(*id, 1, JobState::Queued)).is_ok());
+        assert_eq!(saved.count(), OPEN_JOBS_MAX);
+    }
+
+    #[test]
+    fn the_rules_of_0_3_hold_until_all_members_are_upgraded() {
+        let jobs = &mut Jobs::default();
+        let mut save_as_before = |job| jobs.save(job, false, &mut WriteBatch::new());
+        for id in 1..=40 {
+            save_as_before(of_tenant("shop", id, 1, JobState::Failed)).unwrap();
+        }
+        let reopened = (1..=40)
+            .filter(|id| save_as_before(of_tenant("shop", *id, 2, JobState::Queued)).is_ok());
+        assert_eq!(reopened.count(), 16);
+        save_as_before(job(50, 1, JobState::Queued)).unwrap();
+        // Those jobs continue after the upgrade.
+        save(jobs, of_tenant("shop", 16, 3, JobState::Queued)).unwrap();
     }
 
     #[test]

@@ -16,6 +16,7 @@
 //! See also "Safety hazards" in the manual.
 
 mod access;
+mod barriers;
 pub mod bootstrap;
 pub mod id_allocator;
 pub mod jobs;
@@ -37,6 +38,8 @@ use crate::key_text;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use yadkv_access::Table;
 use yadkv_access::policy::PolicyError;
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::backuppb::Job;
@@ -57,7 +60,9 @@ use yadkv_proto::storagepb::{Rule, Setting, V1Owner};
 const RULES_MAX: usize = 256;
 /// The limit on cluster-wide settings, which exceeds the number that exist.
 const SETTINGS_MAX: usize = 256;
-const BARRIERS_MAX: usize = 256;
+
+/// The command level from which each tenant has its own limits on jobs and barriers.
+pub(crate) const TENANT_LEVEL: u32 = 11;
 
 /// The name of keyspace 0, which exists from bootstrap.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -96,6 +101,10 @@ pub enum CommandError {
     /// Barriers are limited because they are rewritten with every entry.
     #[error("there are {0} GC barriers: delete some first")]
     TooManyBarriers(usize),
+    #[error("{0:?} has {1} GC barriers, which is the limit for one principal: delete some first")]
+    TooManyOwnBarriers(String, usize),
+    #[error("{0:?} no longer has the barrier role")]
+    NoBarrierRole(String),
     /// Settings are limited because they are rewritten with every entry.
     #[error("the limit of {SETTINGS_MAX} cluster-wide settings has been reached")]
     TooManySettings,
@@ -145,6 +154,8 @@ pub struct Cluster {
     rules: BTreeMap<String, Rule>,
     jobs: Jobs,
     access: AccessRecord,
+    /// The policy, compiled when it is first needed.
+    table: OnceLock<Table>,
     tuning: Tuning,
 }
 
@@ -216,6 +227,7 @@ impl Cluster {
                 .collect(),
             jobs: Jobs::new(jobs, schedules),
             access,
+            table: OnceLock::new(),
             tuning: Tuning(tuning),
         })
     }
@@ -301,6 +313,11 @@ impl Cluster {
 
     pub fn barriers(&self) -> &[GcBarrier] {
         &self.meta.barriers
+    }
+
+    /// Returns whether all members apply commands by the rules of [`TENANT_LEVEL`].
+    pub(crate) fn limits_each_tenant(&self) -> bool {
+        self.meta.level >= TENANT_LEVEL
     }
 
     /// Returns the cluster-wide settings.
@@ -437,7 +454,7 @@ impl Cluster {
                 self.meta.safe_point = self.meta.safe_point.max(safe_point);
                 Ok(())
             }
-            Operation::SetBarrier(set) => self.set_barrier(set.barrier.unwrap_or_default()),
+            Operation::SetBarrier(set) => self.set_barrier(set),
             Operation::DeleteBarrier(delete) => {
                 let gone = delete.barrier.unwrap_or_default();
                 self.meta.barriers.retain(|barrier| *barrier != gone);
@@ -461,6 +478,10 @@ impl Cluster {
             Operation::SetKeyspaceState(set) => self.set_keyspace_state(&set, batch),
             Operation::DeleteKeyspace(delete) => self.delete_keyspace(delete, batch),
             Operation::ChangeAccess(change) => self.change_access(change, batch),
+            Operation::RaiseLevel(raise) => {
+                self.meta.level = self.meta.level.max(raise.level);
+                Ok(())
+            }
             Operation::Tune(tune) => self.tune(&tune, batch),
             Operation::Bootstrap(first) => self.bootstrap(first, batch),
             Operation::ReplaceRegions(replace) => self.replace(replace, batch),
@@ -521,7 +542,7 @@ impl Cluster {
         let taken_ms = job.backup_ms().unwrap_or(0).max(job.restorable_ms);
         // A tenant's own backup says nothing about the safety of the cluster.
         let counts = job.principal.is_empty();
-        self.jobs.save(job, batch)?;
+        self.jobs.save(job, self.limits_each_tenant(), batch)?;
         if counts {
             self.meta.last_backup_ms = self.meta.last_backup_ms.max(taken_ms);
         }
@@ -557,24 +578,6 @@ impl Cluster {
             since: self.meta.applied_index + 1,
         });
         incarnations.sort_by_key(|life| life.member_id);
-        Ok(())
-    }
-
-    fn set_barrier(&mut self, barrier: GcBarrier) -> ApplyResult {
-        let safe_point = self.meta.safe_point;
-        if barrier.ts < safe_point {
-            let ts = barrier.ts;
-            return Err(CommandError::BelowSafePoint { ts, safe_point });
-        }
-        let barriers = &mut self.meta.barriers;
-        let known = barriers.iter().position(|known| known.name == barrier.name);
-        match known {
-            Some(number) => barriers[number] = barrier,
-            None if barriers.len() >= BARRIERS_MAX => {
-                return Err(CommandError::TooManyBarriers(barriers.len()));
-            }
-            None => barriers.push(barrier),
-        }
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 //! term never decreases, and it has one leader per term.
 
 use super::region_load::RegionLoad;
+use super::region_map::RegionMap;
 use super::slow_store::SlowStoreDetector;
 use crate::cluster::is_drained;
 use crate::config::ScheduleConfig;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::api::{LOG_HANG, LOG_SYNC};
 use yadkv_proto::id::{PeerId, RegionId, StoreId, Term};
+use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::metapb::{Peer, Region, Store, StoreState};
 use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest, StoreStats};
 use yadkv_proto::time::Moment;
@@ -90,6 +92,8 @@ impl StoreReport {
 
 /// The gap, a few heartbeats long, after which a heartbeat counts as a reconnect.
 const RECONNECT_GAP: Duration = Duration::from_secs(15);
+/// The time within which a region's leader reports a change of its fence.
+const FENCE_REPORT_DELAY: Duration = Duration::from_secs(5);
 /// Capacities are rounded to this many steps per doubling, which are 26 % apart.
 const CAPACITY_STEPS: f64 = 3.0;
 
@@ -173,6 +177,8 @@ pub struct Reports {
     slow_stores: SlowStoreDetector,
     /// Boxed because up to half of a B-tree's slots are empty.
     regions: BTreeMap<RegionId, Box<RegionReport>>,
+    /// The regions that report a fence, and the last time at which it was expected to change.
+    fenced: BTreeMap<RegionId, Moment>,
 }
 
 impl Reports {
@@ -183,6 +189,7 @@ impl Reports {
             stores: BTreeMap::new(),
             slow_stores: SlowStoreDetector::default(),
             regions: BTreeMap::new(),
+            fenced: BTreeMap::new(),
         }
     }
 
@@ -322,6 +329,11 @@ impl Reports {
             unhealthy: UnhealthyPeers::of(heartbeat),
         };
         self.regions.insert(id, Box::new(report));
+        if heartbeat.is_fenced {
+            self.fenced.entry(id).or_insert(now);
+        } else {
+            self.fenced.remove(&id);
+        }
         Ok(changed)
     }
 
@@ -332,6 +344,26 @@ impl Reports {
     /// Drops the report of a region that has left the map.
     pub fn remove_region(&mut self, region: RegionId) {
         self.regions.remove(&region);
+        self.fenced.remove(&region);
+    }
+
+    /// Notes that a job gives up its ranges. Their regions may not have reported the lifted fence yet.
+    pub fn expect_lifted_fences(&mut self, map: &RegionMap, ranges: &RangeSet, now: Moment) {
+        for (id, since) in &mut self.fenced {
+            if map
+                .by_id(*id)
+                .is_some_and(|region| ranges.overlaps(&KeyRange::of(region)))
+            {
+                *since = now;
+            }
+        }
+    }
+
+    /// Returns the regions whose fence is not about to be reported as lifted.
+    pub fn fenced_regions(&self, now: Moment) -> impl Iterator<Item = RegionId> {
+        let fenced = self.fenced.iter();
+        let settled = fenced.filter(move |(_, since)| now.since(**since) >= FENCE_REPORT_DELAY);
+        settled.map(|(id, _)| *id)
     }
 }
 

@@ -11,8 +11,9 @@ use crate::service::admin::{decommission, region, tuning};
 use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
 use crate::service::gc::barriers;
 use crate::service::query::{members, request_cluster_id, sender, unsupported};
+use crate::service::split::request::Split;
 use crate::service::split::{report, scatter};
-use crate::service::{access, gc, ids, jobs, keyspaces, rules, settings, stores, v1_owner};
+use crate::service::{access, gc, jobs, keyspaces, rules, settings, stores, v1_owner};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::time::Moment;
@@ -73,7 +74,7 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
     let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
     match request {
         Pd::Tso(_) | Pd::GetMinTs(_) => tso.enqueue(ctx, Call::Pd(request, reply), deadline),
-        Pd::AllocId(request) => ids::alloc_id(ctx, request, reply, deadline),
+        Pd::AllocId(request) => services.ids.alloc_id(ctx, request, reply, deadline),
         Pd::PutStore(request) => stores::register(ctx, request.store, reply, false),
         Pd::Bootstrap(request) => stores::register(ctx, request.store, reply, true),
         Pd::StoreHeartbeat(request) => stores::heartbeat(ctx, request, reply),
@@ -89,9 +90,13 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         Pd::GetOperator(request) => {
             scatter::get_operator(ctx, scheduler.operators(), &request, reply)
         }
-        Pd::SplitRegions(request) => splits.start(ctx, scheduler, request.split_keys, false, reply),
+        Pd::SplitRegions(request) => {
+            let split = Split::new(request.header.as_ref(), request.split_keys);
+            splits.start(ctx, scheduler, split, reply)
+        }
         Pd::SplitAndScatterRegions(request) => {
-            splits.start(ctx, scheduler, request.split_keys, true, reply)
+            let split = Split::new(request.header.as_ref(), request.split_keys);
+            splits.start(ctx, scheduler, split.and_scatter(), reply)
         }
         Pd::MakeKeyspace(request) => keyspaces::create(ctx, request, reply),
         Pd::UpdateKeyspaceState(request) => keyspaces::set_state(ctx, &request, reply),
@@ -106,7 +111,7 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         Pd::ShareSettings(request) => settings::share(ctx, request.settings, reply),
         Pd::SetRule(request) => rules::set(ctx, request, reply),
         Pd::RemoveRule(request) => rules::remove(ctx, request.name, reply),
-        Pd::SaveJob(request) => jobs::save(ctx, request.job.unwrap_or_default().into(), reply),
+        Pd::SaveJob(request) => jobs::save(ctx, &services.ids, *request, reply),
         Pd::SetSchedule(request) => jobs::set_schedule(ctx, request, reply),
         Pd::JoinMember(request) => {
             let (members, ctx) = &mut leader.members();
@@ -115,18 +120,18 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         Pd::ClaimV1(request) => v1_owner::claim(ctx, request.owner(), reply),
         Pd::ReportWaits(request) => {
             let store = sender(&request.header);
+            let may_lock =
+                |tenant: &str, key: &[u8]| ctx.cluster.rights(tenant).writes_txn_key(key);
             let cycles = services
                 .deadlocks
-                .report(store, request.waits, ctx.now.moment);
+                .report(store, request.waits, may_lock, ctx.now.moment);
             reply(Ok(PdResponse::ReportWaits(ReportWaitsResponse { cycles })));
         }
         Pd::ReportResolved(request) => {
             scheduler.record_split_size(&request);
             services.gc.report_resolved(ctx, tso, request, reply);
         }
-        Pd::UpdateGcSafePoint(request) => {
-            gc::update_safe_point(ctx, tso, request.safe_point, reply)
-        }
+        Pd::UpdateGcSafePoint(request) => gc::update_safe_point(ctx, tso, &request, reply),
         Pd::UpdateServiceGcSafePoint(request) => {
             barriers::update_service_safe_point(ctx, request, reply)
         }
@@ -134,11 +139,7 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
         Pd::DeleteGcBarrier(request) => {
             barriers::delete_gc_barrier(ctx, &request.barrier_id, reply)
         }
-        Pd::GetRegion(get)
-            if regions
-                .leaders()
-                .should_wait(ctx, &get.region_key, deadline) =>
-        {
+        Pd::GetRegion(get) if regions.leaders().should_wait(ctx, &get, deadline) => {
             ctx.parked.park(Call::Pd(get.into(), reply), deadline)
         }
         request => read::hold(leader, Call::Pd(request, reply)),

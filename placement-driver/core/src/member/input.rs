@@ -20,6 +20,8 @@ pub enum Input {
     Tick,
     /// No request is waiting, so the scheduler may run its next step.
     ContinueScheduling,
+    /// Time has passed while requests wait for timestamps.
+    ContinueTimestamps,
     /// A message from another member.
     Raft(Envelope),
     /// A request from a client or store.

@@ -21,6 +21,7 @@ use crate::service::completion::Completion;
 use crate::service::context::Context;
 use crate::service::deadlock::DeadlockDetector;
 use crate::service::gc::{GcService, barriers};
+use crate::service::ids::IdService;
 use crate::service::keyspaces::KeyspaceSplitter;
 use crate::service::parked::ParkedCalls;
 use crate::service::quotas::QuotaService;
@@ -50,6 +51,7 @@ pub enum Leadership {
 /// The services that have state.
 pub(super) struct Services {
     pub(super) tso: TsoService,
+    pub(super) ids: IdService,
     pub(super) gc: GcService,
     pub(super) deadlocks: DeadlockDetector,
     pub(super) regions: RegionService,
@@ -92,6 +94,7 @@ impl LeaderState {
             reports: Reports::new(now.moment),
             services: Services {
                 tso: TsoService::new(tso_bound_ms, now),
+                ids: IdService::default(),
                 gc: GcService::default(),
                 deadlocks: DeadlockDetector::default(),
                 regions: RegionService::new(now.moment),
@@ -197,6 +200,7 @@ impl Leader<'_> {
         services.regions.leaders().persist_hints(ctx);
         barriers::expire(ctx);
         access::revert_unconfirmed(ctx);
+        access::raise_level_if_in_use(ctx);
         services.quotas.tick(ctx);
         splits.advance(ctx, scheduler);
         services.keyspaces.tick(ctx, splits, scheduler);

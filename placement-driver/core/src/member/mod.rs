@@ -90,6 +90,8 @@ impl Member {
         match input {
             Input::Tick => self.tick(now),
             Input::ContinueScheduling => self.if_leader(now, |leader| leader.schedule()),
+            // `after_event` allocates them.
+            Input::ContinueTimestamps => {}
             Input::Raft(envelope) => self.replica.step(envelope, now),
             Input::Request(request, reply) => self.serve(Call::Pd(request, reply), now),
             Input::Overview(reply) => self.serve(Call::Overview(reply), now),
@@ -363,6 +365,12 @@ impl Member {
 /// Status for drivers, metrics and tests.
 impl Member {
     /// Returns whether this member is the leader and ready to serve.
+    /// Returns whether requests wait for timestamps, which [`Input::ContinueTimestamps`] may find a millisecond later.
+    pub fn has_waiting_timestamps(&self) -> bool {
+        self.leader_state()
+            .is_some_and(|state| state.services.tso.waiting() > 0)
+    }
+
     pub fn is_leader(&self) -> bool {
         matches!(self.leadership, Leadership::Leader(_))
             && self.replica.node().role() == Role::Leader

@@ -12,6 +12,7 @@ use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
 use crate::service::query::{self, backups};
 use yadkv_consensus::{ReadReady, ReadToken};
 use yadkv_proto::api::{PdRequest, PdResponse};
+use yadkv_proto::tenant;
 
 const NOT_A_READ: RequestError =
     RequestError::Unavailable("the leader cannot serve this request as a read");
@@ -39,9 +40,13 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
     let (services, ctx) = &leader.services();
     let scheduler = &services.scheduler;
     Some(match call {
-        Call::Pd(PdRequest::GetMetadata(_), _) => {
+        Call::Pd(PdRequest::GetMetadata(request), _) => {
             let mut response = backups::metadata(&ctx.query());
             response.wall_ms = ctx.replica.clock().median_wall_ms();
+            if tenant::of_request(request.header.as_ref()).is_some() {
+                response.quotas = ctx.cluster.policy().quotas.clone();
+                response.usage = services.quotas.totals();
+            }
             if let Some(size) = scheduler.smallest_split_size() {
                 (response.split_bytes, response.split_keys) = (size.bytes, size.keys);
             }

@@ -8,18 +8,21 @@ use super::completion::Completion;
 use super::context::Context;
 use super::query::header;
 use super::quotas::QuotaService;
+use crate::cluster::TENANT_LEVEL;
 use crate::error::RequestError;
 use yadkv_access::Table;
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{Change, ChangeAccessResponse, GetAccessResponse};
 use yadkv_proto::api::PdResponse;
-use yadkv_proto::placementpb::DeleteKeyspace;
 use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::placementpb::{DeleteKeyspace, RaiseLevel};
 use yadkv_proto::yadkvpb::DeleteKeyspaceResponse;
 
 /// The command level and the entry level that introduced access control.
 const COMMAND_LEVEL: u32 = 9;
 const ENTRY_LEVEL: u32 = 5;
+/// The entry level of the stores that know all fields which the policy has from [`TENANT_LEVEL`] on.
+const TENANT_ENTRY_LEVEL: u32 = 6;
 
 /// Handles `GetAccess`.
 pub(crate) fn get(ctx: &Context<'_>, quotas: &QuotaService) -> GetAccessResponse {
@@ -42,7 +45,29 @@ pub(crate) fn change(ctx: &mut Context<'_>, change: Change, reply: Reply) {
     let response = PdResponse::ChangeAccess(ChangeAccessResponse {
         header: header(ctx.cluster_id()),
     });
+    raise_level(ctx);
     propose(ctx, Operation::ChangeAccess(change), reply, response);
+}
+
+/// Gives each tenant its own limits once all servers are upgraded. A cluster without a policy has no tenants,
+/// and can still be downgraded.
+pub(crate) fn raise_level_if_in_use(ctx: &mut Context<'_>) {
+    if !ctx.cluster.policy().grants.is_empty() {
+        raise_level(ctx);
+    }
+}
+
+fn raise_level(ctx: &mut Context<'_>) {
+    let entry_level = ctx.cluster.entry_version();
+    if !ctx.cluster.limits_each_tenant()
+        && ctx.replica.all_members_support(TENANT_LEVEL)
+        && entry_level.is_none_or(|level| level >= TENANT_ENTRY_LEVEL)
+    {
+        let raise = RaiseLevel {
+            level: TENANT_LEVEL,
+        };
+        ctx.propose(Operation::RaiseLevel(raise), Completion::Nothing);
+    }
 }
 
 /// Handles `DeleteKeyspace`.

@@ -6,6 +6,7 @@
 use super::call::Reply;
 use super::completion::Completion;
 use super::context::Context;
+use super::ids::IdService;
 use super::query::header;
 use crate::cluster::jobs::JobError;
 use crate::cluster::{ApplyResult, CommandError};
@@ -14,9 +15,13 @@ use prost::Message;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{BackupSpec, Job, Schedule};
+use yadkv_proto::key::RangeSet;
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{RemoveSchedule, SaveJob, SetSchedule};
-use yadkv_proto::yadkvpb::{SaveJobResponse, SetScheduleRequest, SetScheduleResponse};
+use yadkv_proto::tenant;
+use yadkv_proto::yadkvpb::{
+    SaveJobRequest, SaveJobResponse, SetScheduleRequest, SetScheduleResponse,
+};
 
 /// The command level that introduced jobs.
 const JOBS_LEVEL: u32 = 7;
@@ -28,9 +33,25 @@ const INTERVAL_MIN_MS: u64 = 1000;
 const CONTRADICTORY: &str = "a backup is either incremental or continuous";
 
 /// Handles `SaveJob`.
-pub(crate) fn save(ctx: &mut Context<'_>, mut job: Box<Job>, reply: Reply) {
+pub(crate) fn save(ctx: &mut Context<'_>, ids: &IdService, request: SaveJobRequest, reply: Reply) {
+    let mut job = Box::new(request.job.unwrap_or_default());
     if let Err(error) = check_job(&job).and_then(|()| check_supported(ctx)) {
         return reply(Err(error));
+    }
+    let known = ctx.cluster.jobs().get(job.id);
+    let tenant = tenant::of_request(request.header.as_ref());
+    if known.is_none() && job.revision == 1 && !ids.may_use(ctx, tenant, job.id) {
+        return reply(Err(RequestError::Invalid(format!(
+            "PD has not allocated the job id {} to this caller: request one with AllocID",
+            job.id
+        ))));
+    }
+    if let Some(known) =
+        known.filter(|known| known.principal == job.principal && known.fenced != job.fenced)
+    {
+        let released = RangeSet::from_iter(known.fenced.iter().cloned());
+        ctx.reports
+            .expect_lifted_fences(ctx.cluster.regions(), &released, ctx.now.moment);
     }
     job.updated_ms = ctx.now.wall_ms;
     if job.revision == 1 {

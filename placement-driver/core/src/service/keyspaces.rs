@@ -11,7 +11,7 @@ use super::context::Context;
 use super::query::keyspaces::meta;
 use super::query::{error, header};
 use super::scheduler::Scheduler;
-use super::split::request::SplitRequests;
+use super::split::request::{Split, SplitRequests};
 use crate::cluster::{ApplyResult, CommandError, keyspace_boundaries};
 use crate::error::{KEYSPACE_NOT_SPLIT, RequestError};
 use yadkv_proto::api::PdResponse;
@@ -49,7 +49,12 @@ impl KeyspaceSplitter {
             Some(keyspace) => {
                 let boundaries = keyspace_boundaries(keyspace).to_vec();
                 drop(all);
-                splits.start(ctx, scheduler, boundaries, false, Box::new(|_| ()));
+                splits.start(
+                    ctx,
+                    scheduler,
+                    Split::new(None, boundaries),
+                    Box::new(|_| ()),
+                );
             }
         }
     }
@@ -168,8 +173,7 @@ fn split_and_respond(
     splits.start(
         ctx,
         scheduler,
-        keyspace_boundaries(keyspace).to_vec(),
-        false,
+        Split::new(None, keyspace_boundaries(keyspace).to_vec()),
         on_split,
     );
 }

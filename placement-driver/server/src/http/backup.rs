@@ -3,8 +3,9 @@
 use super::Http;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use yadkv_admin_api::backup::{BackupStatus, Window};
+use yadkv_admin_api::backup::{BackupStatus, Fence, FencedRange, Window};
 use yadkv_placement_core::Overview;
+use yadkv_placement_core::service::query::fences::FenceOverview;
 
 pub(super) async fn show(http: Http, headers: HeaderMap, uri: Uri) -> Response {
     http.render(&headers, &uri, to_json).await
@@ -34,6 +35,20 @@ pub(super) fn to_json(overview: &Overview) -> BackupStatus {
         lagging: backup.is_lagging(),
         recent_gaps: backup.recent_gaps,
         windows: Vec::from_iter(windows),
+        fences: backup.fences.iter().map(fence).collect(),
+    }
+}
+
+fn fence(fence: &FenceOverview) -> Fence {
+    let ranges = fence.ranges.iter().map(|range| FencedRange {
+        start_key: hex::encode_upper(&range.start),
+        end_key: hex::encode_upper(&range.end),
+    });
+    Fence {
+        job: fence.job,
+        principal: Some(fence.principal.clone()).filter(|name| !name.is_empty()),
+        keyspaces: fence.keyspaces.iter().cloned().collect(),
+        ranges: ranges.collect(),
     }
 }
 
@@ -47,6 +62,11 @@ pub(super) fn problems(overview: &Overview) -> impl Iterator<Item = (String, &'s
         )
     };
     let others = [
+        (
+            backup.orphaned_fence().is_some(),
+            "a key range is fenced without a job",
+            "range-fenced",
+        ),
         (
             backup.is_lagging(),
             "a continuous backup has stalled",

@@ -12,7 +12,9 @@ use std::str::FromStr;
 /// Returns the parameters of a route below `/pd/api`.
 fn supported(is_read: bool, route: &str) -> &'static [&'static str] {
     match (is_read, route) {
-        (true, "/v1/access/explain") => &["principal", "fingerprint", "keyspace", "key"],
+        (true, "/v1/access/explain") => {
+            &["principal", "former_name", "fingerprint", "keyspace", "key"]
+        }
         (true, "/v1/hotspot/regions/{kind}") => &["store_id"],
         (true, "/v1/map") => &["from", "to", "cells", "history"],
         (true, "/v1/region/key/{key}") => &["format"],

@@ -39,7 +39,7 @@ impl Backup {
             ))?,
             stalled: meters.gauge(about(
                 "stalled_fences",
-                "Failed or interrupted restores, imports and migrations that still fence a key range.",
+                "Failed or interrupted restores, imports and migrations that still fence a key range, plus 1 if a fence has no job.",
                 "Is a key range closed to clients?",
             ))?,
         })
@@ -54,6 +54,8 @@ impl Backup {
         let lag = backup.lag.unwrap_or_default().as_secs();
         self.lag.set(i64::try_from(lag).unwrap_or(i64::MAX));
         self.gaps.set(gauge_value(backup.recent_gaps));
-        self.stalled.set(gauge_value(backup.stalled.len()));
+        let orphaned = usize::from(backup.orphaned_fence().is_some());
+        self.stalled
+            .set(gauge_value(backup.stalled.len() + orphaned));
     }
 }

@@ -8,6 +8,7 @@ mod clock;
 pub mod cluster;
 
 use clock::Clock;
+use yadkv_access_server::certificates::CertificateMetrics;
 use yadkv_metrics::{
     Description, Error, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Meters,
     about, gauge_value,
@@ -28,6 +29,7 @@ pub struct Metrics {
     pub request_seconds: HistogramVec,
     pub refused: IntCounterVec,
     pub access_refusals: IntCounter,
+    pub certificates: CertificateMetrics,
     pub forwarded: IntCounterVec,
     pub log_write_seconds: Histogram,
     pub dropped_messages: IntCounterVec,
@@ -66,6 +68,7 @@ impl Metrics {
                 "Requests that the access policy has refused, or would refuse in audit mode.",
                 "Does a client lack a grant?",
             ))?,
+            certificates: CertificateMetrics::new(meters)?,
             forwarded,
             state_transfers,
             clock: Clock::new(meters)?,

@@ -7,6 +7,8 @@ use super::Dispatcher;
 use tonic::{Request, Status};
 use yadkv_access::{Credential, pd};
 use yadkv_access_server::{Principal, now_ms};
+use yadkv_proto::access::NODE_REVOCATION;
+use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_util::host_and_port;
 
@@ -44,10 +46,15 @@ impl Dispatcher {
             .decide(request.name(), checked)
             .map_err(Status::permission_denied)?;
         if session.is_restricted() {
-            pd::confine(&principal.name, &mut request);
+            pd::confine(session.granted_name(), &mut request);
         }
         if let PdRequest::ChangeAccess(request) = &mut request {
             let change = request.change.get_or_insert_default();
+            if let Some(Action::RevokeCertificate(fingerprint)) = &change.action
+                && self.gate.tls().is_of_known_node(fingerprint)
+            {
+                return Err(Status::invalid_argument(NODE_REVOCATION));
+            }
             (change.author, change.by_node) = (principal.name.to_string(), principal.is_node());
             change.fingerprint = match &principal.credential {
                 Credential::Certificate(fingerprint) => fingerprint.to_string(),
@@ -73,7 +80,7 @@ impl Dispatcher {
         } else if !principal.is_node() {
             let session = self.gate.session(principal);
             if session.is_restricted() {
-                pd::filter(&session.rights, &principal.name, response);
+                pd::filter(&session.rights, session.granted_name(), response);
             }
         }
     }

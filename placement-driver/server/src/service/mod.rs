@@ -8,7 +8,10 @@ pub mod etcd;
 pub mod heartbeats;
 mod keyspaces;
 pub mod pd;
+mod shares;
 pub mod streams;
+
+pub use shares::Shares;
 
 use crate::discovery::Discovery;
 use crate::forward::{FORWARDED, Forwarder, RETRY_INTERVAL, is_retryable};
@@ -17,6 +20,7 @@ use crate::metrics::Metrics;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
@@ -33,6 +37,7 @@ pub struct Dispatcher {
     pub forwarder: Arc<Forwarder>,
     pub metrics: Metrics,
     pub gate: Gate,
+    pub shares: Arc<Shares>,
 }
 
 /// The state of the gRPC services. Cheap to clone.
@@ -79,11 +84,12 @@ impl Dispatcher {
     pub fn request(
         &self,
         request: PdRequest,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
         self.metrics.observe_request(&request);
         let seconds = &self.metrics.request_seconds;
         let timer = seconds.with_label_values(&[request.name()]).start_timer();
-        let response = self.handle.request(request);
+        let response = self.handle.request_holding(request, permit);
         async move {
             let response = response.await;
             timer.observe_duration();
@@ -141,7 +147,8 @@ impl Dispatcher {
         let deadline = Instant::now() + HOLD_MAX;
         loop {
             let authorized = self.authorize(principal, request.clone())?;
-            let reason = match self.handle.request(authorized).await {
+            let permit = self.admit(principal, &authorized).await?;
+            let reason = match self.handle.request_holding(authorized, permit).await {
                 Ok(mut response) => {
                     self.filter(principal, &mut response);
                     return Ok(response);

@@ -112,7 +112,8 @@ where
                 match request? {
                     Some(request) => {
                         let request = dispatcher.authorize(principal, request.into())?;
-                        in_flight.push_back(dispatcher.request(request));
+                        let permit = dispatcher.admit(principal, &request).await?;
+                        in_flight.push_back(dispatcher.request(request, permit));
                     }
                     None => open = false,
                 }

@@ -11,7 +11,7 @@ use crate::mvcc::key_reader::{KeyReader, client_key, corrupt};
 use crate::mvcc::keys;
 use crate::planted::{self, Planted};
 use crate::raw::keys::KeySpace;
-use crate::region::export_snapshots::ExportSnapshot;
+use crate::region::export_snapshots::{ExportSnapshot, SnapshotId};
 use crate::region::layout::{self, LoadError, RawValue, WRITE};
 use crate::region::view::RegionView;
 use crate::request::NO_CONTEXT;
@@ -19,6 +19,7 @@ use crate::request::read_result::{Invalid, Packer, ReadError};
 use bytes::{Bytes, BytesMut};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use yadkv_access::Tenant;
 use yadkv_engine::{Direction, Engine, Error, Family, Snapshot};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::checksum::RowChecksum;
@@ -37,6 +38,7 @@ pub fn page(
     region: &RegionView,
     clock_ms: u64,
     request: &ExportRequest,
+    tenant: Option<&Tenant>,
 ) -> Result<ExportResponse, ReadError> {
     let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
     let raw = KeySpace::of(context, "")?;
@@ -44,9 +46,12 @@ pub fn page(
         let reason = "transactional keys can be exported only behind a fence: use KvScan";
         return Err(Invalid(reason.into()).into());
     }
-    let id = request.snapshot_id;
+    let id = SnapshotId {
+        tenant: tenant.map(|tenant| tenant.name.clone()),
+        number: request.snapshot_id,
+    };
     let snapshot = match request.resume && !planted::is(Planted::ExportRereadsEngine) {
-        true => region.export_snapshots().take(id),
+        true => region.export_snapshots().take(&id),
         false => Some(ExportSnapshot {
             engine: engine.clone().owned_snapshot(),
             clock_ms,
@@ -59,7 +64,7 @@ pub fn page(
     let Some(snapshot) = snapshot else {
         return Ok(lost());
     };
-    let stamp = match id {
+    let stamp = match id.number {
         0 => None,
         _ => match last_stamp(&*snapshot.engine, region)? {
             None => return Ok(lost()),
@@ -71,13 +76,13 @@ pub fn page(
         true => page.read_versions(&*snapshot.engine, region.range())?,
         false => page.read_raw(&snapshot, raw, region.range())?,
     }
-    if id != 0 && page.next.is_some() {
+    if id.number != 0 && page.next.is_some() {
         region.export_snapshots().keep(id, snapshot);
     }
     Ok(ExportResponse {
         rows: page.rows,
         next: page.next,
-        snapshot_id: id,
+        snapshot_id: request.snapshot_id,
         checksum_rows: page.checksum.rows,
         checksum: page.checksum.sum,
         stamp,

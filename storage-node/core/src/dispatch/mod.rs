@@ -8,6 +8,7 @@
 //! fit into one Raft entry, or it fails with `RaftEntryTooLarge`.
 
 mod options;
+mod tenant;
 pub mod v1_owner;
 
 use crate::bulk::ingest;
@@ -31,6 +32,7 @@ use crate::txn::timestamp_check::{self, TsoEstimate};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use yadkv_access::store::names_v1_key;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::backuppb::{TaskFailure, TaskResponse};
 use yadkv_proto::codec;
@@ -77,6 +79,10 @@ const TXN_ENTRY_LEVEL: u32 = 2;
 /// The log entry level that introduced fences and ingestion.
 const FENCE_ENTRY_LEVEL: u32 = 3;
 
+/// A request whose locks would fill more Raft entries than this with their primary key is rejected before it is
+/// evaluated. A smaller one may still fit, because a one-phase commit writes no locks.
+const PRIMARY_ENTRIES_MAX: usize = 4;
+
 // ANCHOR: next
 /// The next step for the caller of [`Dispatcher::submit`].
 #[derive(Debug)]
@@ -100,6 +106,11 @@ pub enum PdLookup {
     V1Owner(V1Owner),
     /// Confirmation that this timestamp is not in the future.
     Timestamp(u64),
+    /// The same without any slack, for a tenant's read in a region that it shares with others.
+    IssuedTimestamp(u64),
+    /// Confirmation that a tenant has an open job for the fence that it wants to raise. The request then
+    /// continues with [`Dispatcher::raise_fence`].
+    Job,
     /// A timestamp to sync `max_ts`, which enables 1PC and async commit.
     MaxTs(Leadership),
 }
@@ -132,7 +143,7 @@ impl fmt::Debug for PendingLookup {
 
 impl Dispatcher {
     /// Validates and routes a request.
-    pub fn submit(&self, request: StoreRequest, reply: Reply, now: Now) -> Next {
+    pub fn submit(&self, mut request: StoreRequest, reply: Reply, now: Now) -> Next {
         let Some((kind, context)) = describe(&request) else {
             reply.respond(self.store_response(&request));
             return Next::Done;
@@ -141,21 +152,45 @@ impl Dispatcher {
             reply.respond(kind.invalid(invalid.to_string()));
             return Next::Done;
         }
-        let latest = timestamp_check::highest_ts(&request);
-        let lookup = match self.v1_owner.access(kind, &request, context) {
-            Access::Granted if self.tso.covers(latest, now.moment) => {
-                self.unsynced(&request).map(PdLookup::MaxTs)
+        let mut lookup = None;
+        if let Some(sender) = reply.tenant()
+            && let Some(view) = self.registry.get(RegionId(context.region_id))
+        {
+            if !sender.rights.sees_region(view.range()) {
+                reply.respond(tenant::foreign_region(kind, view.id()));
+                return Next::Done;
             }
-            Access::Granted => Some(PdLookup::Timestamp(latest)),
+            let doubtful = tenant::timestamp_to_confirm(sender, &view, &request, &self.tso);
+            lookup = doubtful.map(PdLookup::IssuedTimestamp);
+        }
+        match self.v1_owner.access(kind, &request, context) {
+            Access::Granted => {}
             Access::Denied(reason) => {
                 reply.respond(kind.invalid(reason.into()));
                 return Next::Done;
             }
-            Access::Unknown(owner) => Some(PdLookup::V1Owner(owner)),
-        };
+            Access::Unknown(owner) => {
+                // The claim is permanent, so a request that writes no V1 key must not make it.
+                if names_v1_key(&mut request) {
+                    lookup = Some(PdLookup::V1Owner(owner));
+                }
+            }
+        }
+        let latest = timestamp_check::highest_ts(&request);
+        if lookup.is_none() && !self.tso.covers(latest, now.moment) {
+            lookup = Some(PdLookup::Timestamp(latest));
+        }
+        let lookup = lookup.or_else(|| self.unsynced(&request).map(PdLookup::MaxTs));
         if let Some(lookup) = lookup {
             return Next::AskPd(Box::new(PendingLookup {
                 lookup,
+                request,
+                reply,
+            }));
+        }
+        if reply.tenant().is_some() && tenant::raises_fence(&request) {
+            return Next::AskPd(Box::new(PendingLookup {
+                lookup: PdLookup::Job,
                 request,
                 reply,
             }));
@@ -186,6 +221,11 @@ impl Dispatcher {
             Some(context) => self.submit_write(request, context, responder, now),
             None => self.submit_read(request, responder, now),
         }
+    }
+
+    /// Routes a tenant's fence after PD has confirmed its job. Tenants exist only once every store supports fences.
+    pub fn raise_fence(&self, request: FenceRequest, reply: Reply, now: Moment) -> Next {
+        self.submit_fence(request, Responder::new(Kind::Fence, reply), now)
     }
 
     /// Returns the leadership whose `max_ts` must be synced before this request can run, if any.
@@ -417,6 +457,17 @@ impl Dispatcher {
             responder.reject(self.disk_full_error(region));
             return Next::Done;
         }
+        // Every lock repeats the primary key, so the rows can be far larger than the request.
+        let bytes = repeated_primary_bytes(&request);
+        if bytes > PRIMARY_ENTRIES_MAX * self.config.entry_bytes_max {
+            let bytes_max = self.config.entry_bytes_max as u64;
+            responder.reject(region_error::entry_too_large(
+                region.0,
+                bytes as u64,
+                bytes_max,
+            ));
+            return Next::Done;
+        }
         let Some(view) = self.registry.get(region) else {
             responder.reject(region_error::region_not_found(region.0));
             return Next::Done;
@@ -435,7 +486,8 @@ impl Dispatcher {
             };
             return self.read_index(task, arrived);
         }
-        let command = TxnCommand::new(request, responder, now.moment, view, self.scheduler.clone());
+        let command = TxnCommand::new(request, responder, now.moment, view, self.scheduler.clone())
+            .with_lock_floor(self.registry.lock_floor());
         match self.scheduler.try_evaluate(Box::new(command)) {
             Ok(Some((region, input))) => Next::Send(region, input),
             Ok(None) => Next::Done,
@@ -455,7 +507,11 @@ impl Dispatcher {
             ..
         } = read;
         let command = TxnCommand::new(request, responder, now, view, self.scheduler.clone());
-        Box::new(command.confirmed())
+        Box::new(
+            command
+                .with_lock_floor(self.registry.lock_floor())
+                .confirmed(),
+        )
     }
 
     /// Returns the error for a write to a full disk. Clients retry `DiskFull` on the same store, so
@@ -515,6 +571,17 @@ impl Dispatcher {
                 ..Default::default()
             }),
         }
+    }
+}
+
+/// Returns the size of the primary key in all locks that a request takes.
+fn repeated_primary_bytes(request: &StoreRequest) -> usize {
+    match request {
+        StoreRequest::KvPrewrite(one) => one.mutations.len().saturating_mul(one.primary_lock.len()),
+        StoreRequest::KvPessimisticLock(one) => {
+            one.mutations.len().saturating_mul(one.primary_lock.len())
+        }
+        _ => 0,
     }
 }
 

@@ -3,7 +3,7 @@
 //! Raw keys are stored as they are and transactional keys are encoded. The two kinds of client
 //! decode region boundaries differently, so no split key suits both.
 //!
-//! The first V1 write asks PD, which assigns the key space permanently. The store persists the
+//! The first write of a V1 key asks PD, which assigns the key space permanently. The store persists the
 //! owner, so that it can serve after a restart without PD. See `proto/README.md` for the key
 //! encodings.
 

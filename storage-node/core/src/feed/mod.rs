@@ -39,13 +39,13 @@ use yadkv_proto::time::Moment;
 /// The bounds of a store's feed.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Further sessions are refused.
+    /// A further session replaces one of the tenant with the most, or else is refused.
     pub sessions: usize,
     /// The size of a response, and of one step of a scan.
     pub page_bytes: usize,
     /// A session with this many undelivered bytes ends each span that gets another change.
     pub queue_bytes: usize,
-    /// While all sessions together hold more, the largest is dropped.
+    /// While all sessions together hold more, the owner that holds the most loses its largest.
     pub total_bytes: usize,
 }
 
@@ -82,6 +82,8 @@ pub struct Feed {
     context: Context,
     kv: Arc<dyn Engine>,
     sessions: BTreeMap<u64, Box<Session>>,
+    /// The sessions of each tenant that has any.
+    of_tenants: BTreeMap<Arc<str>, BTreeSet<u64>>,
     /// `None` after spans have been added.
     index: Option<SpanIndex>,
     /// The next periodic check of each session.
@@ -101,6 +103,7 @@ impl Feed {
             },
             kv,
             sessions: BTreeMap::new(),
+            of_tenants: BTreeMap::new(),
             index: None,
             checks: BTreeSet::new(),
             touched: Vec::new(),
@@ -112,7 +115,8 @@ impl Feed {
         let id = request.session;
         let opens = request.sequence == 0 && !request.close && !self.sessions.contains_key(&id);
         let most = self.context.limits.sessions;
-        if opens && self.sessions.len() >= most {
+        let tenant = reply.tenant().map(|tenant| tenant.name.clone());
+        if opens && self.sessions.len() >= most && !self.make_room_for(tenant.as_ref()) {
             return refuse(
                 reply,
                 format!("a store serves at most {most} watches: watch fewer and wider ranges"),
@@ -124,8 +128,11 @@ impl Feed {
         }
         if opens {
             self.context.registry.changes().set_active(true);
+            if let Some(name) = &tenant {
+                self.of_tenants.entry(name.clone()).or_default().insert(id);
+            }
             self.sessions
-                .insert(id, Box::new(Session::new(&request, now)));
+                .insert(id, Box::new(Session::new(&request, tenant, now)));
         }
         let Some(session) = self
             .sessions
@@ -143,6 +150,20 @@ impl Feed {
         }
         session.poll(request, reply, &self.context, now);
         self.touched.push(id);
+    }
+
+    /// Drops a session of the tenant with the most, unless the newcomer would then have more than it. One
+    /// tenant can therefore use all sessions, but cannot keep them from a backup or another tenant.
+    fn make_room_for(&mut self, newcomer: Option<&Arc<str>>) -> bool {
+        let own = newcomer.and_then(|name| self.of_tenants.get(name));
+        let own_count = own.map_or(0, BTreeSet::len);
+        let largest = self.of_tenants.values().max_by_key(|ids| ids.len());
+        let largest = largest.filter(|ids| ids.len() > own_count + 1);
+        let Some(id) = largest.and_then(|ids| ids.first().copied()) else {
+            return false;
+        };
+        self.remove(id);
+        true
     }
 
     /// Handles the result of [`Scan::run`].
@@ -252,20 +273,38 @@ impl Feed {
 
     fn enforce_total(&mut self) {
         while self.context.bytes > self.context.limits.total_bytes
-            && let Some((id, _)) = self
-                .sessions
-                .iter()
-                .max_by_key(|(_, session)| session.charged)
+            && let Some(id) = self.session_to_drop()
         {
             self.context.counts.overflows += 1;
-            self.remove(*id);
+            self.remove(id);
         }
+    }
+
+    /// Returns the largest session of the tenant that holds the most. All other callers count as one.
+    fn session_to_drop(&self) -> Option<u64> {
+        let mut totals = BTreeMap::<_, usize>::new();
+        for session in self.sessions.values() {
+            *totals.entry(&session.tenant).or_default() += session.charged;
+        }
+        let (owner, _) = totals.into_iter().max_by_key(|(_, bytes)| *bytes)?;
+        let sessions = self.sessions.iter();
+        let own = sessions.filter(|(_, session)| session.tenant == *owner);
+        own.max_by_key(|(_, session)| session.charged)
+            .map(|(id, _)| *id)
     }
 
     fn remove(&mut self, id: u64) {
         if let Some(session) = self.sessions.remove(&id) {
             self.checks.remove(&(session.next_check, id));
             self.context.bytes -= session.charged;
+            if let Some(name) = &session.tenant
+                && let Some(ids) = self.of_tenants.get_mut(name)
+            {
+                ids.remove(&id);
+                if ids.is_empty() {
+                    self.of_tenants.remove(name);
+                }
+            }
             session.close();
         }
         if self.sessions.is_empty() {

@@ -11,7 +11,9 @@ use crate::config::KEY_BYTES_MAX;
 use crate::planted::{self, Planted};
 use crate::region::registry::RegionRegistry;
 use crate::request::responder::Reply;
+use crate::request::tenant::conceal_region;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::feedpb::{
@@ -58,6 +60,8 @@ struct Scanning {
 
 pub(super) struct Session {
     id: u64,
+    /// The tenant that has opened the session, if it is one.
+    pub(super) tenant: Option<Arc<str>>,
     options: SessionOptions,
     /// The number of the next request.
     sequence: u64,
@@ -106,9 +110,10 @@ pub(super) fn respond_lost(reply: Reply) {
 }
 
 impl Session {
-    pub(super) fn new(request: &PollRequest, now: Moment) -> Self {
+    pub(super) fn new(request: &PollRequest, tenant: Option<Arc<str>>, now: Moment) -> Self {
         Self {
             id: request.session,
+            tenant,
             options: request.options.unwrap_or_default(),
             sequence: 0,
             until: u64::MAX,
@@ -152,6 +157,7 @@ impl Session {
         self.until = self.until.min(request.until);
         self.interval = Duration::from_millis(request.interval_ms.into())
             .clamp(demand::INTERVAL_MIN, INTERVAL_MAX);
+        let rights = reply.tenant().map(|tenant| tenant.rights.clone());
         (self.reply, self.polled_at) = (Some(reply), now);
         for wanted in &request.subscribe {
             match Span::new(wanted, self.options.kind(), &context.registry, now) {
@@ -160,13 +166,17 @@ impl Session {
                         self.waiting.push_back(wanted.span);
                     }
                 }
-                Err(error) => self.queue.push(
-                    wanted.span,
-                    Item {
+                Err(mut error) => {
+                    // The subscription's keys are authorized, but it may name any region.
+                    if let Some(rights) = &rights {
+                        error = conceal_region(rights, wanted.region_id, error);
+                    }
+                    let ended = Item {
                         region_error: Some(error.into()),
                         ..marker(ItemKind::Ended, 0)
-                    },
-                ),
+                    };
+                    self.queue.push(wanted.span, ended);
+                }
             }
         }
     }

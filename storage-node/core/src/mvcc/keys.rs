@@ -39,6 +39,12 @@ pub fn is_in_keyspace(stored: &[u8]) -> bool {
 
 /// The stored form of a key.
 pub fn stored(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> {
+    check(context, key)?;
+    Ok(codec::encode(key))
+}
+
+/// Rejects a key that is too long, or that lacks the prefix of its API.
+pub fn check(context: Option<&Context>, key: &Bytes) -> Result<(), Invalid> {
     let prefix_len = match is_v1(context) {
         true => 0,
         false if key.len() >= V2_PREFIX_LEN && key[0] == V2_MODE => V2_PREFIX_LEN,
@@ -51,7 +57,7 @@ pub fn stored(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> 
         bytes if bytes > KEY_BYTES_MAX => Err(Invalid(format!(
             "the key has {bytes} bytes: at most {KEY_BYTES_MAX} are allowed"
         ))),
-        _ => Ok(codec::encode(key)),
+        _ => Ok(()),
     }
 }
 

@@ -28,6 +28,7 @@ use yadkv_proto::kvrpcpb::{
     KvPair,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::transaction::is_resolved;
 
 /// Returns the timestamp of an MVCC read. Returns `None` for a read of the latest version and for
 /// other requests.
@@ -129,7 +130,7 @@ pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) 
         IsolationLevel::Rc => true,
         IsolationLevel::RcCheckTs => false,
     };
-    if !changes || is_invisible || context.resolved_locks.contains(&lock.start_ts) {
+    if !changes || is_invisible || is_resolved(context, lock.start_ts, &lock.primary) {
         return LockCheck::Ignore;
     }
     // A lock has no commit timestamp to return.

@@ -227,24 +227,26 @@ impl MvccReader<'_> {
     pub fn scan_lock(&self, request: &ScanLockRequest) -> Result<ScanLockResponse, ReadError> {
         let range = keys::stored_range(&request.start_key, &request.end_key);
         let range = range.intersect(self.region.range());
-        let mut locks = Vec::new();
+        let rights = self.caller.tenant().map(|tenant| &tenant.rights);
+        let mut response = ScanLockResponse::default();
         if !range.is_empty() {
             self.each_lock(&range, Direction::Forward, |_, user_key, lock| {
                 // A short page ends the region for the client, so the filter comes before the limit.
-                if lock.start_ts <= request.max_version
-                    && self
-                        .caller
-                        .may_resolve(&user_key, &lock.primary, lock.async_commit)
-                {
-                    locks.push(lock_info(&user_key, &lock));
+                let is_visible = rights.is_none_or(|rights| {
+                    rights.may_resolve(&user_key, &lock.primary, lock.async_commit)
+                });
+                if !is_visible {
+                    response.is_incomplete = true;
+                } else if lock.start_ts <= request.max_version {
+                    response.locks.push(lock_info(&user_key, &lock));
                 }
-                request.limit == 0 || locks.len() < request.limit as usize
+                request.limit == 0 || response.locks.len() < request.limit as usize
             })?;
         }
-        Ok(ScanLockResponse {
-            locks,
-            ..Default::default()
-        })
+        // A flag that depended on foreign locks would let the caller find their keys by bisection.
+        response.is_incomplete |=
+            rights.is_some_and(|rights| rights.shares_region(self.region.range()));
+        Ok(response)
     }
 
     /// Visits the stored key, the client's key and the record of each lock, until the visitor

@@ -171,11 +171,17 @@ impl ConfirmedRead {
             return self.responder.reject(region_error::fenced(self.view.id()));
         }
         let response = match &self.request {
-            StoreRequest::Export(export) => export::page(engine, &self.view, clock_ms, export)
-                .map_or_else(
-                    |error| error_response(Kind::Export, error),
-                    StoreResponse::Export,
-                ),
+            StoreRequest::Export(export) => export::page(
+                engine,
+                &self.view,
+                clock_ms,
+                export,
+                self.responder.tenant(),
+            )
+            .map_or_else(
+                |error| error_response(Kind::Export, error),
+                StoreResponse::Export,
+            ),
             request => evaluate(&**engine, &self.view, clock_ms, &self.responder, request),
         };
         if self.view.fence() != fence {

@@ -9,14 +9,13 @@
 //! a woken command does not take it. All waiters are woken when the peer loses leadership or its
 //! key range changes, so that they can be redirected.
 
-use super::lock_wait::{LockWaitEntry, LockWaitQueue, WaitFor};
+use super::lock_wait::{LockWaitEntry, LockWaitQueue, LongWait, WaitFor};
 use crate::planted::{self, Planted};
 use crate::request::responder::WriteGuard;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
 
@@ -178,8 +177,8 @@ impl Latches {
         blocked.into_iter().for_each(|one| one.waiter.wake());
     }
 
-    /// Returns the lock waits to report for deadlock detection, with their durations.
-    pub fn waits(&self, now: Moment) -> Vec<(WaitFor, Duration)> {
+    /// Returns the lock waits to report for deadlock detection.
+    pub fn waits(&self, now: Moment) -> Vec<LongWait> {
         let table = self.table();
         match table.blocked.is_empty() {
             true => Vec::new(),
@@ -391,6 +390,7 @@ mod tests {
             },
             since: Moment(0),
             until: Moment(u64::MAX),
+            tenant: None,
             waiter: Box::new(Client(Arc::clone(woken))),
         }
     }

@@ -5,6 +5,7 @@
 //! starve. A waiter holds neither a thread nor latches.
 
 use bytes::Bytes;
+use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
@@ -43,7 +44,17 @@ pub struct LockWaitEntry {
     pub wait: WaitFor,
     pub since: Moment,
     pub until: Moment,
+    /// The tenant that has sent the command, if it is one.
+    pub tenant: Option<Arc<str>>,
     pub waiter: Box<dyn LockWaiter>,
+}
+
+/// A wait that is reported for deadlock detection.
+#[derive(Debug, PartialEq)]
+pub struct LongWait {
+    pub wait: WaitFor,
+    pub duration: Duration,
+    pub tenant: Option<Arc<str>>,
 }
 
 #[derive(Default)]
@@ -97,14 +108,18 @@ impl LockWaitQueue {
         self.0.extract_if(.., |one| one.wait == *wait).collect()
     }
 
-    /// Returns the edges that are old enough to report, with their durations.
-    pub fn long_waits(&self, now: Moment) -> Vec<(WaitFor, Duration)> {
+    /// Returns the edges that are old enough to report.
+    pub fn long_waits(&self, now: Moment) -> Vec<LongWait> {
         let long =
             |one: &&LockWaitEntry| one.wait.waiter != 0 && one.since.after(REPORT_AFTER) <= now;
         self.0
             .iter()
             .filter(long)
-            .map(|one| (one.wait.clone(), now.since(one.since)))
+            .map(|one| LongWait {
+                wait: one.wait.clone(),
+                duration: now.since(one.since),
+                tenant: one.tenant.clone(),
+            })
             .collect()
     }
 }
@@ -133,6 +148,7 @@ mod tests {
             },
             since: Moment(0),
             until: Moment(1_000_000_000),
+            tenant: None,
             waiter: Box::new(Client(is_wanted)),
         }
     }

@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use imbl::GenericHashMap;
 use imbl::shared_ptr::DefaultSharedPtr;
 use rustc_hash::FxBuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
@@ -33,6 +34,7 @@ pub struct RegionRegistry {
     stamps: Arc<StampClock>,
     changes: Arc<ChangeQueue>,
     demand: Demand,
+    lock_floor: AtomicU64,
     /// Recent results of [`Self::safe_ts`], and the floor at which they expire.
     safe_ts: Mutex<(Vec<(KeyRange, u64)>, u64)>,
     /// The regions that still count on a peer which a recovery has retired here.
@@ -62,6 +64,17 @@ impl RegionRegistry {
 
     pub fn demand(&self) -> &Demand {
         &self.demand
+    }
+
+    /// Returns the timestamp up to which transactions are too old to take locks. A client could otherwise keep
+    /// adding locks just above the GC safe point, and so hold it back for ever.
+    pub fn lock_floor(&self) -> u64 {
+        self.lock_floor.load(Ordering::Relaxed)
+    }
+
+    /// Sets the floor that PD has reported. It falls when a client sets a GC barrier below it.
+    pub fn set_lock_floor(&self, ts: u64) {
+        self.lock_floor.store(ts, Ordering::Relaxed);
     }
 
     pub fn contended_set(&self) -> &Arc<ContendedRegions> {

@@ -7,6 +7,7 @@
 pub mod read_result;
 pub mod region_error;
 pub mod responder;
+pub mod tenant;
 
 use responder::Kind;
 use std::sync::LazyLock;

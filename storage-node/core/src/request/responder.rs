@@ -6,6 +6,7 @@
 use super::region_error;
 use crate::config::RESPONSE_BYTES_MAX;
 use bytes::Bytes;
+use yadkv_access::Tenant;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::errorpb;
@@ -20,6 +21,7 @@ use yadkv_proto::kvrpcpb::{
     SplitRegionResponse, TxnHeartBeatResponse,
 };
 use yadkv_proto::metapb::Region;
+use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{
     CheckRegionResponse, ExportResponse, FenceResponse, IngestResponse, SweepResponse,
 };
@@ -33,10 +35,14 @@ pub trait Caller: Send {
         true
     }
 
-    /// Returns whether the caller could resolve the lock on a client key. Commands that cover a whole
-    /// region skip all other locks.
-    fn may_resolve(&self, _key: &[u8], _primary: &[u8], _is_async_commit: bool) -> bool {
-        true
+    /// Returns the tenant whose grants limit the request, if there is one.
+    fn tenant(&self) -> Option<&Tenant> {
+        None
+    }
+
+    /// Returns the quota that pays for what a transactional command adds to its keyspace, if there is one.
+    fn growth_limit(&self) -> Option<&dyn GrowthLimit> {
+        None
     }
 
     /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
@@ -46,6 +52,16 @@ pub trait Caller: Send {
             false => Err(ReserveError::TooLarge),
         }
     }
+}
+
+/// The part of a keyspace's quota that only the evaluation of a command can apply.
+pub trait GrowthLimit {
+    /// Returns whether the keyspace is full or not enabled, so that even deleting a key must not add one.
+    fn is_closed(&self) -> bool;
+
+    /// Charges bytes that a command adds without releasing a lock, or returns the error that refuses them.
+    fn admit(&self, bytes: usize, is_status_check: bool, now: Moment)
+    -> Result<(), errorpb::Error>;
 }
 
 impl<F: FnOnce(StoreResponse) + Send> Caller for F {
@@ -390,6 +406,11 @@ impl Responder {
     /// Returns `None` after the response has been sent.
     pub fn caller(&self) -> Option<&dyn Caller> {
         self.reply.as_deref()
+    }
+
+    /// Returns the tenant that has sent the request, if it is one.
+    pub fn tenant(&self) -> Option<&Tenant> {
+        self.caller()?.tenant()
     }
 
     pub fn respond(mut self, response: StoreResponse) {

@@ -13,8 +13,7 @@
 //! A region is resolved only up to its [closed timestamp](crate::closed_ts::replica), so it stays
 //! resolved, and a hibernating one need not wake.
 //!
-//! A scan passes at most [`LOCKS_MAX`] locks per region to the resolver. A region with
-//! [`SCANNED_LOCKS_MAX`] or more locks counts as unresolved.
+//! A scan passes the [`LOCKS_MAX`] oldest transactions to the resolver, because those hold the safe point back.
 
 use crate::mvcc::format;
 use crate::mvcc::key_reader::corrupt;
@@ -23,15 +22,14 @@ use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::region::registry::RegionRegistry;
 use crate::region::view::RegionView;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use yadkv_engine::{Direction, Engine, Error};
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
 use yadkv_proto::yadkvpb::{ResolvedRange, SweepRequest, SweepResponse};
 
-const LOCKS_MAX: usize = 64;
-const SCANNED_LOCKS_MAX: usize = 100_000;
+pub const LOCKS_MAX: usize = 1024;
 /// Bytes that GC may scan per garbage row: a thousand rows justify scanning a 96 MiB region. A
 /// larger value wastes I/O; a smaller one leaves more garbage for reads to skip.
 const BYTES_PER_ROW: u128 = 100 << 10;
@@ -57,28 +55,32 @@ pub fn resolved_ts(
     if target == 0 || !view.is_leader() {
         return Ok(None);
     }
-    let (mut ts, mut unresolved, mut seen, mut scanned) = (target, Vec::new(), BTreeSet::new(), 0);
+    let mut ts = target;
+    // One lock of each transaction, by its start timestamp and its primary key.
+    let mut oldest = BTreeMap::new();
     let mut failure = None;
     let range = view.range();
-    let visit = &mut |key: &[u8], stored: &[u8]| {
-        scanned += 1;
+    let mut note = |key: &[u8], stored: &[u8]| {
         let lock = format::decode_lock(Bytes::copy_from_slice(stored));
-        match lock {
-            Ok(lock) if lock.start_ts <= target => {
-                ts = ts.min(lock.start_ts.saturating_sub(1));
-                if unresolved.len() < LOCKS_MAX && seen.insert(lock.start_ts) {
-                    match UnresolvedLock::new(key, &lock) {
-                        Ok(lock) => unresolved.push(lock),
-                        Err(error) => failure = Some(error),
-                    }
-                }
+        let lock = lock.map_err(|error| corrupt(key, &error))?;
+        if lock.start_ts <= target {
+            ts = ts.min(lock.start_ts.saturating_sub(1));
+            let mut unresolved = UnresolvedLock::new(key, &lock)?;
+            // A slice would keep the whole record in memory, with its list of secondary keys.
+            unresolved.lock.primary_lock = Bytes::copy_from_slice(&lock.primary);
+            let transaction = (lock.start_ts, unresolved.lock.primary_lock.clone());
+            oldest.entry(transaction).or_insert(unresolved);
+            if oldest.len() > LOCKS_MAX {
+                oldest.pop_last();
             }
-            Ok(_) => {}
-            Err(error) => failure = Some(corrupt(key, &error)),
         }
-        match failure.is_some() || scanned >= SCANNED_LOCKS_MAX {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        Ok(())
+    };
+    let visit = &mut |key: &[u8], stored: &[u8]| match note(key, stored) {
+        Ok(()) => ControlFlow::Continue(()),
+        Err(error) => {
+            failure = Some(error);
+            ControlFlow::Break(())
         }
     };
     let snapshot = engine.snapshot();
@@ -89,10 +91,7 @@ pub fn resolved_ts(
     if !view.is_current() {
         return Ok(None);
     }
-    let ts = match scanned >= SCANNED_LOCKS_MAX {
-        true => 0,
-        false => ts,
-    };
+    let unresolved = oldest.into_values().collect();
     let (start, end) = (range.start.clone(), range.end.clone());
     let range = ResolvedRange { start, end, ts };
     Ok(Some(Resolved { range, unresolved }))

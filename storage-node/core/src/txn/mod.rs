@@ -30,6 +30,7 @@ mod blocked;
 pub mod commands;
 pub mod deadlock;
 pub mod gc;
+mod growth;
 pub mod scheduler;
 pub mod timestamp_check;
 

@@ -15,6 +15,7 @@
 
 use super::blocked::{Blocked, blocked};
 use super::commands::{self, WriteResult, gc, prewrite, region_locks};
+use super::growth;
 use crate::mvcc::cache_reader::CacheReader;
 use crate::mvcc::errors;
 use crate::mvcc::unresolved;
@@ -103,6 +104,8 @@ pub struct TxnCommand {
     locked: Option<StoreResponse>,
     /// Set if the command was woken from a lock wait.
     was_woken: bool,
+    /// A transaction that began at or before this timestamp may take no further locks.
+    lock_floor: u64,
 }
 
 /// The next step after an attempt to evaluate a command.
@@ -155,7 +158,15 @@ impl TxnCommand {
             leader_confirmed: false,
             locked: None,
             was_woken: false,
+            lock_floor: 0,
         }
+    }
+
+    /// Refuses new locks of transactions that began at or before a timestamp.
+    #[must_use]
+    pub fn with_lock_floor(mut self, lock_floor: u64) -> Self {
+        self.lock_floor = lock_floor;
+        self
     }
 
     /// Records that the Raft worker has confirmed leadership.
@@ -308,17 +319,28 @@ impl TxnCommand {
             Some(cache) => commands::evaluate(&self.request, cache, range, time),
             None => commands::evaluate(&self.request, &*engine.snapshot(), range, time),
         };
-        if cache.is_some_and(|cache| cache.has_missed()) {
+        let quota = self.responder.caller().and_then(Caller::growth_limit);
+        // The quota of a closed keyspace reads more rows, which this thread may not wait for.
+        let needs_disk = quota.is_some_and(|quota| quota.is_closed());
+        if cache.is_some_and(|cache| cache.has_missed() || needs_disk) {
             return Err(self);
         }
+        let result = result.and_then(|mut result| {
+            if let Some(quota) = quota {
+                let (kind, request) = (self.responder.kind(), &self.request);
+                growth::limit(quota, kind, request, &mut result, engine, self.arrived)?;
+            }
+            Ok(result)
+        });
         // Load the safe point after reading the engine: GC raises it before it deletes anything.
         let safe_point = self.view.safe_point();
+        let lock_floor = safe_point.max(self.lock_floor);
         Ok(match result {
             Ok(result)
                 if let Some(start_ts) =
-                    starts_below_safe_point(&self.request, &result, safe_point) =>
+                    starts_below_safe_point(&self.request, &result, lock_floor) =>
             {
-                let reason = errors::below_safe_point(start_ts, safe_point);
+                let reason = errors::below_safe_point(start_ts, lock_floor);
                 self.responder.invalid(reason);
                 Evaluated::Done
             }
@@ -434,6 +456,7 @@ impl TxnCommand {
             wait: blocked.wait,
             since: self.arrived,
             until: self.arrived.after(blocked.timeout),
+            tenant: self.responder.tenant().map(|tenant| tenant.name.clone()),
             waiter: self,
         };
         if let Some(rejected) = latches.wait(waiting) {
@@ -474,7 +497,7 @@ impl TxnCommand {
             &self.request,
             self.view.range(),
             &*engine.snapshot(),
-            self.responder.caller(),
+            self.responder.tenant(),
         ) {
             Ok(Some(page)) => page,
             Ok(None) => {

@@ -5,8 +5,11 @@
 //!
 //! The store extrapolates PD's last timestamp with its monotonic clock. Only a request above that
 //! estimate needs a fresh timestamp from PD, and it is rejected if it is still too high.
+//!
+//! The estimate has some slack, by which a read can move the region's next commits into the future. Their
+//! clients would then miss their own writes. A tenant that shares a region with others therefore gets no slack.
 
-use super::commands::check_txn_status;
+use super::commands::{self, check_txn_status};
 use crate::mvcc::reader;
 use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_proto::api::StoreRequest;
@@ -22,6 +25,8 @@ const SLACK_MS: u64 = 50;
 pub struct TsoEstimate {
     /// The offset of PD's clock from the local monotonic clock.
     ahead_ms: AtomicU64,
+    /// The newest timestamp that this store has got from PD.
+    issued: AtomicU64,
 }
 
 fn millis(moment: Moment) -> u64 {
@@ -35,11 +40,22 @@ impl TsoEstimate {
         ts >> LOGICAL_BITS <= ahead.saturating_add(millis(now)).saturating_add(SLACK_MS)
     }
 
+    /// Returns whether PD has certainly reached `ts`.
+    pub fn has_reached(&self, ts: u64) -> bool {
+        ts <= self.issued.load(Ordering::Relaxed)
+    }
+
     /// Records a fresh timestamp and the time at which it was requested.
     pub fn update(&self, ts: u64, asked: Moment) {
         let ahead = (ts >> LOGICAL_BITS).saturating_sub(millis(asked));
         self.ahead_ms.store(ahead, Ordering::Relaxed);
+        self.issued.fetch_max(ts, Ordering::Relaxed);
     }
+}
+
+/// Returns the timestamp to which a request raises `max_ts`, if it does.
+pub fn read_ts(request: &StoreRequest) -> Option<u64> {
+    reader::read_ts(request).or_else(|| commands::read_ts(request))
 }
 
 /// Returns the highest timestamp that a request would store or raise `max_ts` to.

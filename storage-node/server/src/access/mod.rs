@@ -6,21 +6,23 @@
 //!
 //! The store's copy of PD's metadata has the policy, so the store enforces it without PD too.
 
-pub mod foreign_locks;
+mod growth;
 mod quotas;
 
+pub use growth::Growth;
 pub use quotas::Allowance;
 
 use crate::metrics::access::AccessMetrics;
-use foreign_locks::Blocked;
+use crate::service::repeat::TENANT_REQUESTS_MAX;
+use growth::Trickles;
 use quotas::Quotas;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use yadkv_access::store::{self, Effect};
-use yadkv_access::{Rights, quota};
-use yadkv_access_server::{Gate, Principal, Session};
+use yadkv_access::{Tenant, quota};
+use yadkv_access_server::{Gate, PerTenant, Principal, Session};
 use yadkv_proto::access::{MAINTENANCE, REFUSED};
 use yadkv_proto::accesspb::{Demand, Mode, Usage};
 use yadkv_proto::api::StoreRequest;
@@ -28,12 +30,17 @@ use yadkv_proto::errorpb;
 use yadkv_proto::feedpb::PollRequest;
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::request::{describe, region_error};
+use yadkv_storage_node_pd::foreign_locks::Blocked;
+
+const OVER_RATE: &str = "the keyspace is over its rate quota";
 
 /// The state of a store's access control.
 pub struct Access {
     pub gate: Gate,
     quotas: Quotas,
+    trickles: Trickles,
     blocked: mpsc::Sender<Blocked>,
+    blocked_shares: PerTenant<Semaphore>,
     /// The secret from which the ids of watch sessions are derived.
     session_key: RandomState,
     metrics: AccessMetrics,
@@ -45,10 +52,13 @@ pub struct Client<'a> {
     restriction: Option<Arc<Restriction>>,
 }
 
-/// The rights by which the store filters the responses to a caller that is not an admin.
+/// What the store needs for filtering the responses to a tenant.
 pub struct Restriction {
-    pub rights: Arc<Rights>,
+    pub tenant: Tenant,
+    /// The queue of the requests that have encountered a foreign lock.
     pub blocked: mpsc::Sender<Blocked>,
+    /// The tenant's places in that queue.
+    pub blocked_share: Arc<Semaphore>,
 }
 
 /// The terms under which a request runs. The default has none.
@@ -57,6 +67,8 @@ pub struct Terms {
     pub restriction: Option<Arc<Restriction>>,
     /// The quota that pays for the response.
     pub allowance: Option<Arc<Allowance>>,
+    /// The quota that pays for the rows which a transactional command adds.
+    pub growth: Option<Box<Growth>>,
     /// The time for which the quota holds the request back.
     pub delay: Duration,
     /// A copy of the request, to repeat if it encounters a lock that its caller may not resolve.
@@ -107,7 +119,9 @@ impl Access {
         Self {
             gate,
             quotas: Quotas::default(),
+            trickles: Trickles::default(),
             blocked,
+            blocked_shares: PerTenant::default(),
             session_key: RandomState::new(),
             metrics,
         }
@@ -115,15 +129,17 @@ impl Access {
 
     pub fn client<'a>(&'a self, principal: &'a Principal) -> Client<'a> {
         let session = self.gate.session(principal);
-        let restriction = || {
+        let restriction = session.tenant().map(|tenant| {
+            let places = || Semaphore::new(TENANT_REQUESTS_MAX);
             Arc::new(Restriction {
-                rights: session.rights.clone(),
+                tenant,
                 blocked: self.blocked.clone(),
+                blocked_share: self.blocked_shares.of(&session, places),
             })
-        };
+        });
         Client {
-            restriction: session.is_restricted().then(restriction),
             session,
+            restriction,
         }
     }
 
@@ -138,7 +154,7 @@ impl Access {
         if session.is_checked() {
             let checked = store::authorize(&session.rights, request);
             if checked.is_err() {
-                require_policy(&self.gate, session.principal)?;
+                require_policy(&self.gate, &session.principal)?;
             }
             session
                 .decide(request.name(), checked)
@@ -163,33 +179,51 @@ impl Access {
         terms: &mut Terms,
     ) -> Result<(), Denial> {
         let effect = store::effect(request);
-        let is_limited = matches!(effect, Effect::Read | Effect::Put | Effect::Change);
-        let Some(keyspaces) = is_limited.then(|| store::keyspaces(request)).flatten() else {
+        if matches!(effect, Effect::Other(_)) {
             return Ok(());
+        }
+        let Some(keyspaces) = store::keyspaces(request) else {
+            return Ok(());
+        };
+        let allowance = self.quotas.of(keyspaces.clone());
+        let trickle = |reason| Growth::Trickle {
+            trickle: self.trickles.of(*keyspaces.start()),
+            reason,
         };
         if let Some(reason) = session.table.closed_reason(keyspaces.clone()) {
-            return Err(Denial::refused(reason));
+            if effect != Effect::Finish {
+                return Err(Denial::refused(reason));
+            }
+            terms.growth = Some(trickle(reason).into());
+            return Ok(());
         }
         // A watch has its own limits, and ends if it falls behind.
-        let Some(allowance) = self
-            .quotas
-            .of(keyspaces)
-            .filter(|_| !matches!(request, StoreRequest::PollFeed(_)))
-        else {
+        let is_poll = matches!(request, StoreRequest::PollFeed(_));
+        let Some(allowance) = allowance.filter(|_| !is_poll) else {
             return Ok(());
         };
-        if effect == Effect::Put && allowance.is_full() {
-            self.metrics.over_storage.inc();
+        if effect != Effect::Read && allowance.is_full() {
             let keyspace = session.table.space_name(Some(allowance.keyspace));
-            return Err(Denial::refused(format_args!(
+            let reason = format!(
                 "{keyspace} is over its storage quota: delete keys, or have an admin raise it with `yadkv ctl keyspace quota`"
-            )));
+            );
+            if effect == Effect::Put {
+                self.metrics.over_storage.inc();
+                return Err(Denial::refused(reason));
+            }
+            terms.growth = Some(trickle(reason).into());
+        }
+        if effect == Effect::Finish {
+            terms
+                .growth
+                .get_or_insert_with(|| Growth::Rate(allowance).into());
+            return Ok(());
         }
         let delay = allowance.admit(1.0 + quota::units_of(request.encoded_len()), now);
         if delay != Some(Duration::ZERO) {
             self.metrics.over_rate.inc();
         }
-        terms.delay = delay.ok_or(Denial::Busy("the keyspace is over its rate quota"))?;
+        terms.delay = delay.ok_or(Denial::Busy(OVER_RATE))?;
         terms.allowance = Some(allowance);
         Ok(())
     }

@@ -35,6 +35,14 @@ impl Allowance {
             .map_or(Some(Duration::ZERO), |bucket| bucket.admit(units, now))
     }
 
+    /// Returns whether the keyspace has used so much of its rate that requests are rejected.
+    pub(super) fn is_exhausted(&self, now: Moment) -> bool {
+        let mut bucket = self.bucket.lock();
+        bucket
+            .as_mut()
+            .is_some_and(|bucket| bucket.is_exhausted(now))
+    }
+
     pub fn charge(&self, units: f64) {
         self.bucket
             .lock()

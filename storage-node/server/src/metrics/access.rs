@@ -1,5 +1,6 @@
 //! Metrics of access control and quotas.
 
+use yadkv_access_server::certificates::CertificateMetrics;
 use yadkv_metrics::{Error, IntCounter, Meters, about};
 
 #[derive(Clone, Debug)]
@@ -7,6 +8,7 @@ pub struct AccessMetrics {
     pub refusals: IntCounter,
     pub over_rate: IntCounter,
     pub over_storage: IntCounter,
+    pub certificates: CertificateMetrics,
 }
 
 impl AccessMetrics {
@@ -25,6 +27,7 @@ impl AccessMetrics {
             ))?,
             over_rate: over_quota.with_label_values(&["rate"]),
             over_storage: over_quota.with_label_values(&["storage"]),
+            certificates: CertificateMetrics::new(meters)?,
         })
     }
 }

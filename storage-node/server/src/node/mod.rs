@@ -9,7 +9,7 @@
 mod serve;
 mod start;
 
-use crate::access::foreign_locks::Blocked;
+use crate::addresses::Addresses;
 use crate::config::Config;
 use crate::data_dir::{DataDir, OpenError};
 use crate::disk::is_full;
@@ -42,6 +42,7 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::config::ConfigError;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_node_pd::foreign_locks::Blocked;
 use yadkv_storage_node_pd::register::RegisterError;
 use yadkv_storage_node_pd::{Pd, register, splits};
 use yadkv_tls::{LoadError, Tls};
@@ -95,6 +96,11 @@ pub async fn run(
 ) -> Result<(), NodeError> {
     config.validate()?;
     let tls = Tls::server(&config.tls)?;
+    let bound = listener
+        .local_addr()
+        .map_err(|error| NodeError::Serve(error.to_string()))?;
+    let advertised = Addresses::of(&config, bound, None).map_err(NodeError::Address)?;
+    tls.require_address(&advertised.clients)?;
     let data = DataDir::open(&config).map_err(|error| match is_full(&error) {
         true => NodeError::DiskFull(error.to_string()),
         false => error.into(),
@@ -123,9 +129,14 @@ pub async fn run(
             stopped.cancel();
         }
     });
-    let clients = Arc::new(lock_resolver::Clients::new(&config));
+    let clients = Arc::new(lock_resolver::Clients::new(
+        &config,
+        node.handler.dispatcher.clone(),
+    ));
+    let certificates = node.handler.metrics.access.certificates.clone();
     let served = tokio::select! {
         () = node.run_tenant_tasks(&clients) => Ok(()),
+        () = certificates.watch(node.tls.clone()) => Ok(()),
         served = node.serve(&config, listener, status) => served,
         () = node.run_txn_tasks(lock_resolver::start(clients.clone())) => Ok(()),
         () = recovery.restart_requested() => Err(NodeError::Frozen),

@@ -1,24 +1,24 @@
 //! The server's implementation of the core's [`Caller`].
 //!
 //! On a response, it releases the admission permit, charges the response budget, records the
-//! metrics and delivers the result. It withholds what a restricted client may not see.
+//! metrics and delivers the result. It withholds what a tenant may not see.
 
 use super::RequestHandler;
 use super::admission::Admitted;
 use super::response_budget::{Charge, LargePermit, ResponseBudget};
 use crate::access::Terms;
-use crate::access::foreign_locks::{self, Blocked};
 use crate::clock;
 use crate::metrics::requests::RequestMetrics;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
-use yadkv_access::{boundaries, quota};
+use yadkv_access::{Tenant, quota, responses};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
 use yadkv_storage_core::request;
-use yadkv_storage_core::request::region_error;
-use yadkv_storage_core::request::responder::{Caller, Kind, ReserveError};
+use yadkv_storage_core::request::responder::{Caller, GrowthLimit, Kind, ReserveError};
+use yadkv_storage_core::request::tenant;
+use yadkv_storage_node_pd::foreign_locks::Blocked;
 
 /// Delivers a response to its call or stream. A plain closure never cancels.
 pub trait Deliver: Send + 'static {
@@ -92,27 +92,32 @@ impl<D: Deliver> Caller for PendingCall<D> {
     fn respond(mut self: Box<Self>, mut response: StoreResponse) {
         self.admitted = None;
         if let (Some(restriction), Some((kind, region))) = (&self.terms.restriction, self.routed) {
-            let rights = &restriction.rights;
-            if response
-                .region_error()
-                .is_some_and(|error| boundaries::are_revealed_by(rights, error))
-            {
-                response = kind.rejected(region_error::region_not_found(region));
-            }
+            let rights = &restriction.tenant.rights;
             if let Some(request) = self.terms.repeat.take()
-                && let locks = foreign_locks::find(rights, &response)
+                && let locks = responses::foreign_locks(rights, &response)
                 && !locks.is_empty()
             {
-                let (rights, queue) = (rights.clone(), restriction.blocked.clone());
-                let respond = Box::new(move |response| self.respond(response));
-                let queued = queue.try_send(Blocked {
+                let rights = rights.clone();
+                let queue = restriction.blocked.clone();
+                let place = restriction.blocked_share.clone().try_acquire_owned();
+                let has_place = place.is_ok();
+                let blocked = Blocked {
                     request: *request,
                     rights,
                     locks,
-                    respond,
-                });
-                return queued.unwrap_or_else(|full| full.into_inner().reject());
+                    respond: Box::new(move |response| {
+                        drop(place);
+                        self.respond(response);
+                    }),
+                };
+                if !has_place {
+                    blocked.reject();
+                } else if let Err(full) = queue.try_send(blocked) {
+                    full.into_inner().reject();
+                }
+                return;
             }
+            response = tenant::conceal(rights, kind, region, response);
         }
         if let Some(allowance) = &self.terms.allowance {
             allowance.charge(quota::units_of(response.encoded_len()));
@@ -133,9 +138,12 @@ impl<D: Deliver> Caller for PendingCall<D> {
         self.deliver.is_awaited()
     }
 
-    fn may_resolve(&self, key: &[u8], primary: &[u8], is_async_commit: bool) -> bool {
-        let restriction = self.terms.restriction.as_ref();
-        restriction.is_none_or(|one| one.rights.may_resolve(key, primary, is_async_commit))
+    fn tenant(&self) -> Option<&Tenant> {
+        Some(&self.terms.restriction.as_ref()?.tenant)
+    }
+
+    fn growth_limit(&self) -> Option<&dyn GrowthLimit> {
+        Some(self.terms.growth.as_deref()?)
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {

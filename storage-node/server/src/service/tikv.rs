@@ -180,7 +180,8 @@ impl Service {
         };
         self.screen(request.clone().into())
             .map_err(Denial::into_status)?;
-        let response = self.feed.poll(poll).await?;
+        let tenant = self.handler.access.gate.session(&self.principal).tenant();
+        let response = self.feed.poll(poll, tenant).await?;
         // A poll waits for changes, and the policy may have changed meanwhile.
         self.screen(request.into()).map_err(Denial::into_status)?;
         Ok(response)

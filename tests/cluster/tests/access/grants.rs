@@ -42,7 +42,7 @@ async fn a_revocation_reaches_open_connections_and_watches_and_outlasts_pd() {
             .raw()
             .get("a/1")
             .await,
-        "lacks the read role in keyspace DEFAULT",
+        "lacks the read role in the keyspace with the id 0",
     );
     let scan = async |end| {
         raw.scan("a/", end, ScanOptions::default())
@@ -67,7 +67,11 @@ async fn a_revocation_reaches_open_connections_and_watches_and_outlasts_pd() {
 
     let revoked = cluster.admin(&format!("access revoke {grant}"));
     assert_eq!(revoked[0]["unconfirmed"], serde_json::json!([]));
-    assert_fails(raw.put("a/1", "late").await, lacks_write);
+    // Without a grant, the client is no longer told the keyspace's name.
+    assert_fails(
+        raw.put("a/1", "late").await,
+        "lacks the write role in the keyspace with the id 1",
+    );
     cluster
         .connect(NODE, "shop")
         .await

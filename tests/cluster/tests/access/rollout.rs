@@ -106,6 +106,11 @@ async fn a_cluster_goes_from_plain_text_to_enforcement_without_a_failed_request(
         .await
         .unwrap()
     };
+    run(
+        folder,
+        &["ctl", "--pd", &pd, "access", "grant", "intruder", "admin"],
+    )
+    .unwrap();
     let plain = connect(None).await;
     let load = Load::start(&plain.raw(), 2, |writer, number| {
         format!("plain-{writer}-{number}")
@@ -153,14 +158,19 @@ async fn a_cluster_goes_from_plain_text_to_enforcement_without_a_failed_request(
             .unwrap()
             .contains("it lacks the write role in keyspace DEFAULT")
     );
+    let mut shown = String::new();
     for command in [
         "grant app write --keyspace DEFAULT",
         "mode enforce",
         "confirm",
     ] {
-        ctl("ada", &format!("access {command}")).unwrap();
+        shown += &ctl("ada", &format!("access {command}")).unwrap();
         moved.wait_for_progress(100, command);
     }
+    assert!(
+        shown.contains("warning: \"intruder\" got the admin role") && !shown.contains("ada"),
+        "{shown}"
+    );
     assert_fails(ctl("app", "store"), "lacks the operator role");
     moved.stop().await;
 

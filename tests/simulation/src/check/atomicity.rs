@@ -20,6 +20,8 @@ pub struct AtomicityCheck {
     ended: BTreeMap<u64, u64>,
     /// The highest `commit_ts`.
     latest: u64,
+    /// The key prefixes of a client that breaks the protocol, and may do so with its own keys.
+    pub exempt: Vec<&'static [u8]>,
 }
 
 /// The simulation's GC life time, which is longer than most transactions.
@@ -59,6 +61,14 @@ impl AtomicityCheck {
     }
 
     fn ends(&mut self, key: &[u8], start: u64, commit: u64, counts: bool) -> Result<(), String> {
+        let user_key = || codec::decode(split_ts(key).0).unwrap_or_default();
+        if self
+            .exempt
+            .iter()
+            .any(|prefix| user_key().starts_with(prefix))
+        {
+            return Ok(());
+        }
         self.latest = self.latest.max(commit);
         let first = *self.ended.entry(start).or_insert(commit);
         let age_ms = (self.latest >> LOGICAL_BITS).saturating_sub(first >> LOGICAL_BITS);
@@ -73,7 +83,7 @@ impl AtomicityCheck {
         if first == commit {
             return Ok(());
         }
-        let key = codec::decode(split_ts(key).0).unwrap_or_default();
+        let key = user_key();
         Err(format!(
             "transaction {start} is {} at key {key:?}, although it was {} before",
             description(commit),

@@ -8,6 +8,7 @@
 //! A process can be killed between any two events. Each engine then independently keeps a random
 //! prefix of its unsynced writes, and the process's pending responses are dropped.
 
+mod access;
 pub mod apply;
 mod corruption;
 mod feed;
@@ -33,6 +34,8 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 use worker::WorkerHost;
+use yadkv_access::Tenant;
+use yadkv_client::TransactionClient;
 use yadkv_client::runtime::CallError;
 use yadkv_consensus::LogStore;
 use yadkv_engine::memory::Memory;
@@ -91,6 +94,8 @@ pub struct StoreHost {
     pub closes_from: u64,
     /// The file with the copy of PD's metadata. Only runs that may lose PD have one.
     pub metadata: Option<Arc<Mutex<MetadataCopy>>>,
+    /// The clients that the access policy restricts.
+    pub tenants: BTreeMap<Machine, Tenant>,
 }
 
 /// A power loss that triggers while a vote is being written.
@@ -133,6 +138,8 @@ pub struct Running {
     /// The store as its PD tasks see it, and the queues to them.
     local: LocalStore,
     to_pd: pd_tasks::Senders,
+    /// The client that resolves locks for tenants, once it has connected.
+    resolver: Arc<Mutex<Option<TransactionClient>>>,
 }
 
 impl StoreHost {
@@ -149,6 +156,7 @@ impl StoreHost {
             trap: None,
             closes_from: 0,
             metadata: None,
+            tenants: BTreeMap::new(),
         }
     }
 
@@ -383,6 +391,7 @@ impl StoreHost {
             jobs: BTreeMap::new(),
             local: local.clone(),
             to_pd,
+            resolver: Arc::default(),
         });
         self.begin(&mut scheduler.lock(), tasks.run(queues));
         self.copy_metadata(scheduler, local);
@@ -426,8 +435,10 @@ impl StoreHost {
             Message::SnapshotEnd(transfer, arrived) => {
                 self.snapshot_ended(scheduler, transfer, arrived);
             }
-            Message::StoreCall(call, request) => {
-                if let StoreRequest::Recover(request) = *request {
+            Message::StoreCall(call, from, request) => {
+                if !self.tenants.contains_key(&from)
+                    && let StoreRequest::Recover(request) = *request
+                {
                     return self.recover(scheduler, call, request);
                 }
                 if self.running().is_none() {
@@ -435,14 +446,14 @@ impl StoreHost {
                         RpcResult::Failed(CallError::NotSent("connection refused".into()));
                     return scheduler.lock().respond(machine, call, refused);
                 }
-                self.submit(scheduler, call, *request);
+                self.submit(scheduler, call, from, *request);
             }
             Message::PdCall(..) | Message::Removed(_) => {}
         }
         self.schedule_commands(scheduler);
     }
 
-    fn submit(&mut self, scheduler: &Shared, call: u64, request: StoreRequest) {
+    fn submit(&mut self, scheduler: &Shared, call: u64, from: Machine, request: StoreRequest) {
         let machine = self.machine();
         let Some(process) = &self.process else { return };
         let (boot_id, shared) = (process.boot_id, scheduler.clone());
@@ -460,6 +471,9 @@ impl StoreHost {
                 scheduler.respond(machine, call, RpcResult::Store(Box::new(response)));
             }
         });
+        let Some((request, reply)) = self.screen(scheduler, from, request, reply) else {
+            return;
+        };
         match request {
             StoreRequest::PollFeed(poll) => self.poll_feed(scheduler, poll, reply),
             request => self.admit(scheduler, request, reply),

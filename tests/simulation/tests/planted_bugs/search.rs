@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::{late_commit, run_untraced, watches};
-use yadkv_simulation::{backup, recovery, seed};
+use yadkv_simulation::{backup, recovery, seed, tenants};
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
@@ -32,6 +32,7 @@ pub(crate) const MERGE_ON_ONE_STORE: Seeds = Seeds::of(Scenario::MergeOnOneStore
 pub(crate) const BACKUP: Seeds = Seeds::of(Scenario::Backup);
 pub(crate) const POINT_IN_TIME: Seeds = Seeds::of(Scenario::PointInTime);
 pub(crate) const RECOVERY: Seeds = Seeds::of(Scenario::Recovery);
+pub(crate) const TENANTS: Seeds = Seeds::of(Scenario::Tenants);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scenario {
@@ -44,6 +45,7 @@ enum Scenario {
     Backup,
     PointInTime,
     Recovery,
+    Tenants,
 }
 
 impl Scenario {
@@ -59,6 +61,7 @@ impl Scenario {
             Self::Backup => backup::run(seed).err(),
             Self::PointInTime => backup::run_point_in_time(seed).err(),
             Self::Recovery => recovery::run(seed).err(),
+            Self::Tenants => tenants::run(seed).err(),
         };
         set(None);
         failure

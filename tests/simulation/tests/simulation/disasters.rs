@@ -1,8 +1,9 @@
-//! Runs random seeds of the backup and the recovery simulations.
+//! Runs random seeds of the simulations of backups, of recoveries and of a hostile tenant.
 
 use crate::seeds;
 use std::fmt::Debug;
-use yadkv_simulation::{backup, recovery};
+use yadkv_proto::api::{PdRequest, StoreRequest};
+use yadkv_simulation::{backup, recovery, tenants};
 
 /// Runs the selected seeds, which must all pass, and returns their reports.
 fn run_seeds<R: Debug>(run: fn(u64) -> Result<R, String>, default_count: u64) -> Vec<R> {
@@ -50,7 +51,21 @@ fn recoveries_lose_only_what_they_report() {
 }
 
 #[test]
+fn a_hostile_tenant_cannot_change_block_or_read_another() {
+    let reports = run_seeds(tenants::run, 8);
+    for call in StoreRequest::NAMES.iter().chain(PdRequest::NAMES) {
+        let was_sent = reports.iter().any(|report| report.calls.contains(call));
+        assert!(was_sent, "the hostile tenant has never called {call}");
+    }
+    assert!(
+        reports.iter().all(|report| report.prewrites >= 20),
+        "its prewrites rarely took locks"
+    );
+}
+
+#[test]
 fn runs_are_deterministic() {
     assert_eq!(backup::run(3), backup::run(3));
     assert_eq!(recovery::run(3), recovery::run(3));
+    assert_eq!(tenants::run(3), tenants::run(3));
 }

@@ -14,9 +14,10 @@ use crate::task::Dispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
 use yadkv_client::Client;
-use yadkv_proto::backuppb::{Backup, BackupSpec, ClusterMetadata, Manifest};
+use yadkv_proto::backuppb::{Backup, BackupSpec, ClusterMetadata, Manifest, Selection};
 use yadkv_proto::job::physical_ms;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::V1Owner;
 
 /// The length of a chain at which the next backup is a full one. A restore reads all of its indexes.
 const CHAIN_MAX: usize = 500;
@@ -32,8 +33,15 @@ pub(super) async fn run<'a>(
     let (repository, cluster_id) = (&tasks.worker.repository, client.cluster_id());
     let now = client.timestamp().await?.version();
     // A keyspace that has data at the timestamp exists by now.
-    let metadata = cluster_metadata(client).await?.metadata.unwrap_or_default();
-    let metadata = select(metadata, &spec.selection.clone().unwrap_or_default())?;
+    let found = cluster_metadata(client).await?;
+    let mut spec = spec.clone();
+    let selection = spec.selection.clone().unwrap_or_default();
+    let metadata = select(found.metadata.unwrap_or_default(), &selection)?;
+    if selection.is_all() && found.is_partial {
+        // Pruning and restores would otherwise take it for a newer backup of all the other keyspaces too.
+        spec.selection = Some(visible_selection(claim, &metadata)?);
+    }
+    let spec = &spec;
     repository.initialize(cluster_id).await?;
     let mut catalog = repository.commit(cluster_id, |_| Ok(())).await?;
     if find(&catalog, id)?.is_none() {
@@ -54,6 +62,26 @@ pub(super) async fn run<'a>(
     let backup = find(&catalog, id)?.ok_or_else(removed)?.clone();
     claim.update(|job| (job.backup_id, job.ts, job.read_ts) = (id, backup.ts, backup.start_ts));
     Entry::load(claim, tasks, catalog, backup).await
+}
+
+/// Names the key spaces of a tenant that has asked for all of them.
+fn visible_selection(claim: &Claim, metadata: &ClusterMetadata) -> Result<Selection> {
+    let mut keyspaces = Vec::from_iter(metadata.keyspaces.iter().map(|one| one.name.clone()));
+    keyspaces.sort();
+    let selection = Selection {
+        keyspaces,
+        v1: metadata.v1_owner() != V1Owner::Nobody,
+    };
+    if selection.is_all() {
+        return Err(Error::Refused(
+            "this principal has no grant in any keyspace: ask an admin for the read role".into(),
+        ));
+    }
+    claim.note(format!(
+        "the backup has only the keyspaces in which this principal has a grant: {}",
+        selection.keyspaces.join(", ")
+    ));
+    Ok(selection)
 }
 
 /// Finds the entry of a continuous backup that has become restorable. If it is gone, the destination may

@@ -4,7 +4,7 @@
 //! of both kinds of keys. PD drops these barriers when they expire or a store runs short of disk space. The
 //! regions that have changed then get new bases, and the time before those is a gap.
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::job::barrier::Barrier;
 use crate::job::claim::Claim;
 use prost::Message;
@@ -31,10 +31,14 @@ pub(super) async fn keep_for_next(claim: &Claim, spec: &BackupSpec) -> Result<()
     };
     if spec.keep_history_ms != 0 {
         let ttl = Duration::from_millis(spec.keep_history_ms).max(TTL_MIN);
-        if !barrier.set(job.ts, ttl).await? {
-            claim.note(
+        match barrier.set(job.ts, ttl).await {
+            Ok(true) => {}
+            Ok(false) => claim.note(
                 "the history is not kept, because GC has passed the backup's timestamp".into(),
-            );
+            ),
+            // The backup is complete, so the job succeeds and would not show this error.
+            Err(Error::Refused(reason)) => claim.note(format!("the history is not kept: {reason}")),
+            Err(error) => return Err(error),
         }
     } else if spec.incremental {
         barrier.release().await;

@@ -12,6 +12,7 @@
 
 mod pieces;
 mod presplit;
+mod quota;
 mod target;
 
 pub(super) use pieces::ingest;
@@ -32,12 +33,21 @@ use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response, DataKind, Fence, Fen
 /// PD's limit on the ranges in a job's record. More are replaced by one range around all of them.
 const RANGES_MAX: usize = 64;
 
-/// Refuses a job that is bound to fail, before any fence disturbs the clients.
-pub(super) async fn precheck(claim: &Claim, targets: &[Target], replace: bool) -> Result<()> {
+/// Refuses a job that is bound to fail, before any fence disturbs the clients. `bytes_of` returns the
+/// least that the job loads into a keyspace.
+pub(super) async fn precheck(
+    claim: &Claim,
+    targets: &[Target],
+    replace: bool,
+    bytes_of: impl Fn(u32) -> u64,
+) -> Result<()> {
     let client = &claim.client;
     if !claim.job().fenced.is_empty() {
         return Ok(());
     }
+    let keyspaces = targets.iter().filter_map(|target| target.space.keyspace);
+    let loads = keyspaces.map(|id| (id, bytes_of(id))).collect();
+    quota::check_quotas(client, &loads).await?;
     let others = client.admin().job_table(true).await?.jobs;
     for target in targets {
         let range = target.routing_range(client);

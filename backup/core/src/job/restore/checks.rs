@@ -36,7 +36,7 @@ pub(super) async fn run(
         )));
     }
     let targets: Vec<Target> = plan.targets().map(|(target, _)| target).collect();
-    load::precheck(claim, &targets, spec.replace).await?;
+    load::precheck(claim, &targets, spec.replace, |id| plan.least_bytes(id)).await?;
     if !spec.replace {
         check_disk_space(&claim.client, &pieces).await?;
     }

@@ -141,6 +141,21 @@ impl Plan {
         self.states().flat_map(|state| pieces(state)).collect()
     }
 
+    /// Returns a lower bound of the bytes that a keyspace of this cluster gets.
+    pub(super) fn least_bytes(&self, keyspace: u32) -> u64 {
+        // A range or a later deletion can leave out any part of a piece.
+        if self.range != KeyRange::default() {
+            return 0;
+        }
+        let own = self.keyspaces.iter().filter(|one| one.id == Some(keyspace));
+        let states = own
+            .flat_map(|one| &one.states)
+            .filter(|state| state.change_files.is_empty());
+        states
+            .flat_map(|state| pieces(state))
+            .fold(0, |sum, piece| piece.bytes.saturating_add(sum))
+    }
+
     fn states(&self) -> impl Iterator<Item = &Arc<State>> {
         let v2 = self.keyspaces.iter().flat_map(|keyspace| &keyspace.states);
         self.v1.iter().map(|(_, state)| state).chain(v2)

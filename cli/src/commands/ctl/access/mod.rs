@@ -1,20 +1,21 @@
 //! `yadkv ctl access`: shows and changes the access policy through PD's `/pd/api/v1/access`.
 
+mod certificate;
+mod move_grants;
 mod show;
+mod unauthenticated;
 
 use super::{pd_api, propagation};
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::CliResult;
 use crate::table::{Output, amended, date_time, optional};
 use crate::text::unescape;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
-use std::path::Path;
 use std::time::Duration;
 use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::access::{ChangeBody, Changed, GrantBody, Policy};
-use yadkv_tls::identity_in;
 use yadkv_util::host_and_port;
 
 const PATH: &str = "/pd/api/v1/access";
@@ -23,10 +24,18 @@ const PATH: &str = "/pd/api/v1/access";
 pub(super) enum AccessAction {
     /// Show the mode, the grants, the tokens and the revoked certificates. This is the default.
     List,
-    /// Give a role to a principal, which is the URI or else the common name in a client certificate.
+    /// Give a role to a principal, which is the name in a client certificate: usually its URI or common name.
     Grant(GrantArgs),
     /// Take a grant away, and wait until the servers enforce that.
     Revoke(GrantArgs),
+    /// Give all grants of one principal to others, and then take them from it.
+    Move {
+        /// Specify the principal that has the grants.
+        from: String,
+        /// Specify the principals that get them.
+        #[arg(required = true)]
+        to: Vec<String>,
+    },
     /// Show what a principal may do, and why it has been refused.
     Explain(show::ExplainArgs),
     /// List the requests that the servers have refused since they started, or would refuse in audit mode.
@@ -85,6 +94,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&AccessAction>) -> CliRes
         AccessAction::List => return show::policy(pd).await,
         AccessAction::Explain(args) => return show::explanation(pd, args).await,
         AccessAction::Refusals => return show::refusals(pd).await,
+        AccessAction::Move { from, to } => return move_grants::run(pd, from, to).await,
         AccessAction::Log => return show::log(pd).await,
         AccessAction::Grant(grant) => grant.change(ChangeBody::Grant, "now has")?,
         AccessAction::Revoke(grant) => grant.change(ChangeBody::Revoke, "no longer has")?,
@@ -97,11 +107,18 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&AccessAction>) -> CliRes
                 confirm_within_s: Some(confirm_within.as_secs()),
             };
             let row = change(pd, &body).await?.row;
-            let Policy {
-                mode, reverts_at, ..
-            } = pd_api::get(pd, PATH).await?;
-            let row = amended(&row, json!({ "mode": mode, "reverts_at": reverts_at }));
-            return Ok(Output::both(vec![row], vec![show::mode(&mode, reverts_at)]));
+            let policy: Policy = pd_api::get(pd, PATH).await?;
+            let mut row = amended(
+                &row,
+                json!({ "mode": policy.mode, "reverts_at": policy.reverts_at }),
+            );
+            let mut lines = vec![show::mode(&policy.mode, policy.reverts_at)];
+            if policy.mode == "enforce" {
+                let warnings = unauthenticated::warnings(pd, &policy).await?;
+                lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+                row = amended(&row, json!({ "warnings": warnings }));
+            }
+            return Ok(Output::both(vec![row], lines));
         }
         AccessAction::Confirm => (ChangeBody::Confirm {}, "enforcement is permanent".into()),
         AccessAction::Token {
@@ -115,15 +132,14 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&AccessAction>) -> CliRes
             },
             format!("{principal:?} has no tokens"),
         ),
-        AccessAction::RevokeCertificate { certificate, undo } => {
-            let fingerprint = fingerprint(certificate)?;
-            let state = if *undo { "accepted" } else { "revoked" };
-            let done = format!("certificate {fingerprint} is {state}");
-            if *undo {
-                (ChangeBody::ReinstateCertificate { fingerprint }, done)
-            } else {
-                (ChangeBody::RevokeCertificate { fingerprint }, done)
-            }
+        AccessAction::RevokeCertificate {
+            certificate,
+            undo: false,
+        } => {
+            return certificate::revoke(pd, certificate).await;
+        }
+        AccessAction::RevokeCertificate { certificate, .. } => {
+            return certificate::reinstate(pd, certificate).await;
         }
     };
     Ok(Output::both(vec![change(pd, &body).await?.row], vec![done]))
@@ -186,27 +202,4 @@ async fn token(pd: &Endpoints, principal: &str, ttl: Duration) -> CliResult<Outp
         format!("console  {scheme}://{address}/#token={token}"),
     ];
     Ok(Output::both(vec![row], lines))
-}
-
-/// Returns the fingerprint of a file, or one in the notation of yadkv or OpenSSL.
-fn fingerprint(certificate: &str) -> CliResult<String> {
-    if Path::new(certificate).exists() {
-        return Ok(identity_in(certificate.as_ref())
-            .context("certificate")?
-            .fingerprint
-            .to_string());
-    }
-    let digits = certificate
-        .rsplit('=')
-        .next()
-        .unwrap_or_default()
-        .trim()
-        .replace(':', "")
-        .to_ascii_lowercase();
-    match digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        true => Ok(digits),
-        false => Err(CliError(format!(
-            "{certificate:?} is neither a file nor a SHA-256 fingerprint of 64 hexadecimal digits"
-        ))),
-    }
 }

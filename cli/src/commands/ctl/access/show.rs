@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::access::{Arguments, Change, Explanation, Grant, Log, Policy, Refusal};
-use yadkv_tls::identity_in;
+use yadkv_tls::{Identity, holder_in};
 
 #[derive(Args, Debug)]
 pub(in crate::commands::ctl) struct ExplainArgs {
@@ -199,16 +199,65 @@ pub(super) async fn refusals(pd: &Endpoints) -> CliResult<Output> {
     ))
 }
 
+/// Asks PD what a principal may do. A parameter without a value is left out.
+async fn query(
+    pd: &Endpoints,
+    parameters: &[(&str, Option<&str>)],
+) -> CliResult<Verbatim<Explanation>> {
+    let encode = |(name, value): &(&str, Option<&str>)| {
+        Some(format!(
+            "{name}={}",
+            utf8_percent_encode((*value)?, NON_ALPHANUMERIC)
+        ))
+    };
+    let query = Vec::from_iter(parameters.iter().filter_map(encode)).join("&");
+    pd_api::get(pd, &format!("{PATH}/explain?{query}")).await
+}
+
+/// Returns the name under which a certificate has its rights.
+async fn principal_of(pd: &Endpoints, identity: &Identity) -> CliResult<String> {
+    let Some(former_name) = identity.former_name.as_deref() else {
+        return Ok(identity.name.to_string());
+    };
+    let parameters = [
+        ("principal", Some(&*identity.name)),
+        ("former_name", Some(former_name)),
+    ];
+    let explanation = query(pd, &parameters).await?;
+    Ok(explanation
+        .acts_as
+        .clone()
+        .unwrap_or(identity.name.to_string()))
+}
+
+pub(super) async fn explain_certificate(
+    pd: &Endpoints,
+    identity: &Identity,
+) -> CliResult<Verbatim<Explanation>> {
+    query(
+        pd,
+        &[("principal", Some(&principal_of(pd, identity).await?))],
+    )
+    .await
+}
+
 /// Returns the principal, and PD's explanation for it.
 async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Verbatim<Explanation>)> {
-    let identity = args
-        .certificate
-        .as_deref()
-        .map(identity_in)
-        .transpose()
-        .context("certificate")?
-        .unwrap_or_default();
-    let principal = args.principal.clone().unwrap_or(identity.name.to_string());
+    let mut principal = args.principal.clone().unwrap_or_default();
+    let mut fingerprint = None;
+    if let Some(file) = &args.certificate {
+        let identity = holder_in(file).context("certificate")?;
+        principal = principal_of(pd, &identity).await?;
+        if principal != *identity.name {
+            notice!(
+                "yadkv: {:?} acts as {principal:?}, the first of its common names",
+                identity.name
+            );
+        }
+        let policy: Policy = pd_api::get(pd, PATH).await?;
+        let mut fingerprints = identity.fingerprints().map(|one| one.to_string());
+        fingerprint = fingerprints.find(|one| policy.revoked_certificates.contains(one));
+    }
     let key = args
         .key
         .as_deref()
@@ -216,23 +265,13 @@ async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Verbatim<
         .transpose()?
         .map(hex::encode);
     let parameters = [
-        ("principal", Some(&principal)),
-        ("keyspace", args.keyspace.as_ref()),
-        ("key", key.as_ref()),
+        ("principal", Some(principal.as_str())),
+        ("fingerprint", fingerprint.as_deref()),
+        ("keyspace", args.keyspace.as_deref()),
+        ("key", key.as_deref()),
     ];
-    let encode = |(name, value): (&str, Option<&String>)| {
-        Some(format!(
-            "&{name}={}",
-            utf8_percent_encode(value?, NON_ALPHANUMERIC)
-        ))
-    };
-    let query = String::from_iter(parameters.into_iter().filter_map(encode));
-    let row = pd_api::get(
-        pd,
-        &format!("{PATH}/explain?fingerprint={}{query}", identity.fingerprint),
-    )
-    .await?;
-    Ok((principal, row))
+    let explanation = query(pd, &parameters).await?;
+    Ok((principal, explanation))
 }
 
 pub(super) async fn explanation(pd: &Endpoints, args: &ExplainArgs) -> CliResult<Output> {
@@ -252,6 +291,9 @@ pub(super) async fn explanation(pd: &Endpoints, args: &ExplainArgs) -> CliResult
             "{principal:?} has no grants: add one with `yadkv ctl access grant`"
         )),
         (false, false) => {}
+    }
+    if args.certificate.is_none() && grants.is_empty() && principal.matches("CN=").count() > 1 {
+        lines.push("its certificate may still have the grants of its first common name: check that with --certificate".into());
     }
     let space = space(args.keyspace.as_deref());
     let keys = args.key.as_ref().map_or(format!(" all of {space}"), |key| {

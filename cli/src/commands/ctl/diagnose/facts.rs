@@ -102,7 +102,13 @@ async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
             wall_ms.saturating_sub(before),
         )
     });
+    let mut certificates = None;
+    // A server that is down is reported as such, and would only cost another timeout.
+    if system.is_ok() {
+        certificates = fetch_json(pd, server, "/certificates").await.ok();
+    }
     ServerFacts {
+        certificates,
         name: server.name(),
         is_store: server.kind == Kind::Store,
         system,

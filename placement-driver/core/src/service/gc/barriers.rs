@@ -15,11 +15,12 @@ use std::time::Duration;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::job::HISTORY_BARRIER;
 use yadkv_proto::pdpb::{
-    DeleteGcBarrierResponse, ErrorType, SetGcBarrierRequest, SetGcBarrierResponse,
+    DeleteGcBarrierResponse, ErrorType, RequestHeader, SetGcBarrierRequest, SetGcBarrierResponse,
     UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse,
 };
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{DeleteBarrier, GcBarrier, SetBarrier};
+use yadkv_proto::tenant;
 use yadkv_proto::time::Now;
 
 const NAME_BYTES_MAX: usize = 256;
@@ -49,8 +50,11 @@ pub(crate) fn update_service_safe_point(
         ts: request.safe_point,
         expires_ms: expires_ms(request.ttl, ctx.now),
     };
+    let header = request.header.clone();
     match request.ttl > 0 {
-        true => set_barrier(ctx, barrier, |_| BarrierReply::Service(request, reply)),
+        true => set_barrier(ctx, header, barrier, |_| {
+            BarrierReply::Service(request, reply)
+        }),
         false => delete_barrier(ctx, &barrier.name, |_| {
             BarrierReply::Service(request, reply)
         }),
@@ -68,11 +72,14 @@ pub(crate) fn set_gc_barrier(ctx: &mut Context<'_>, request: SetGcBarrierRequest
         ts: request.barrier_ts,
         expires_ms: expires_ms(request.ttl_seconds, ctx.now),
     };
-    set_barrier(ctx, barrier, |barrier| BarrierReply::Set(barrier, reply));
+    set_barrier(ctx, request.header, barrier, |barrier| {
+        BarrierReply::Set(barrier, reply)
+    });
 }
 
 fn set_barrier(
     ctx: &mut Context<'_>,
+    header: Option<RequestHeader>,
     barrier: GcBarrier,
     reply: impl FnOnce(GcBarrier) -> BarrierReply,
 ) {
@@ -96,6 +103,9 @@ fn set_barrier(
     }
     let set = Operation::SetBarrier(SetBarrier {
         barrier: Some(barrier),
+        tenant: tenant::of_request(header.as_ref())
+            .unwrap_or_default()
+            .to_owned(),
     });
     ctx.propose(set, Completion::Barrier(reply));
 }

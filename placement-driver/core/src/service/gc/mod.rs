@@ -28,10 +28,12 @@ use resolved::ResolvedRanges;
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::StoreId;
-use yadkv_proto::pdpb::UpdateGcSafePointResponse;
+use yadkv_proto::pdpb::{UpdateGcSafePointRequest, UpdateGcSafePointResponse};
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{RaiseGcSafePoint, RaiseSafePoint};
+use yadkv_proto::tenant;
 use yadkv_proto::time::Now;
+use yadkv_proto::transaction::LIFE_MAX;
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
 
 const LOGICAL_BITS: u32 = 18;
@@ -90,6 +92,7 @@ impl GcService {
             safe_point,
             again_ms: again.as_millis() as u64,
             life_ms: life.as_millis() as u64,
+            lock_floor: lock_floor(ctx, current_ms),
         })));
     }
 
@@ -110,17 +113,20 @@ impl GcService {
 pub(crate) fn update_safe_point(
     ctx: &mut Context<'_>,
     tso: &mut TsoService,
-    requested: u64,
+    request: &UpdateGcSafePointRequest,
     reply: Reply,
 ) {
-    let current = last_timestamp(tso.current_ms(ctx.now));
+    let requested = request
+        .safe_point
+        .min(last_timestamp(tso.current_ms(ctx.now)));
+    if tenant::of_request(request.header.as_ref()).is_some() {
+        // Other clients would get the tenant's value back as the cluster's.
+        return on_safe_point_updated(ctx, tso, requested, reply);
+    }
     let raise = Operation::RaiseGcSafePoint(RaiseGcSafePoint {
-        safe_point: requested.min(current),
+        safe_point: requested,
     });
-    ctx.propose(
-        raise,
-        Completion::GcSafePoint(requested.min(current), reply),
-    );
+    ctx.propose(raise, Completion::GcSafePoint(requested, reply));
 }
 
 /// Responds to `UpdateGCSafePoint` once the request has been applied.
@@ -170,6 +176,16 @@ fn last_timestamp(physical_ms: u64) -> u64 {
 /// Returns the GC target: the highest safe point that `gc.life` allows.
 fn target(current_ms: u64, life: Duration) -> u64 {
     current_ms.saturating_sub(life.as_millis() as u64) << LOGICAL_BITS
+}
+
+/// Returns the timestamp up to which transactions may take no further locks. They have expired, and neither
+/// `gc.life` nor a barrier protects their snapshots.
+fn lock_floor(ctx: &Context<'_>, current_ms: u64) -> u64 {
+    let expired = target(current_ms, ctx.config.gc.life.max(LIFE_MAX));
+    let barriers = ctx.cluster.barriers().iter();
+    barriers.fold(expired, |floor, barrier| {
+        floor.min(barrier.ts.saturating_sub(1))
+    })
 }
 
 /// Removes the ranges that are reported as resolved up to a future timestamp, which no store can know.

@@ -1,6 +1,7 @@
 //! The queries of backup jobs, and the backup status for operators.
 
 use super::QueryContext;
+use super::fences::{self, FenceOverview};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::backuppb::{Job, JobState, Schedule, Window};
@@ -24,6 +25,7 @@ pub struct BackupOverview {
     pub is_overdue: bool,
     /// The jobs that hold a fence but are not running, except for migrations between their passes.
     pub stalled: Vec<u64>,
+    pub fences: Vec<FenceOverview>,
     /// The largest age of the newest restorable time among the continuous schedules.
     pub lag: Option<Duration>,
     /// The newest windows and gaps of each destination, as its last job has seen them.
@@ -33,6 +35,11 @@ pub struct BackupOverview {
 }
 
 impl BackupOverview {
+    /// Returns the fence that no job will lift, if there is one.
+    pub fn orphaned_fence(&self) -> Option<&FenceOverview> {
+        self.fences.iter().find(|fence| fence.job.is_none())
+    }
+
     /// Returns whether a continuous backup has stopped advancing.
     pub fn is_lagging(&self) -> bool {
         self.lag.is_some_and(|lag| lag > LAG_MAX)
@@ -59,7 +66,8 @@ fn windows(ctx: &QueryContext<'_>) -> BTreeMap<String, Vec<Window>> {
         ctx.cluster
             .jobs()
             .all()
-            .filter(|job| !job.windows.is_empty()),
+            // A tenant writes its own records, which therefore say nothing about the cluster.
+            .filter(|job| job.principal.is_empty() && !job.windows.is_empty()),
     );
     jobs.sort_by_key(|job| job.updated_ms);
     let newest = BTreeMap::from_iter(
@@ -93,6 +101,7 @@ pub(crate) fn overview(ctx: &QueryContext<'_>) -> BackupOverview {
             Some(_) => jobs.schedules().any(|one| one.is_overdue(ctx.wall_ms)),
             None => age.is_some_and(|age| age > UNSCHEDULED_AGE_MAX),
         },
+        fences: fences::all(ctx),
         stalled: jobs.all().filter(is_stalled).map(|job| job.id).collect(),
     }
 }

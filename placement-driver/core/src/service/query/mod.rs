@@ -8,6 +8,7 @@
 //! `ScanRegions`. See the headers and start-up probes in `proto/README.md`.
 
 pub mod backups;
+pub mod fences;
 pub(crate) mod gc;
 pub(crate) mod keyspaces;
 pub mod members;

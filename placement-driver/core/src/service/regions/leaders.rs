@@ -13,10 +13,11 @@ use crate::cluster::pending_regions::PENDING_MAX;
 use crate::config::{HOLD_MAX, PARKED_MAX};
 use crate::service::completion::Completion;
 use crate::service::context::Context;
+use crate::service::query::regions::VisibleMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
-use yadkv_proto::pdpb::RegionHeartbeatRequest;
+use yadkv_proto::pdpb::{GetRegionRequest, RegionHeartbeatRequest};
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{LeaderHint, NoteLeaders};
 use yadkv_proto::time::Moment;
@@ -50,12 +51,17 @@ impl LeaderTracker {
         }
     }
 
-    /// Returns whether a lookup of `key` should wait for the region's leader.
-    pub(crate) fn should_wait(&mut self, ctx: &Context<'_>, key: &[u8], deadline: Moment) -> bool {
+    /// Returns whether a lookup should wait for the region's leader.
+    pub(crate) fn should_wait(
+        &mut self,
+        ctx: &Context<'_>,
+        lookup: &GetRegionRequest,
+        deadline: Moment,
+    ) -> bool {
         // Leave space for the calls that have to wait.
         let has_room = ctx.parked.len() < PARKED_MAX / 2;
         let has_time = deadline.since(ctx.now.moment) > HOLD_MAX - WAIT_MAX;
-        let region = ctx.cluster.regions().by_key(key);
+        let region = VisibleMap::of(ctx.cluster, lookup.header.as_ref()).by_key(&lookup.region_key);
         let Some(region) = region.filter(|region| ctx.query().leader(region).is_none()) else {
             return false;
         };

@@ -14,15 +14,18 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::api::{CUTS_MAX, PdResponse};
-use yadkv_proto::codec;
 use yadkv_proto::id::RegionId;
-use yadkv_proto::pdpb::{SplitAndScatterRegionsResponse, SplitRegionsResponse};
+use yadkv_proto::pdpb::{RequestHeader, SplitAndScatterRegionsResponse, SplitRegionsResponse};
 use yadkv_proto::time::Moment;
+use yadkv_proto::{codec, tenant};
 
 const KEYS_MAX: usize = 4096;
 
 /// The limit on waiting requests, each of which is examined after every map change.
 const CALLS_MAX: usize = 64;
+
+/// The part of those that one tenant may have.
+const TENANT_CALLS_MAX: usize = 8;
 
 /// Shorter than the timeout of a follower that forwards the request.
 const TIMEOUT: Duration = Duration::from_millis(1200);
@@ -30,8 +33,33 @@ const TIMEOUT: Duration = Duration::from_millis(1200);
 /// About the duration of an election or another region change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
+/// What a caller asks for.
+pub(crate) struct Split {
+    keys: Vec<Bytes>,
+    scatters: bool,
+    tenant: Option<String>,
+}
+
+impl Split {
+    pub(crate) fn new(header: Option<&RequestHeader>, keys: Vec<Bytes>) -> Self {
+        Self {
+            keys,
+            scatters: false,
+            tenant: tenant::of_request(header).map(str::to_owned),
+        }
+    }
+
+    pub(crate) fn and_scatter(self) -> Self {
+        Self {
+            scatters: true,
+            ..self
+        }
+    }
+}
+
 /// A request that waits for its splits.
 struct SplitRequest {
+    tenant: Option<String>,
     keys: Vec<Bytes>,
     deadline: Moment,
     /// The time at which the region leaders are asked again.
@@ -51,10 +79,14 @@ impl SplitRequests {
         &mut self,
         ctx: &mut Context<'_>,
         scheduler: &mut Scheduler,
-        mut keys: Vec<Bytes>,
-        scatters: bool,
+        split: Split,
         reply: Reply,
     ) {
+        let Split {
+            mut keys,
+            scatters,
+            tenant,
+        } = split;
         keys.sort();
         keys.dedup();
         let is_boundary = |key: &Bytes| !key.is_empty() && codec::is_legal_border(key);
@@ -66,11 +98,16 @@ impl SplitRequests {
             let reason = "there are no regions yet: retry once the stores have joined";
             return reply(Err(RequestError::Unavailable(reason)));
         }
-        if self.waiting.len() >= CALLS_MAX {
+        let own = self
+            .waiting
+            .iter()
+            .filter(|one| tenant.is_some() && one.tenant == tenant);
+        if self.waiting.len() >= CALLS_MAX || own.count() >= TENANT_CALLS_MAX {
             let reason = "too many split requests are in progress: retry later";
             return reply(Err(RequestError::Unavailable(reason)));
         }
         self.waiting.push(SplitRequest {
+            tenant,
             keys,
             deadline: ctx.now.moment.after(TIMEOUT),
             next: ctx.now.moment,

@@ -1,4 +1,4 @@
-//! `GET /pd/api/v1/access/explain?principal=&fingerprint=&keyspace=&key=`, which says what a principal may do.
+//! `GET /pd/api/v1/access/explain?principal=&former_name=&fingerprint=&keyspace=&key=`, which says what a principal may do.
 //!
 //! The response is `{mode, is_node, grants, checks: [{action, allowed, reason}]}`. The checks are those of
 //! enforcement, whatever the mode is. They concern one key, or else the whole keyspace or V1 key space.
@@ -21,6 +21,8 @@ use yadkv_proto::space::Space;
 #[serde(deny_unknown_fields)]
 pub(super) struct Question {
     principal: String,
+    /// The name that 0.3 derived from the same certificate.
+    former_name: Option<String>,
     #[serde(default)]
     fingerprint: String,
     keyspace: Option<String>,
@@ -35,6 +37,7 @@ async fn explain(
     http: &Http,
     Question {
         principal,
+        former_name,
         fingerprint,
         keyspace,
         key,
@@ -59,7 +62,13 @@ async fn explain(
         http.keyspace_names().await?,
     );
     let gate = &http.dispatcher.gate;
-    let (table, is_node) = (gate.table(), gate.tls().is_node(&principal));
+    let table = gate.table();
+    let acts_as = former_name.filter(|former| {
+        !gate.tls().is_node(&principal)
+            && (gate.tls().is_node(former) || table.keeps_former_name(&principal, former))
+    });
+    let principal = acts_as.clone().unwrap_or(principal);
+    let is_node = gate.tls().is_node(&principal);
     let credential = if is_node {
         Credential::Node
     } else {
@@ -100,6 +109,7 @@ async fn explain(
     Ok(Explanation {
         mode: show::mode(policy.mode()),
         is_node,
+        acts_as,
         grants: grants
             .map(|grant| show::grant(grant, &names).into())
             .collect(),

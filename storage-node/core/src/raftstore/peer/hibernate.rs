@@ -93,6 +93,10 @@ impl Peer {
         if !self.has_live_quorum(now) || !self.is_idle() || !self.is_size_current(config) {
             return;
         }
+        // A hibernating leader would report the change only with its next periodic heartbeat.
+        if self.has_fence_changed() {
+            return;
+        }
         let Some(others) = self.peers_to_hibernate(now) else {
             return;
         };

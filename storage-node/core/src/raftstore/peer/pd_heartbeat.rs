@@ -2,7 +2,7 @@
 //!
 //! A leader reports every `region_heartbeat`, on election, after applying its first entry, and when
 //! PD's leader changes. It also reports when the pending or down peers change, when the size
-//! becomes known or halves, and when the load changes sharply.
+//! becomes known or halves, when a fence is raised or lifted, and when the load changes sharply.
 //!
 //! `approximate_kv_size` is 0 if and only if the size is unknown. `approximate_size` and
 //! `approximate_keys` always carry the estimate, for PD versions that read only those.
@@ -33,6 +33,7 @@ pub(super) struct Heartbeats {
     down: Vec<u64>,
     /// The size that was reported as known.
     size: Option<u64>,
+    is_fenced: bool,
     /// The time of the last change-triggered heartbeat.
     changed: Moment,
     /// The last tick.
@@ -46,6 +47,7 @@ impl Heartbeats {
             pending: Vec::new(),
             down: Vec::new(),
             size: None,
+            is_fenced: false,
             changed: now,
             clock: Now {
                 moment: now,
@@ -65,6 +67,7 @@ impl Peer {
         let down = self.down_peers();
         self.heartbeats.down = down.iter().map(id_of).collect();
         self.heartbeats.size = self.known_size();
+        self.heartbeats.is_fenced = self.applied.fence.is_raised();
         let size = self.size.estimate();
         let mut report = RegionHeartbeatRequest {
             region: Some(self.view.region().clone()),
@@ -75,6 +78,7 @@ impl Peer {
             approximate_size: size.bytes,
             approximate_keys: size.keys,
             approximate_kv_size: self.heartbeats.size.unwrap_or(0),
+            is_fenced: self.heartbeats.is_fenced,
             ..Default::default()
         };
         self.add_load_to_heartbeat(&mut report);
@@ -96,6 +100,11 @@ impl Peer {
             (Some(reported), Some(size)) => size < reported / 2,
             (_, None) => false,
         }
+    }
+
+    /// Returns whether PD has yet to learn that the fence was raised or lifted.
+    pub(super) fn has_fence_changed(&self) -> bool {
+        self.heartbeats.is_fenced != self.applied.fence.is_raised()
     }
 
     /// Peers that do not keep up with this leader.
@@ -158,7 +167,10 @@ impl Peer {
             self.heartbeat_pd(effects);
         } else if self.is_leader()
             && may_report
-            && (self.has_size_changed() || self.has_changed_peers() || self.has_load_changed())
+            && (self.has_size_changed()
+                || self.has_changed_peers()
+                || self.has_load_changed()
+                || self.has_fence_changed())
         {
             self.heartbeats.changed = now.moment;
             self.heartbeat_pd(effects);

@@ -45,10 +45,11 @@ pub(super) fn evaluate(
     };
     let mut rows = Rows::default();
     if others.is_empty() {
-        let infos = locks
-            .iter()
-            .map(|(_, user_key, lock)| lock_info(user_key, lock));
-        response.locks = infos.collect();
+        for (_, user_key, mut lock) in locks {
+            // Only a primary has these, and many primaries with long lists would make the response huge.
+            lock.secondaries.clear();
+            response.locks.push(lock_info(user_key, &lock));
+        }
     } else {
         for (key, is_locked, status) in others {
             match status {

@@ -10,12 +10,14 @@ use crate::mvcc::keys;
 use crate::planted::{self, Planted};
 use crate::request::read_result::ReadError;
 use yadkv_engine::Snapshot;
+use yadkv_proto::access::MAINTENANCE;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{
     Action, CheckTxnStatusRequest, CheckTxnStatusResponse, TxnHeartBeatRequest,
     TxnHeartBeatResponse,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::transaction::is_backup_overdue;
 
 /// Width of the logical part of a timestamp.
 const LOGICAL_BITS: u32 = 18;
@@ -93,10 +95,14 @@ pub(super) fn evaluate(
         }
         Some(mut lock) => {
             let caller = request.caller_start_ts;
-            let pushes =
-                lock.min_commit_ts != 0 && caller != u64::MAX && caller >= lock.min_commit_ts;
-            if pushes {
+            let is_below_caller = caller != u64::MAX && caller >= lock.min_commit_ts;
+            if is_below_caller && lock.min_commit_ts != 0 {
                 lock.min_commit_ts = caller.saturating_add(1).max(request.current_ts);
+                rows.lock(&key, &lock);
+            } else if is_below_caller && is_of_overdue_backup(request) {
+                // This client may be unable to repeat its commit at a later timestamp. It need not, unless
+                // it has had its commit timestamp since before the backup began.
+                lock.min_commit_ts = caller.saturating_add(1);
                 rows.lock(&key, &lock);
             }
             if caller == u64::MAX || (caller != 0 && lock.min_commit_ts > caller) {
@@ -125,6 +131,12 @@ pub(super) fn evaluate(
         rows,
         StoreResponse::KvCheckTxnStatus(response),
     ))
+}
+
+fn is_of_overdue_backup(request: &CheckTxnStatusRequest) -> bool {
+    let context = request.context.as_deref();
+    context.is_some_and(|context| context.request_source == MAINTENANCE)
+        && is_backup_overdue(request.caller_start_ts, request.current_ts)
 }
 
 /// Returns whether the lock is a pessimistic one that decides nothing: it arrived after its

@@ -130,6 +130,26 @@ fn unique_keys(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<
     }
 }
 
+/// Rejects a primary or secondary key that no resolver could look up.
+fn check_named_keys(
+    context: Option<&Context>,
+    primary: &Bytes,
+    secondaries: &[Bytes],
+) -> Result<(), Invalid> {
+    if primary.is_empty() {
+        return Err(Invalid("a transaction needs a primary key".into()));
+    }
+    if planted::is(Planted::OrphanLockKept) {
+        return Ok(());
+    }
+    keys::check(context, primary)
+        .map_err(|invalid| Invalid(format!("the primary key is invalid: {invalid}")))?;
+    secondaries
+        .iter()
+        .try_for_each(|key| keys::check(context, key))
+        .map_err(|invalid| Invalid(format!("a secondary key is invalid: {invalid}")))
+}
+
 /// The timestamp to which a command raises `max_ts`, because its response tells a client what is
 /// committed up to then.
 pub fn read_ts(request: &StoreRequest) -> Option<u64> {

@@ -10,7 +10,7 @@
 //! A request waits at most [`WAIT_MAX`] for another transaction's lock; then the client retries. PD
 //! breaks deadlocks.
 
-use super::{Rows, WriteResult, check_start_ts};
+use super::{Rows, WriteResult, check_named_keys, check_start_ts};
 use crate::mvcc::errors::{abort, already_exists, conflict, locked};
 use crate::mvcc::format::Content;
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
@@ -49,9 +49,7 @@ pub(super) fn keys(request: &PessimisticLockRequest) -> Result<Vec<Bytes>, Inval
     if request.for_update_ts < request.start_version {
         return rejected("for_update_ts must not be below start_ts");
     }
-    if request.primary_lock.is_empty() {
-        return rejected("a transaction needs a primary key");
-    }
+    check_named_keys(request.context.as_deref(), &request.primary_lock, &[])?;
     if is_force_lock(request) && request.mutations.len() != 1 {
         return rejected("WakeUpModeForceLock requires exactly one key");
     }

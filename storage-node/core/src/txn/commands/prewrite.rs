@@ -12,7 +12,7 @@
 //! possible, the prewrite writes ordinary locks and the client falls back to 2PC. A client that
 //! sets no `max_commit_ts` cannot fall back, so its request is rejected.
 
-use super::{Rows, WriteResult, check_start_ts, unique_keys};
+use super::{Rows, WriteResult, check_named_keys, check_start_ts, unique_keys};
 use crate::mvcc::errors::{abort, already_exists, assertion_failed, conflict, locked};
 use crate::mvcc::format::{Commit, Content, Version};
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
@@ -37,16 +37,15 @@ pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
         let reason = "for_update_ts must not be below start_ts";
         return Err(Invalid(reason.into()));
     }
-    if request.primary_lock.is_empty() {
-        return Err(Invalid("a transaction needs a primary key".into()));
-    }
+    let context = request.context.as_deref();
+    check_named_keys(context, &request.primary_lock, &request.secondaries)?;
     if cannot_fall_back(request) && !needs_min_commit_ts(request) {
         return Err(Invalid(TWO_PC_REQUIRED.into()));
     }
     for mutation in &request.mutations {
         kind(mutation)?;
     }
-    unique_keys(request.context.as_deref(), &request.mutations)
+    unique_keys(context, &request.mutations)
 }
 
 /// Returns the lock kind for a mutation, or `None` if it only checks the key.

@@ -1,5 +1,6 @@
 //! `ResolveLock` and `PessimisticRollback` without keys, which cover all matching locks in a
-//! region.
+//! region. A tenant's command covers only the locks that it may resolve, and that of the SDK only those which
+//! name the primary key that it has checked.
 //!
 //! Each page of [`PAGE`] locks runs as an ordinary command with explicit keys. The response follows
 //! the last page, because the client then treats the region as clean.
@@ -9,15 +10,17 @@ use crate::mvcc::format;
 use crate::mvcc::key_reader::corrupt;
 use crate::region::layout::LOCK;
 use crate::request::read_result::ReadError;
-use crate::request::responder::Caller;
+use crate::request::{NO_CONTEXT, describe};
 use bytes::Bytes;
 use std::ops::ControlFlow;
+use yadkv_access::Tenant;
 use yadkv_engine::{Direction, Snapshot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{PessimisticRollbackRequest, ResolveLockRequest, TxnInfo};
 use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::transaction::is_meant;
 
 /// Locks per page. It is small with injected bugs, so that the simulation needs several pages.
 const PAGE: usize = if cfg!(feature = "planted-bugs") {
@@ -44,13 +47,21 @@ pub fn next_page(
     request: &StoreRequest,
     range: &KeyRange,
     snapshot: &dyn Snapshot,
-    caller: Option<&dyn Caller>,
+    tenant: Option<&Tenant>,
 ) -> Result<Option<StoreRequest>, ReadError> {
+    let context = describe(request).map_or(&*NO_CONTEXT, |(_, context)| context);
+    let is_covered = |key: &[u8], lock: &LockRecord| {
+        is_meant(context, lock.start_ts, &lock.primary)
+            && tenant.is_none_or(|one| {
+                one.rights
+                    .may_resolve(key, &lock.primary, lock.async_commit)
+            })
+    };
     let next: StoreRequest = match request {
         StoreRequest::KvResolveLock(resolve) => {
             let statuses = resolve_lock::claimed_statuses(resolve);
-            let keys = page(range, snapshot, caller, |lock| {
-                statuses.contains_key(&lock.start_ts)
+            let keys = page(range, snapshot, |key, lock| {
+                statuses.contains_key(&lock.start_ts) && is_covered(key, lock)
             })?;
             if keys.is_empty() {
                 return Ok(None);
@@ -70,8 +81,8 @@ pub fn next_page(
             .into()
         }
         StoreRequest::KvPessimisticRollback(rollback) => {
-            let keys = page(range, snapshot, caller, |lock| {
-                pessimistic::is_released_by(rollback, lock)
+            let keys = page(range, snapshot, |key, lock| {
+                pessimistic::is_released_by(rollback, lock) && is_covered(key, lock)
             })?;
             if keys.is_empty() {
                 return Ok(None);
@@ -87,23 +98,20 @@ pub fn next_page(
     Ok(Some(next))
 }
 
-/// Returns the client keys of the next page of matching locks that the caller may resolve.
+/// Returns the client keys of the next page of wanted locks.
 fn page(
     range: &KeyRange,
     snapshot: &dyn Snapshot,
-    caller: Option<&dyn Caller>,
-    wanted: impl Fn(&LockRecord) -> bool,
+    wanted: impl Fn(&[u8], &LockRecord) -> bool,
 ) -> Result<Vec<Bytes>, ReadError> {
     let (mut found, mut failure) = (Vec::new(), None);
     let visit = &mut |key: &[u8], stored: &[u8]| {
         let lock = format::decode_lock(Bytes::copy_from_slice(stored));
         match (lock, codec::decode(key)) {
             (Ok(lock), Ok(key)) => {
-                let is_allowed = |caller: &dyn Caller| {
-                    caller.may_resolve(&key, &lock.primary, lock.async_commit)
-                };
-                let is_taken = wanted(&lock) && caller.is_some_and(is_allowed);
-                found.extend(is_taken.then_some(key));
+                if wanted(&key, &lock) {
+                    found.push(key);
+                }
             }
             (Err(error), _) => failure = Some(corrupt(key, &error)),
             (_, Err(_)) => {

@@ -31,6 +31,7 @@ use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{KeyError, ResolveLockRequest, ResolveLockResponse};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::transaction::is_resolved;
 
 /// The commit timestamp that the request gives for each `start_ts`; 0 means rolled back.
 pub(super) fn claimed_statuses(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
@@ -70,13 +71,15 @@ pub(super) fn evaluate(
             }
         };
         let start_ts = lock.start_ts;
-        let status = match needs_proof(request, user_key, &lock, claimed) {
-            false => Some(claimed),
-            true if let Some(status) = proven.get(&start_ts) => *status,
-            true => {
-                let status = local_status(&lock, snapshot, region)?;
-                *proven.entry(start_ts).or_insert(status)
-            }
+        // The proof comes from a primary key, and holds only for the locks that name it.
+        let transaction = (start_ts, lock.primary.clone());
+        let status = if !needs_proof(request, user_key, &lock, claimed) {
+            Some(claimed)
+        } else if let Some(status) = proven.get(&transaction) {
+            *status
+        } else {
+            let status = local_status(&lock, snapshot, region)?;
+            *proven.entry(transaction).or_insert(status)
         };
         match status {
             None => deferred.push(DeferredLock { key, start_ts }),
@@ -104,7 +107,7 @@ fn response(error: Option<KeyError>) -> StoreResponse {
 /// documentation.
 fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, claimed: u64) -> bool {
     let context = request.context.as_deref();
-    if context.is_some_and(|context| context.resolved_locks.contains(&lock.start_ts))
+    if context.is_some_and(|context| is_resolved(context, lock.start_ts, &lock.primary))
         || planted::is(Planted::ResolverTrusted)
     {
         return false;

@@ -1,6 +1,8 @@
 //! Region lookups: `GetRegion`, `GetPrevRegion`, `GetRegionByID`, `ScanRegions`, `BatchScanRegions`
 //! and `QueryRegion`.
 //!
+//! A tenant sees only the regions that have its keys ([`VisibleMap`]).
+//!
 //! Every client sees the exact boundaries. A key does not reveal the kind of client: a raw V1
 //! client continues a scan at the boundary it received, which may look like an encoded key, and a
 //! rounded boundary would make it skip records. API V2 clients can decode every boundary they see,
@@ -8,6 +10,10 @@
 //!
 //! A scan limit of 0 or less means no limit. See the headers and key encodings in
 //! `proto/README.md`.
+
+mod visible;
+
+pub(crate) use visible::VisibleMap;
 
 use super::QueryContext;
 use std::sync::Arc;
@@ -19,7 +25,8 @@ use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, ResponseHeader};
 
 pub fn by_key(ctx: &QueryContext<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
-    one(ctx, ctx.cluster.regions().by_key(&request.region_key))
+    let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
+    one(ctx, map.by_key(&request.region_key))
 }
 
 /// Returns the region that holds the keys immediately below a key.
@@ -28,12 +35,14 @@ pub fn by_key(ctx: &QueryContext<'_>, request: &pdpb::GetRegionRequest) -> pdpb:
 /// skips to the one before. client-go sends this request only for a key that `GetRegion` has just shown to be a boundary, and
 /// does not check the response. If a merge removes the boundary in between, its reverse scan must continue in the merged region.
 pub fn previous(ctx: &QueryContext<'_>, request: &GetPrevRegion) -> GetPrevRegionResponse {
-    let region = ctx.cluster.regions().below(&request.0.region_key);
+    let map = VisibleMap::of(ctx.cluster, request.0.header.as_ref());
+    let region = map.below(&request.0.region_key);
     GetPrevRegionResponse(one(ctx, region))
 }
 
 pub fn by_id(ctx: &QueryContext<'_>, request: &pdpb::GetRegionByIdRequest) -> GetRegionById {
-    let region = ctx.cluster.regions().by_id(RegionId(request.region_id));
+    let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
+    let region = map.by_id(RegionId(request.region_id));
     GetRegionById(one(ctx, region))
 }
 
@@ -47,9 +56,9 @@ pub fn scan(
         header: header(ctx),
         ..Default::default()
     };
-    let regions = ctx.cluster.regions().overlapping(&range);
-    for region in regions.take(limit(request.limit)) {
-        let entry = to_wire(ctx, region);
+    let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
+    for region in map.overlapping(&range).take(limit(request.limit)) {
+        let entry = to_wire(ctx, &region);
         response.region_metas.extend(entry.region.clone());
         response.leaders.push(entry.leader.unwrap_or_default());
         response.regions.push(entry);
@@ -68,15 +77,16 @@ pub fn batch_scan(
         ..Default::default()
     };
     let limit = limit(request.limit);
+    let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
     let mut last = 0;
     for range in &request.ranges {
         let range = KeyRange::new(range.start_key.clone(), range.end_key.clone());
-        for region in ctx.cluster.regions().overlapping(&range) {
+        for region in map.overlapping(&range) {
             if response.regions.len() >= limit {
                 return response;
             }
             if region.id != last {
-                response.regions.push(to_wire(ctx, region));
+                response.regions.push(to_wire(ctx, &region));
             }
             last = region.id;
         }
@@ -89,28 +99,28 @@ pub fn query(
     ctx: &QueryContext<'_>,
     request: &pdpb::QueryRegionRequest,
 ) -> pdpb::QueryRegionResponse {
-    let map = ctx.cluster.regions();
+    let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
     let mut response = pdpb::QueryRegionResponse {
         header: header(ctx),
         ..Default::default()
     };
-    let mut found: Vec<&Arc<Region>> = Vec::new();
+    let mut found: Vec<Arc<Region>> = Vec::new();
     for key in &request.keys {
         let region = map.by_key(key);
         response
             .key_id_map
-            .push(region.map_or(0, |region| region.id));
+            .push(region.as_ref().map_or(0, |region| region.id));
         found.extend(region);
     }
     for key in &request.prev_keys {
         let region = map.below(key);
         response
             .prev_key_id_map
-            .push(region.map_or(0, |region| region.id));
+            .push(region.as_ref().map_or(0, |region| region.id));
         found.extend(region);
     }
     found.extend(request.ids.iter().filter_map(|id| map.by_id(RegionId(*id))));
-    for region in found {
+    for region in &found {
         let result = pdpb::RegionResponse {
             region: Some(codec::shown(Region::clone(region))),
             leader: ctx.leader(region),
@@ -140,12 +150,12 @@ fn to_wire(ctx: &QueryContext<'_>, region: &Region) -> pdpb::Region {
     }
 }
 
-fn one(ctx: &QueryContext<'_>, region: Option<&Arc<Region>>) -> pdpb::GetRegionResponse {
+fn one(ctx: &QueryContext<'_>, region: Option<Arc<Region>>) -> pdpb::GetRegionResponse {
     let mut response = pdpb::GetRegionResponse {
         header: header(ctx),
         ..Default::default()
     };
-    if let Some(region) = region {
+    if let Some(region) = &region {
         response.region = Some(codec::shown(Region::clone(region)));
         response.leader = ctx.leader(region);
         response.down_peers = ctx.down(region);

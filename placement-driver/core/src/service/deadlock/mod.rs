@@ -7,11 +7,16 @@
 //! A report is valid for [`REPORT_TTL`], so a cycle may contain a wait that has ended. A store aborts
 //! only waits that still exist, and the worst case is an unnecessary retry.
 
+mod graph;
+
+use graph::Graph;
+use prost::Message;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use yadkv_proto::deadlock::WaitForEntry;
 use yadkv_proto::id::StoreId;
+use yadkv_proto::tenant;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Cycle;
 
@@ -21,6 +26,8 @@ const REPORT_TTL: Duration = Duration::from_millis(500);
 /// The age and length limits of the deadlock history.
 const HISTORY_AGE_MAX: Duration = Duration::from_secs(3600);
 const HISTORY_MAX: usize = 64;
+/// The size of one tenant's cycles in a response. The others follow after the next report.
+const TENANT_BYTES_MAX: usize = 256 << 10;
 /// The number of waits in the overview.
 const SHOWN_MAX: usize = 32;
 
@@ -31,12 +38,16 @@ pub struct DeadlockDetector {
     deadlocks: VecDeque<(Moment, Cycle)>,
 }
 
-/// The wait-for edges, by waiting transaction.
-type Graph<'a> = BTreeMap<u64, Vec<&'a WaitForEntry>>;
-
 impl DeadlockDetector {
-    /// Replaces a store's waits. Returns the cycles whose victim waits on that store.
-    pub fn report(&mut self, store: StoreId, waits: Vec<WaitForEntry>, now: Moment) -> Vec<Cycle> {
+    /// Replaces a store's waits. Returns the cycles whose victim waits on that store. `may_lock` says whether
+    /// a tenant may lock a key.
+    pub fn report(
+        &mut self,
+        store: StoreId,
+        waits: Vec<WaitForEntry>,
+        may_lock: impl Fn(&str, &[u8]) -> bool,
+        now: Moment,
+    ) -> Vec<Cycle> {
         self.stores
             .retain(|_, (reported_at, _)| reported_at.after(REPORT_TTL) > now);
         if waits.is_empty() {
@@ -44,20 +55,30 @@ impl DeadlockDetector {
             return Vec::new();
         }
         self.stores.insert(store, (now, waits));
-        let mut graph = Graph::new();
-        for wait in self.stores.values().flat_map(|(_, waits)| waits) {
-            graph.entry(wait.txn).or_default().push(wait);
-        }
-        let own = self.stores.get(&store).map_or(&[][..], |(_, waits)| waits);
+        let all = self
+            .stores
+            .iter()
+            .map(|(store, (_, waits))| (*store, &waits[..]));
         let mut cycles = Vec::new();
-        while let Some(cycle) = cycle(&graph) {
-            let first = cycle[0];
-            graph.remove(&first.txn);
-            if own.contains(first) {
-                let waits = cycle.into_iter().cloned().collect();
-                cycles.push(Cycle { waits });
+        let mut tenant_bytes = BTreeMap::<&str, usize>::new();
+        Graph::new(all, may_lock).break_cycles(|cycle| {
+            let victim = cycle[0];
+            if victim.store != store {
+                return;
             }
-        }
+            if let Some(tenant) = tenant::of_wait(victim.wait) {
+                let bytes = tenant_bytes.entry(tenant).or_default();
+                if *bytes > TENANT_BYTES_MAX {
+                    return;
+                }
+                *bytes += cycle
+                    .iter()
+                    .map(|edge| edge.wait.encoded_len())
+                    .sum::<usize>();
+            }
+            let waits = cycle.iter().map(|edge| edge.wait.clone()).collect();
+            cycles.push(Cycle { waits });
+        });
         for cycle in &cycles {
             remember(&mut self.deadlocks, cycle, now);
         }
@@ -99,44 +120,6 @@ fn remember(deadlocks: &mut VecDeque<(Moment, Cycle)>, cycle: &Cycle, now: Momen
     deadlocks.push_back((now, cycle.clone()));
 }
 
-/// Finds a cycle and returns it starting at its youngest transaction.
-fn cycle<'a>(graph: &Graph<'a>) -> Option<Vec<&'a WaitForEntry>> {
-    // No cycle is reachable from these transactions.
-    let mut done = BTreeSet::new();
-    for start in graph.keys() {
-        if done.contains(start) {
-            continue;
-        }
-        // The depth-first search stack, with each transaction's next edge, and the edges followed.
-        let (mut path, mut edges) = (vec![(*start, 0_usize)], Vec::<&WaitForEntry>::new());
-        while let Some((at, next)) = path.last_mut() {
-            let (at, number) = (*at, *next);
-            *next += 1;
-            let waits = graph.get(&at);
-            let Some(wait) = waits.and_then(|waits| waits.get(number)).copied() else {
-                done.insert(at);
-                path.pop();
-                edges.pop();
-                continue;
-            };
-            edges.truncate(path.len() - 1);
-            edges.push(wait);
-            let holder = wait.wait_for_txn;
-            if let Some(position) = path.iter().position(|(one, _)| *one == holder) {
-                let mut cycle = edges.split_off(position);
-                let youngest = cycle.iter().enumerate().max_by_key(|(_, wait)| wait.txn);
-                let youngest = youngest.map_or(0, |(position, _)| position);
-                cycle.rotate_left(youngest);
-                return Some(cycle);
-            }
-            if !done.contains(&holder) {
-                path.push((holder, 0));
-            }
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -160,21 +143,21 @@ mod tests {
         let (mut waits, now) = (DeadlockDetector::default(), Moment(0));
         let (one, two) = (StoreId(1), StoreId(2));
         assert_eq!(
-            txn_ids(&waits.report(one, vec![wait(3, 5), wait(4, 3)], now)),
+            txn_ids(&waits.report(one, vec![wait(3, 5), wait(4, 3)], |_, _| true, now)),
             Vec::<Vec<u64>>::new()
         );
         // Transaction 5 waits for 3 through 4. It is the youngest, and waits on the second store.
         assert_eq!(
-            txn_ids(&waits.report(two, vec![wait(5, 4)], now)),
+            txn_ids(&waits.report(two, vec![wait(5, 4)], |_, _| true, now)),
             [[5, 4, 3]]
         );
         assert!(
             waits
-                .report(one, vec![wait(3, 5), wait(4, 3)], now)
+                .report(one, vec![wait(3, 5), wait(4, 3)], |_, _| true, now)
                 .is_empty()
         );
         assert_eq!(
-            txn_ids(&waits.report(two, vec![wait(5, 4)], now)),
+            txn_ids(&waits.report(two, vec![wait(5, 4)], |_, _| true, now)),
             [[5, 4, 3]],
             "the response was lost"
         );
@@ -182,9 +165,27 @@ mod tests {
         assert_eq!(waits.longest(now).len(), 3);
         assert!(
             waits
-                .report(two, vec![wait(5, 4)], now.after(REPORT_TTL))
+                .report(two, vec![wait(5, 4)], |_, _| true, now.after(REPORT_TTL))
                 .is_empty(),
             "the report of store 1 expired"
+        );
+    }
+
+    #[test]
+    fn a_tenant_that_uses_foreign_timestamps_causes_no_deadlock() {
+        let of = |tenant: &'static str, txn, holder| WaitForEntry {
+            key: tenant.into(),
+            resource_group_tag: tenant.into(),
+            ..wait(txn, holder)
+        };
+        let cycles = |waits| {
+            let may_lock = |tenant: &str, key: &[u8]| tenant.as_bytes() == key;
+            txn_ids(&DeadlockDetector::default().report(StoreId(1), waits, may_lock, Moment(0)))
+        };
+        assert!(cycles(vec![of("blog", 2, 1), of("shop", 1, 2)]).is_empty());
+        assert_eq!(
+            cycles(vec![of("blog", 2, 1), of("shop", 1, 2), of("blog", 1, 2)]),
+            [[2, 1]]
         );
     }
 
@@ -195,7 +196,7 @@ mod tests {
             edges in prop::collection::vec((1..12_u64, 1..12_u64), 0..30),
         ) {
             let all: Vec<_> = edges.iter().map(|(txn, holder)| wait(*txn, *holder)).collect();
-            let cycles = DeadlockDetector::default().report(StoreId(1), all, Moment(0));
+            let cycles = DeadlockDetector::default().report(StoreId(1), all, |_, _| true, Moment(0));
             for cycle in &cycles {
                 let next = cycle.waits.iter().cycle().skip(1);
                 for (wait, next) in cycle.waits.iter().zip(next) {

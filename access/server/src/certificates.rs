@@ -1,0 +1,99 @@
+//! The state of a server's certificates, as metrics and as `GET /certificates`.
+
+use crate::Gate;
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+use yadkv_admin_api::certificate::{AmbiguousName, Certificate, Certificates};
+use yadkv_metrics::{Error, IntGauge, Meters, about, gauge_value};
+use yadkv_tls::{Identity, Lifetime, Tls};
+
+/// The number of ambiguous names in a response.
+const NAMES_MAX: usize = 256;
+
+#[derive(Clone, Debug)]
+pub struct CertificateMetrics {
+    seconds_left: IntGauge,
+    expiring: IntGauge,
+}
+
+impl CertificateMetrics {
+    pub fn new(meters: &Meters) -> Result<Self, Error> {
+        Ok(Self {
+            seconds_left: meters.gauge(about(
+                "certificate_left_seconds",
+                "Time until the first certificate in tls.cert or tls.ca expires, or 0 without TLS.",
+                "When must a certificate be replaced?",
+            ))?,
+            expiring: meters.gauge(about(
+                "certificates_expiring",
+                "Certificates in tls.cert and tls.ca that have expired, or will within 30 days or a third of \
+                 their lifetime, whichever is shorter.",
+                "Is a renewal overdue?",
+            ))?,
+        })
+    }
+
+    /// Reloads the server's certificate files and updates the metrics, until the future is dropped.
+    pub async fn watch(self, tls: Tls) {
+        loop {
+            let all = certificates(&tls);
+            let seconds_left = all.iter().map(|one| one.seconds_left).min();
+            self.seconds_left
+                .set(gauge_value(seconds_left.unwrap_or(0)));
+            self.expiring.set(gauge_value(
+                all.iter().filter(|one| one.is_expiring).count(),
+            ));
+            tls.next_check().await;
+        }
+    }
+}
+
+pub(crate) fn status(gate: &Gate) -> Certificates {
+    let identities = gate.tls().identities();
+    let names = BTreeSet::from_iter(
+        identities
+            .iter()
+            .filter_map(|one| ambiguous_name(gate, one)),
+    );
+    Certificates {
+        certificates: certificates(gate.tls()),
+        ambiguous_names: names.into_iter().take(NAMES_MAX).collect(),
+        reload_error: gate.tls().reload_error(),
+    }
+}
+
+fn certificates(tls: &Tls) -> Vec<Certificate> {
+    let now = SystemTime::now();
+    let describe = |lifetime: Lifetime| {
+        let seconds_after = |time| {
+            lifetime
+                .expires
+                .duration_since(time)
+                .unwrap_or_default()
+                .as_secs()
+        };
+        Certificate {
+            file: lifetime.file.display().to_string(),
+            is_ca: lifetime.is_ca,
+            expires_at: seconds_after(SystemTime::UNIX_EPOCH),
+            seconds_left: seconds_after(now),
+            is_expiring: lifetime.is_expiring(now),
+            subject: lifetime.subject,
+        }
+    };
+    tls.lifetimes().into_iter().map(describe).collect()
+}
+
+fn ambiguous_name(gate: &Gate, identity: &Identity) -> Option<AmbiguousName> {
+    let former_name = identity.former_name.as_deref()?;
+    if gate.tls().is_node(&identity.name) {
+        return None;
+    }
+    let is_node = gate.tls().is_node(former_name);
+    let relies_on_it = is_node || gate.table().keeps_former_name(&identity.name, former_name);
+    relies_on_it.then(|| AmbiguousName {
+        name: identity.name.to_string(),
+        former_name: former_name.to_owned(),
+        is_node,
+    })
+}

@@ -1,0 +1,80 @@
+//! The check of the servers' certificates and CAs, and of the names in their clients' certificates.
+
+use crate::checks::Report;
+use crate::facts::Facts;
+use std::collections::BTreeSet;
+use yadkv_admin_api::certificate::Certificate;
+use yadkv_admin_api::units::duration;
+
+pub(crate) fn check(facts: &Facts, report: &mut Report) -> String {
+    let mut ambiguous = BTreeSet::new();
+    let mut seconds_left = u64::MAX;
+    for server in &facts.servers {
+        let Some(shown) = &server.certificates else {
+            continue;
+        };
+        if let Some(reason) = &shown.reload_error {
+            report.warn(
+                format!("{} keeps its old certificate files: {reason}", server.name),
+                "Correct the files before the server restarts, because it then has only these.",
+            );
+        }
+        ambiguous.extend(&shown.ambiguous_names);
+        for certificate in &shown.certificates {
+            seconds_left = seconds_left.min(certificate.seconds_left);
+            check_expiry(&server.name, certificate, &shown.certificates, report);
+        }
+    }
+    for one in ambiguous {
+        let (name, former) = (&one.name, &one.former_name);
+        if one.is_node {
+            report.warn(
+                format!("{name:?} counts as a node under the name {former:?}, which other certificates may share"),
+                "Replace the short name in tls.node_names by the full one, on every server.",
+            );
+        } else {
+            report.warn(
+                format!("{name:?} uses the grants of {former:?}, a name that other certificates may share"),
+                "Move the grants to the full names with `yadkv ctl access move SHORT FULL...`.",
+            );
+        }
+    }
+    format!(
+        "the first certificate expires in {}",
+        duration(seconds_left as f64)
+    )
+}
+
+/// `all` begins with the server's own certificate.
+fn check_expiry(server: &str, certificate: &Certificate, all: &[Certificate], report: &mut Report) {
+    if !certificate.is_expiring {
+        return;
+    }
+    let Certificate { file, subject, .. } = certificate;
+    let is_own = all.first().is_some_and(|own| own.file == *file);
+    // A bundle of CAs often keeps one that nothing depends on any more.
+    let has_successor = !is_own
+        && all
+            .iter()
+            .any(|other| other.file == *file && other.seconds_left > 0);
+    let (kind, advice) = if !is_own {
+        (
+            "CA",
+            "Rotate the CA, or remove it from the file if no certificate depends on it.",
+        )
+    } else {
+        (
+            "certificate",
+            "Replace the certificate and its key. The server needs no restart.",
+        )
+    };
+    let what = format!("{server}: the {kind} {subject:?} in {file}");
+    match certificate.seconds_left {
+        0 if has_successor => report.warn(format!("{what} has expired"), advice),
+        0 => report.error(format!("{what} has expired"), advice),
+        left => report.warn(
+            format!("{what} expires in {}", duration(left as f64)),
+            advice,
+        ),
+    }
+}
