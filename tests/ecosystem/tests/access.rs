@@ -7,11 +7,13 @@ use crate::support::clients::{build_go, build_java};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 use tikv_client::{CheckLevel, Config, RawClient, TransactionClient, TransactionOptions};
 use yadkv_test_kit::access::Secured;
 use yadkv_test_kit::browser::{Driver, wait_for_text};
-use yadkv_test_kit::certificates::NODE;
+use yadkv_test_kit::certificates::{NODE, authority};
 use yadkv_test_kit::tools;
+use yadkv_tls::authority::Authority;
 
 type Results = BTreeMap<String, String>;
 
@@ -171,7 +173,25 @@ async fn go_rust_and_java_obey_grants_and_report_refusals() {
         ("narrow", "a/", ""),
         ("narrow", "b/", "none"),
         ("stranger", "a/", "none"),
+        ("thief", "b/", "none"),
+        ("renewed", "b/", ""),
     ];
+    // The thief has a revoked certificate of the writer. The renewed one is from the next CA, which has the
+    // same base name, and the clients trust both CAs throughout.
+    let certificates = cluster.certificates.as_ref().unwrap();
+    let issue = |authority: &Authority| {
+        authority
+            .issue("writer", &[], Duration::from_secs(24 * 3600))
+            .unwrap()
+    };
+    let next = authority("the first CA");
+    certificates.write("thief", &issue(certificates.authority()));
+    certificates.write("renewed", &issue(&next));
+    certificates.trust(&[&next, certificates.authority()]);
+    cluster.admin(&format!(
+        "access revoke-certificate {}",
+        cluster.paths("thief")[1]
+    ));
     for (principal, prefix, allowed) in cases {
         eprintln!("{principal} under {prefix}");
         check(

@@ -1,7 +1,10 @@
 //! Access control and tenants, on clusters with real certificates.
 
 mod administration;
+mod backups;
+mod certificates;
 mod grants;
+mod hostile;
 mod locks;
 mod matrix;
 mod rollout;
