@@ -12,7 +12,8 @@ fn start() -> Secured {
         "access grant shop write --keyspace shop",
         "access grant shop barrier",
     ];
-    Secured::start(&[], &commands)
+    // A keyspace is full only once its regions have reported their sizes.
+    Secured::start(&["region.heartbeat_interval=1s"], &commands)
 }
 
 #[test]
