@@ -212,7 +212,7 @@ table! {
     merge_drops_versions: 0, POINT_IN_TIME, WRONG_RESTORE;
     parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
     garbage_ignores_pins: 1, POINT_IN_TIME, ["the restore fails"];
-    status_shared_by_timestamp: 0, TENANTS, ["although"];
+    status_shared_by_timestamp: 1, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
 }
