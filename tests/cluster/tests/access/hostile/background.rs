@@ -244,32 +244,35 @@ async fn clients_without_a_grant_share_one_rate_of_timestamps() {
     const COUNT: u32 = 1 << 18;
     const RATE: f64 = 4_096_000.0;
     let tenants = Tenants::start(&[], &[]).await;
-    let flood = async |number| {
-        let stranger = tenants
-            .cluster
-            .connect(&format!("stranger-{number}"), "DEFAULT")
-            .await;
+    let mut strangers = Vec::new();
+    for number in 0..8 {
+        let name = format!("stranger-{number}");
+        strangers.push(tenants.cluster.connect(&name, "DEFAULT").await);
+    }
+    let flood = async |stranger| {
         for _ in 0..8 {
             let request = TsoRequest {
                 header: tenants.header.clone(),
                 count: COUNT,
                 ..Default::default()
             };
-            tenants
-                .ask::<TsoResponse>(&stranger, request)
-                .await
-                .unwrap();
+            tenants.ask::<TsoResponse>(stranger, request).await.unwrap();
         }
     };
-    let started = Instant::now();
+    // Connecting and the other client's calls take seconds on a busy machine, which would hide a missing limit.
+    let floods = async {
+        let started = Instant::now();
+        join_all(strangers.iter().map(flood)).await;
+        started.elapsed()
+    };
     let others = async {
         for _ in 0..100 {
             tenants.blog.timestamp().await.unwrap();
         }
     };
-    tokio::join!(join_all((0..8).map(flood)), others);
+    let (elapsed, ()) = tokio::join!(floods, others);
     let least = Duration::from_secs_f64(60.0 * f64::from(COUNT) / RATE);
-    assert!(started.elapsed() >= least, "{:?}", started.elapsed());
+    assert!(elapsed >= least, "{elapsed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
