@@ -81,21 +81,21 @@ table! {
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
     clock_before_engine: 10, ANY, STALE_READ;
-    engine_before_delegate: 7, ANY, STALE_READ;
-    restarted_voter_votes: 24, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    engine_before_delegate: 4, ANY, STALE_READ;
+    restarted_voter_votes: 31, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 18, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 5, ANY, ["two leaders", "applies a different entry", "two lease holders"];
     unknown_size_told: 23, ANY, ["it has"];
-    rests_while_values_expire: 6, ANY, ["had a TTL"];
+    rests_while_values_expire: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
-    beats_renew_leases: 7, BUSY, ["two lease holders", "not linearizable"];
+    beats_renew_leases: 3, BUSY, ["two lease holders", "not linearizable"];
     silence_wakes_all: 6, IDLE, ["and that wakes"];
     rests_with_all_only: 6, IDLE, ["never hibernate"];
     rests_cut_off: 6, IDLE, ["leads region"];
     restart_unnoticed: 30, IDLE, ["followers wait for it"];
     moves_uncounted: 0, ANY, ["wrong scheduler counts"];
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
-    rules_forget_voters: 29, RULES, ["violates its rule on"];
+    rules_forget_voters: 173, RULES, ["violates its rule on"];
     tso_bound_read_too_early: 20, ANY, ["timestamp"];
     lease_renewed_during_split: 5, ANY, ["two lease holders", "not linearizable"];
     epoch_unchecked_at_apply: 16, ANY, [
@@ -107,7 +107,7 @@ table! {
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 52, ANY, ["cannot open"];
+    log_kept_on_resume: 0, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
     snapshot_ahead_of_data: 1, ANY, [
         "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
@@ -123,16 +123,16 @@ table! {
     merge_not_synced: 9, ANY, [
         "cannot open", "do not converge", "finds a difference", "not linearizable",
     ];
-    rollback_without_proof: 1, ANY, [
+    rollback_without_proof: 3, ANY, [
         "two lease holders", "do not converge", "finds a difference", "not linearizable",
         "apply fails",
     ];
     check_not_paused: 0, ANY, ["finds a difference"];
-    damaged_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
-    damage_read_as_missing: 1, ANY, ["not linearizable"];
+    damaged_file_discarded_early: 0, ANY, ["not linearizable", "do not converge", "finds a difference"];
+    damage_read_as_missing: 20, ANY, ["not linearizable"];
     write_past_rows: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
-    pd_old_state_kept: 7, ANY, ["has a different state", "cannot open", "do not converge"];
+    pd_old_state_kept: 36, ANY, ["has a different state", "cannot open", "do not converge"];
     pd_log_kept_on_resume: 5, ANY, ["cannot open"];
     pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
@@ -149,16 +149,16 @@ table! {
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
     verdict_kept_over_terms: 59, REPLICA_READS, PARTIAL_COMMIT;
     state_before_lock: 9, ANY, TORN_READ;
-    secondary_unmarked: 40, ANY, PARTIAL_COMMIT;
+    secondary_unmarked: 10, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    mark_kept_over_merge: 43, REPLICA_READS, ["although it was read"];
+    mark_kept_over_merge: 171, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
-    read_below_safe_point: 39, ANY, TORN_READ;
+    read_below_safe_point: 8, ANY, TORN_READ;
     verdict_unconfirmed: 427, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
     sweep_without_latch: 11, ANY, PARTIAL_COMMIT;
-    cleanup_of_async_primary: 1, ANY, PARTIAL_COMMIT;
+    cleanup_of_async_primary: 0, ANY, PARTIAL_COMMIT;
     resolver_trusted: 5, ANY, PARTIAL_COMMIT;
     pessimistic_lock_decides: 5, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
@@ -181,7 +181,7 @@ table! {
     old_generation_serves: 2, RECOVERY, ["old PD"];
     ceiling_ignored: 8, RECOVERY, ["does not follow"];
     // The last symptom is a stale row in the snapshot of a watch.
-    closed_without_quorum: 1000008, WATCHES, [
+    closed_without_quorum: 1000005, WATCHES, [
         "closed timestamp", "below a checkpoint", "misses the change", "a stale read",
         "was never committed",
     ];
@@ -195,10 +195,10 @@ table! {
     scan_misses_live_changes: 1000000, WATCHES, SKIPPED_CHANGE;
     moved_version_is_change: 1000000, WATCHES, ["out of order", "previous value"];
     failed_swap_is_change: 1000000, WATCHES, ["apply publishes", "same timestamp"];
-    merge_drops_changes: 1000007, WATCHES, ["apply publishes", "misses the change"];
+    merge_drops_changes: 1000027, WATCHES, ["apply publishes", "misses the change"];
     history_loss_unchecked: 1000003, WATCHES, SKIPPED_CHANGE;
     history_not_sent: 1000000, WATCHES, SKIPPED_CHANGE;
-    snapshot_keeps_spans: 1000002, WATCHES, SKIPPED_CHANGE;
+    snapshot_keeps_spans: 1000009, WATCHES, SKIPPED_CHANGE;
     new_leader_stops_recording: 1000002, WATCHES, ["history must exist"];
     stamp_per_entry: 1000000, WATCHES, ["same timestamp"];
     locks_ignored_by_resolved: 1000000, WATCHES, SKIPPED_CHANGE;
@@ -210,8 +210,8 @@ table! {
     base_backdated: 0, POINT_IN_TIME, WRONG_RESTORE;
     range_delete_skipped: 0, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 0, POINT_IN_TIME, WRONG_RESTORE;
-    parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 1, POINT_IN_TIME, ["the restore fails"];
+    parent_pruned: 2, POINT_IN_TIME, ["is not in the catalog"];
+    garbage_ignores_pins: 3, POINT_IN_TIME, ["the restore fails"];
     status_shared_by_timestamp: 1, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
