@@ -1,7 +1,7 @@
 //! The check of the servers' certificates and CAs, and of the names in their clients' certificates.
 
-use crate::checks::Report;
 use crate::facts::Facts;
+use crate::finding::Report;
 use std::collections::BTreeSet;
 use yadkv_admin_api::certificate::Certificate;
 use yadkv_admin_api::units::duration;

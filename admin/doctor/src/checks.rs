@@ -2,8 +2,8 @@
 
 use crate::certificates;
 use crate::facts::{ClusterFacts, Facts, ServerFacts};
+use crate::finding::{Finding, Level, Report};
 use crate::health::{HealthChecker, RegionProblem};
-use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_admin_api::backup::BackupStatus;
@@ -17,46 +17,6 @@ const SKEW_MS_MAX: i64 = 500;
 /// The limit on open files that a store with terabytes and thousands of clients needs.
 const OPEN_FILES_MIN: u64 = 65_536;
 const BACKUP_AGE_S_MAX: u64 = 7 * 24 * 3600;
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Level {
-    Ok,
-    Warning,
-    Error,
-}
-
-impl Level {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Error => "error",
-        }
-    }
-}
-
-#[derive(Debug, Serialize)]
-pub struct Finding {
-    pub check: &'static str,
-    pub level: Level,
-    pub message: String,
-    pub advice: Option<&'static str>,
-}
-
-/// The findings of one check.
-#[derive(Default)]
-pub(crate) struct Report(Vec<(Level, String, &'static str)>);
-
-impl Report {
-    pub(crate) fn warn(&mut self, message: String, advice: &'static str) {
-        self.0.push((Level::Warning, message, advice));
-    }
-
-    pub(crate) fn error(&mut self, message: String, advice: &'static str) {
-        self.0.push((Level::Error, message, advice));
-    }
-}
 
 /// Runs every check. One that finds nothing says what it has seen.
 pub fn all(facts: &Facts) -> Vec<Finding> {

@@ -6,4 +6,5 @@
 mod certificates;
 pub mod checks;
 pub mod facts;
+pub mod finding;
 pub mod health;

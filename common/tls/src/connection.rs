@@ -4,7 +4,8 @@
 //! completed. An outbound connection therefore translates an error in its first read into a
 //! handshake error message.
 
-use crate::peers::{Peer, Side};
+use crate::files::Side;
+use crate::peers::Peer;
 use crate::{ClientAuth, Identity, PEERS, PEERS_FIRST, Tls, error_text};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};

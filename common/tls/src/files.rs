@@ -5,7 +5,6 @@
 
 use crate::identity::distinguished_name;
 use crate::lifetime::system_time;
-use crate::peers::Side;
 use crate::{ClientAuth, Identity, Lifetime, Protocol, Settings, error_text};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, ring};
@@ -72,6 +71,13 @@ impl<T> PerProtocol<T> {
     pub(crate) fn of(&self, protocol: Protocol) -> Arc<T> {
         self.0[protocol as usize].clone()
     }
+}
+
+/// The side of the handshake that the other party has taken.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Side {
+    Client,
+    Server,
 }
 
 pub(crate) struct LoadedConfig {

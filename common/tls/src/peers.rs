@@ -2,7 +2,7 @@
 //! end when the CA that has vouched for it is removed.
 
 use crate::Identity;
-use crate::files::LoadedConfig;
+use crate::files::{LoadedConfig, Side};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -11,13 +11,6 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
-
-/// The side of the handshake that the other party has taken.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Side {
-    Client,
-    Server,
-}
 
 /// The other party of one connection.
 #[derive(Debug)]

@@ -13,7 +13,6 @@ pub use growth::Growth;
 pub use quotas::Allowance;
 
 use crate::metrics::access::AccessMetrics;
-use crate::service::repeat::TENANT_REQUESTS_MAX;
 use growth::Trickles;
 use quotas::Quotas;
 use std::hash::{BuildHasher, RandomState};
@@ -33,6 +32,8 @@ use yadkv_storage_core::request::{describe, region_error};
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 
 const OVER_RATE: &str = "the keyspace is over its rate quota";
+/// The number of one tenant's requests that may wait for foreign locks.
+pub(crate) const TENANT_BLOCKED_MAX: usize = 128;
 
 /// The state of a store's access control.
 pub struct Access {
@@ -130,7 +131,7 @@ impl Access {
     pub fn client<'a>(&'a self, principal: &'a Principal) -> Client<'a> {
         let session = self.gate.session(principal);
         let restriction = session.tenant().map(|tenant| {
-            let places = || Semaphore::new(TENANT_REQUESTS_MAX);
+            let places = || Semaphore::new(TENANT_BLOCKED_MAX);
             Arc::new(Restriction {
                 tenant,
                 blocked: self.blocked.clone(),

@@ -2,6 +2,7 @@
 //! [`yadkv_storage_node_pd::foreign_locks`].
 
 use super::RequestHandler;
+use crate::access::TENANT_BLOCKED_MAX;
 use crate::clock;
 use crate::lock_resolver::Clients;
 use futures::{StreamExt, stream};
@@ -16,9 +17,8 @@ use yadkv_storage_node_pd::foreign_locks::{Blocked, Node};
 
 /// The number of requests that may wait for their turn. Further ones get `ServerIsBusy`.
 pub const QUEUE: usize = 1024;
-const CONCURRENCY: usize = 256;
-/// The number of requests that one tenant may have waiting or running here.
-pub const TENANT_REQUESTS_MAX: usize = CONCURRENCY / 2;
+/// The number of requests that are served at once. One tenant can take only half of these places.
+const CONCURRENCY: usize = 2 * TENANT_BLOCKED_MAX;
 
 /// Serves blocked requests until the future is dropped.
 pub(crate) async fn run(

@@ -7,7 +7,8 @@ use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult};
 use crate::table::Output;
 use serde_json::json;
-use yadkv_doctor::checks::{self, Finding, Level};
+use yadkv_doctor::checks;
+use yadkv_doctor::finding::{Finding, Level};
 
 pub(super) async fn doctor(pd: &Endpoints, json: bool) -> CliResult {
     let findings = checks::all(&facts::collect(pd).await?.facts);
