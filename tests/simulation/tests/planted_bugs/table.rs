@@ -85,7 +85,7 @@ table! {
     restarted_voter_votes: 31, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 18, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 5, ANY, ["two leaders", "applies a different entry", "two lease holders"];
-    unknown_size_told: 23, ANY, ["it has"];
+    unknown_size_told: 27, ANY, ["it has"];
     rests_while_values_expire: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     beats_renew_leases: 3, BUSY, ["two lease holders", "not linearizable"];
@@ -102,7 +102,7 @@ table! {
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 26, ANY, [
+    split_not_synced: 47, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
@@ -147,7 +147,7 @@ table! {
     coming_dropped_early: 0, ANY, TORN_READ;
     mark_not_synced: 11, ANY, TORN_READ;
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
-    verdict_kept_over_terms: 59, REPLICA_READS, PARTIAL_COMMIT;
+    verdict_kept_over_terms: 171, REPLICA_READS, PARTIAL_COMMIT;
     state_before_lock: 9, ANY, TORN_READ;
     secondary_unmarked: 10, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
@@ -155,7 +155,7 @@ table! {
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     read_below_safe_point: 8, ANY, TORN_READ;
-    verdict_unconfirmed: 427, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    verdict_unconfirmed: 171, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
     sweep_without_latch: 11, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 0, ANY, PARTIAL_COMMIT;
