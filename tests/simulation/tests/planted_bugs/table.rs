@@ -84,7 +84,7 @@ table! {
     engine_before_delegate: 4, ANY, STALE_READ;
     restarted_voter_votes: 31, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 18, ANY, ["two lease holders", "not linearizable"];
-    vote_before_hard_state: 5, ANY, ["two leaders", "applies a different entry", "two lease holders"];
+    vote_before_hard_state: 45, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
     unknown_size_told: 27, ANY, ["it has"];
     rests_while_values_expire: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
