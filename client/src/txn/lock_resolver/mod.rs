@@ -233,7 +233,7 @@ impl Shared {
             .await?;
         let action = response.action();
         if let Some(error) = response.error {
-            return self.status_after_error(budget, lock, (read_ts, now), &error);
+            return self.status_after_error(budget, lock, read_ts, now, &error);
         }
         Ok(match response.lock_info {
             Some(primary) if primary.use_async_commit && !force_2pc => Status::AsyncCommit(primary),
@@ -250,7 +250,8 @@ impl Shared {
         &self,
         budget: &RetryBudget,
         lock: &LockInfo,
-        (read_ts, now): (u64, u64),
+        read_ts: u64,
+        now: u64,
         error: &KeyError,
     ) -> Result<Status> {
         let mismatch = error.primary_mismatch.as_ref();
