@@ -50,12 +50,13 @@ pub fn page(
         tenant: tenant.map(|tenant| tenant.name.clone()),
         number: request.snapshot_id,
     };
-    let snapshot = match request.resume && !planted::is(Planted::ExportRereadsEngine) {
-        true => region.export_snapshots().take(&id),
-        false => Some(ExportSnapshot {
+    let snapshot = if request.resume && !planted::is(Planted::ExportRereadsEngine) {
+        region.export_snapshots().take(&id)
+    } else {
+        Some(ExportSnapshot {
             engine: engine.clone().owned_snapshot(),
             clock_ms,
-        }),
+        })
     };
     let lost = || ExportResponse {
         snapshot_lost: true,
