@@ -11,6 +11,10 @@ pub enum Planted {
     StatusSharedByTimestamp,
     /// A lock whose primary can never decide it is not rolled back.
     OrphanLockKept,
+    /// A cursor that is too old for some keys resets only their span.
+    ResetOfOneSpan,
+    /// A snapshot whose session is lost starts again at its first key.
+    SnapshotStartsOver,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -20,7 +20,8 @@ pub const TIKV: &str = "6.1.0";
 /// | 4 | stamps and the history of raw keys |
 /// | 5 | no entry, but the store enforces the access policy |
 /// | 6 | no entry, but the store knows the policy's `new_principals` and the restore points of jobs |
-pub const ENTRIES: u32 = 6;
+/// | 7 | no entry, but the store's watch service accepts cursors with a range |
+pub const ENTRIES: u32 = 7;
 
 /// The feature level of the commands that this release's PD can apply, which members exchange.
 ///

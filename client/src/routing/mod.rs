@@ -69,6 +69,15 @@ pub(crate) struct Router {
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
     lookup_locks: Vec<futures::lock::Mutex<()>>,
     latencies: Mutex<stale::Latencies>,
+    /// The last one that a watch has asked for. It is locked during the request.
+    pub(crate) safe_point: futures::lock::Mutex<SafePoint>,
+}
+
+/// PD's GC safe point, from a request that began after PD had issued `asked_after`.
+#[derive(Default)]
+pub(crate) struct SafePoint {
+    pub(crate) ts: u64,
+    pub(crate) asked_after: u64,
 }
 
 /// Converts a response to the expected type.
@@ -96,6 +105,7 @@ impl Router {
             is_maintenance: false,
             stores: Mutex::new(BTreeMap::new()),
             latencies: Mutex::default(),
+            safe_point: futures::lock::Mutex::default(),
             lookup_locks: (0..LOOKUP_LOCKS)
                 .map(|_| futures::lock::Mutex::new(()))
                 .collect(),

@@ -100,7 +100,9 @@ impl TransactionError {
             };
         }
         if error.abort.starts_with("GC life time") {
-            let reason = error.abort;
+            // TiKV's clients need the first words, but after a restore they name the wrong cause.
+            let restore = error.abort.find("a restore or import");
+            let reason = error.abort[restore.unwrap_or(0)..].to_owned();
             return Self::TooOld { reason };
         }
         if let Some(conflict) = error.conflict {

@@ -1,10 +1,14 @@
-//! The position of a watch, and its text form.
+//! The positions from which a watch continues: cursors and resume points.
 
+use super::position::{Position, Stage};
 use crate::tso::Timestamp;
 use std::fmt;
 use std::str::FromStr;
 
 /// The position of a watch: a timestamp in one cluster. Save it as text, which later releases accept.
+///
+/// A cursor does not know the keys of its watch, so it must not be used for other keys. A [`ResumePoint`]
+/// checks that.
 ///
 /// ```
 /// use yadkv_client::watch::Cursor;
@@ -19,10 +23,10 @@ pub struct Cursor {
     timestamp: Timestamp,
 }
 
-/// A text that is not a cursor.
+/// A text that is not a cursor or a resume point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a cursor of this release: use the whole text of a checkpoint, which has 35 characters and starts with \"1-\""
+    "not a cursor, or a truncated or changed one: use the whole text of a checkpoint or resume point"
 )]
 pub struct InvalidCursor;
 
@@ -39,37 +43,68 @@ impl Cursor {
     pub fn timestamp(self) -> Timestamp {
         self.timestamp
     }
-
-    pub(super) fn cluster_id(self) -> u64 {
-        self.cluster_id
-    }
 }
 
-/// The numbers have a fixed width, so that a truncated cursor is invalid instead of older.
 impl fmt::Display for Cursor {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            formatter,
-            "1-{:016x}-{:016x}",
-            self.cluster_id,
-            self.timestamp.version()
-        )
+        ResumePoint::from(*self).fmt(formatter)
     }
 }
 
+/// This also accepts the resume point of a checkpoint, which the command line and the gRPC service give out as
+/// their cursor.
 impl FromStr for Cursor {
     type Err = InvalidCursor;
 
     fn from_str(text: &str) -> Result<Self, InvalidCursor> {
-        let number = |digits| u64::from_str_radix(digits, 16).map_err(|_| InvalidCursor);
-        let (cluster_id, ts) = text
-            .strip_prefix("1-")
-            .and_then(|rest| rest.split_once('-'))
-            .ok_or(InvalidCursor)?;
-        let cursor = Self::new(number(cluster_id)?, Timestamp::from_version(number(ts)?));
-        (cursor.to_string() == text)
-            .then_some(cursor)
-            .ok_or(InvalidCursor)
+        text.parse::<ResumePoint>()?.cursor().ok_or(InvalidCursor)
+    }
+}
+
+/// The position of a watch at a checkpoint, or inside a snapshot or a catch-up. Save it as text, which later
+/// releases accept. It contains the watch's bounds and some of its keys, and has at most 100 KiB.
+///
+/// Only the latest resume point is valid, unless the consumer returns its data to an earlier one as well. It fits
+/// the keys of its own watch, or a part of them. The text of a [`Cursor`] is a resume point too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResumePoint(pub(super) Position);
+
+impl ResumePoint {
+    /// Returns the cursor if this is the point of a checkpoint.
+    pub fn cursor(&self) -> Option<Cursor> {
+        let timestamp = self
+            .timestamp()
+            .filter(|_| self.0.stage == Stage::Checkpoint)?;
+        Some(Cursor::new(self.0.cluster_id, timestamp))
+    }
+
+    /// Returns the latest timestamp that any key has reached, or `None` at the very start of a snapshot.
+    pub fn timestamp(&self) -> Option<Timestamp> {
+        self.0.latest().map(Timestamp::from_version)
+    }
+}
+
+impl From<Cursor> for ResumePoint {
+    fn from(cursor: Cursor) -> Self {
+        Self(Position::checkpoint(
+            cursor.cluster_id,
+            None,
+            cursor.timestamp.version(),
+        ))
+    }
+}
+
+impl fmt::Display for ResumePoint {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
+impl FromStr for ResumePoint {
+    type Err = InvalidCursor;
+
+    fn from_str(text: &str) -> Result<Self, InvalidCursor> {
+        Position::parse(text).map(Self).ok_or(InvalidCursor)
     }
 }
 

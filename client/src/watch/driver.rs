@@ -2,11 +2,16 @@
 //!
 //! It sends a store's next poll only while the consumer asks for events, so a stalled consumer holds one
 //! response per store. Calls run as tasks, because an unread response would block the shared connection.
+//! While the sorting buffer is half full, it polls only the stores that are behind the others.
 
-use super::event::{Event, WatchError};
-use super::merger::Merger;
+use super::CALL;
+use super::buffer;
+use super::event::{Update, WatchError};
+use super::memory::Memory;
+use super::merger::{Merger, Subscriptions};
 use super::sessions::{self, Located, Session};
-use super::{CALL, Settings};
+use super::settings::Settings;
+use super::start::Start;
 use crate::error::Error;
 use crate::routing::expect;
 use crate::routing::retry::{Effect, Failure, RetryBudget};
@@ -19,13 +24,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
-use yadkv_proto::feedpb::{Item, ItemKind, Origin, PollRequest, PollResponse, SessionOptions};
+use yadkv_proto::feedpb::{Item, ItemKind, PollRequest, PollResponse, SessionOptions};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::DataKind;
 
 const ORDERED_INTERVAL: Duration = Duration::from_millis(100);
 const IMMEDIATE_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause before a watch that has got no memory tries again.
+const STARVED_PAUSE_MAX_MS: u64 = 2000;
 
 /// The result of a task.
 enum Completion {
@@ -55,7 +62,8 @@ pub(super) struct Driver {
     backoff: Duration,
     progress_at: Moment,
     attempts: u32,
-    last_problem: String,
+    /// The last failure since the consumer has asked for events.
+    last_failure: Option<String>,
     /// An error that follows the events that are ready.
     failure: Option<WatchError>,
 }
@@ -63,21 +71,15 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(
         router: Arc<Router>,
-        range: KeyRange,
-        origin: (Origin, u64),
+        start: Start,
         settings: Settings,
+        memory: Memory,
     ) -> Self {
         Self {
             call: router.budget(CALL, Effect::Read),
             settings,
-            range: range.clone(),
-            merger: Merger::new(
-                router.pd.cluster_id(),
-                router.keyspace.space(),
-                range,
-                origin,
-                settings,
-            ),
+            range: start.range.clone(),
+            merger: Merger::new(start, settings, memory),
             sessions: BTreeMap::new(),
             tasks: FuturesUnordered::new(),
             must_locate: true,
@@ -85,19 +87,26 @@ impl Driver {
             backoff: Duration::ZERO,
             progress_at: router.runtime.now(),
             attempts: 0,
-            last_problem: "no checkpoint has arrived".into(),
+            last_failure: None,
             failure: None,
             router,
         }
     }
 
-    /// Waits for at least one event.
-    pub(super) async fn next_batch(&mut self) -> Result<Vec<Event>, WatchError> {
-        (self.progress_at, self.attempts) = (self.router.runtime.now(), 0);
+    /// Waits for at least one update.
+    pub(super) async fn next_batch(&mut self) -> Result<Vec<Update>, WatchError> {
+        self.progress_at = self.router.runtime.now();
+        self.attempts = 0;
+        self.last_failure = None;
+        let buffered = self.merger.buffer().bytes();
+        self.merger
+            .memory
+            .shrink_if_quiet(buffered, self.progress_at);
         loop {
             self.send_requests();
-            if !self.merger.ready.is_empty() {
-                return Ok(std::mem::take(&mut self.merger.ready));
+            let ready = self.merger.take_ready();
+            if !ready.is_empty() {
+                return Ok(ready);
             }
             if let Some(error) = self.failure.take() {
                 return Err(error);
@@ -108,11 +117,11 @@ impl Driver {
                     call: CALL,
                     waited,
                     attempts: self.attempts,
-                    last: self.last_problem.clone(),
+                    last: self.problem(),
                 }
                 .into());
             }
-            // Every span is either polled or looked up, and each of those tasks has a timeout.
+            // A span that holds the watch back is either polled or looked up, and each of those tasks has a timeout.
             self.failure = match self.tasks.next().await {
                 Some(Completion::Located(found)) => self.on_located(found).err(),
                 Some(Completion::Polled {
@@ -125,11 +134,29 @@ impl Driver {
         }
     }
 
+    /// Explains why the watch does not advance. Other spans may have delays that do not matter yet.
+    fn problem(&self) -> String {
+        if self.merger.is_starved() {
+            return "other watches hold the store's memory for sorting: use another store, or reserve the buffer with buffer_bytes".into();
+        }
+        let mut delayed = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| !session.delay.is_empty());
+        match delayed.find(|(_, session)| holds_back(session, &self.merger)) {
+            Some((store, session)) => format!("store {store}: {}", session.delay),
+            None => self
+                .last_failure
+                .clone()
+                .unwrap_or("no checkpoint has arrived".into()),
+        }
+    }
+
     fn send_requests(&mut self) {
         let mut tasks = Vec::new();
         if !self.is_locating
             && std::mem::take(&mut self.must_locate)
-            && let ranges = self.merger.spans.unsubscribed()
+            && let ranges = self.merger.unsubscribed()
             && !ranges.is_empty()
         {
             let (router, pause, options) =
@@ -147,11 +174,13 @@ impl Driver {
             );
         }
         let request = self.request();
-        for (store, session) in self
-            .sessions
-            .iter_mut()
-            .filter(|(_, session)| !session.is_polling)
-        {
+        let is_backlogged = self.merger.is_backlogged();
+        for (store, session) in &mut self.sessions {
+            if session.is_polling
+                || (is_backlogged && !session.has_unsent() && !holds_back(session, &self.merger))
+            {
+                continue;
+            }
             let polled = session.poll(request.clone(), self.router.options.attempt_timeout);
             let (store, session) = (*store, session.id);
             tasks.push(
@@ -189,11 +218,17 @@ impl Driver {
                 kind: DataKind::of(space.txn, space.keyspace.is_some()).into(),
                 previous: settings.previous,
                 record: !space.txn && !settings.live_only,
+                ordered: settings.ordered,
+                resumes_at_keys: true,
             }),
             start: self.range.start.clone(),
             end: self.range.end.clone(),
             maintenance: self.router.is_maintenance,
-            until: self.merger.limit,
+            until: self.merger.buffer().limit(),
+            page_bytes: self
+                .merger
+                .memory
+                .page_bytes(self.sessions.len(), settings.ordered) as u32,
             interval_ms: settings.interval.unwrap_or(usual).min(longest).as_millis() as u32,
             ..PollRequest::default()
         }
@@ -207,7 +242,7 @@ impl Driver {
             address,
         } in found?
         {
-            if let Some(wanted) = self.merger.spans.subscribe(range) {
+            if let Some(wanted) = self.merger.subscribe(range) {
                 let session = self.sessions.entry(route.leader().store_id);
                 session
                     .or_insert_with(|| Session::new(&self.router, address))
@@ -240,41 +275,69 @@ impl Driver {
         if response.session_lost {
             return self.abandon(&session, None);
         }
-        if !response.delay.is_empty() {
-            self.last_problem = format!("store {store}: {}", response.delay);
-        }
-        let mut has_markers = false;
-        for item in response.items {
-            if matches!(
-                item.kind(),
-                ItemKind::Change | ItemKind::DeleteRange | ItemKind::Row
-            ) {
-                self.merger.on_data(item)?;
-            } else {
-                has_markers = true;
-                self.on_marker(&mut session, item)?;
-            }
-        }
         session.is_polling = false;
-        if !session.spans.is_empty() {
-            self.sessions.insert(store, session);
+        session.delay = response.delay;
+        let now = self.router.runtime.now();
+        // A long catch-up is progress even while it yields no event.
+        if response.is_scanning {
+            self.note_progress();
         }
-        if (has_markers || self.merger.limit != u64::MAX) && self.merger.advance()? {
+        let bytes = response.items.iter().map(buffer::bytes).sum();
+        self.merger
+            .memory
+            .on_response(bytes, self.sessions.len() + 1, now);
+        if self.on_items(&mut session, response.items)? == Subscriptions::Ended {
             self.sessions.clear();
+            if self.merger.is_starved() {
+                // Watches that wait for the same memory should not all try again at once.
+                let pause_ms = self.router.runtime.random() % STARVED_PAUSE_MAX_MS;
+                self.backoff = Duration::from_millis(pause_ms);
+            }
             self.must_locate = true;
+        } else if !session.spans.is_empty() {
+            self.sessions.insert(store, session);
         }
         Ok(())
     }
 
-    fn on_marker(&mut self, session: &mut Session, item: Item) -> Result<(), WatchError> {
+    fn on_items(
+        &mut self,
+        session: &mut Session,
+        items: Vec<Item>,
+    ) -> Result<Subscriptions, WatchError> {
+        let mut has_only_changes = true;
+        for item in items {
+            let kind = item.kind();
+            has_only_changes &= matches!(kind, ItemKind::Change | ItemKind::DeleteRange);
+            if matches!(
+                kind,
+                ItemKind::Change | ItemKind::DeleteRange | ItemKind::Row
+            ) {
+                self.merger.on_data(item)?;
+            } else if self.on_marker(session, item)? == Subscriptions::Ended {
+                return Ok(Subscriptions::Ended);
+            }
+        }
+        // Advancing visits every span, and changes alone move none.
+        if has_only_changes && self.merger.buffer().limit() == u64::MAX {
+            return Ok(Subscriptions::Kept);
+        }
+        self.merger.advance()
+    }
+
+    fn on_marker(
+        &mut self,
+        session: &mut Session,
+        item: Item,
+    ) -> Result<Subscriptions, WatchError> {
         let Some((start, route)) = session.spans.get(&item.span) else {
-            return Ok(());
+            return Ok(Subscriptions::Kept);
         };
-        self.merger.on_marker(start, item.kind(), item.ts)?;
+        let subscriptions = self.merger.on_marker(start, &item)?;
         match item.kind() {
-            // A long catch-up is progress even while it yields no event.
-            ItemKind::Started => {
-                (self.backoff, self.progress_at) = (Duration::ZERO, self.router.runtime.now())
+            ItemKind::Reset | ItemKind::Started => {
+                self.backoff = Duration::ZERO;
+                self.note_progress();
             }
             ItemKind::Ended | ItemKind::TooOld => {
                 if let Some(error) = item.region_error {
@@ -290,14 +353,14 @@ impl Driver {
             }
             _ => {}
         }
-        Ok(())
+        Ok(subscriptions)
     }
 
     /// Frees the spans of a session that may have lost a response.
     fn abandon(&mut self, session: &Session, error: Option<&CallError>) -> Result<(), WatchError> {
         self.must_locate = true;
         for (start, route) in session.spans.values() {
-            self.merger.on_marker(start, ItemKind::Ended, 0)?;
+            self.merger.unsubscribe(start);
             if let Some(error) = error {
                 self.note(self.router.transport_failure(
                     &self.call,
@@ -310,11 +373,26 @@ impl Driver {
         Ok(())
     }
 
+    fn note_progress(&mut self) {
+        // A watch without memory reads the same changes again and again.
+        if !self.merger.is_starved() {
+            self.progress_at = self.router.runtime.now();
+        }
+    }
+
     fn note(&mut self, failure: Failure) -> Result<(), Error> {
         match failure {
-            Failure::Retryable(retry) => self.last_problem = retry.text,
+            Failure::Retryable(retry) => self.last_failure = Some(retry.text),
             Failure::Final(error) => return Err(error),
         }
         Ok(())
     }
+}
+
+/// Returns whether the watch waits for a span of this session.
+fn holds_back(session: &Session, merger: &Merger) -> bool {
+    session
+        .spans
+        .values()
+        .any(|(start, _)| merger.waits_for(start))
 }

@@ -1,6 +1,6 @@
 //! The events and errors of a watch.
 
-use super::cursor::Cursor;
+use super::cursor::{Cursor, ResumePoint};
 use crate::error::Error;
 use crate::tso::Timestamp;
 use bytes::Bytes;
@@ -44,10 +44,20 @@ pub enum Event {
         /// The timestamp of the change.
         timestamp: Timestamp,
     },
-    /// The consumer must forget these keys. Their current values follow as puts.
+    /// The consumer must forget these keys. Their current values follow as puts, and are complete at the next
+    /// checkpoint. Until then, changes are in order only for each key, even in ordered mode.
     Reset(KeyRange),
     /// Every change up to the cursor's timestamp has been delivered.
     Checkpoint(Cursor),
+}
+
+/// An item of a [`super::ResumableWatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Update {
+    /// An event, as any watch delivers it.
+    Event(Event),
+    /// A later watch can continue after the events so far. One follows every checkpoint.
+    ResumePoint(ResumePoint),
 }
 
 /// The version of a transactional key that a change has replaced.

@@ -1,92 +1,250 @@
 //! Merges the items of all spans into one sequence of events.
 //!
-//! The **frontier** is the lowest resolved timestamp. Ordered mode buffers changes until the frontier
-//! passes them. If the buffer overflows, it keeps the older half and ignores everything after that
-//! **limit**. Once the frontier reaches the limit, all spans subscribe again from there.
+//! The **frontier** is the lowest resolved timestamp of the spans that need no snapshot. Ordered mode buffers
+//! changes until the frontier passes them. So does a watch that starts now, until its first checkpoint, and it
+//! drops the changes before that. Its regions start at different moments, but the consumer sees one.
 //!
-//! A watch that starts now runs in ordered mode until its first checkpoint, and drops the changes
-//! before it. Its regions start at different moments, but the consumer sees one.
+//! # Resets
+//!
+//! A consumer may apply a reset, fail before the keys have come back, and resume from its earlier position. It
+//! needs all those keys again, although the regions may have split, and only one may still lack the history.
+//! A position that is too old for any key therefore resets the whole range, and stays too old for good. Only
+//! inside a snapshot is a single span reset, because every position that the consumer holds then leads to a
+//! snapshot of those keys. A large snapshot so survives range deletions in a part of it.
 
-use super::cursor::Cursor;
-use super::event::{Event, Previous, WatchError};
-use super::spans::Spans;
-use super::{CALL, Settings};
+use super::buffer::{Buffer, deleted_range};
+use super::event::{Update, WatchError};
+use super::memory::Memory;
+use super::output::Output;
+use super::position::Stage;
+use super::settings::Settings;
+use super::spans::{Progress, Span, Spans};
+use super::start::Start;
 use crate::error::Error;
-use crate::tso::Timestamp;
+use crate::planted::{self, Planted};
 use bytes::Bytes;
-use std::collections::BTreeMap;
-use yadkv_proto::feedpb::{Item, ItemKind, Origin};
+use yadkv_proto::feedpb::{Item, ItemKind, Origin, Subscription};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::space::Space;
 
+/// The reason for a cursor that a store of release 0.3 has refused.
+const UNKNOWN_REASON: &str =
+    "the changes were garbage-collected, not recorded, or replaced by a restore or recovery";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// A watch that starts now has no checkpoint yet.
+    Starting,
+    /// Some keys were reset after the last checkpoint.
+    Snapshot,
+    Following,
+}
+
+/// Says whether the subscriptions continue.
+#[must_use]
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Subscriptions {
+    Kept,
+    /// All spans are unsubscribed, and their sessions must be dropped.
+    Ended,
+}
+
 pub(super) struct Merger {
-    pub(super) spans: Spans,
-    /// The events for the consumer.
-    pub(super) ready: Vec<Event>,
-    pub(super) limit: u64,
-    /// True until the first checkpoint of a watch that starts now.
-    is_starting: bool,
     settings: Settings,
     space: Space,
-    cluster_id: u64,
-    /// Changes by timestamp and key, which also removes repeated ones.
-    buffer: BTreeMap<(u64, Bytes), Item>,
-    buffered_bytes: usize,
+    /// The routing keys of the whole watch.
+    range: KeyRange,
+    phase: Phase,
+    spans: Spans,
+    buffer: Buffer,
+    pub(super) memory: Memory,
+    output: Output,
+    /// The ranges that the consumer must forget when their snapshot begins. Until then, it may use them.
+    to_reset: Vec<KeyRange>,
+    /// The next checkpoint must reach this timestamp.
+    not_before: u64,
+    /// The changes up to this timestamp precede a watch that starts now.
+    start_ts: u64,
+    /// As in `Subscription`.
+    decide_at: u64,
+    safe_point: u64,
+    /// The timestamp of the last transaction for which the allowance had no memory.
+    starved_at: u64,
+    frontier: u64,
     checkpoint: u64,
-}
-
-fn bytes(item: &Item) -> usize {
-    let values = item.value.iter().chain(&item.previous);
-    size_of::<((u64, Bytes), Item)>() + item.key.len() + values.map(Bytes::len).sum::<usize>()
-}
-
-fn deleted_range(item: &Item) -> KeyRange {
-    KeyRange::new(item.key.clone(), item.value.clone().unwrap_or_default())
+    /// True if a span has advanced in its catch-up since the last call of [`Self::advance`].
+    has_caught_up: bool,
 }
 
 impl Merger {
-    pub(super) fn new(
-        cluster_id: u64,
-        space: Space,
-        range: KeyRange,
-        origin: (Origin, u64),
-        settings: Settings,
-    ) -> Self {
+    pub(super) fn new(start: Start, settings: Settings, memory: Memory) -> Self {
+        let with_origin = |origin| start.spans.iter().filter(move |span| span.origin == origin);
+        let to_reset = with_origin(Origin::Snapshot)
+            .map(|span| span.range.clone())
+            .collect();
+        let phase = if with_origin(Origin::Now).next().is_some() {
+            Phase::Starting
+        } else if start.is_in_snapshot {
+            Phase::Snapshot
+        } else {
+            Phase::Following
+        };
         Self {
-            spans: Spans::new(range, origin),
-            ready: Vec::new(),
-            limit: u64::MAX,
-            is_starting: origin.0 == Origin::Now,
             settings,
-            space,
-            cluster_id,
-            buffer: BTreeMap::new(),
-            buffered_bytes: 0,
+            space: start.scope.space,
+            range: start.range,
+            phase,
+            spans: start.spans.into_iter().collect(),
+            buffer: Buffer::default(),
+            memory,
+            output: Output::new(start.cluster_id, start.scope, settings),
+            to_reset,
+            not_before: if start.is_in_snapshot { start.now } else { 0 },
+            start_ts: 0,
+            decide_at: start.safe_point.map_or(0, |_| start.now),
+            safe_point: start.safe_point.unwrap_or(0),
+            starved_at: 0,
+            frontier: 0,
             checkpoint: 0,
+            has_caught_up: false,
         }
+    }
+
+    pub(super) fn take_ready(&mut self) -> Vec<Update> {
+        std::mem::take(&mut self.output.ready)
     }
 
     pub(super) fn has_checkpoint(&self) -> bool {
         self.checkpoint != 0
     }
 
-    fn is_buffering(&self) -> bool {
-        self.settings.ordered || self.is_starting || self.limit != u64::MAX
+    pub(super) fn buffer(&self) -> &Buffer {
+        &self.buffer
+    }
+
+    /// Returns whether the watch waits for memory to sort its next transaction.
+    pub(super) fn is_starved(&self) -> bool {
+        self.frontier < self.starved_at
+    }
+
+    /// Returns whether the buffer should get only the changes that let the frontier advance.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.buffer.bytes() > self.memory.buffer_bytes() / 2
+    }
+
+    /// Returns whether the span that starts at `start` holds back the next delivery or checkpoint.
+    pub(super) fn waits_for(&self, start: &[u8]) -> bool {
+        let span = self.spans.at(start);
+        span.is_some_and(|span| span.origin != Origin::Cursor || span.resolved <= self.frontier)
+    }
+
+    /// Returns the ranges that need a subscription.
+    pub(super) fn unsubscribed(&mut self) -> Vec<KeyRange> {
+        // A slow snapshot is cut again and again.
+        let is_lossy = self.phase == Phase::Snapshot && !self.settings.live_only;
+        self.spans.unsubscribed(is_lossy)
+    }
+
+    /// Returns the subscription, without ids, for the start of an unsubscribed range.
+    pub(super) fn subscribe(&mut self, range: KeyRange) -> Option<Subscription> {
+        let span = self.spans.subscribe(&range)?;
+        let is_snapshot = span.origin == Origin::Snapshot;
+        let mut wanted = Subscription {
+            start: range.start,
+            end: range.end,
+            origin: span.origin.into(),
+            ts: if is_snapshot {
+                self.not_before
+            } else {
+                span.position()
+            },
+            ..Subscription::default()
+        };
+        if span.origin == Origin::Cursor && span.resolved == 0 {
+            wanted.decide_at = self.decide_at;
+            wanted.safe_point = self.safe_point;
+        }
+        Some(wanted)
+    }
+
+    /// Ends the subscription of the span that starts at `start`.
+    pub(super) fn unsubscribe(&mut self, start: &[u8]) {
+        if planted::is(Planted::SnapshotStartsOver)
+            && let Some(span) = self.spans.at_mut(start)
+            && span.origin == Origin::Snapshot
+            && span.progress.take().is_some()
+        {
+            self.to_reset.push(span.range.clone());
+        }
+        self.spans.unsubscribe(start, self.space);
     }
 
     /// Handles a change, a range deletion or a row of a snapshot.
     pub(super) fn on_data(&mut self, item: Item) -> Result<(), WatchError> {
-        if item.kind() == ItemKind::Row || !self.is_buffering() {
-            return self.emit(item);
+        let is_row = item.kind() == ItemKind::Row;
+        if self.phase == Phase::Snapshot
+            && let Some(span) = self.spans.at_mut(&item.key)
+            && span.origin == Origin::Snapshot
+        {
+            // A change counts too: a key that has one but no row did not exist at the snapshot's timestamp.
+            let key = item.key.clone();
+            span.progress = Some(Progress { key, ts: span.base });
         }
-        if item.ts <= self.limit {
-            self.buffered_bytes += bytes(&item);
-            if let Some(repeated) = self.buffer.insert((item.ts, item.key.clone()), item) {
-                self.buffered_bytes -= bytes(&repeated);
+        if is_row {
+            self.output.item(item)?;
+            if self.output.is_point_due() {
+                self.output.resume_point(&self.spans, Stage::Snapshot);
             }
+        } else if item.ts <= self.start_ts {
+            // A transaction that had its commit timestamp before the watch began.
+        } else if self.settings.ordered || self.phase == Phase::Starting {
+            self.buffer.add(item);
+            self.fit_buffer()?;
+        } else {
+            self.output.item(item)?;
         }
-        if self.buffered_bytes > self.settings.buffer_bytes {
-            self.lower_limit()?;
+        Ok(())
+    }
+
+    fn fit_buffer(&mut self) -> Result<(), Error> {
+        self.memory.grow_buffer(self.buffer.bytes());
+        let capacity = self.memory.buffer_bytes();
+        if self.buffer.bytes() <= capacity {
+            return Ok(());
+        }
+        self.buffer.lower_limit(capacity / 2);
+        if let Some(oldest) = self
+            .buffer
+            .oldest()
+            .filter(|_| self.buffer.bytes() > capacity)
+        {
+            self.on_too_large(oldest, capacity)?;
+        }
+        let limit = self.buffer.limit();
+        for span in self.spans.iter_mut() {
+            span.resolved = span.resolved.min(limit);
+        }
+        Ok(())
+    }
+
+    /// Handles a buffer that cannot hold even the changes of its oldest timestamp.
+    fn on_too_large(&mut self, ts: u64, capacity: usize) -> Result<(), Error> {
+        if self.phase == Phase::Starting {
+            // The watch simply starts after this transaction.
+            self.start_ts = ts;
+            self.not_before = ts;
+            self.buffer.take(ts, |_| true);
+        } else if capacity < self.settings.buffer_bytes {
+            // Watches that each kept a part of their transaction would wait for each other for ever.
+            self.buffer.postpone_all(ts);
+            self.memory.release();
+            self.starved_at = ts;
+        } else {
+            let reason = format!(
+                "the changes at timestamp {ts} exceed the buffer of {capacity} bytes: enlarge it, or use immediate mode"
+            );
+            let call = super::CALL;
+            return Err(Error::TooLarge { call, reason });
         }
         Ok(())
     }
@@ -95,229 +253,193 @@ impl Merger {
     pub(super) fn on_marker(
         &mut self,
         start: &Bytes,
-        kind: ItemKind,
-        ts: u64,
-    ) -> Result<(), WatchError> {
-        let Some(span) = self.spans.at(start) else {
-            return Ok(());
+        item: &Item,
+    ) -> Result<Subscriptions, WatchError> {
+        let Some(span) = self.spans.at_mut(start) else {
+            return Ok(Subscriptions::Kept);
         };
-        match kind {
+        match item.kind() {
             ItemKind::Reset => {
-                span.base = ts;
-                self.ready
-                    .extend(self.space.user_range(&span.range).map(Event::Reset));
+                span.base = item.ts;
+                for range in self.to_reset.drain(..) {
+                    self.output.reset(&range);
+                }
             }
-            ItemKind::Started if span.origin != Origin::Cursor => {
-                (span.origin, span.base) = (Origin::Cursor, ts)
+            ItemKind::Started => {
+                if span.origin != Origin::Cursor {
+                    span.origin = Origin::Cursor;
+                    span.base = item.ts;
+                }
+                span.is_live = true;
+                self.has_caught_up = true;
             }
-            ItemKind::Resolved => span.resolved = span.resolved.max(ts.min(self.limit)),
-            ItemKind::Ended => span.is_subscribed = false,
-            ItemKind::TooOld if self.is_starting => {
-                (span.origin, span.is_subscribed) = (Origin::Now, false)
+            ItemKind::Resolved => {
+                span.resolved = span.resolved.max(item.ts.min(self.buffer.limit()));
+                span.progress.take_if(|progress| progress.ts <= item.ts);
+                self.has_caught_up |= !span.is_live;
             }
-            ItemKind::TooOld if self.settings.snapshot => {
-                (span.origin, span.is_subscribed) = (Origin::Snapshot, false)
+            ItemKind::Progress if item.ts <= self.buffer.limit() => {
+                let key = item.key.clone();
+                span.progress = Some(Progress { key, ts: item.ts });
+                self.has_caught_up = true;
             }
-            ItemKind::TooOld => {
-                return Err(WatchError::TooOld {
-                    range: self.space.user_range(&span.range).unwrap_or_default(),
-                    reason: format!(
-                        "the changes up to timestamp {ts} were garbage-collected, not recorded, or replaced by a restore or recovery"
-                    ),
-                });
-            }
+            ItemKind::Ended => self.unsubscribe(start),
+            ItemKind::TooOld => return self.on_too_old(start, item),
             _ => {}
         }
-        Ok(())
+        Ok(Subscriptions::Kept)
     }
 
-    /// Emits what the frontier has passed. Returns whether all spans must subscribe again.
-    pub(super) fn advance(&mut self) -> Result<bool, WatchError> {
+    fn on_too_old(&mut self, start: &Bytes, item: &Item) -> Result<Subscriptions, WatchError> {
+        let latest = self
+            .spans
+            .iter()
+            .map(Span::position)
+            .fold(item.ts, u64::max);
+        let Some(span) = self.spans.at_mut(start) else {
+            return Ok(Subscriptions::Kept);
+        };
+        let range = span.range.clone();
+        if self.phase == Phase::Starting {
+            *span = Span::new(range, Origin::Now, span.position());
+            return Ok(Subscriptions::Kept);
+        }
+        if !self.settings.snapshot {
+            let cause = item
+                .value
+                .as_ref()
+                .map(|text| String::from_utf8_lossy(text));
+            return Err(WatchError::TooOld {
+                range: self.space.user_range(&range).unwrap_or_default(),
+                reason: format!(
+                    "{}, so changes up to timestamp {} are missing",
+                    cause.as_deref().unwrap_or(UNKNOWN_REASON),
+                    item.ts
+                ),
+            });
+        }
+        // A span that no store has accepted yet comes from the consumer's own position.
+        let is_own_snapshot = self.phase == Phase::Snapshot && span.resolved != 0;
+        self.phase = Phase::Snapshot;
+        self.not_before = self.not_before.max(latest);
+        if is_own_snapshot || planted::is(Planted::ResetOfOneSpan) {
+            *span = Span::new(range.clone(), Origin::Snapshot, 0);
+            // A range deletion may also concern other spans, and its release skips this one.
+            let is_replaced =
+                |item: &Item| item.kind() == ItemKind::Change && range.contains(&item.key);
+            self.buffer.take(u64::MAX, is_replaced);
+            self.to_reset.push(range);
+            return Ok(Subscriptions::Kept);
+        }
+        let whole = Span::new(self.range.clone(), Origin::Snapshot, 0);
+        self.spans = [whole].into_iter().collect();
+        self.buffer = Buffer::default();
+        self.to_reset = vec![self.range.clone()];
+        Ok(Subscriptions::Ended)
+    }
+
+    /// Delivers what the frontier has passed, and then a checkpoint or a resume point if there is one.
+    pub(super) fn advance(&mut self) -> Result<Subscriptions, WatchError> {
         // ANCHOR: frontier
-        let frontier = self
+        let following = self
             .spans
             .iter()
-            .map(|span| span.resolved)
-            .min()
-            .unwrap_or(0);
-        self.release(frontier)?;
+            .filter(|span| span.origin == Origin::Cursor);
+        self.frontier = following.map(|span| span.resolved).min().unwrap_or(0);
+        self.release(self.frontier)?;
+        let mut is_complete = true;
+        let mut newest_base = self.not_before;
+        for span in self.spans.iter_mut() {
+            if span.origin == Origin::Cursor {
+                span.base = span.base.max(self.frontier);
+                newest_base = newest_base.max(span.base);
+            } else {
+                is_complete = false;
+            }
+        }
         // A span whose snapshot is newer than the frontier has no state at the frontier.
-        let is_exact = self
-            .spans
-            .iter()
-            .all(|span| span.origin == Origin::Cursor && span.base <= frontier);
-        if is_exact && frontier > self.checkpoint {
-            (self.checkpoint, self.is_starting) = (frontier, false);
-            self.spans.iter_mut().for_each(|span| span.base = frontier);
-            self.ready.push(Event::Checkpoint(Cursor::new(
-                self.cluster_id,
-                Timestamp::from_version(frontier),
-            )));
+        let is_exact = is_complete && newest_base <= self.frontier;
+        if is_exact && self.frontier > self.checkpoint {
+            self.deliver_checkpoint(self.frontier);
         }
         // ANCHOR_END: frontier
-        let restarts = frontier >= self.limit;
-        if restarts {
-            self.limit = u64::MAX;
-            self.spans
-                .iter_mut()
-                .for_each(|span| span.is_subscribed = false);
+        if is_complete && self.phase == Phase::Starting && self.space.txn {
+            self.start_after(newest_base);
         }
-        if !self.is_buffering() {
+        let is_sorting = self.settings.ordered || self.phase == Phase::Starting;
+        if !is_sorting {
             self.release(u64::MAX)?;
         }
-        Ok(restarts)
+        let has_caught_up = std::mem::take(&mut self.has_caught_up);
+        match self.phase {
+            Phase::Snapshot => self.output.resume_point(&self.spans, Stage::Snapshot),
+            Phase::Following if has_caught_up => {
+                self.output.resume_point(&self.spans, Stage::CatchUp)
+            }
+            Phase::Following | Phase::Starting => {}
+        }
+        let limit = self.buffer.limit();
+        if limit == u64::MAX || (is_sorting && self.frontier < limit) {
+            return Ok(Subscriptions::Kept);
+        }
+        self.buffer.lift_limit();
+        let starts: Vec<Bytes> = self
+            .spans
+            .iter()
+            .map(|span| span.range.start.clone())
+            .collect();
+        for start in starts {
+            self.unsubscribe(&start);
+        }
+        Ok(Subscriptions::Ended)
     }
 
-    /// Emits the buffered changes up to `ts`, except those that a later snapshot includes.
+    fn deliver_checkpoint(&mut self, ts: u64) {
+        self.phase = Phase::Following;
+        self.checkpoint = ts;
+        // Only a part of a large transaction is worth a resume point beyond the checkpoint.
+        self.has_caught_up &= self.spans.iter().any(|span| span.progress.is_some());
+        self.output.checkpoint(ts);
+    }
+
+    /// Starts a watch of transactional keys without waiting for their locks. A transaction that commits at
+    /// or below `ts` precedes the watch, whenever its locks are resolved.
+    fn start_after(&mut self, ts: u64) {
+        self.start_ts = ts;
+        self.buffer.take(ts, |_| true);
+        for span in self.spans.iter_mut() {
+            span.base = ts;
+        }
+        self.deliver_checkpoint(ts);
+    }
+
+    /// Delivers the buffered changes up to `ts`, except those that a later snapshot includes.
     fn release(&mut self, ts: u64) -> Result<(), WatchError> {
-        while let Some(first) = self
-            .buffer
-            .first_entry()
-            .filter(|first| first.key().0 <= ts)
-        {
-            let item = first.remove();
-            self.buffered_bytes -= bytes(&item);
-            if self.is_starting {
-                continue;
-            }
-            if item.kind() == ItemKind::DeleteRange {
-                let (deleted, timestamp) =
-                    (self.join_repeats(&item), Timestamp::from_version(item.ts));
-                let spans = self
+        // The frontier says nothing about a span whose snapshot is still arriving.
+        let is_due = |item: &Item| {
+            item.kind() == ItemKind::DeleteRange
+                || self
                     .spans
-                    .iter()
-                    .filter(|span| span.base < item.ts && span.range.overlaps(&deleted));
-                let parts =
-                    spans.filter_map(|span| self.space.user_range(&span.range.intersect(&deleted)));
-                self.ready
-                    .extend(parts.map(|range| Event::DeleteRange { range, timestamp }));
-            } else if self
-                .spans
-                .at(&item.key)
-                .is_some_and(|span| span.base < item.ts)
-            {
-                self.emit(item)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the keys of a range deletion, and drops its repeats. After a split or merge they have other bounds.
-    fn join_repeats(&mut self, deletion: &Item) -> KeyRange {
-        let mut range = deleted_range(deletion);
-        while let Some(next) = self.buffer.first_entry()
-            && next.get().ts == deletion.ts
-            && range.contains(&next.get().key)
-        {
-            let repeated = next.remove();
-            self.buffered_bytes -= bytes(&repeated);
-            let other = deleted_range(&repeated);
-            if !range.covers(&other) {
-                range.end = other.end;
-            }
-        }
-        range
-    }
-
-    fn lower_limit(&mut self) -> Result<(), Error> {
-        let (most, oldest) = (
-            self.settings.buffer_bytes,
-            self.buffer.keys().next().map_or(0, |(ts, _)| *ts),
-        );
-        while let Some(last) = self.buffer.last_entry()
-            && let ts = last.key().0
-            && (ts > self.limit || (ts > oldest && self.buffered_bytes > most / 2))
-        {
-            self.limit = ts - 1;
-            self.buffered_bytes -= bytes(&last.remove());
-        }
-        self.spans
-            .iter_mut()
-            .for_each(|span| span.resolved = span.resolved.min(self.limit));
-        match self.buffered_bytes > most {
-            true => Err(Error::TooLarge {
-                call: CALL,
-                reason: format!(
-                    "the changes at timestamp {oldest} exceed the buffer of {most} bytes: enlarge it, or use immediate mode"
-                ),
-            }),
-            false => Ok(()),
-        }
-    }
-
-    fn emit(&mut self, item: Item) -> Result<(), WatchError> {
-        let timestamp = Timestamp::from_version(item.ts);
-        if item.kind() == ItemKind::DeleteRange {
-            let range = self.space.user_range(&deleted_range(&item));
-            self.ready
-                .extend(range.map(|range| Event::DeleteRange { range, timestamp }));
+                    .at(&item.key)
+                    .is_none_or(|span| span.origin != Origin::Snapshot)
+        };
+        let due = self.buffer.take(ts, is_due);
+        if self.phase == Phase::Starting {
             return Ok(());
         }
-        let key = self
-            .space
-            .user_key(&item.key)
-            .ok_or_else(|| Error::Refused {
-                call: CALL,
-                reason: "a store sent a malformed key".into(),
-            })?;
-        let previous = item.previous.map(|value| Previous {
-            value,
-            timestamp: Timestamp::from_version(item.previous_ts),
-        });
-        self.ready.push(match item.value {
-            Some(value) => Event::Put {
-                key,
-                value,
-                timestamp,
-                expires_ms: (item.expires_ms != 0).then_some(item.expires_ms),
-                previous,
-            },
-            None => Event::Delete {
-                key,
-                timestamp,
-                previous,
-            },
-        });
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_range_deletion_that_arrives_with_different_bounds_is_delivered_once() {
-        let settings = Settings {
-            ordered: true,
-            ..Settings::default()
-        };
-        let mut merger = Merger::new(
-            1,
-            Space::default(),
-            KeyRange::default(),
-            (Origin::Cursor, 1),
-            settings,
-        );
-        for (start, end) in [("g", "k"), ("e", "h"), ("f", "g")] {
-            merger
-                .on_data(Item {
-                    kind: ItemKind::DeleteRange.into(),
-                    ts: 2,
-                    key: start.into(),
-                    value: Some(end.into()),
-                    ..Item::default()
-                })
-                .unwrap();
+        for item in due {
+            let lacks = |span: &&Span| span.origin == Origin::Cursor && span.base < item.ts;
+            if item.kind() == ItemKind::DeleteRange {
+                let deleted = deleted_range(&item);
+                let spans = self.spans.iter().filter(lacks);
+                for span in spans.filter(|span| span.range.overlaps(&deleted)) {
+                    self.output
+                        .delete_range(&span.range.intersect(&deleted), item.ts);
+                }
+            } else if self.spans.at(&item.key).filter(lacks).is_some() {
+                self.output.item(item)?;
+            }
         }
-        merger.release(2).unwrap();
-        assert_eq!(
-            merger.ready,
-            [Event::DeleteRange {
-                range: KeyRange::new("e", "k"),
-                timestamp: Timestamp::from_version(2)
-            }]
-        );
+        Ok(())
     }
 }

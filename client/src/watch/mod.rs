@@ -22,38 +22,45 @@
 //! ```
 //!
 //! It follows its keys through splits, merges, moves and failed stores. A consumer may be as slow as
-//! it likes, within the cluster's GC life time, and never slows writers.
+//! it likes, within the cluster's GC life time, and never slows writers. One that may be restarted inside a
+//! long snapshot or catch-up should save [resume points](WatchBuilder::resume).
 
+mod buffer;
 mod cursor;
 mod driver;
 mod event;
+#[doc(hidden)]
+pub mod memory;
 mod merger;
+mod output;
+mod position;
 mod sessions;
+mod settings;
 mod spans;
+mod start;
 
-pub use cursor::{Cursor, InvalidCursor};
-pub use event::{Event, Previous, WatchError};
+pub use cursor::{Cursor, InvalidCursor, ResumePoint};
+pub use event::{Event, Previous, Update, WatchError};
 pub use yadkv_proto::key::KeyRange;
 
-use crate::error::Error;
 use crate::routing::Router;
 use crate::tso::Tso;
 use driver::Driver;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
+use memory::{Allowance, Memory};
+use settings::Settings;
+use start::Start;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use yadkv_proto::feedpb::Origin;
 use yadkv_proto::key::KEY_BYTES_MAX;
 use yadkv_proto::time::ts_elapsed;
 
 const CALL: &str = "watch";
 /// The longest key, and one byte for the bound after it.
 const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX + 1;
-/// A cursor that leads PD's time by more than this is refused. Real ones lead by seconds at most.
-const AHEAD_MAX: Duration = Duration::from_secs(60);
 
 /// The options of a watch. Awaiting it starts the watch.
 ///
@@ -68,29 +75,7 @@ pub struct WatchBuilder {
     range: KeyRange,
     after: Option<Cursor>,
     settings: Settings,
-}
-
-#[derive(Clone, Copy)]
-struct Settings {
-    snapshot: bool,
-    ordered: bool,
-    previous: bool,
-    live_only: bool,
-    interval: Option<Duration>,
-    buffer_bytes: usize,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            snapshot: false,
-            ordered: false,
-            previous: false,
-            live_only: false,
-            interval: None,
-            buffer_bytes: 64 << 20,
-        }
-    }
+    allowance: Option<Arc<dyn Allowance>>,
 }
 
 impl WatchBuilder {
@@ -101,6 +86,7 @@ impl WatchBuilder {
             range,
             after: None,
             settings: Settings::default(),
+            allowance: None,
         }
     }
 
@@ -110,7 +96,7 @@ impl WatchBuilder {
         self
     }
 
-    /// Sends [`Event::Reset`] and the current data if there is no cursor, and wherever the watch would
+    /// Sends [`Event::Reset`] and the current data if there is no cursor, and whenever the watch would
     /// otherwise fail with [`WatchError::TooOld`]. The data is complete at the next checkpoint.
     pub fn with_snapshot(mut self) -> Self {
         self.settings.snapshot = true;
@@ -144,11 +130,38 @@ impl WatchBuilder {
         self
     }
 
-    /// Sets the memory for sorting changes, by default 64 MiB. A larger backlog is read in several passes,
-    /// and a larger transaction fails the watch with [`Error::TooLarge`].
+    /// Sets the memory for sorting changes, by default 64 MiB. A larger transaction fails an ordered
+    /// watch with [`crate::Error::TooLarge`].
     pub fn buffer_bytes(mut self, bytes: usize) -> Self {
         self.settings.buffer_bytes = bytes;
         self
+    }
+
+    /// Starts a watch that also delivers [`ResumePoint`]s, so that a restarted consumer continues inside a
+    /// snapshot or a catch-up. It continues at `point`, which takes the place of a [cursor](Self::after).
+    ///
+    /// ```no_run
+    /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::watch::WatchError> {
+    /// use futures::TryStreamExt;
+    /// use yadkv_client::watch::{ResumePoint, Update};
+    ///
+    /// let mut saved: Option<ResumePoint> = None;
+    /// let mut watch = raw.watch_prefix("docs/").with_snapshot().resume(saved.clone()).await?;
+    /// while let Some(update) = watch.try_next().await? {
+    ///     match update {
+    ///         Update::Event(event) => println!("apply {event:?}"),
+    ///         Update::ResumePoint(point) => saved = Some(point),
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn resume(
+        mut self,
+        point: impl Into<Option<ResumePoint>>,
+    ) -> BoxFuture<'static, Result<ResumableWatch, WatchError>> {
+        self.settings.resume_points = true;
+        Box::pin(self.start(point.into()))
     }
 
     fn validate(&self) -> Result<(), &'static str> {
@@ -171,42 +184,47 @@ impl WatchBuilder {
         }
     }
 
-    async fn start(self) -> Result<Watch, WatchError> {
-        let refused = |reason: &str| Error::Refused {
-            call: CALL,
-            reason: reason.into(),
-        };
-        self.validate().map_err(refused)?;
+    async fn start(self, point: Option<ResumePoint>) -> Result<ResumableWatch, WatchError> {
+        self.validate().map_err(start::refused)?;
+        let position = point
+            .or(self.after.map(ResumePoint::from))
+            .map(|point| point.0);
+        let starts_now = position.is_none() && !self.settings.snapshot;
+        let is_txn = self.router.keyspace.space().txn;
+        let runtime = self.router.runtime.clone();
         let now = self.tso.timestamp().await?.version();
-        let origin = match self.after {
-            Some(cursor) if cursor.cluster_id() == self.router.pd.cluster_id() => {
-                (Origin::Cursor, cursor.timestamp().version())
-            }
-            _ if self.settings.snapshot => (Origin::Snapshot, now),
-            Some(cursor) => {
-                return Err(WatchError::TooOld {
-                    range: self.range,
-                    reason: format!("it belongs to cluster {}", cursor.cluster_id()),
-                });
-            }
-            None => (Origin::Now, now),
-        };
-        if ts_elapsed(now, origin.1) > AHEAD_MAX {
-            return Err(refused("the cursor is in the future: use one from a checkpoint").into());
+        let start = Start::new(
+            &self.router,
+            &self.tso,
+            self.range,
+            position,
+            self.settings,
+            now,
+        )
+        .await?;
+        let memory = Memory::new(self.allowance, self.settings.buffer_bytes);
+        let mut driver = Box::new(Driver::new(self.router, start, self.settings, memory));
+        let mut first = Vec::new();
+        if starts_now {
+            first = driver.next_batch().await?;
         }
-        let range = self.router.keyspace.routing_range(&self.range);
-        let mut driver = Box::new(Driver::new(self.router, range, origin, self.settings));
-        let first = match origin.0 {
-            Origin::Now => driver.next_batch().await?,
-            _ => Vec::new(),
-        };
+        if is_txn && let Some(Update::Event(Event::Checkpoint(cursor))) = first.first() {
+            // The checkpoint may lead PD's time, by a few seconds after a store has restarted. A transaction
+            // that begins after this call must commit above it.
+            let checkpoint = cursor.timestamp().version();
+            let mut now = now;
+            while now < checkpoint {
+                now = self.tso.timestamp().await?.version();
+                runtime.sleep(ts_elapsed(now, checkpoint)).await;
+            }
+        }
         let batches = stream::unfold(Some(driver), async |driver| {
             let mut driver = driver?;
             let batch = driver.next_batch().await;
             let continues = batch.as_ref().err().is_none_or(WatchError::is_transient);
             Some((batch, continues.then_some(driver)))
         });
-        Ok(Watch {
+        Ok(ResumableWatch {
             ready: first.into_iter(),
             batches: batches.fuse().boxed(),
         })
@@ -218,27 +236,44 @@ impl IntoFuture for WatchBuilder {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.start())
+        Box::pin(async { self.start(None).await.map(Watch) })
     }
 }
 
 /// A stream of [`Event`]s. Dropping it ends the watch, and cancelling a call of `next` loses nothing.
 ///
 /// The stream continues after a [transient](WatchError::is_transient) error, and ends after any other.
-pub struct Watch {
-    ready: std::vec::IntoIter<Event>,
-    batches: BoxStream<'static, Result<Vec<Event>, WatchError>>,
-}
+pub struct Watch(ResumableWatch);
 
 impl Stream for Watch {
     type Item = Result<Event, WatchError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            if let Some(event) = self.ready.next() {
-                return Poll::Ready(Some(Ok(event)));
+            match ready!(self.0.poll_next_unpin(context)?) {
+                Some(Update::Event(event)) => return Poll::Ready(Some(Ok(event))),
+                Some(Update::ResumePoint(_)) => {}
+                None => return Poll::Ready(None),
             }
-            match std::task::ready!(self.batches.poll_next_unpin(context)?) {
+        }
+    }
+}
+
+/// A [`Watch`] with resume points between its events. [`WatchBuilder::resume`] starts it.
+pub struct ResumableWatch {
+    ready: std::vec::IntoIter<Update>,
+    batches: BoxStream<'static, Result<Vec<Update>, WatchError>>,
+}
+
+impl Stream for ResumableWatch {
+    type Item = Result<Update, WatchError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        loop {
+            if let Some(update) = self.ready.next() {
+                return Poll::Ready(Some(Ok(update)));
+            }
+            match ready!(self.batches.poll_next_unpin(context)?) {
                 Some(batch) => self.ready = batch.into_iter(),
                 None => return Poll::Ready(None),
             }

@@ -62,6 +62,8 @@ pub(super) struct Session {
     /// The start key and the route of each span.
     pub(super) spans: BTreeMap<u64, (Bytes, Arc<Route>)>,
     pub(super) is_polling: bool,
+    /// The store's reason why a span is not advancing, as of its last response.
+    pub(super) delay: String,
     runtime: Arc<dyn Runtime>,
     cluster_id: u64,
     sequence: u64,
@@ -78,6 +80,7 @@ impl Session {
             address,
             spans: BTreeMap::new(),
             is_polling: false,
+            delay: String::new(),
             runtime: router.runtime.clone(),
             cluster_id: router.pd.cluster_id(),
             sequence: 0,
@@ -98,6 +101,10 @@ impl Session {
         self.spans
             .insert(wanted.span, (wanted.start.clone(), route));
         self.unsent.push(wanted);
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     /// Adds the session's fields to a request, and sends it.

@@ -224,6 +224,8 @@ bugs! {
     OverflowDropsSilently = "overflow-drops-silently",
     /// A resumed watch starts one timestamp late.
     ResumeSkipsFirstTimestamp = "resume-skips-first-timestamp",
+    /// A catch-up resolves a timestamp of which it has sent only some changes.
+    CatchUpResolvesEarly = "catch-up-resolves-early",
 
     // PD's core.
     /// A PD keeps serving stores that know a later generation.
@@ -306,6 +308,10 @@ bugs! {
     StatusSharedByTimestamp = "status-shared-by-timestamp",
     /// A lock whose primary can never decide it is not rolled back.
     OrphanLockKept = "orphan-lock-kept",
+    /// A cursor that is too old for some keys resets only their span.
+    ResetOfOneSpan = "reset-of-one-span",
+    /// A snapshot whose session is lost starts again at its first key.
+    SnapshotStartsOver = "snapshot-starts-over",
 }
 
 impl Planted {

@@ -3,6 +3,7 @@
 use crate::clock;
 use crate::config::Config;
 use crate::metrics::watches::WatchMetrics;
+use bytes::Bytes;
 use crossbeam::channel::{self, Receiver, Sender};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,22 +13,21 @@ use tonic::Status;
 use yadkv_access::Tenant;
 use yadkv_engine::Engine;
 use yadkv_metrics::gauge_value;
-use yadkv_proto::api::StoreResponse;
 use yadkv_proto::feedpb::PollRequest;
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::dispatch::Dispatcher;
-use yadkv_storage_core::feed::{self, Feed, Limits, Scan, Scanned, SessionStatus};
-use yadkv_storage_core::request::responder::Reply;
-use yadkv_storage_core::request::tenant::TenantCaller;
+use yadkv_storage_core::feed::{Feed, Limits, Poller, Scan, Scanned, SessionStatus};
 
 /// More would take CPU time and disk bandwidth from requests.
 pub const SCAN_THREADS: usize = 2;
+/// The responses per second from which busy watchers take turns.
+const RESPONSES_PER_CORE: u32 = 1000;
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of messages per step.
 const DRAIN_MAX: usize = 256;
 
 enum Message {
-    Poll(Box<PollRequest>, Reply),
+    Poll(Box<PollRequest>, Poller),
     Status(oneshot::Sender<Vec<SessionStatus>>),
     /// Apply has published changes, a scan has returned, or the node is stopping.
     Wake,
@@ -38,19 +38,20 @@ enum Message {
 pub struct FeedHandle(Sender<Message>);
 
 impl FeedHandle {
+    /// Returns an encoded `PollResponse`.
     pub async fn poll(
         &self,
         request: PollRequest,
         tenant: Option<Tenant>,
-    ) -> Result<StoreResponse, Status> {
+    ) -> Result<Bytes, Status> {
         let (sender, response) = oneshot::channel();
-        let reply = Box::new(TenantCaller {
+        let poller = Poller {
             tenant,
             // The client may already have gone.
-            respond: |response| drop(sender.send(response)),
-        });
-        // A full inbox drops the reply, and the client then opens a new session.
-        let _ = self.0.try_send(Message::Poll(request.into(), reply));
+            respond: Box::new(|response| drop(sender.send(response))),
+        };
+        // A full inbox drops the poll, and the client then opens a new session.
+        let _ = self.0.try_send(Message::Poll(request.into(), poller));
         response
             .await
             .map_err(|_| Status::aborted("the feed is busy or stopping"))
@@ -92,8 +93,10 @@ pub fn new(
     kv: &Arc<dyn Engine>,
     config: &Config,
 ) -> (FeedHandle, FeedThread, ScanThread) {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let limits = Limits {
         total_bytes: config.watch_bytes(),
+        response_spacing: Duration::from_secs(1) / RESPONSES_PER_CORE / cores as u32,
         ..Limits::default()
     };
     let ((sender, inbox), (scans, queued)) = (
@@ -140,12 +143,12 @@ impl FeedThread {
                 self.handle(message, now);
             }
             for scanned in self.results.try_iter().take(DRAIN_MAX) {
-                self.feed.on_scanned(scanned);
+                self.feed.on_scanned(scanned, now);
             }
             for scan in self.feed.step(now) {
                 // Only the scans of closed sessions can fill the queue.
                 if let Err(full) = self.scans.try_send(scan.into()) {
-                    self.feed.on_scanned(full.into_inner().abandon());
+                    self.feed.on_scanned(full.into_inner().abandon(), now);
                 }
             }
             if now >= metrics_due {
@@ -159,23 +162,24 @@ impl FeedThread {
 
     fn handle(&mut self, message: Message, now: Moment) {
         match message {
-            Message::Poll(request, reply) => match self.dispatcher.feed_refusal(&request) {
-                Some(reason) => feed::refuse(reply, reason.into()),
-                None => self.feed.poll(*request, reply, now),
+            Message::Poll(request, poller) => match self.dispatcher.feed_refusal(&request) {
+                Some(reason) => poller.refuse(reason.into()),
+                None => self.feed.poll(*request, poller, now),
             },
-
             Message::Status(reply) => drop(reply.send(self.feed.status(now).collect())),
             Message::Wake => {}
         }
     }
 
     fn measure(&mut self, metrics: &WatchMetrics, now: Moment) {
-        let (mut sessions, mut bytes, mut lag) = (0, 0, Duration::ZERO);
+        let mut sessions = 0;
+        let mut lag = Duration::ZERO;
         for session in self.feed.status(now) {
-            (sessions, bytes, lag) = (sessions + 1, bytes + session.bytes, lag.max(session.lag));
+            sessions += 1;
+            lag = lag.max(session.lag);
         }
         metrics.sessions.set(sessions);
-        metrics.queued_bytes.set(gauge_value(bytes));
+        metrics.queued_bytes.set(gauge_value(self.feed.bytes()));
         metrics.lag.set(gauge_value(lag.as_secs()));
         let counts = self.feed.take_counts();
         metrics.events.inc_by(counts.events);

@@ -363,6 +363,7 @@ mod tests {
                 clock_ms: 0,
                 latest_expiry_ms: 0,
                 safe_point: 0,
+                restored_ts: 0,
                 garbage: 0,
                 fence: Default::default(),
             },

@@ -14,6 +14,8 @@ pub fn set(bug: Option<Planted>) {
             Some(Planted::AsyncCommitDecidedEarly) => Some(Sdk::AsyncCommitDecidedEarly),
             Some(Planted::StatusSharedByTimestamp) => Some(Sdk::StatusSharedByTimestamp),
             Some(Planted::OrphanLockKept) => Some(Sdk::OrphanLockKept),
+            Some(Planted::ResetOfOneSpan) => Some(Sdk::ResetOfOneSpan),
+            Some(Planted::SnapshotStartsOver) => Some(Sdk::SnapshotStartsOver),
             _ => None,
         });
     }

@@ -1,17 +1,17 @@
-//! The file of `--cursor-file`, which holds one cursor as text.
+//! The file of `--cursor-file`, which holds one cursor or resume point as text.
 
 use crate::error::{CliError, CliResult, Context};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
-use yadkv_client::watch::Cursor;
+use yadkv_client::watch::ResumePoint;
 
-/// More than a cursor in any encoding, so that a wrong file is not read whole.
-const BYTES_MAX: u64 = 4096;
+/// More than a resume point in any encoding, so that a wrong file is not read whole.
+const BYTES_MAX: u64 = 256 << 10;
 
 /// Returns `None` if the file does not exist. An empty file is an error, because starting now could
 /// skip changes.
-pub(super) fn load(path: &Path) -> CliResult<Option<Cursor>> {
+pub(super) fn load(path: &Path) -> CliResult<Option<ResumePoint>> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -27,14 +27,22 @@ pub(super) fn load(path: &Path) -> CliResult<Option<Cursor>> {
     }
 }
 
-/// Replaces the file atomically.
-pub(super) fn save(path: &Path, cursor: Cursor) -> CliResult {
-    let partial = path.with_added_extension("partial");
+/// Replaces the file atomically. It keeps its permissions, and a symbolic link keeps its target.
+pub(super) fn save(path: &Path, cursor: &ResumePoint) -> CliResult {
     let write = || -> io::Result<()> {
+        let existing = match fs::canonicalize(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            found => Some(found?),
+        };
+        let target = existing.as_deref().unwrap_or(path);
+        let partial = target.with_added_extension("partial");
         let mut file = File::create(&partial)?;
+        if existing.is_some() {
+            file.set_permissions(fs::metadata(target)?.permissions())?;
+        }
         file.write_all(format!("{cursor}\n").as_bytes())?;
         file.sync_data()?;
-        fs::rename(&partial, path)
+        fs::rename(&partial, target)
     };
     write().context(format!("cannot save the cursor in {}", path.display()))
 }

@@ -1,17 +1,18 @@
 //! `yadkv raw watch` and `yadkv txn watch`: print the changes of a key range until they are stopped.
 
 mod cursor_file;
+mod lines;
 
 use crate::error::{CliError, CliResult};
 use crate::output::{ignore_broken_pipe, notice};
-use crate::text::{escape, show, unescape};
+use crate::text::unescape;
+use bytesize::ByteSize;
 use clap::Args;
 use futures::StreamExt;
-use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;
-use yadkv_client::watch::{Cursor, Event, KeyRange, Previous, WatchBuilder, WatchError};
-use yadkv_client::{RawClient, TransactionClient};
+use yadkv_client::watch::{KeyRange, ResumePoint, Update, WatchBuilder, WatchError};
+use yadkv_client::{Error, RawClient, TransactionClient};
 
 /// The number of events per write to standard output.
 const BATCH_MAX: usize = 1024;
@@ -27,18 +28,24 @@ pub(crate) struct WatchArgs {
     /// Watch the keys that begin with this prefix.
     #[arg(long)]
     prefix: Option<String>,
-    /// Resume after this cursor instead of starting now.
+    /// Resume after this cursor or resume point instead of starting now.
     #[arg(long, value_name = "CURSOR", conflicts_with = "cursor_file")]
-    after: Option<Cursor>,
+    after: Option<ResumePoint>,
     /// Resume from this file if it exists, and save the cursor there at every checkpoint.
     #[arg(long, value_name = "FILE")]
     cursor_file: Option<PathBuf>,
+    /// Also print and save resume points, from which a watch continues inside a snapshot or a catch-up.
+    #[arg(long)]
+    resume_points: bool,
     /// Print the current data first, unless a cursor can be resumed.
     #[arg(long)]
     snapshot: bool,
     /// Print each change once and in timestamp order, about 100 ms later.
     #[arg(long)]
     ordered: bool,
+    /// Sort changes in this much memory, which must hold the largest transaction. The default is 64MiB.
+    #[arg(long, value_name = "SIZE", requires = "ordered")]
+    buffer: Option<ByteSize>,
     /// Print one JSON object per line, with timestamps and every checkpoint.
     #[arg(long)]
     json: bool,
@@ -81,55 +88,94 @@ async fn run(mut watch: WatchBuilder, args: &WatchArgs) -> CliResult {
     if args.ordered {
         watch = watch.ordered();
     }
-    let file = args.cursor_file.as_deref();
-    let after = file.map_or(Ok(args.after), cursor_file::load)?;
-    let mut batches = watch
-        .after(after)
-        .await
-        .map_err(explain)?
-        .ready_chunks(BATCH_MAX);
-    let mut has_news = true;
-    while let Some(batch) = batches.next().await {
-        let (mut text, mut checkpoint, mut failure) = (String::new(), None, None);
-        for event in batch {
-            let event = match event {
-                Ok(event) => event,
-                Err(error) if error.is_transient() => {
-                    notice!("yadkv: still trying: {error}");
-                    continue;
-                }
+    if let Some(buffer) = args.buffer {
+        watch = watch.buffer_bytes(usize::try_from(buffer.as_u64()).unwrap_or(usize::MAX));
+    }
+    let after = match &args.cursor_file {
+        Some(file) => cursor_file::load(file)?,
+        None => args.after.clone(),
+    };
+    let watch = watch.resume(after).await.map_err(explain)?;
+    let mut batches = watch.ready_chunks(BATCH_MAX);
+    let mut printer = Printer {
+        args,
+        text: String::new(),
+        has_news: true,
+        is_open: true,
+    };
+    while printer.is_open
+        && let Some(batch) = batches.next().await
+    {
+        for update in batch {
+            match update {
+                Ok(update) => printer.add(update)?,
+                Err(error) if error.is_transient() => notice!("yadkv: still trying: {error}"),
                 Err(error) => {
-                    failure = Some(explain(error));
-                    break;
+                    printer.flush()?;
+                    return Err(explain(error));
                 }
-            };
-            let cursor = if let Event::Checkpoint(cursor) = event {
-                Some(cursor)
-            } else {
-                None
-            };
-            // A person needs a checkpoint only after a change.
-            if std::mem::replace(&mut has_news, cursor.is_none()) || cursor.is_none() || args.json {
-                text += &if args.json {
-                    object(&event).to_string()
-                } else {
-                    line(&event)
-                };
-                text.push('\n');
             }
-            checkpoint = cursor.or(checkpoint);
         }
-        let mut out = std::io::stdout().lock();
-        if !ignore_broken_pipe(out.write_all(text.as_bytes()).and_then(|()| out.flush()))? {
-            break;
-        }
-        // The output comes first, so a crash repeats changes instead of losing them.
-        if let Some((file, cursor)) = file.zip(checkpoint) {
-            cursor_file::save(file, cursor)?;
-        }
-        failure.map_or(Ok(()), Err)?;
+        printer.flush()?;
     }
     Ok(())
+}
+
+/// Prints updates, and keeps the cursor file in step with them.
+struct Printer<'a> {
+    args: &'a WatchArgs,
+    /// The lines that have not been written yet.
+    text: String,
+    /// False while nothing has been printed since the last checkpoint. A person needs no other then.
+    has_news: bool,
+    /// False once the reader has closed the pipe.
+    is_open: bool,
+}
+
+impl Printer<'_> {
+    fn add(&mut self, update: Update) -> CliResult {
+        let is_json = self.args.json;
+        let point = match update {
+            Update::ResumePoint(point) => point,
+            Update::Event(event) => {
+                if let Some(line) = lines::of_event(&event, is_json) {
+                    self.has_news = true;
+                    self.push(&line);
+                }
+                return Ok(());
+            }
+        };
+        let is_checkpoint = point.cursor().is_some();
+        // Without the flag, a script may discard whatever follows the last checkpoint.
+        if !is_checkpoint && !self.args.resume_points {
+            return Ok(());
+        }
+        if self.has_news || is_json {
+            self.push(&lines::of_point(&point, is_json));
+        }
+        self.has_news &= !is_checkpoint;
+        if let Some(file) = &self.args.cursor_file {
+            // The output comes first, so a crash repeats changes instead of losing them.
+            self.flush()?;
+            if self.is_open {
+                cursor_file::save(file, &point)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, line: &str) {
+        self.text += line;
+        self.text.push('\n');
+    }
+
+    fn flush(&mut self) -> CliResult {
+        let text = std::mem::take(&mut self.text);
+        let mut out = std::io::stdout().lock();
+        let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+        self.is_open &= ignore_broken_pipe(written)?;
+        Ok(())
+    }
 }
 
 fn explain(error: WatchError) -> CliError {
@@ -137,68 +183,9 @@ fn explain(error: WatchError) -> CliError {
         WatchError::TooOld { reason, .. } => format!(
             "the cursor is too old: {reason}. Pass --snapshot to continue from the current data"
         ),
+        WatchError::Client(Error::TooLarge { .. }) => {
+            format!("{error} (see --buffer and --ordered)")
+        }
         error => error.to_string(),
     })
-}
-
-fn line(event: &Event) -> String {
-    let was = |previous: &Option<Previous>| {
-        previous
-            .as_ref()
-            .map_or(String::new(), |one| format!("\twas\t{}", show(&one.value)))
-    };
-    let bounds = |range: &KeyRange| format!("{}\t{}", show(&range.start), show(&range.end));
-    match event {
-        Event::Put {
-            key,
-            value,
-            previous,
-            ..
-        } => format!("put\t{}\t{}{}", show(key), show(value), was(previous)),
-        Event::Delete { key, previous, .. } => format!("delete\t{}{}", show(key), was(previous)),
-        Event::DeleteRange { range, .. } => format!("delete_range\t{}", bounds(range)),
-        Event::Reset(range) => format!("reset\t{}", bounds(range)),
-        Event::Checkpoint(cursor) => format!("checkpoint\t{cursor}"),
-    }
-}
-
-fn object(event: &Event) -> Value {
-    let was = |previous: &Option<Previous>| {
-        previous
-            .as_ref()
-            .map(|one| json!({ "value": escape(&one.value), "ts": one.timestamp.version() }))
-    };
-    match event {
-        Event::Put {
-            key,
-            value,
-            timestamp,
-            expires_ms,
-            previous,
-            ..
-        } => json!({
-            "type": "put", "key": escape(key), "value": escape(value), "ts": timestamp.version(),
-            "expires_ms": expires_ms, "previous": was(previous),
-        }),
-        Event::Delete {
-            key,
-            timestamp,
-            previous,
-            ..
-        } => json!({
-            "type": "delete", "key": escape(key), "ts": timestamp.version(), "previous": was(previous),
-        }),
-        Event::DeleteRange {
-            range, timestamp, ..
-        } => json!({
-            "type": "delete_range", "start": escape(&range.start), "end": escape(&range.end),
-            "ts": timestamp.version(),
-        }),
-        Event::Reset(range) => {
-            json!({ "type": "reset", "start": escape(&range.start), "end": escape(&range.end) })
-        }
-        Event::Checkpoint(cursor) => json!({
-            "type": "checkpoint", "cursor": cursor.to_string(), "ts": cursor.timestamp().version(),
-        }),
-    }
 }

@@ -1,4 +1,4 @@
-//! Finds the spans that a change concerns, in logarithmic time.
+//! Finds the spans or lock tables that a change concerns, in logarithmic time.
 
 use crate::region::changes::{Effect, KeyChange};
 use bytes::Bytes;
@@ -7,40 +7,29 @@ use std::ops::Range;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::DataKind;
 
-/// A span, which may have ended since the index was built.
-#[derive(Clone, Copy)]
-pub(super) struct Subscriber {
-    pub(super) session: u64,
-    pub(super) span: u64,
-    pub(super) wants_previous: bool,
-}
-
 /// The number of a data kind, and a key.
 type Point = (i32, Bytes);
 
-pub(super) struct SpanIndex(IntervalTree<Point, Subscriber>);
+/// Values by key range. It cannot change, so a value may have ended since it was built.
+pub(super) struct RangeIndex<T>(IntervalTree<Point, T>);
 
 fn interval(kind: DataKind, start: &Bytes, end: &Bytes) -> Range<Point> {
     // An unbounded range ends where the next kind begins.
     (kind as i32, start.clone())..(kind as i32 + i32::from(end.is_empty()), end.clone())
 }
 
-impl<'a> FromIterator<(DataKind, &'a KeyRange, Subscriber)> for SpanIndex {
-    fn from_iter<I: IntoIterator<Item = (DataKind, &'a KeyRange, Subscriber)>>(spans: I) -> Self {
-        Self(
-            spans
-                .into_iter()
-                .map(|(kind, range, subscriber)| {
-                    (interval(kind, &range.start, &range.end), subscriber)
-                })
-                .collect(),
-        )
+impl<'a, T> FromIterator<(DataKind, &'a KeyRange, T)> for RangeIndex<T> {
+    fn from_iter<I: IntoIterator<Item = (DataKind, &'a KeyRange, T)>>(values: I) -> Self {
+        let elements = values
+            .into_iter()
+            .map(|(kind, range, value)| (interval(kind, &range.start, &range.end), value));
+        Self(elements.collect())
     }
 }
 
-impl SpanIndex {
+impl<T: Copy> RangeIndex<T> {
     /// Replaces the contents of `found`.
-    pub(super) fn find(&self, change: &KeyChange, found: &mut Vec<Subscriber>) {
+    pub(super) fn find(&self, change: &KeyChange, found: &mut Vec<T>) {
         let matches = match &change.effect {
             Effect::DeleteRange { end } | Effect::Gap { end } => {
                 self.0.query(interval(change.kind, &change.key, end))

@@ -1,8 +1,7 @@
-//! Builds and queues the items of responses. Scans and live changes share these, so that they agree.
+//! Builds the items of responses. Scans and live changes share these, so that they agree.
 
 use crate::mvcc::format::{Content, Version};
 use bytes::Bytes;
-use std::collections::VecDeque;
 use yadkv_engine::Result;
 use yadkv_proto::feedpb::{Item, ItemKind};
 use yadkv_proto::key::KeyRange;
@@ -65,51 +64,4 @@ pub(super) fn commit(
         (item.previous_ts, item.previous) = (previous.commit.commit_ts, value(previous)?);
     }
     Ok(Some(item))
-}
-
-/// Returns the memory that an item holds.
-pub(super) fn bytes(item: &Item) -> usize {
-    let values = item.value.iter().chain(&item.previous);
-    size_of::<Item>() + item.key.len() + values.map(Bytes::len).sum::<usize>()
-}
-
-/// The undelivered items of a session.
-#[derive(Default)]
-pub(super) struct Queue {
-    items: VecDeque<Item>,
-    bytes: usize,
-    /// The number of `Resolved` items.
-    checkpoints: usize,
-}
-
-impl Queue {
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(super) fn has_checkpoint(&self) -> bool {
-        self.checkpoints > 0
-    }
-
-    pub(super) fn push(&mut self, span: u64, item: Item) {
-        self.bytes += bytes(&item);
-        self.checkpoints += usize::from(item.kind() == ItemKind::Resolved);
-        self.items.push_back(Item { span, ..item });
-    }
-
-    /// Removes the oldest items, up to the one that reaches `page_bytes`.
-    pub(super) fn pop_page(&mut self, page_bytes: usize) -> Vec<Item> {
-        if self.bytes <= page_bytes {
-            return std::mem::take(self).items.into();
-        }
-        let (mut page, rest) = (Vec::new(), self.bytes - page_bytes);
-        while self.bytes > rest
-            && let Some(item) = self.items.pop_front()
-        {
-            self.bytes -= bytes(&item);
-            self.checkpoints -= usize::from(item.kind() == ItemKind::Resolved);
-            page.push(item);
-        }
-        page
-    }
 }

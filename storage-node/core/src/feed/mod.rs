@@ -3,80 +3,52 @@
 //! A watch has one **session** on the store, with a **span** for each key range that it gets here. The
 //! client polls the session's queue (`feedpb.proto`). A span goes through three states:
 //!
-//! 1. It waits until its region is ready and the session has no other scan.
+//! 1. It waits until its region is ready and its session's scanner selects it.
 //! 2. A [`Scan`] reads the past from an engine snapshot, while the session holds back live changes.
 //! 3. It is live, and gets the changes whose stamps are beyond that snapshot.
 //!
 //! Whenever the store cannot continue, it ends the span, and the client subscribes again from its
-//! last resolved timestamp. That one path covers moved replicas, lost connections and slow consumers.
+//! last resolved timestamp, or from the last key of its snapshot. That one path covers moved replicas, lost
+//! connections and slow consumers.
+//!
+//! Sessions share the encoded changes and the lock tables, whose memory counts once.
 //!
 //! One thread drives the [`Feed`], and other threads run its scans.
 
+mod context;
 mod index;
 mod items;
 mod locks;
+mod pacer;
+mod poll;
+mod queue;
 mod scan;
+mod scanner;
 mod session;
 mod span;
 mod update;
 
+pub use context::{Counts, Limits};
+pub use poll::Poller;
 pub use scan::{Scan, Scanned};
 pub use session::SessionStatus;
 
 use crate::planted::{self, Planted};
+use crate::region::changes::{Effect, KeyChange};
 use crate::region::registry::RegionRegistry;
-use crate::request::responder::Reply;
-use index::SpanIndex;
-use session::Session;
+use context::Context;
+use index::RangeIndex;
+use session::{Session, Subscriber};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use update::Update;
 use yadkv_engine::Engine;
-use yadkv_proto::api::StoreResponse;
-use yadkv_proto::feedpb::{PollRequest, PollResponse};
+use yadkv_proto::feedpb::PollRequest;
 use yadkv_proto::time::Moment;
 
-/// The bounds of a store's feed.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// A further session replaces one of the tenant with the most, or else is refused.
-    pub sessions: usize,
-    /// The size of a response, and of one step of a scan.
-    pub page_bytes: usize,
-    /// A session with this many undelivered bytes ends each span that gets another change.
-    pub queue_bytes: usize,
-    /// While all sessions together hold more, the owner that holds the most loses its largest.
-    pub total_bytes: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            sessions: 10_000,
-            page_bytes: 256 << 10,
-            queue_bytes: 16 << 20,
-            total_bytes: 64 << 20,
-        }
-    }
-}
-
-/// Counts since the driver last took them.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
-    /// The changes and snapshot rows in responses.
-    pub events: u64,
-    /// The spans and sessions that a memory limit has ended.
-    pub overflows: u64,
-    pub too_old: u64,
-}
-
-/// The state that all sessions share.
-struct Context {
-    registry: Arc<RegionRegistry>,
-    limits: Limits,
-    counts: Counts,
-    bytes: usize,
-}
+/// The time between two searches for unused lock tables.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Feed {
     context: Context,
@@ -85,46 +57,49 @@ pub struct Feed {
     /// The sessions of each tenant that has any.
     of_tenants: BTreeMap<Arc<str>, BTreeSet<u64>>,
     /// `None` after spans have been added.
-    index: Option<SpanIndex>,
+    index: Option<RangeIndex<Subscriber>>,
     /// The next periodic check of each session.
     checks: BTreeSet<(Moment, u64)>,
+    /// The times of paced responses, some of which may have been sent early.
+    turns: BTreeSet<(Moment, u64)>,
     /// The sessions that may have something to send or scan.
     touched: Vec<u64>,
+    /// The sessions whose scan is running. A new session with the same id must not get its result.
+    scanning: BTreeSet<u64>,
+    next_sweep: Moment,
 }
 
 impl Feed {
     pub fn new(registry: Arc<RegionRegistry>, kv: Arc<dyn Engine>, limits: Limits) -> Self {
         Self {
-            context: Context {
-                registry,
-                limits,
-                counts: Counts::default(),
-                bytes: 0,
-            },
+            context: Context::new(registry, limits),
             kv,
             sessions: BTreeMap::new(),
             of_tenants: BTreeMap::new(),
             index: None,
             checks: BTreeSet::new(),
+            turns: BTreeSet::new(),
             touched: Vec::new(),
+            scanning: BTreeSet::new(),
+            next_sweep: Moment(0),
         }
     }
 
     /// Handles a request, which a later [`Self::step`] usually answers.
-    pub fn poll(&mut self, request: PollRequest, reply: Reply, now: Moment) {
+    pub fn poll(&mut self, request: PollRequest, poller: Poller, now: Moment) {
         let id = request.session;
-        let opens = request.sequence == 0 && !request.close && !self.sessions.contains_key(&id);
+        let is_unknown = !self.sessions.contains_key(&id) && !self.scanning.contains(&id);
+        let opens = request.sequence == 0 && !request.close && is_unknown;
         let most = self.context.limits.sessions;
-        let tenant = reply.tenant().map(|tenant| tenant.name.clone());
+        let tenant = poller.tenant.as_ref().map(|tenant| tenant.name.clone());
         if opens && self.sessions.len() >= most && !self.make_room_for(tenant.as_ref()) {
-            return refuse(
-                reply,
-                format!("a store serves at most {most} watches: watch fewer and wider ranges"),
-            );
+            return poller.refuse(format!(
+                "a store serves at most {most} watches: watch fewer and wider ranges"
+            ));
         }
-        if let Err(reason) = session::validate(&request) {
+        if let Err(reason) = poll::validate(&request) {
             self.remove(id);
-            return refuse(reply, reason.into());
+            return poller.refuse(reason.into());
         }
         if opens {
             self.context.registry.changes().set_active(true);
@@ -140,7 +115,7 @@ impl Feed {
             .filter(|session| session.expects(&request))
         else {
             self.remove(id);
-            return session::respond_lost(reply);
+            return poller.session_lost();
         };
         if opens || !request.subscribe.is_empty() {
             self.index = None;
@@ -148,7 +123,7 @@ impl Feed {
             session.next_check = now;
             self.checks.insert((now, id));
         }
-        session.poll(request, reply, &self.context, now);
+        session.poll(request, poller, &self.context, now);
         self.touched.push(id);
     }
 
@@ -167,7 +142,11 @@ impl Feed {
     }
 
     /// Handles the result of [`Scan::run`].
-    pub fn on_scanned(&mut self, scanned: Scanned) {
+    pub fn on_scanned(&mut self, mut scanned: Scanned, now: Moment) {
+        self.scanning.remove(&scanned.session);
+        for loaded in scanned.loaded.drain(..) {
+            self.context.locks.on_loaded(loaded, now);
+        }
         if let Some(session) = self.sessions.get_mut(&scanned.session) {
             self.touched.push(scanned.session);
             session.on_scanned(scanned, &mut self.context);
@@ -182,27 +161,52 @@ impl Feed {
         // order keeps a checkpoint behind everything that it covers.
         let due = self.load_closed_timestamps(now);
         if !planted::is(Planted::CheckpointOvertakes) || due.is_empty() {
-            self.distribute();
+            self.distribute(now);
         }
         for id in due {
             self.resolve(id, now);
         }
         // ANCHOR_END: step
-        let mut scans = Vec::new();
+        if self.next_sweep <= now {
+            self.next_sweep = now.after(SWEEP_INTERVAL);
+            self.context.locks.sweep(now);
+        }
+        let scans = self.flush(now);
+        self.enforce_total();
+        scans
+    }
+
+    fn flush(&mut self, now: Moment) -> Vec<Scan> {
+        let due = self.turns.extract_if(..=(now, u64::MAX), |_| true);
+        self.touched.extend(due.map(|(_, id)| id));
         self.touched.sort_unstable();
         self.touched.dedup();
+        let mut scans = Vec::new();
         for id in self.touched.drain(..) {
-            if let Some(session) = self.sessions.get_mut(&id) {
-                scans.extend(session.flush(&mut self.context, now));
+            let Some(session) = self.sessions.get_mut(&id) else {
+                continue;
+            };
+            let known_turn = session.turn;
+            if let Some(scan) = session.flush(&mut self.context, now) {
+                self.scanning.insert(id);
+                scans.push(scan);
+            }
+            if let Some(turn) = session.turn.filter(|turn| Some(*turn) != known_turn) {
+                self.turns.insert((turn, id));
             }
         }
-        self.enforce_total();
         scans
     }
 
     /// Returns the time at which [`Self::step`] is due without new input.
     pub fn next_step(&self) -> Option<Moment> {
-        self.checks.first().map(|(due, _)| *due)
+        let times = self.checks.first().into_iter().chain(self.turns.first());
+        times.map(|(due, _)| *due).min()
+    }
+
+    /// Returns the memory of undelivered changes, lock tables and scans.
+    pub fn bytes(&self) -> usize {
+        self.context.bytes()
     }
 
     pub fn take_counts(&mut self) -> Counts {
@@ -222,7 +226,7 @@ impl Feed {
         let due: Vec<u64> = due.map(|(_, id)| id).collect();
         for id in &due {
             match self.sessions.get_mut(id) {
-                Some(session) if !session.is_abandoned(now) => {
+                Some(session) if !session.is_abandoned(now, &self.context) => {
                     session.load_closed(&self.context.registry, now)
                 }
                 _ => self.remove(*id),
@@ -233,15 +237,19 @@ impl Feed {
 
     fn resolve(&mut self, id: u64, now: Moment) {
         if let Some(session) = self.sessions.get_mut(&id) {
-            session.resolve(now);
+            session.resolve(&mut self.context, now);
             self.checks.insert((session.next_check, id));
             self.touched.push(id);
         }
     }
 
-    fn distribute(&mut self) {
+    fn distribute(&mut self, now: Moment) {
         let mut matches = Vec::new();
         for change in self.context.registry.changes().take() {
+            self.context.locks.on_change(&change, now);
+            if matches!(change.effect, Effect::Lock(_)) {
+                continue;
+            }
             let index = self.index.get_or_insert_with(|| {
                 self.sessions
                     .values()
@@ -249,30 +257,36 @@ impl Feed {
                     .collect()
             });
             index.find(&change, &mut matches);
-            if matches.is_empty() {
-                continue;
-            }
-            let Some(update) = Update::decode(
-                &change,
-                &*self.kv,
-                matches.iter().any(|one| one.wants_previous),
-            ) else {
-                continue;
-            };
-            for subscriber in &matches {
-                if let Some(session) = self.sessions.get_mut(&subscriber.session) {
-                    if !std::mem::replace(&mut session.has_updates, true) {
-                        self.touched.push(subscriber.session);
-                    }
-                    session.on_update(subscriber.span, &update, &mut self.context);
-                }
-            }
+            self.deliver(&change, &matches, false);
+            self.deliver(&change, &matches, true);
             self.enforce_total();
         }
     }
 
+    /// Passes a change to the subscribers that want its previous version, or to the others.
+    fn deliver(&mut self, change: &KeyChange, matches: &[Subscriber], wants_previous: bool) {
+        let subscribers = matches
+            .iter()
+            .filter(|one| one.wants_previous == wants_previous);
+        if subscribers.clone().next().is_none() {
+            return;
+        }
+        let Some(update) = Update::new(change, &*self.kv, wants_previous, &self.context.items)
+        else {
+            return;
+        };
+        for subscriber in subscribers {
+            if let Some(session) = self.sessions.get_mut(&subscriber.session) {
+                if !std::mem::replace(&mut session.has_updates, true) {
+                    self.touched.push(subscriber.session);
+                }
+                session.on_update(subscriber.span, &update, &mut self.context);
+            }
+        }
+    }
+
     fn enforce_total(&mut self) {
-        while self.context.bytes > self.context.limits.total_bytes
+        while self.context.bytes() > self.context.limits.total_bytes
             && let Some(id) = self.session_to_drop()
         {
             self.context.counts.overflows += 1;
@@ -284,19 +298,19 @@ impl Feed {
     fn session_to_drop(&self) -> Option<u64> {
         let mut totals = BTreeMap::<_, usize>::new();
         for session in self.sessions.values() {
-            *totals.entry(&session.tenant).or_default() += session.charged;
+            *totals.entry(&session.tenant).or_default() += session.bytes();
         }
         let (owner, _) = totals.into_iter().max_by_key(|(_, bytes)| *bytes)?;
         let sessions = self.sessions.iter();
         let own = sessions.filter(|(_, session)| session.tenant == *owner);
-        own.max_by_key(|(_, session)| session.charged)
+        own.max_by_key(|(_, session)| session.bytes())
             .map(|(id, _)| *id)
     }
 
     fn remove(&mut self, id: u64) {
         if let Some(session) = self.sessions.remove(&id) {
             self.checks.remove(&(session.next_check, id));
-            self.context.bytes -= session.charged;
+            self.context.session_bytes -= session.own_bytes;
             if let Some(name) = &session.tenant
                 && let Some(ids) = self.of_tenants.get_mut(name)
             {
@@ -309,15 +323,8 @@ impl Feed {
         }
         if self.sessions.is_empty() {
             self.index = None;
+            self.context.locks.clear();
             self.context.registry.changes().set_active(false);
         }
     }
-}
-
-/// Responds that a request can never succeed.
-pub fn refuse(reply: Reply, refusal: String) {
-    reply.respond(StoreResponse::PollFeed(PollResponse {
-        refusal,
-        ..PollResponse::default()
-    }));
 }

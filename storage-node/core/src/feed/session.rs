@@ -1,24 +1,21 @@
 //! The spans and the queue that one watch has on this store.
 
-use super::Context;
-use super::index::Subscriber;
-use super::items::{self, Queue, marker};
-use super::scan::{Outcome, Scan, Scanned};
-use super::span::{Delay, Span};
+use super::context::Context;
+use super::items::{self, marker};
+use super::poll::Poller;
+use super::queue::{Encoded, Queue};
+use super::scan::{Ended, Outcome, PageItem, Scan, Scanned};
+use super::scanner::{Scanner, Turn};
+use super::span::{Check, Delay, Span};
 use super::update::{Update, UpdateKind};
 use crate::closed_ts::demand::{self, Server};
 use crate::planted::{self, Planted};
 use crate::region::registry::RegionRegistry;
-use crate::request::responder::Reply;
 use crate::request::tenant::conceal_region;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_proto::api::StoreResponse;
-use yadkv_proto::feedpb::{
-    Item, ItemKind, Origin, PollRequest, PollResponse, SessionOptions, Subscription,
-};
-use yadkv_proto::key::KEY_BYTES_MAX;
+use yadkv_proto::feedpb::{Item, ItemKind, PollRequest, PollResponse, SessionOptions};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::time::{Moment, ts_elapsed};
 use yadkv_proto::yadkvpb::DataKind;
@@ -27,10 +24,6 @@ use yadkv_proto::yadkvpb::DataKind;
 const POLL_WAIT: Duration = Duration::from_millis(400);
 /// The longest time between two checkpoints. A session is checked twice per interval.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// A session that is not polled for this long is dropped, with its queue and engine snapshot.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of subscriptions in one request.
-const SUBSCRIBE_MAX: usize = 1024;
 
 /// A session as operators see it.
 #[derive(Clone, Debug)]
@@ -48,14 +41,12 @@ pub struct SessionStatus {
     pub delay: Option<String>,
 }
 
-/// The span that is being scanned.
-struct Scanning {
-    span: u64,
-    /// `None` while a step is running.
-    paused: Option<Scan>,
-    /// The live changes since the scan began, or `None` if they did not fit.
-    held: Option<Vec<Update>>,
-    held_bytes: usize,
+/// A span in the feed's index.
+#[derive(Clone, Copy)]
+pub(super) struct Subscriber {
+    pub(super) session: u64,
+    pub(super) span: u64,
+    pub(super) wants_previous: bool,
 }
 
 pub(super) struct Session {
@@ -67,89 +58,73 @@ pub(super) struct Session {
     sequence: u64,
     until: u64,
     interval: Duration,
-    reply: Option<Reply>,
+    page_bytes: usize,
+    poller: Option<Poller>,
     polled_at: Moment,
+    responded_at: Moment,
+    /// The time that the pacer has given to the next response.
+    pub(super) turn: Option<Moment>,
     queue: Queue,
     spans: BTreeMap<u64, Span>,
-    /// The spans to scan next. Each check adds those that were not ready.
-    waiting: VecDeque<u64>,
-    postponed: Vec<u64>,
-    scanning: Option<Scanning>,
+    scanner: Scanner,
+    /// True if a scan has advanced since the last response.
+    has_scanned: bool,
     /// The spans' memory and the first of their delays, as of the last check.
     span_bytes: usize,
     delay: Option<Delay>,
     pub(super) next_check: Moment,
-    /// The session's share of [`Context::bytes`].
-    pub(super) charged: usize,
+    /// The session's part of [`Context::session_bytes`].
+    pub(super) own_bytes: usize,
     /// True if it has got updates since the last flush.
     pub(super) has_updates: bool,
 }
 
-pub(super) fn validate(request: &PollRequest) -> Result<(), &'static str> {
-    let is_valid = |one: &Subscription| {
-        Origin::try_from(one.origin).is_ok()
-            && one.start.len().max(one.end.len()) <= 2 * KEY_BYTES_MAX
-            && (one.end.is_empty() || one.start < one.end)
-    };
-    if DataKind::try_from(request.options.unwrap_or_default().kind).is_err() {
-        Err("unknown kind of data: upgrade the stores")
-    } else if request.subscribe.len() > SUBSCRIBE_MAX || !request.subscribe.iter().all(is_valid) {
-        Err(
-            "a poll may add up to 1,024 non-empty ranges, each with a known origin and bounds of up to 16 KiB",
-        )
-    } else {
-        Ok(())
-    }
-}
-
-pub(super) fn respond_lost(reply: Reply) {
-    reply.respond(StoreResponse::PollFeed(PollResponse {
-        session_lost: true,
-        ..PollResponse::default()
-    }));
-}
-
 impl Session {
     pub(super) fn new(request: &PollRequest, tenant: Option<Arc<str>>, now: Moment) -> Self {
+        let options = request.options.unwrap_or_default();
         Self {
             id: request.session,
             tenant,
-            options: request.options.unwrap_or_default(),
+            options,
             sequence: 0,
             until: u64::MAX,
             interval: INTERVAL_MAX,
-            reply: None,
+            page_bytes: 0,
+            poller: None,
             polled_at: now,
+            responded_at: Moment(0),
+            turn: None,
             queue: Queue::default(),
             spans: BTreeMap::new(),
-            waiting: VecDeque::new(),
-            postponed: Vec::new(),
-            scanning: None,
+            scanner: Scanner::new(options),
+            has_scanned: false,
             span_bytes: 0,
             delay: None,
             next_check: now,
-            charged: 0,
+            own_bytes: 0,
             has_updates: false,
         }
     }
 
     /// Returns whether a request continues the session, so that no response has been lost.
     pub(super) fn expects(&self, request: &PollRequest) -> bool {
-        request.sequence == self.sequence && self.reply.is_none() && !request.close
+        request.sequence == self.sequence && self.poller.is_none() && !request.close
     }
 
-    pub(super) fn is_abandoned(&self, now: Moment) -> bool {
-        now.since(self.polled_at) >= IDLE_TIMEOUT
+    pub(super) fn is_abandoned(&self, now: Moment, context: &Context) -> bool {
+        now.since(self.polled_at) >= context.limits.idle_timeout
     }
 
     pub(super) fn close(self) {
-        self.reply.into_iter().for_each(respond_lost);
+        if let Some(poller) = self.poller {
+            poller.session_lost();
+        }
     }
 
     pub(super) fn poll(
         &mut self,
         request: PollRequest,
-        reply: Reply,
+        poller: Poller,
         context: &Context,
         now: Moment,
     ) {
@@ -157,152 +132,150 @@ impl Session {
         self.until = self.until.min(request.until);
         self.interval = Duration::from_millis(request.interval_ms.into())
             .clamp(demand::INTERVAL_MIN, INTERVAL_MAX);
-        let rights = reply.tenant().map(|tenant| tenant.rights.clone());
-        (self.reply, self.polled_at) = (Some(reply), now);
+        self.page_bytes = match request.page_bytes {
+            0 => context.limits.page_bytes,
+            bytes => context.limits.page_bytes.min(bytes as usize),
+        };
         for wanted in &request.subscribe {
+            if self.spans.contains_key(&wanted.span) {
+                continue;
+            }
             match Span::new(wanted, self.options.kind(), &context.registry, now) {
                 Ok(span) => {
-                    if self.spans.insert(wanted.span, span).is_none() {
-                        self.waiting.push_back(wanted.span);
-                    }
+                    self.scanner.add(wanted.span, &span);
+                    self.spans.insert(wanted.span, span);
                 }
                 Err(mut error) => {
                     // The subscription's keys are authorized, but it may name any region.
-                    if let Some(rights) = &rights {
-                        error = conceal_region(rights, wanted.region_id, error);
+                    if let Some(tenant) = &poller.tenant {
+                        error = conceal_region(&tenant.rights, wanted.region_id, error);
                     }
                     let ended = Item {
                         region_error: Some(error.into()),
                         ..marker(ItemKind::Ended, 0)
                     };
-                    self.queue.push(wanted.span, ended);
+                    self.push(wanted.span, &ended, context);
                 }
             }
         }
+        self.poller = Some(poller);
+        self.polled_at = now;
     }
 
     pub(super) fn subscribers(&self) -> impl Iterator<Item = (DataKind, &KeyRange, Subscriber)> {
         self.spans.iter().map(|(id, span)| {
-            (
-                self.options.kind(),
-                &span.range,
-                Subscriber {
-                    session: self.id,
-                    span: *id,
-                    wants_previous: self.options.previous,
-                },
-            )
+            let subscriber = Subscriber {
+                session: self.id,
+                span: *id,
+                wants_previous: self.options.previous,
+            };
+            (self.options.kind(), &span.range, subscriber)
         })
     }
 
-    pub(super) fn on_update(&mut self, span: u64, update: &Update, context: &mut Context) {
+    pub(super) fn on_update(&mut self, id: u64, update: &Update, context: &mut Context) {
         let is_full = self.undelivered_bytes() >= context.limits.queue_bytes;
-        match self
-            .scanning
-            .as_mut()
-            .filter(|scanning| scanning.span == span)
+        let is_scanning = self.scanner.is_scanning(id);
+        if is_scanning && is_full {
+            context.counts.overflows += u64::from(self.scanner.drop_held());
+        } else if is_scanning {
+            self.scanner.hold(id, update);
+        } else if !is_full {
+            self.follow(id, update, context);
+        } else if self.spans.get(&id).is_some_and(|span| span.live.is_some())
+            && !planted::is(Planted::OverflowDropsSilently)
         {
-            Some(_) if planted::is(Planted::ScanMissesLiveChanges) => {}
-            // The scan continues to its checkpoint, so a slow consumer still advances.
-            Some(scanning) if is_full => {
-                context.counts.overflows += u64::from(scanning.held.take().is_some());
-                scanning.held_bytes = 0;
-            }
-            Some(Scanning {
-                held: Some(held),
-                held_bytes,
-                ..
-            }) => {
-                *held_bytes += update.bytes();
-                held.push(update.clone());
-            }
-            Some(_) => {}
-            None if is_full && planted::is(Planted::OverflowDropsSilently) => {}
-            None if is_full
-                && self
-                    .spans
-                    .get(&span)
-                    .is_some_and(|span| span.live.is_some()) =>
-            {
-                context.counts.overflows += 1;
-                self.end(span);
-            }
-            None => self.follow(span, update),
+            context.counts.overflows += 1;
+            self.end(id, context);
         }
         self.charge(context);
     }
 
     /// Passes an update to a live span. A span that still waits will find it in its scan.
-    fn follow(&mut self, id: u64, update: &Update) {
-        let Some(Span {
-            live: Some(live),
-            range,
-            ..
-        }) = self.spans.get_mut(&id)
-        else {
+    fn follow(&mut self, id: u64, update: &Update, context: &Context) {
+        let Some(span) = self.spans.get(&id) else {
             return;
         };
-        let mut item = match &update.kind {
-            _ if update.stamp <= live.scanned_stamp => return,
+        let Some(live) = span.live.filter(|live| update.stamp > live.scanned_stamp) else {
+            return;
+        };
+        let item = match &update.kind {
             UpdateKind::Change(item) => item.clone(),
             UpdateKind::DeleteRange(deleted) => {
-                items::delete_range(update.stamp, deleted.intersect(range))
+                let item = items::delete_range(update.stamp, deleted.intersect(&span.range));
+                context.items.share(Encoded::new(&item))
             }
-            UpdateKind::Lock(key, lock) if !live.locks.is_full() => {
-                return live.locks.set(key, *lock);
-            }
-            UpdateKind::Lock(..) | UpdateKind::Gap => return self.end(id),
+            UpdateKind::Gap => return self.end(id, context),
         };
-        if !self.options.previous {
-            (item.previous, item.previous_ts) = (None, 0);
-        }
-        if live.after < item.ts && item.ts <= self.until {
+        let ts = item.get().ts;
+        if live.after < ts && ts <= self.until {
             self.queue.push(id, item);
         }
     }
 
-    fn end(&mut self, span: u64) {
-        self.end_with(span, marker(ItemKind::Ended, 0));
+    /// Queues an item that only this session sends.
+    fn push(&mut self, span: u64, item: &Item, context: &Context) {
+        self.queue
+            .push(span, context.items.share(Encoded::new(item)));
     }
 
-    fn end_with(&mut self, span: u64, item: Item) {
-        self.spans.remove(&span);
-        self.queue.push(span, item);
+    fn end(&mut self, span: u64, context: &Context) {
+        self.end_with(span, &marker(ItemKind::Ended, 0), context);
+    }
+
+    fn end_with(&mut self, span: u64, item: &Item, context: &Context) {
+        if self.spans.remove(&span).is_some() {
+            self.push(span, item, context);
+        }
     }
 
     pub(super) fn on_scanned(&mut self, scanned: Scanned, context: &mut Context) {
-        let id = scanned.span;
-        let Some(mut scanning) = self.scanning.take_if(|scanning| scanning.span == id) else {
-            return;
-        };
-        let Some(span) = self.spans.get_mut(&id) else {
-            return;
-        };
-        span.delay = None;
-        for item in scanned.items {
-            if item.kind() == ItemKind::Resolved {
-                span.resolved = item.ts;
+        let mut has_events = false;
+        for PageItem { span: id, item } in scanned.items {
+            has_events |= item.is_event();
+            if !item.is_event()
+                && let Some(span) = self.spans.get_mut(&id)
+            {
+                span.delay = None;
+                if item.kind == ItemKind::Resolved {
+                    span.resolved = item.ts;
+                }
             }
-            self.queue.push(id, item);
+            self.queue.push(id, context.items.share(item));
         }
-        match scanned.outcome {
-            Outcome::Paused(scan) => {
-                scanning.paused = Some(scan);
-                self.scanning = Some(scanning);
+        let mut held = None;
+        match scanned.rest {
+            Some(rest) => {
+                // A step that only finds a span not ready is no progress.
+                self.has_scanned |= scanned.ended.is_empty();
+                self.scanner.on_paused(rest, has_events);
             }
-            Outcome::NotReady(delay) => {
-                span.delay = Some(delay);
-                self.postponed.push(id);
+            None => held = self.scanner.finish(),
+        }
+        for Ended { span: id, outcome } in scanned.ended {
+            self.scanner.on_ended(id);
+            let Some(span) = self.spans.get_mut(&id) else {
+                continue;
+            };
+            match outcome {
+                Outcome::NotReady(delay) => {
+                    span.delay = Some(delay);
+                    self.scanner.postpone(id);
+                }
+                Outcome::Live(live) if held.is_some() => span.live = Some(live),
+                Outcome::Live(_) | Outcome::Moved => self.end(id, context),
+                Outcome::TooOld { ts, reason } => {
+                    context.counts.too_old += 1;
+                    let item = Item {
+                        value: Some(reason.into()),
+                        ..marker(ItemKind::TooOld, ts)
+                    };
+                    self.end_with(id, &item, context);
+                }
             }
-            Outcome::Live(live) if let Some(held) = scanning.held => {
-                span.live = Some(live);
-                held.iter().for_each(|update| self.follow(id, update));
-            }
-            Outcome::Live(_) | Outcome::Moved => self.end(id),
-            Outcome::TooOld(ts) => {
-                context.counts.too_old += 1;
-                self.end_with(id, marker(ItemKind::TooOld, ts));
-            }
+        }
+        for held in held.into_iter().flatten() {
+            self.follow(held.span, &held.update, context);
         }
     }
 
@@ -321,23 +294,29 @@ impl Session {
     }
 
     /// The second half, which queues the resolved timestamps.
-    pub(super) fn resolve(&mut self, now: Moment) {
+    pub(super) fn resolve(&mut self, context: &mut Context, now: Moment) {
+        let mut to_end = Vec::new();
         // Checkpoints must not fill the queue of a consumer that has stopped.
-        if !self.queue.has_checkpoint() {
-            for (id, span) in &mut self.spans {
-                if let Some(ts) = span.resolve(now) {
-                    self.queue.push(*id, marker(ItemKind::Resolved, ts));
-                }
+        let may_resolve = !self.queue.has_checkpoint();
+        for (id, span) in &mut self.spans {
+            let check = if may_resolve {
+                span.resolve(&mut context.locks, now)
+            } else {
+                Check::Unchanged
+            };
+            if let Check::Resolved(ts) = check {
+                let item = Encoded::new(&marker(ItemKind::Resolved, ts));
+                self.queue.push(*id, context.items.share(item));
+            }
+            let has_moved = span.has_moved(now) && !self.scanner.is_scanning(*id);
+            if has_moved || matches!(check, Check::MustRescan) {
+                to_end.push(*id);
             }
         }
-        let scanned = self.scanning.as_ref().map(|scanning| scanning.span);
-        for (id, _) in self
-            .spans
-            .extract_if(.., |id, span| Some(*id) != scanned && span.has_moved(now))
-        {
-            self.queue.push(id, marker(ItemKind::Ended, 0));
+        for id in to_end {
+            self.end(id, context);
         }
-        self.waiting.extend(self.postponed.drain(..));
+        self.scanner.retry_postponed(&self.spans);
         self.span_bytes = self.spans.values().map(Span::bytes).sum();
         self.delay = self.spans.values().find_map(|span| span.delay);
         self.next_check = now.after(self.interval / 2);
@@ -347,71 +326,71 @@ impl Session {
     pub(super) fn flush(&mut self, context: &mut Context, now: Moment) -> Option<Scan> {
         self.has_updates = false;
         // Many scans that read ahead of their clients would evict each other.
-        let may_scan = self.reply.is_some() || context.bytes < context.limits.total_bytes / 2;
-        let is_due = self.queue.bytes() > 0 || now.since(self.polled_at) >= POLL_WAIT;
-        if let Some(reply) = self.reply.take_if(|_| is_due) {
-            let items = self.queue.pop_page(context.limits.page_bytes);
-            let is_event = |item: &&Item| {
-                matches!(
-                    item.kind(),
-                    ItemKind::Change | ItemKind::DeleteRange | ItemKind::Row
-                )
+        let may_scan = self.poller.is_some() || context.bytes() < context.limits.total_bytes / 2;
+        self.respond(context, now);
+        let mut scan = None;
+        if may_scan && self.queue.bytes() < self.page_bytes {
+            let mut to_end = Vec::new();
+            let mut turn = Turn {
+                session: self.id,
+                spans: &mut self.spans,
+                page_bytes: self.page_bytes,
+                until: self.until,
+                to_end: &mut to_end,
             };
-            context.counts.events += items.iter().filter(is_event).count() as u64;
-            let delay = self
-                .delay
-                .map(|delay| delay.to_string())
-                .unwrap_or_default();
-            reply.respond(StoreResponse::PollFeed(PollResponse {
-                items,
-                delay,
-                ..PollResponse::default()
-            }));
+            scan = self.scanner.next_step(&mut turn, context, now);
+            for id in to_end {
+                self.end(id, context);
+            }
+            self.respond(context, now);
         }
         self.charge(context);
-        if !may_scan || self.queue.bytes() >= context.limits.page_bytes {
-            return None;
-        }
-        Some(self.next_scan(context)?.until(self.until))
+        scan
     }
 
-    fn next_scan(&mut self, context: &Context) -> Option<Scan> {
-        if let Some(scanning) = &mut self.scanning {
-            return scanning.paused.take();
+    fn respond(&mut self, context: &mut Context, now: Moment) {
+        if self.poller.is_none() {
+            return;
         }
-        while let Some(id) = self
-            .waiting
-            .pop_front_if(|_| context.registry.changes().is_complete())
-        {
-            if let Some(span) = self.spans.get(&id) {
-                self.scanning = Some(Scanning {
-                    span: id,
-                    paused: None,
-                    held: Some(Vec::new()),
-                    held_bytes: 0,
-                });
-                return Some(Scan::new(
-                    (self.id, id),
-                    span,
-                    self.options,
-                    context.limits.page_bytes,
-                ));
-            }
-        }
-        None
+        let is_due = if self.queue.bytes() == 0 {
+            now.since(self.polled_at) >= POLL_WAIT
+        } else if self.queue.bytes() >= self.page_bytes / 2 {
+            true
+        } else {
+            let take_turn = || context.pacer.take_turn(self.responded_at, now);
+            *self.turn.get_or_insert_with(take_turn) <= now
+        };
+        let Some(poller) = self.poller.take_if(|_| is_due) else {
+            return;
+        };
+        let rest = PollResponse {
+            delay: self
+                .delay
+                .map(|delay| delay.to_string())
+                .unwrap_or_default(),
+            is_scanning: std::mem::take(&mut self.has_scanned),
+            ..PollResponse::default()
+        };
+        let response = self.queue.respond(self.page_bytes, &rest);
+        context.counts.events += response.events;
+        self.responded_at = now;
+        self.turn = None;
+        (poller.respond)(response.bytes);
     }
 
     fn undelivered_bytes(&self) -> usize {
-        self.queue.bytes()
-            + self
-                .scanning
-                .as_ref()
-                .map_or(0, |scanning| scanning.held_bytes)
+        self.queue.bytes() + self.scanner.held_bytes()
+    }
+
+    /// Returns the memory that the session would hold if it shared nothing.
+    pub(super) fn bytes(&self) -> usize {
+        self.undelivered_bytes() + self.own_bytes
     }
 
     fn charge(&mut self, context: &mut Context) {
-        let bytes = self.undelivered_bytes() + self.span_bytes;
-        context.bytes = context.bytes + bytes - std::mem::replace(&mut self.charged, bytes);
+        context.session_bytes -= self.own_bytes;
+        self.own_bytes = self.queue.own_bytes() + self.scanner.own_bytes() + self.span_bytes;
+        context.session_bytes += self.own_bytes;
     }
 
     /// `present` is an estimate of PD's time.
@@ -421,7 +400,7 @@ impl Session {
         let end = spans()
             .map(|span| &span.range.end)
             .max_by_key(|end| (end.is_empty(), *end));
-        let resolved = spans().map(|span| span.resolved.max(span.origin.1)).min();
+        let resolved = spans().map(|span| span.resolved.max(span.start.ts)).min();
         SessionStatus {
             id: self.id,
             options: self.options,
@@ -431,7 +410,7 @@ impl Session {
             ),
             spans: self.spans.len(),
             catching_up: spans().filter(|span| span.live.is_none()).count(),
-            bytes: self.charged,
+            bytes: self.bytes(),
             lag: ts_elapsed(resolved.unwrap_or(present), present),
             delay: self.delay.map(|delay| delay.to_string()),
         }

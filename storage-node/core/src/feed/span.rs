@@ -1,6 +1,6 @@
 //! A key range of a session, and the local replicas that hold it.
 
-use super::locks::LockTable;
+use super::locks::{Holdback, LockTables, Reading, TableRef};
 use crate::region::registry::RegionRegistry;
 use crate::region::view::RegionView;
 use crate::request::region_error;
@@ -26,33 +26,54 @@ pub(super) enum Delay {
     Fenced,
     /// The start timestamp of a transaction.
     Locked(u64),
+    TooManyLocks,
 }
 
 impl fmt::Display for Delay {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotClosed => formatter.write_str("the closed timestamp is not advancing: it needs PD, a quorum, and this release on every store"),
-            Self::Fenced => formatter.write_str("the keys are being restored"),
+            Self::NotClosed => formatter.write_str("the closed timestamp is not advancing: it needs PD, a quorum, and release 0.3 or later on every store"),
+            Self::Fenced => formatter.write_str("a restore or import is replacing the keys: see `yadkv backup status`"),
             Self::Locked(start_ts) => write!(formatter, "transaction {start_ts} holds a lock: see `yadkv ctl locks`"),
+            Self::TooManyLocks => formatter.write_str("transactions hold more locks than the store can track: see `yadkv ctl locks`"),
         }
     }
 }
 
+/// The start that the client has asked for, as in its `Subscription`.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    pub(super) origin: Origin,
+    pub(super) ts: u64,
+    pub(super) decide_at: u64,
+    pub(super) safe_point: u64,
+}
+
 /// The state from which a span follows live changes.
+#[derive(Clone, Copy)]
 pub(super) struct Live {
     /// The client wants only the changes after this timestamp.
     pub(super) after: u64,
     /// The scan has covered the commands up to this stamp.
     pub(super) scanned_stamp: u64,
-    pub(super) locks: LockTable,
+}
+
+/// The result of a periodic check.
+pub(super) enum Check {
+    Unchanged,
+    Resolved(u64),
+    /// The span's locks are no longer known.
+    MustRescan,
 }
 
 pub(super) struct Span {
     pub(super) range: KeyRange,
-    pub(super) origin: (Origin, u64),
+    pub(super) start: Start,
     pub(super) views: Vec<Arc<RegionView>>,
     /// `None` until the scan has finished.
     pub(super) live: Option<Live>,
+    /// The lock table of a transactional span, from the start of its scan.
+    pub(super) locks: Option<TableRef>,
     pub(super) resolved: u64,
     pub(super) delay: Option<Delay>,
     closed: u64,
@@ -88,15 +109,27 @@ impl Span {
         }
         Ok(Self {
             range,
-            origin: (wanted.origin(), wanted.ts),
+            start: Start {
+                origin: wanted.origin(),
+                ts: wanted.ts,
+                decide_at: wanted.decide_at,
+                safe_point: wanted.safe_point,
+            },
             views: vec![view],
             live: None,
+            locks: None,
             resolved: 0,
             delay: None,
             closed: 0,
             advanced_at: now,
             uncovered_since: None,
         })
+    }
+
+    /// Returns the replica that has all keys of the span. There is none once its region has split.
+    pub(super) fn view(&self, kind: DataKind) -> Option<&Arc<RegionView>> {
+        let covers = |view: &&Arc<RegionView>| rounded(kind, view.range()).covers(&self.range);
+        self.views.iter().find(covers)
     }
 
     /// Loads the closed timestamp, following the keys through splits and merges.
@@ -133,25 +166,38 @@ impl Span {
         now.since(self.advanced_at) >= FOLLOWER_TIMEOUT
     }
 
-    /// Returns the resolved timestamp if it has advanced. The span must have got all changes that were
+    /// Advances the resolved timestamp. The span and the tables must have got all changes that were
     /// published before [`Self::load_closed`].
-    pub(super) fn resolve(&mut self, now: Moment) -> Option<u64> {
-        let locks = &self.live.as_ref()?.locks;
-        let blocker = locks.report_overdue(self.closed, &self.views);
+    pub(super) fn resolve(&mut self, tables: &mut LockTables, now: Moment) -> Check {
+        if self.live.is_none() {
+            return Check::Unchanged;
+        }
+        let reading = match &self.locks {
+            Some(table) => tables.read(table, &self.range, self.closed),
+            None => Reading::Locks(Holdback::without_locks(self.closed)),
+        };
+        let holdback = match reading {
+            Reading::Locks(holdback) => holdback,
+            Reading::Crowded => {
+                self.delay = Some(Delay::TooManyLocks);
+                return Check::Unchanged;
+            }
+            Reading::Gone => return Check::MustRescan,
+        };
+        let blocker = holdback.report_overdue(&self.views);
         self.delay = if self.is_stalled(now) {
             Some(Delay::NotClosed)
         } else {
             blocker.map(Delay::Locked)
         };
-        let resolved = locks.resolved(self.closed);
-        (resolved > self.resolved).then(|| {
-            self.resolved = resolved;
-            resolved
-        })
+        if holdback.resolved <= self.resolved {
+            return Check::Unchanged;
+        }
+        self.resolved = holdback.resolved;
+        Check::Resolved(self.resolved)
     }
 
     pub(super) fn bytes(&self) -> usize {
-        let locks = self.live.as_ref().map_or(0, |live| live.locks.bytes());
-        size_of::<Self>() + self.range.start.len() + self.range.end.len() + locks
+        size_of::<Self>() + self.range.start.len() + self.range.end.len()
     }
 }

@@ -4,6 +4,7 @@
 //! "TxnLockNotFound", so those must not change. See "Transactions" in `proto/README.md`.
 
 use super::format::Commit;
+use crate::region::view::RegionView;
 use bytes::Bytes;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::deadlock::WaitForEntry;
@@ -42,11 +43,19 @@ pub fn lock_info(key: &Bytes, lock: &LockRecord) -> LockInfo {
 }
 
 /// The error for a timestamp below the GC safe point. Clients match on the text before the colon.
-pub fn below_safe_point(start_ts: u64, safe_point: u64) -> String {
-    format!(
-        "GC life time is shorter than transaction duration: start_ts {start_ts}, GC safe point \
-         {safe_point}; retry the transaction, or raise gc.life or set a GC barrier"
-    )
+pub fn below_safe_point(region: &RegionView, start_ts: u64, safe_point: u64) -> String {
+    const MATCHED: &str = "GC life time is shorter than transaction duration";
+    if region.restored_ts() >= safe_point {
+        format!(
+            "{MATCHED}: a restore or import has replaced the keys at {safe_point}, after start_ts \
+             {start_ts}; retry with a later timestamp, which a stale read has once its age has passed"
+        )
+    } else {
+        format!(
+            "{MATCHED}: start_ts {start_ts}, GC safe point {safe_point}; retry the transaction, or \
+             raise gc.life or set a GC barrier"
+        )
+    }
 }
 
 /// Another transaction has locked the key.

@@ -57,7 +57,7 @@ pub fn safe_point_error(region: &RegionView, request: &StoreRequest) -> Option<S
         _ => return None,
     };
     let safe_point = region.safe_point();
-    (ts < safe_point).then(|| errors::below_safe_point(ts, safe_point))
+    (ts < safe_point).then(|| errors::below_safe_point(region, ts, safe_point))
 }
 
 /// Evaluates MVCC reads on one region.

@@ -51,6 +51,8 @@ pub struct ApplyState {
     pub latest_expiry_ms: u64,
     /// The GC safe point. Versions superseded at or before it may have been deleted.
     pub safe_point: u64,
+    /// The safe point that the last restore or import has set.
+    pub restored_ts: u64,
     /// The number of rows that GC will delete, now or at a later safe point.
     pub garbage: u64,
     pub fence: Fence,
@@ -67,6 +69,7 @@ impl ApplyState {
             clock_ms: self.clock_ms,
             latest_expiry_ms: self.latest_expiry_ms,
             safe_point: self.safe_point,
+            restored_ts: self.restored_ts,
             garbage: self.garbage,
             fence_token: self.fence.token,
             fenced_kinds: self.fence.kinds,
@@ -137,6 +140,7 @@ pub fn load_apply_state(
         clock_ms: record.clock_ms,
         latest_expiry_ms: record.latest_expiry_ms,
         safe_point: record.safe_point,
+        restored_ts: record.restored_ts,
         garbage: record.garbage,
         fence: Fence {
             token: record.fence_token,

@@ -71,6 +71,7 @@ struct SharedState {
     deletions_finished: AtomicU64,
     clock_ms: AtomicU64,
     safe_point: AtomicU64,
+    restored_ts: AtomicU64,
     garbage: AtomicU64,
     /// A packed [`Fence`].
     fence: AtomicU64,
@@ -256,16 +257,24 @@ impl RegionView {
         self.shared.safe_point.load(Ordering::SeqCst)
     }
 
+    /// Returns the safe point that the last restore or import has set.
+    pub fn restored_ts(&self) -> u64 {
+        self.shared.restored_ts.load(Ordering::SeqCst)
+    }
+
     /// Returns the number of rows that GC will delete, now or at a later safe point.
     pub fn garbage(&self) -> u64 {
         self.shared.garbage.load(Ordering::Relaxed)
     }
 
     /// Publishes the safe point and the garbage count. Call this before deleting any version.
-    pub fn set_gc_state(&self, safe_point: u64, garbage: u64) {
+    pub fn set_gc_state(&self, safe_point: u64, restored_ts: u64, garbage: u64) {
         let known = &self.shared.safe_point;
         // The values rarely change. Skipping the write keeps the cache line shared between CPUs.
         if known.load(Ordering::Relaxed) < safe_point {
+            self.shared
+                .restored_ts
+                .fetch_max(restored_ts, Ordering::SeqCst);
             known.fetch_max(safe_point, Ordering::SeqCst);
         }
         if self.garbage() != garbage {

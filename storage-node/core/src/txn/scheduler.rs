@@ -340,7 +340,7 @@ impl TxnCommand {
                 if let Some(start_ts) =
                     starts_below_safe_point(&self.request, &result, lock_floor) =>
             {
-                let reason = errors::below_safe_point(start_ts, lock_floor);
+                let reason = errors::below_safe_point(&self.view, start_ts, lock_floor);
                 self.responder.invalid(reason);
                 Evaluated::Done
             }

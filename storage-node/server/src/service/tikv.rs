@@ -84,7 +84,10 @@ impl Service {
                 return Ok(encoded(Box::pin(self.split_region(request)).await?).into());
             }
             StoreRequest::PollFeed(request) => {
-                return Ok(encoded(Box::pin(self.poll_feed(request)).await?).into());
+                let response = Box::pin(self.poll_feed(request)).await?;
+                return Ok(
+                    framed(response.len(), |bytes| bytes.extend_from_slice(&response)).into(),
+                );
             }
             request => {
                 let caller = self.handler.access.client(&self.principal);
@@ -172,7 +175,7 @@ impl Service {
             .await
     }
 
-    async fn poll_feed(&self, request: feedpb::PollRequest) -> Result<StoreResponse, Status> {
+    async fn poll_feed(&self, request: feedpb::PollRequest) -> Result<Bytes, Status> {
         let session = self.handler.access.session_id(&self.principal, &request);
         let poll = feedpb::PollRequest {
             session,

@@ -1,7 +1,7 @@
 //! Checks the events of a watch against the [model](super::changes), across restarts from its cursor.
 //!
 //! - Each key's changes arrive in order and without gaps. Only immediate mode may go back, and then
-//!   no further than the last checkpoint.
+//!   no further than the last checkpoint. Inside a snapshot, there is no order across keys.
 //! - At a checkpoint, every change up to it has arrived, and in ordered mode no later one.
 //! - The snapshots and changes up to a checkpoint add up to the model's data at that timestamp.
 
@@ -111,14 +111,16 @@ impl Mirror {
             }
         } else if timeline.get(&ts) != Some(&state) {
             "was never committed"
-        } else if ts <= self.checkpoint || (self.is_ordered && (is_repeated || ts < self.last_ts)) {
+        } else if (ts <= self.checkpoint && !is_reset)
+            || (self.is_ordered && (is_repeated || (ts < self.last_ts && self.reset.is_empty())))
+        {
             "is repeated or out of order"
         } else if before.is_some_and(|(at, _)| *at > known_to.unwrap_or(self.checkpoint)) {
             "misses the change before it"
         } else if previous.map(|one| (one.timestamp.version(), &one.value)) != replaced {
             "has a wrong previous value"
         } else {
-            self.last_ts = ts;
+            self.last_ts = self.last_ts.max(ts);
             return Ok(());
         };
         Err(format!("{key:?} = {state:?} at {ts} {problem}"))
@@ -153,7 +155,11 @@ impl Mirror {
         for received in self.received.values_mut() {
             model.delivered += received.extract_if(..=ts, |_, _| true).count();
         }
-        model.note_checkpoint(self.kind, self.range.clone(), ts);
+        // A watch that starts now does not wait for the transactions that commit before it.
+        let is_start = self.checkpoint == 0 && self.reset.is_empty();
+        if !(is_start && self.kind.is_txn()) {
+            model.note_checkpoint(self.kind, self.range.clone(), ts);
+        }
         self.checkpoint = ts;
         self.reset.clear();
         Ok(())

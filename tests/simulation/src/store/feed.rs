@@ -4,12 +4,14 @@ use super::StoreHost;
 use crate::check::invariants::Invariants;
 use crate::event::StoreEvent;
 use crate::scheduler::Shared;
+use prost::Message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_engine::Engine;
-use yadkv_proto::feedpb::PollRequest;
-use yadkv_storage_core::feed::{Feed, Limits, Scan, Scanned};
+use yadkv_proto::api::StoreResponse;
+use yadkv_proto::feedpb::{PollRequest, PollResponse};
+use yadkv_storage_core::feed::{Feed, Limits, Poller, Scan, Scanned};
 use yadkv_storage_core::raftstore::worker;
 use yadkv_storage_core::request::responder::Reply;
 
@@ -17,7 +19,10 @@ const LIMITS: Limits = Limits {
     sessions: 10_000,
     page_bytes: 1 << 10,
     queue_bytes: 4 << 10,
-    total_bytes: 24 << 10,
+    total_bytes: 48 << 10,
+    idle_timeout: Duration::from_secs(2),
+    snapshot_time: Duration::from_millis(200),
+    response_spacing: Duration::from_millis(5),
 };
 
 /// A step of a scan, before and after it reads the engine.
@@ -60,7 +65,15 @@ impl StoreHost {
     pub(super) fn poll_feed(&mut self, scheduler: &Shared, request: PollRequest, reply: Reply) {
         let now = scheduler.lock().moment(self.machine());
         if let Some(host) = self.feed() {
-            host.feed.poll(request, reply, now);
+            let poller = Poller {
+                tenant: reply.tenant().cloned(),
+                respond: Box::new(|encoded| {
+                    let response =
+                        PollResponse::decode(encoded).expect("the feed encodes a response");
+                    reply.respond(StoreResponse::PollFeed(response));
+                }),
+            };
+            host.feed.poll(request, poller, now);
             self.wake_feed(scheduler, self.thread_delay(scheduler));
         }
     }
@@ -125,6 +138,7 @@ impl StoreHost {
     }
 
     pub(super) fn step_scan(&mut self, scheduler: &Shared) {
+        let now = scheduler.lock().moment(self.machine());
         let Some(host) = self.feed() else { return };
         match host.jobs.pop_front() {
             Some(Job::Queued(scan)) => {
@@ -132,7 +146,7 @@ impl StoreHost {
                 self.queue_job(scheduler, Job::Done(scanned));
             }
             Some(Job::Done(scanned)) => {
-                host.feed.on_scanned(scanned);
+                host.feed.on_scanned(scanned, now);
                 self.wake_feed(scheduler, Duration::ZERO);
             }
             None => {}

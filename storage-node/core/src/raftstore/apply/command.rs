@@ -16,6 +16,7 @@ use crate::request::responder::Outcome;
 use yadkv_engine::{Error, Family};
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::GapCause;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{
     Command, CompareAndSwap, DataKind, Mutation, Space, SweepEnd, Transact,
@@ -71,7 +72,13 @@ pub(super) fn apply(
         Some(Operation::DestroyRange(destroy)) => {
             let range = KeyRange::new(destroy.start, destroy.end).intersect(&replica.range());
             rows::destroy_txn_range(staged, replica, destroy.v2, &range);
-            history::gap(staged, replica, DataKind::of(true, destroy.v2), range);
+            history::gap(
+                staged,
+                replica,
+                DataKind::of(true, destroy.v2),
+                range,
+                GapCause::RangeDestroyed,
+            );
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::Fence(change)) => {
@@ -211,7 +218,13 @@ fn swap_unless_corrupt(
     }
     match compare_and_swap(staged, replica, family, cas) {
         Err(error @ ApplyError::Engine(Error::Corrupt { .. })) if staged.is_replay => {
-            history::gap(staged, replica, layout::raw_kind(family), replica.range());
+            history::gap(
+                staged,
+                replica,
+                layout::raw_kind(family),
+                replica.range(),
+                GapCause::Corrupted,
+            );
             Ok(Err(Rejection::Invalid(error.to_string())))
         }
         outcome => outcome.map(Ok),

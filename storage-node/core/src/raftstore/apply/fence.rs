@@ -15,6 +15,7 @@ use crate::region::fence::Fence;
 use crate::region::layout::{DEFAULT, RAW, RAW2, WRITE};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::GapCause;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{self, DataKind, FenceAction, Ingest, Space};
 
@@ -59,7 +60,7 @@ pub(super) fn change(
     // A restore commits below the closed timestamp, so watches cannot follow it.
     for kind in DataKind::ALL {
         if before.covers(kind) != replica.applied.fence.covers(kind) {
-            history::gap(staged, replica, kind, replica.range());
+            history::gap(staged, replica, kind, replica.range(), GapCause::Restored);
         }
     }
     Ok(())
@@ -78,6 +79,7 @@ fn clear(staged: &mut Staged, replica: &mut Replica) {
             destroy_txn_range(staged, replica, v2, &range);
             // The history is gone, so older snapshots must fail instead of finding nothing.
             replica.applied.safe_point = replica.applied.safe_point.max(fence.token);
+            replica.applied.restored_ts = fence.token;
         }
     }
 }

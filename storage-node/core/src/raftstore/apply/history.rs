@@ -11,6 +11,7 @@ use crate::region::history::{REBUILT, rows};
 use crate::region::layout::{self, HISTORY, RawValue};
 use bytes::Bytes;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::GapCause;
 use yadkv_proto::yadkvpb::{DataKind, TransactFamily, TransactRow};
 
 /// Stamps the next command. As with the region clock, a merge source stops at `PrepareMerge`.
@@ -82,7 +83,7 @@ pub(super) fn delete_range(
 ) {
     let stamp = changed(replica);
     if replica.applied.history.recording {
-        replica.marks.add(kind, &range, stamp, false);
+        replica.marks.add_deletion(kind, &range, stamp);
         save_marks(staged, replica);
     }
     publish(
@@ -95,13 +96,19 @@ pub(super) fn delete_range(
 }
 
 /// Records a change that no watch can follow.
-pub(super) fn gap(staged: &mut Staged, replica: &mut Replica, kind: DataKind, range: KeyRange) {
+pub(super) fn gap(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    kind: DataKind,
+    range: KeyRange,
+    cause: GapCause,
+) {
     // No watch has started on a region without a stamp.
     if range.is_empty() || replica.applied.history.last_stamp == 0 {
         return;
     }
     let stamp = changed(replica);
-    replica.marks.add(kind, &range, stamp, true);
+    replica.marks.add_gap(kind, &range, stamp, cause);
     save_marks(staged, replica);
     publish(
         staged,
@@ -161,11 +168,17 @@ pub(super) fn transact(staged: &mut Staged, replica: &mut Replica, rows: &[Trans
 
 /// Applies `Track`.
 pub(super) fn track(staged: &mut Staged, replica: &mut Replica, record: bool) {
+    let range = replica.range();
     let state = &mut replica.applied.history;
     if state.from == REBUILT {
         // The lost replicas may have given out cursors that lead PD's time.
         state.from = state.last_stamp.saturating_add(LEAD_MAX);
         state.changed(state.from);
+        for kind in DataKind::ALL {
+            replica
+                .marks
+                .add_gap(kind, &range, state.from, GapCause::Recovered);
+        }
     }
     set_recording(replica, record);
     save_marks(staged, replica);
@@ -185,7 +198,9 @@ fn set_recording(replica: &mut Replica, record: bool) {
     let (range, state) = (replica.range(), &mut replica.applied.history);
     if std::mem::replace(&mut state.recording, record) != record {
         for kind in DataKind::RAW {
-            replica.marks.add(kind, &range, state.changed_ts, true);
+            replica
+                .marks
+                .add_gap(kind, &range, state.changed_ts, GapCause::NotRecorded);
         }
     }
 }

@@ -139,6 +139,8 @@ pub(super) fn commit(
     *expiry_ms = source.applied.latest_expiry_ms.max(*expiry_ms);
     let safe_point = &mut replica.applied.safe_point;
     *safe_point = source.applied.safe_point.max(*safe_point);
+    let restored_ts = &mut replica.applied.restored_ts;
+    *restored_ts = source.applied.restored_ts.max(*restored_ts);
     replica.applied.garbage += source.applied.garbage;
     let token = &mut replica.applied.fence.token;
     *token = source.applied.fence.token.max(*token);

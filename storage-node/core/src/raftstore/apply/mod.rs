@@ -270,7 +270,8 @@ impl Applier {
             }
             // Publish the safe point before the deletions are written. Readers check it after
             // reading.
-            view.set_gc_state(replica.applied.safe_point, replica.applied.garbage);
+            let applied = &replica.applied;
+            view.set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
             view.set_fence(replica.applied.fence);
             if let Some(check) = replica.check.take() {
                 checks.push((progress.len(), replica.region.clone(), check));

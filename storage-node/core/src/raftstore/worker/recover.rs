@@ -133,6 +133,7 @@ impl Worker {
                 clock_ms: 0,
                 latest_expiry_ms: 0,
                 safe_point: 0,
+                restored_ts: 0,
                 garbage: 0,
                 fence: Fence::default(),
                 history: HistoryState::default(),
@@ -205,7 +206,7 @@ impl Worker {
         }
         let view =
             RegionView::new(region, own, applied.clock_ms, contended).with_merged(&record.merged);
-        view.set_gc_state(applied.safe_point, applied.garbage);
+        view.set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
         view.set_fence(applied.fence);
         if record.halted {
             view.halt();

@@ -9,7 +9,7 @@ pub mod rows;
 use bytes::Bytes;
 use prost::Message;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::storagepb::{AppliedRecord, RangeMark};
+use yadkv_proto::storagepb::{AppliedRecord, GapCause, RangeMark};
 use yadkv_proto::yadkvpb::DataKind;
 
 /// The limits of a region's marks. Beyond them, its history starts after the oldest.
@@ -82,23 +82,42 @@ pub fn range_of(mark: &RangeMark) -> KeyRange {
     KeyRange::new(mark.start.clone(), mark.end.clone())
 }
 
+/// Returns whether a mark is the gap of a known event, rather than of a period without recording.
+pub fn has_own_cause(mark: &RangeMark) -> bool {
+    !matches!(mark.cause(), GapCause::UnknownCause | GapCause::NotRecorded)
+}
+
+fn mark(kind: DataKind, range: &KeyRange, ts: u64) -> RangeMark {
+    // Copy the keys, which may be slices of a large network buffer.
+    RangeMark {
+        kind: kind.into(),
+        start: Bytes::copy_from_slice(&range.start),
+        end: Bytes::copy_from_slice(&range.end),
+        ts,
+        ..RangeMark::default()
+    }
+}
+
 impl Marks {
-    /// Adds a gap or a raw range deletion. [`Self::trim`] must follow.
-    pub fn add(&mut self, kind: DataKind, range: &KeyRange, ts: u64, is_gap: bool) {
-        let kind = kind.into();
-        if is_gap {
-            self.0
-                .retain(|mark| mark.kind != kind || mark.ts > ts || !range.covers(&range_of(mark)));
-        }
-        // Copy the keys, which may be slices of a large network buffer.
-        let [start, end] = [&range.start, &range.end].map(|key| Bytes::copy_from_slice(key));
-        self.0.push(RangeMark {
-            kind,
-            start,
-            end,
-            ts,
-            is_gap,
+    /// Adds a raw range deletion. [`Self::trim`] must follow.
+    pub fn add_deletion(&mut self, kind: DataKind, range: &KeyRange, ts: u64) {
+        self.0.push(mark(kind, range, ts));
+    }
+
+    /// Adds a gap, and drops the marks that it hides. [`Self::trim`] must follow.
+    pub fn add_gap(&mut self, kind: DataKind, range: &KeyRange, ts: u64, cause: GapCause) {
+        let gap = RangeMark {
+            is_gap: true,
+            cause: cause.into(),
+            ..mark(kind, range, ts)
+        };
+        self.0.retain(|old| {
+            let is_hidden = old.kind == gap.kind && old.ts <= ts && range.covers(&range_of(old));
+            // The first watch after a restore starts the recording, but its error should name the restore.
+            let explains_more = cause == GapCause::NotRecorded && has_own_cause(old);
+            !is_hidden || explains_more
         });
+        self.0.push(gap);
     }
 
     /// Restores the order and the limits.
@@ -139,12 +158,8 @@ mod tests {
         for (key_bytes, forgotten) in [(1, 300 - MARKS_MAX as u64), (20 << 10, 297)] {
             let (mut marks, mut state) = (Marks::default(), HistoryState::default());
             for ts in 1..=300 {
-                marks.add(
-                    DataKind::RawV1Data,
-                    &KeyRange::new(vec![0; key_bytes], ""),
-                    ts,
-                    false,
-                );
+                let range = KeyRange::new(vec![0; key_bytes], "");
+                marks.add_deletion(DataKind::RawV1Data, &range, ts);
                 marks.trim(&mut state);
             }
             assert_eq!((state.from, marks.0[0].ts), (forgotten, forgotten + 1));

@@ -54,6 +54,11 @@ pub fn bounds(bucket: u64, kind: DataKind, range: &KeyRange) -> KeyRange {
     }
 }
 
+/// Returns whether a timestamp is the last of its bucket, as every [`truncated_ts`] is.
+pub fn is_bucket_end(ts: u64) -> bool {
+    ts & BUCKET_MASK == BUCKET_MASK
+}
+
 /// Returns the first bucket that has rows and extends beyond `ts`.
 pub fn bucket_after(snapshot: &dyn Snapshot, ts: u64) -> yadkv_engine::Result<Option<u64>> {
     let mut found = None;

@@ -1,0 +1,192 @@
+//! Checks a consumer's position against its watch, and decides where each key starts.
+
+use super::CALL;
+use super::event::WatchError;
+use super::position::{self, Position, Scope, Stage};
+use super::settings::Settings;
+use super::spans::Span;
+use crate::error::{Error, quote};
+use crate::options::Api;
+use crate::routing::retry::Effect;
+use crate::routing::{Router, SafePoint};
+use crate::tso::Tso;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_proto::feedpb::Origin;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::pdpb;
+use yadkv_proto::time::ts_elapsed;
+
+/// A cursor that leads PD's time by more than this is refused. Real ones lead by seconds at most.
+const AHEAD_MAX: Duration = Duration::from_secs(60);
+
+pub(super) fn refused(reason: impl Into<String>) -> WatchError {
+    let reason = reason.into();
+    Error::Refused { call: CALL, reason }.into()
+}
+
+pub(super) struct Start {
+    pub(super) cluster_id: u64,
+    pub(super) scope: Scope,
+    /// The routing keys of the scope.
+    pub(super) range: KeyRange,
+    pub(super) spans: Vec<Span>,
+    pub(super) is_in_snapshot: bool,
+    /// A timestamp from after the consumer's last watch.
+    pub(super) now: u64,
+    /// PD's GC safe point, if the consumer may have applied a reset after its position. Stores collect at
+    /// different times, but none is ahead of this, so each will find the position as old as any other has.
+    pub(super) safe_point: Option<u64>,
+}
+
+impl Start {
+    pub(super) async fn new(
+        router: &Router,
+        tso: &Arc<Tso>,
+        range: KeyRange,
+        position: Option<Position>,
+        settings: Settings,
+        now: u64,
+    ) -> Result<Self, WatchError> {
+        let name_hash = match (&router.options.api, router.keyspace.space().keyspace) {
+            (Api::V2 { keyspace }, Some(_)) => position::hash(keyspace),
+            _ => 0,
+        };
+        let mut start = Self {
+            cluster_id: router.pd.cluster_id(),
+            range: router.keyspace.routing_range(&range),
+            scope: Scope {
+                space: router.keyspace.space(),
+                name_hash,
+                range,
+            },
+            spans: Vec::new(),
+            is_in_snapshot: false,
+            now,
+            safe_point: None,
+        };
+        if let Some(position) = position {
+            match start.check(&position, settings) {
+                Ok(()) => {
+                    start.resume(router, &position);
+                    if settings.snapshot {
+                        start.safe_point = Some(safe_point(router, tso, now).await?);
+                    }
+                    return Ok(start);
+                }
+                Err(WatchError::TooOld { .. }) if settings.snapshot => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let origin = if settings.snapshot {
+            Origin::Snapshot
+        } else {
+            Origin::Now
+        };
+        start
+            .spans
+            .push(Span::new(start.range.clone(), origin, now));
+        start.is_in_snapshot = settings.snapshot;
+        Ok(start)
+    }
+
+    fn check(&self, position: &Position, settings: Settings) -> Result<(), WatchError> {
+        if position.cluster_id != self.cluster_id {
+            return Err(self.too_old(format!(
+                "it belongs to cluster {0} (hexadecimal {0:x})",
+                position.cluster_id
+            )));
+        }
+        if let Some(scope) = &position.scope {
+            self.check_scope(scope)?;
+        }
+        if ts_elapsed(self.now, position.latest().unwrap_or(0)) > AHEAD_MAX {
+            return Err(refused(
+                "the cursor is in the future: use one from a checkpoint",
+            ));
+        }
+        if position.stage == Stage::Snapshot && !settings.snapshot {
+            return Err(refused(
+                "the resume point lies inside a snapshot: set the snapshot option, such as --snapshot, to continue it",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses a position that says nothing about some of the watched keys.
+    fn check_scope(&self, theirs: &Scope) -> Result<(), WatchError> {
+        const ADVICE: &str = "watch the same keys or a part of them, or start without the cursor";
+        let ours = &self.scope;
+        let cause = if theirs.space.txn != ours.space.txn {
+            let kind = if theirs.space.txn {
+                "transactional"
+            } else {
+                "raw"
+            };
+            format!("{kind} keys")
+        } else if theirs.space.keyspace.is_some() != ours.space.keyspace.is_some() {
+            "another API version".to_owned()
+        } else if theirs.name_hash != ours.name_hash {
+            "another keyspace".to_owned()
+        } else if !theirs.range.covers(&ours.range) {
+            let KeyRange { start, end } = &theirs.range;
+            if end.is_empty() {
+                format!("only the keys from {} on", quote(start))
+            } else {
+                format!("only the keys from {} to {}", quote(start), quote(end))
+            }
+        } else if theirs.space != ours.space {
+            return Err(
+                self.too_old("its keyspace was deleted, and another has taken the name".into())
+            );
+        } else {
+            return Ok(());
+        };
+        Err(refused(format!(
+            "the cursor comes from a watch of {cause}: {ADVICE}"
+        )))
+    }
+
+    fn too_old(&self, reason: String) -> WatchError {
+        let range = self.scope.range.clone();
+        WatchError::TooOld { range, reason }
+    }
+
+    fn resume(&mut self, router: &Router, position: &Position) {
+        self.is_in_snapshot = position.stage == Stage::Snapshot;
+        for (number, part) in position.parts.iter().enumerate() {
+            let end = position
+                .parts
+                .get(number + 1)
+                .map(|next| next.start.clone());
+            let range = KeyRange::new(part.start.clone(), end.unwrap_or_default());
+            let range = range.intersect(&self.scope.range);
+            if range.is_empty() {
+                continue;
+            }
+            let range = router.keyspace.routing_range(&range);
+            self.spans.push(match part.ts {
+                Some(ts) => Span::new(range, Origin::Cursor, ts),
+                None => Span::new(range, Origin::Snapshot, 0),
+            });
+        }
+    }
+}
+
+/// Returns a GC safe point that PD had after it issued `now`. Watches that start together share one request.
+async fn safe_point(router: &Router, tso: &Arc<Tso>, now: u64) -> Result<u64, Error> {
+    // The deadline includes the wait for other watches.
+    let mut budget = router.budget(CALL, Effect::Read);
+    let mut known = budget.wait_for(router.safe_point.lock()).await?;
+    if known.asked_after < now {
+        let asked_after = tso.timestamp().await?.version();
+        let request = |header| pdpb::GetGcSafePointRequest { header }.into();
+        let response: Result<pdpb::GetGcSafePointResponse, _> =
+            router.pd.call(&mut budget, request).await?;
+        let ts = response
+            .map_err(|error| budget.refused(error.message))?
+            .safe_point;
+        *known = SafePoint { ts, asked_after };
+    }
+    Ok(known.ts)
+}

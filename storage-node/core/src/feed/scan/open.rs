@@ -1,0 +1,239 @@
+//! Takes the engine snapshot of a span, and decides whether it has the history that the client needs.
+//!
+//! Everything comes from that one snapshot, including the records that say what GC has deleted. GC
+//! therefore cannot remove history during a scan.
+
+use crate::feed::locks::{Holdback, LoadOrder, Loaded};
+use crate::feed::span::{Delay, Live, Start};
+use crate::planted::{self, Planted};
+use crate::region::fence::Fence;
+use crate::region::history::{self, HistoryState, Marks, rows};
+use crate::region::layout::{self, LoadError};
+use crate::region::view::RegionView;
+use std::sync::Arc;
+use yadkv_engine::{Engine, Snapshot};
+use yadkv_proto::feedpb::{Origin, SessionOptions};
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::storagepb::{AppliedRecord, GapCause, RangeMark, RegionRecord};
+
+/// The end of a span's scan.
+pub(in crate::feed) enum Outcome {
+    Live(Live),
+    NotReady(Delay),
+    /// This replica cannot serve the span.
+    Moved,
+    /// Changes up to this timestamp are missing.
+    TooOld {
+        ts: u64,
+        reason: &'static str,
+    },
+}
+
+impl From<LoadError> for Outcome {
+    fn from(error: LoadError) -> Self {
+        tracing::error!(%error, "cannot read the changes of a watch");
+        Self::Moved
+    }
+}
+
+impl From<yadkv_engine::Error> for Outcome {
+    fn from(error: yadkv_engine::Error) -> Self {
+        LoadError::from(error).into()
+    }
+}
+
+/// A span that is about to be scanned.
+pub(in crate::feed) struct Unopened {
+    pub(in crate::feed) span: u64,
+    pub(in crate::feed) range: KeyRange,
+    pub(in crate::feed) start: Start,
+    pub(in crate::feed) view: Arc<RegionView>,
+    pub(in crate::feed) load: Option<LoadOrder>,
+}
+
+/// A span with its engine snapshot.
+pub(super) struct Opened {
+    pub(super) span: u64,
+    pub(super) range: KeyRange,
+    pub(super) origin: Origin,
+    pub(super) view: Arc<RegionView>,
+    pub(super) snapshot: Box<dyn Snapshot + Send>,
+    pub(super) applied: AppliedRecord,
+    /// The raw range deletions in the span.
+    pub(super) deletions: Vec<RangeMark>,
+    pub(super) live: Live,
+    /// The snapshot has all changes up to this timestamp.
+    pub(super) resolved: u64,
+}
+
+impl Unopened {
+    /// Opens the span, and adds its lock table to `loaded` if it has the order to load that.
+    pub(super) fn open(
+        self,
+        kv: &Arc<dyn Engine>,
+        options: SessionOptions,
+        loaded: &mut Vec<Loaded>,
+    ) -> Result<Opened, Outcome> {
+        let start = self.start;
+        let kind = options.kind();
+        let closed = self.view.closed_ts().get();
+        let snapshot = kv.clone().owned_snapshot();
+        let (applied, mut marks) = self.load_region(&*snapshot, options)?;
+        let collected = self.collected(&*snapshot, options, &applied)?;
+        let complete_from = complete_from(collected, &applied, &marks);
+        if start.origin == Origin::Cursor && start.ts < complete_from {
+            return Err(Outcome::TooOld {
+                ts: complete_from,
+                reason: reason(start.ts, collected, &applied, &marks),
+            });
+        }
+        let fence = Fence {
+            token: applied.fence_token,
+            kinds: applied.fenced_kinds,
+        };
+        if fence.covers(kind) {
+            return Err(Outcome::NotReady(Delay::Fenced));
+        }
+        // A replica that lags may not have applied the gap for which another one has refused this cursor.
+        let must_close = match start.origin {
+            Origin::Cursor => start.decide_at,
+            Origin::Now => 0,
+            Origin::Snapshot => start.ts,
+        };
+        if closed < must_close || (options.record && !applied.recording) {
+            return Err(Outcome::NotReady(Delay::NotClosed));
+        }
+        let holdback = if kind.is_txn() {
+            Holdback::read(&*snapshot, kind, &self.range, closed)?
+        } else {
+            Holdback::without_locks(closed.max(applied.last_stamp))
+        };
+        let blocker = holdback.report_overdue(std::slice::from_ref(&self.view));
+        let resolved = holdback.resolved;
+        // A client that resumes at keys holds back its checkpoints itself, so locks need not delay its rows.
+        let earliest = if options.resumes_at_keys {
+            complete_from
+        } else {
+            complete_from.max(start.ts)
+        };
+        if start.origin == Origin::Snapshot && resolved < earliest {
+            return Err(Outcome::NotReady(
+                blocker.map_or(Delay::NotClosed, Delay::Locked),
+            ));
+        }
+        if let Some(order) = self.load {
+            loaded.push(order.run(&*snapshot)?);
+        }
+        let after = match start.origin {
+            Origin::Cursor if planted::is(Planted::ResumeSkipsFirstTimestamp) => {
+                start.ts.saturating_add(1)
+            }
+            Origin::Cursor => start.ts,
+            Origin::Now => start.ts.max(applied.changed_ts),
+            Origin::Snapshot => resolved,
+        };
+        marks.retain(|mark| !mark.is_gap);
+        Ok(Opened {
+            span: self.span,
+            range: self.range,
+            origin: start.origin,
+            view: self.view,
+            snapshot,
+            live: Live {
+                after,
+                scanned_stamp: applied.last_stamp,
+            },
+            applied,
+            deletions: marks,
+            resolved,
+        })
+    }
+
+    /// Returns the region's apply state, and the marks that concern the span.
+    fn load_region(
+        &self,
+        snapshot: &dyn Snapshot,
+        options: SessionOptions,
+    ) -> Result<(AppliedRecord, Vec<RangeMark>), Outcome> {
+        let id = self.view.id();
+        let record: RegionRecord =
+            layout::load_at(snapshot, &layout::region_key(id))?.ok_or(Outcome::Moved)?;
+        let applied = layout::load_at(snapshot, &layout::applied_key(id))?.ok_or(Outcome::Moved)?;
+        let has_range = record
+            .region
+            .as_ref()
+            .is_some_and(|region| KeyRange::of(region).covers(self.view.range()));
+        if !layout::is_active(&record) || record.halted || !has_range {
+            return Err(Outcome::Moved);
+        }
+        if !HistoryState::of(&applied).is_tracked() {
+            return Err(Outcome::NotReady(Delay::NotClosed));
+        }
+        let mut marks = Marks(record.marks).within(&self.range).0;
+        marks.retain(|mark| mark.kind == options.kind);
+        Ok((applied, marks))
+    }
+
+    /// Returns the timestamp up to which GC may have deleted changes, or `None` if none are recorded.
+    fn collected(
+        &self,
+        snapshot: &dyn Snapshot,
+        options: SessionOptions,
+        applied: &AppliedRecord,
+    ) -> Result<Option<u64>, LoadError> {
+        let is_txn = options.kind().is_txn();
+        if !is_txn && !applied.recording {
+            return Ok(None);
+        }
+        if planted::is(Planted::HistoryLossUnchecked) {
+            return Ok(Some(0));
+        }
+        let here = if is_txn {
+            applied.safe_point
+        } else {
+            rows::truncated_ts(snapshot)?
+        };
+        Ok(Some(here.max(self.start.safe_point)))
+    }
+}
+
+/// Returns the timestamp after which the snapshot has every change of the span.
+fn complete_from(collected: Option<u64>, applied: &AppliedRecord, marks: &[RangeMark]) -> u64 {
+    let gaps = marks.iter().filter(|mark| mark.is_gap).map(|mark| mark.ts);
+    let missing = gaps.fold(
+        collected.unwrap_or(u64::MAX).max(applied.history_from),
+        u64::max,
+    );
+    // Nothing can be missing after the last change.
+    missing.min(applied.changed_ts)
+}
+
+/// Explains why the changes after a cursor are incomplete.
+fn reason(
+    cursor: u64,
+    collected: Option<u64>,
+    applied: &AppliedRecord,
+    marks: &[RangeMark],
+) -> &'static str {
+    let gaps = marks.iter().filter(|mark| mark.is_gap && mark.ts > cursor);
+    let gap = gaps.max_by_key(|mark| (history::has_own_cause(mark), mark.ts));
+    match (gap.map(RangeMark::cause), collected) {
+        (Some(GapCause::Restored), _) => "a restore or import has replaced the keys",
+        (Some(GapCause::Recovered), _) => "a disaster recovery has rebuilt the keys' region",
+        (Some(GapCause::RangeDestroyed), _) => "a range of transactional keys was deleted",
+        (Some(GapCause::Corrupted), _) => "the replica has found corrupt data",
+        (Some(GapCause::NotRecorded), _) | (_, None) => {
+            "the changes were not recorded: a region records raw keys only until gc.life after its last watch that is not live-only"
+        }
+        (Some(GapCause::UnknownCause), _) => {
+            "the changes were not recorded, or the keys were replaced, under release 0.3"
+        }
+        // A Raft snapshot passes on how far its sender has collected.
+        (None, Some(collected))
+            if cursor < collected || rows::is_bucket_end(applied.history_from) =>
+        {
+            "GC has deleted the changes, which it keeps for gc.life"
+        }
+        (None, Some(_)) => "the keys' region has had more range deletions than it can remember",
+    }
+}
