@@ -7,6 +7,7 @@
 //! | [`atomicity`] | on every applied batch | A transaction has one outcome on all of its keys. |
 //! | [`changes`] | on every applied batch | No change lands below a closed timestamp, and replicas agree on stamps. |
 //! | [`mirror`] | on every event | A watch delivers exactly the committed changes. |
+//! | [`cache`] | at every checkpoint | A consumer that is killed and resumes has the committed data. |
 //! | [`replicas`] | on every report | Consistency checks pass, and region sizes are plausible. |
 //! | [`counters`] | on reads and at the end | Pessimistic increments are not lost. |
 //! | [`linearizable`] | at the end | The raw history of every key is linearizable. |
@@ -19,6 +20,7 @@
 //! convergence and hibernation need the whole cluster and are in [`crate::run`].
 
 pub mod atomicity;
+pub mod cache;
 pub mod changes;
 pub mod counters;
 pub mod cycles;

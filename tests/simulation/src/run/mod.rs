@@ -9,6 +9,7 @@
 //!
 //! Only the plan and an injected bug affect the result. A panic in any core fails the seed.
 
+pub mod caches;
 pub mod convergence;
 pub mod hibernation;
 pub mod late_commit;

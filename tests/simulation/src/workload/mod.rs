@@ -5,6 +5,7 @@
 //! writes.
 
 pub mod bank;
+pub mod caches;
 pub mod client_go;
 pub mod counters;
 pub mod crash_in_commit;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Mutex;
 use yadkv_simulation::planted::{Planted, set};
-use yadkv_simulation::run::{late_commit, run_untraced, watches};
+use yadkv_simulation::run::{caches, late_commit, run_untraced, watches};
 use yadkv_simulation::{backup, recovery, seed, tenants};
 
 /// The number of seeds tried per bug.
@@ -25,6 +25,10 @@ pub(crate) const RULES: Seeds = Seeds::of_cluster(0..seed::WATCHES, seed::has_ru
 pub(crate) const REPLICA_READS: Seeds =
     Seeds::of_cluster(0..seed::WATCHES, seed::has_replica_reads);
 pub(crate) const WATCHES: Seeds = Seeds::of_cluster(seed::WATCHES..u64::MAX, |_| true);
+pub(crate) const CACHES: Seeds = Seeds {
+    scenario: Scenario::Caches,
+    ..WATCHES
+};
 pub(crate) const LATE_COMMIT: Seeds = Seeds::of(Scenario::LateCommit);
 pub(crate) const CRASH_WITHOUT_PD: Seeds = Seeds::of(Scenario::CrashWithoutPd);
 pub(crate) const POWER_LOSS_WITHOUT_PD: Seeds = Seeds::of(Scenario::PowerLossWithoutPd);
@@ -40,6 +44,7 @@ pub(crate) const TENANTS: Seeds = Seeds::of(Scenario::Tenants);
 enum Scenario {
     /// Clients under random faults, as `yadkv-simulation` runs them.
     Cluster,
+    Caches,
     LateCommit,
     CrashWithoutPd,
     PowerLossWithoutPd,
@@ -58,6 +63,7 @@ impl Scenario {
         set(bug);
         let failure = match self {
             Self::Cluster => run_untraced(seed).failure,
+            Self::Caches => caches::run(seed).err(),
             Self::LateCommit => late_commit::run(seed).err(),
             Self::CrashWithoutPd => watches::write_without_pd(seed, false).err(),
             Self::PowerLossWithoutPd => watches::write_without_pd(seed, true).err(),

@@ -209,6 +209,9 @@ table! {
     locks_ignored_by_resolved: 1000000, WATCHES, SKIPPED_CHANGE;
     overflow_drops_silently: 1000000, WATCHES, SKIPPED_CHANGE;
     resume_skips_first_timestamp: 1000000, WATCHES, SKIPPED_CHANGE;
+    catch_up_resolves_early: 1000000, CACHES, ["the cache has"];
+    reset_of_one_span: 1000000, CACHES, ["the cache has"];
+    snapshot_starts_over: 1000000, CACHES, ["reaches no checkpoint"];
     hole_ignored: 0, POINT_IN_TIME, WRONG_RESTORE;
     interval_unresolved: 0, POINT_IN_TIME, WRONG_RESTORE;
     too_old_ignored: 0, POINT_IN_TIME, WRONG_RESTORE;

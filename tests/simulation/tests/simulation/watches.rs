@@ -2,7 +2,7 @@
 
 use crate::seeds;
 use yadkv_simulation::parallel::{cpu_count, run_many};
-use yadkv_simulation::run::{run, run_untraced, watches};
+use yadkv_simulation::run::{caches, run, run_untraced, watches};
 use yadkv_simulation::seed::WATCHES;
 
 #[test]
@@ -15,6 +15,18 @@ fn watches_and_stale_reads_match_the_model() {
             "{report}"
         );
     });
+}
+
+#[test]
+fn slow_and_killed_caches_match_the_model_and_converge() {
+    for seed in seeds::selected(WATCHES..WATCHES + 8) {
+        let killed_in_snapshot = caches::run(seed);
+        println!("seed {seed}: {killed_in_snapshot:?}");
+        assert!(
+            matches!(killed_in_snapshot, Ok(1..)),
+            "seed {seed}: {killed_in_snapshot:?}"
+        );
+    }
 }
 
 #[test]
