@@ -106,7 +106,11 @@ async fn perform(cluster: &Cluster, sdk: &Client, request: &str) -> String {
         ["rust-reads-are-fenced", start, end] => rust_reads_are_fenced(cluster, start, end).await,
         ["first-cursor", prefix] => return first_cursor(watch(prefix)).await.to_string(),
         ["cursor-is-too-old", prefix, cursor] => {
-            assert_too_old(watch(prefix).after(cursor.parse().ok())).await
+            assert_too_old(
+                watch(prefix).after(cursor.parse().ok()),
+                "range of transactional keys",
+            )
+            .await
         }
         _ => panic!("unknown request: {request}"),
     }

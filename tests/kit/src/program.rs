@@ -34,6 +34,16 @@ impl Program {
         Self::start(command)
     }
 
+    /// Kills the program, and returns the lines that it has already printed. The last may be incomplete.
+    pub async fn kill_and_drain(mut self) -> Vec<String> {
+        self.child.kill().await.expect("the program can be killed");
+        let mut lines = Vec::new();
+        while let Some(line) = self.lines.next_line().await.expect("the output is text") {
+            lines.push(line);
+        }
+        lines
+    }
+
     /// Returns the next line that satisfies a condition.
     pub async fn find(&mut self, condition: impl Fn(&str) -> bool) -> String {
         let (deadline, mut last) = (tokio::time::Instant::now() + TIMEOUT, None);
@@ -43,7 +53,7 @@ impl Program {
             if condition(&line) {
                 return line;
             }
-            last = Some(line);
+            last = Some(line.chars().take(1000).collect::<String>());
         }
         panic!(
             "{} does not print the expected line after {last:?}",

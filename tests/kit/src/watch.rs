@@ -99,10 +99,13 @@ pub async fn first_cursor(watch: WatchBuilder) -> Cursor {
         .1
 }
 
-/// Asserts that a watch fails with `TooOld` before any checkpoint.
-pub async fn assert_too_old(watch: WatchBuilder) {
+/// Asserts that a watch fails with `TooOld` before any checkpoint, and names the cause.
+pub async fn assert_too_old(watch: WatchBuilder, cause: &str) {
     let first = async { next(&mut watch.ordered().await?).await }.await;
-    assert!(matches!(first, Err(WatchError::TooOld { .. })), "{first:?}");
+    assert!(
+        matches!(&first, Err(WatchError::TooOld { reason, .. }) if reason.contains(cause)),
+        "expected {cause:?} in {first:?}"
+    );
 }
 
 /// A copy of the watched keys.

@@ -77,7 +77,7 @@ async fn a_stale_survivor_loses_only_what_the_dry_run_reports() {
     wait_for_replicas(&cluster);
     assert!(bank.losses_within(&cluster, &ranges).await > 0);
     for (watch, cursor) in watches.into_iter().zip(cursors) {
-        assert_too_old(watch.after(cursor)).await;
+        assert_too_old(watch.after(cursor), "disaster recovery").await;
     }
     assert_watches_work(&cluster).await;
     cluster.assert_no_crashes();

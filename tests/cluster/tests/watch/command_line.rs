@@ -1,30 +1,14 @@
 //! `yadkv raw watch`, `yadkv txn watch` and `yadkv ctl watch`.
 
-use crate::watch::fixture::{assert_contains, commit, shared};
+use crate::watch::fixture::{assert_contains, command, commit, lock, next_change, shared};
 use serde_json::{Value, json};
 use std::fs;
-use std::process::Command;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 use yadkv_client::watch::Cursor;
-use yadkv_proto::kvrpcpb::{ApiVersion, Context, Mutation, PrewriteRequest};
-use yadkv_proto::tikvpb::tikv_client::TikvClient;
 use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::program::Program;
-use yadkv_test_kit::regions::{locate, wire_key};
 use yadkv_test_kit::watch::first_cursor;
-use yadkv_test_kit::{Cluster, binary};
-
-fn command(cluster: &Cluster, words: &str) -> Command {
-    let mut command = Command::new(binary());
-    command
-        .args(words.split(' '))
-        .args(["--pd", &cluster.pd()])
-        .current_dir(cluster.folder.path());
-    command
-}
-
-async fn next_change(program: &mut Program) -> String {
-    program.find(|line| !line.contains("checkpoint")).await
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_watch_resumes_from_its_cursor_file() {
@@ -100,42 +84,7 @@ async fn ctl_names_the_lock_of_a_dead_client_until_the_store_resolves_it() {
     let (cluster, client) = shared().await;
     let mut watch = Program::start(command(&cluster, "txn watch --prefix locked/ --ordered"));
     watch.find(|line| line.starts_with("checkpoint")).await;
-    let (key, start_ts) = (
-        wire_key("locked/a"),
-        client.timestamp().await.unwrap().version(),
-    );
-    wait_for("the key is locked", async || {
-        let (region, leader) = locate(&client.admin(), "locked/a").await;
-        let context = Context {
-            region_id: region.id,
-            region_epoch: region.region_epoch,
-            peer: Some(leader),
-            api_version: ApiVersion::V2.into(),
-            ..Context::default()
-        };
-        let mutations = vec![Mutation {
-            key: key.clone(),
-            value: "never".into(),
-            ..Mutation::default()
-        }];
-        let request = PrewriteRequest {
-            context: Some(context.into()),
-            mutations,
-            primary_lock: key.clone(),
-            start_version: start_ts,
-            lock_ttl: 10_000,
-            ..PrewriteRequest::default()
-        };
-        let (store, _) = client.admin().store(leader.store_id).await.ok()??;
-        let response = TikvClient::connect(format!("http://{}", store.address))
-            .await
-            .ok()?
-            .kv_prewrite(request)
-            .await
-            .ok()?;
-        response.get_ref().region_error.is_none().then_some(())
-    })
-    .await;
+    let start_ts = lock(&client, "locked/a", Duration::from_secs(10)).await;
     commit(&client, "locked/b", "later").await;
     let cause = format!("transaction {start_ts} holds a lock");
     wait_for(&cause, async || {
@@ -147,4 +96,51 @@ async fn ctl_names_the_lock_of_a_dead_client_until_the_store_resolves_it() {
     })
     .await;
     assert_eq!(next_change(&mut watch).await, "put\tlocked/b\tlater");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ordered_watch_names_the_flag_for_its_buffer() {
+    let (cluster, client) = shared().await;
+    let cursor = first_cursor(client.transactions().watch_prefix("buffer")).await;
+    commit(&client, "buffer", vec![b'v'; 20_000]).await;
+    let watch = |size| {
+        command(
+            &cluster,
+            &format!("txn watch --prefix buffer --after {cursor} --ordered --buffer {size}"),
+        )
+    };
+    let error = watch("10KB").output().unwrap().stderr;
+    assert_contains(error.escape_ascii(), "buffer of 10000 bytes: enlarge it");
+    assert_contains(error.escape_ascii(), "--buffer");
+    assert!(
+        next_change(&mut Program::start(watch("1MiB")))
+            .await
+            .starts_with("put\tbuffer\tvvv")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cursor_file_keeps_its_link_and_its_permissions() {
+    let (cluster, client) = shared().await;
+    let [target, link] =
+        ["target.cursor", "link.cursor"].map(|name| cluster.folder.path().join(name));
+    let first = first_cursor(client.raw().watch_prefix("linked/"))
+        .await
+        .to_string();
+    fs::write(&target, &first).unwrap();
+    fs::set_permissions(&target, fs::Permissions::from_mode(0o600)).unwrap();
+    std::os::unix::fs::symlink(&target, &link).unwrap();
+    let _watch = Program::start(command(
+        &cluster,
+        "raw watch --prefix linked/ --cursor-file link.cursor",
+    ));
+    wait_for("the target gets the cursor", async || {
+        (fs::read_to_string(&target).unwrap() != first).then_some(())
+    })
+    .await;
+    assert!(link.is_symlink());
+    assert_eq!(
+        target.metadata().unwrap().permissions().mode() & 0o777,
+        0o600
+    );
 }

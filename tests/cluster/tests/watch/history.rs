@@ -1,6 +1,6 @@
 //! A cursor survives failures and moves, and is refused once its history is gone.
 
-use crate::watch::fixture::{commit, metric};
+use crate::watch::fixture::{assert_contains, commit, metric};
 use yadkv_client::ScanOptions;
 use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::regions::{connect, wire_key};
@@ -56,7 +56,7 @@ async fn gc_ends_cursors_and_recording_but_spares_unchanged_regions() {
     cluster.ctl(&["region", "split", "c", "d"]);
     let unrecorded = first_cursor(raw.watch_prefix("a").live_only()).await;
     raw.put("a0", "0").await.unwrap();
-    assert_too_old(raw.watch_prefix("a").after(unrecorded)).await;
+    assert_too_old(raw.watch_prefix("a").after(unrecorded), "not recorded").await;
 
     let mut mirror = Mirror::default();
     let cursor = mirror
@@ -91,8 +91,12 @@ async fn gc_ends_cursors_and_recording_but_spares_unchanged_regions() {
     )
     .await;
 
-    assert_too_old(raw.watch_prefix("a").after(cursor)).await;
-    assert_too_old(transactions.watch_prefix("a").after(cursor)).await;
+    assert_too_old(raw.watch_prefix("a").after(cursor), "not recorded").await;
+    assert_too_old(
+        transactions.watch_prefix("a").after(cursor),
+        "GC has deleted",
+    )
+    .await;
     first_cursor(raw.watch_prefix("c").after(unchanged)).await;
     let mut resumed = raw
         .watch_prefix("a")
@@ -134,7 +138,13 @@ async fn a_restore_ends_older_cursors_in_the_same_cluster_and_in_another() {
     ]);
     commit(&client, "a", "undone").await;
     let cursor = first_cursor(client.raw().watch("", "")).await;
-    for cluster in [&source, &other] {
+    let before = client
+        .transactions()
+        .snapshot(client.timestamp().await.unwrap());
+    for (cluster, cause) in [
+        (&source, "a restore or import"),
+        (&other, "belongs to cluster"),
+    ] {
         cluster.run(&[
             "restore",
             "--pd",
@@ -145,8 +155,10 @@ async fn a_restore_ends_older_cursors_in_the_same_cluster_and_in_another() {
             "--replace",
         ]);
         let client = connect(cluster).await;
-        assert_too_old(client.raw().watch("", "").after(cursor)).await;
-        assert_too_old(client.transactions().watch("", "").after(cursor)).await;
+        assert_too_old(client.raw().watch("", "").after(cursor), cause).await;
+        assert_too_old(client.transactions().watch("", "").after(cursor), cause).await;
         assert_watches_work(cluster).await;
     }
+    let error = before.stale().get("a").await.unwrap_err();
+    assert_contains(error, "too old: a restore or import has replaced the keys");
 }
