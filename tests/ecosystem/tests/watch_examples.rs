@@ -1,7 +1,10 @@
 //! The caches of the manual's page on watches.
 
 use crate::support::clients::{build_go, build_java, client_sources};
+use futures::future::join_all;
+use rustix::process::Signal;
 use std::process::Command;
+use std::time::Duration;
 use yadkv_test_kit::program::Program;
 use yadkv_test_kit::regions::connect;
 use yadkv_test_kit::tools::{self, run};
@@ -48,6 +51,33 @@ fn python() -> Command {
     cache
 }
 
+/// Starts the four caches, of which those over gRPC try the stores in order.
+fn start(commands: &[Command], cluster: &Cluster) -> Vec<Program> {
+    let mut caches = vec![Program::example("cache", cluster)];
+    for built in commands {
+        let mut command = Command::new(built.get_program());
+        command.args(built.get_args());
+        command.args(cluster.stores.iter().map(Process::address));
+        command.envs(
+            built
+                .get_envs()
+                .filter_map(|(name, value)| Some((name, value?))),
+        );
+        command.current_dir(built.get_current_dir().unwrap_or(".".as_ref()));
+        caches.push(Program::start(command));
+    }
+    caches
+}
+
+async fn expect(caches: &mut [Program], contents: &str) {
+    join_all(
+        caches
+            .iter_mut()
+            .map(|cache| cache.find(|line| line == contents)),
+    )
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_caches_in_all_languages_stay_in_step_while_stores_stop() {
     let commands = [go(), java(), python()];
@@ -56,24 +86,32 @@ async fn the_caches_in_all_languages_stay_in_step_while_stores_stop() {
     raw.batch_put([("config/a", "1"), ("config/b", "2")])
         .await
         .unwrap();
-    let mut caches = vec![Program::example("cache", &cluster)];
-    for mut command in commands {
-        command.args(cluster.stores.iter().map(Process::address));
-        caches.push(Program::start(command));
-    }
-    let mut expect = async |contents: &str| {
-        for cache in &mut caches {
-            cache.find(|line| line == contents).await;
-        }
-    };
-    expect("config/a=1 config/b=2").await;
-    cluster.stores[0].kill();
+    let caches = &mut start(&commands, &cluster);
+    expect(caches, "config/a=1 config/b=2").await;
+
+    let large = "x".repeat(5_000_000);
+    raw.put("config/a", large.clone()).await.unwrap();
+    expect(caches, &format!("config/a={large} config/b=2")).await;
+    let ttl = Duration::from_secs(5);
+    raw.put_with_ttl("config/a", "expiring", ttl).await.unwrap();
+    expect(caches, "config/a=expiring config/b=2").await;
+    expect(caches, "config/b=2").await;
+
+    // The later caches find the first store frozen before they can connect.
+    cluster.stores[0].signal(Signal::STOP);
+    caches.extend(start(&commands, &cluster));
+    raw.put("config/a", "frozen").await.unwrap();
+    expect(caches, "config/a=frozen config/b=2").await;
+    caches.truncate(4);
+    cluster.stores[0].signal(Signal::CONT);
+
+    cluster.stores[1].kill();
     raw.delete("config/a").await.unwrap();
     raw.put("config/c", "3").await.unwrap();
-    expect("config/b=2 config/c=3").await;
-    cluster.stores[0].start();
-    cluster.stores[1].signal(rustix::process::Signal::TERM);
-    assert!(cluster.stores[1].wait(yadkv_test_kit::poll::TIMEOUT));
+    expect(caches, "config/b=2 config/c=3").await;
+    cluster.stores[1].start();
+    cluster.stores[2].signal(Signal::TERM);
+    assert!(cluster.stores[2].wait(yadkv_test_kit::poll::TIMEOUT));
     raw.delete_range("", "config/c").await.unwrap();
-    expect("config/c=3").await;
+    expect(caches, "config/c=3").await;
 }
