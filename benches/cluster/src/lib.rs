@@ -34,6 +34,7 @@ mod split_stall;
 mod store_kill;
 mod transactions;
 mod watch;
+mod watch_scale;
 mod writers;
 
 use std::process::ExitCode;
@@ -74,7 +75,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 24] = [
+const BENCHMARKS: [(&str, Measure); 25] = [
     ("idle", idle::measure),
     ("resting", hibernation::measure),
     ("balance", balance::measure),
@@ -92,6 +93,7 @@ const BENCHMARKS: [(&str, Measure); 24] = [
     ("continuous-backup", continuous_backup::measure),
     ("recovery", recovery::measure),
     ("watch", watch::measure),
+    ("watch-scale", watch_scale::measure),
     ("access", access::measure),
     ("syncs", fsync_latency::measure),
     ("transactions", transactions::measure),

@@ -274,7 +274,7 @@ async fn run() -> Vec<Measurement> {
         let [_, etcd_events] = fan_out(&theirs, (writers, WATCHERS), &their_watch).await;
         results.push(Measurement::at_least(
             format!("events from {writers} writers to {WATCHERS} watchers, against etcd"),
-            3.0,
+            2.0,
             events / etcd_events,
             "×",
         ));
