@@ -169,13 +169,6 @@ impl Merger {
 
     /// Ends the subscription of the span that starts at `start`.
     pub(super) fn unsubscribe(&mut self, start: &[u8]) {
-        if planted::is(Planted::SnapshotStartsOver)
-            && let Some(span) = self.spans.at_mut(start)
-            && span.origin == Origin::Snapshot
-            && span.progress.take().is_some()
-        {
-            self.to_reset.push(span.range.clone());
-        }
         self.spans.unsubscribe(start, self.space);
     }
 
@@ -185,6 +178,7 @@ impl Merger {
         if self.phase == Phase::Snapshot
             && let Some(span) = self.spans.at_mut(&item.key)
             && span.origin == Origin::Snapshot
+            && !planted::is(Planted::SnapshotStartsOver)
         {
             // A change counts too: a key that has one but no row did not exist at the snapshot's timestamp.
             let key = item.key.clone();
@@ -261,6 +255,9 @@ impl Merger {
         match item.kind() {
             ItemKind::Reset => {
                 span.base = item.ts;
+                if planted::is(Planted::SnapshotStartsOver) {
+                    self.to_reset.push(span.range.clone());
+                }
                 for range in self.to_reset.drain(..) {
                     self.output.reset(&range);
                 }
