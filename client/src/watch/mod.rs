@@ -152,6 +152,10 @@ impl WatchBuilder {
     ///         Update::Event(event) => println!("apply {event:?}"),
     ///         Update::ResumePoint(point) => saved = Some(point),
     ///     }
+    ///     if saved.as_ref().is_some_and(|point| point.cursor().is_some()) {
+    ///         println!("the snapshot is complete");
+    ///         break;
+    ///     }
     /// }
     /// # Ok(())
     /// # }

@@ -1,6 +1,7 @@
 //! Runs the SDK's doc examples, which `build.rs` extracts, one after another against a cluster.
 
 use futures::TryStreamExt;
+use std::time::Duration;
 use yadkv_client::{Client, Options};
 use yadkv_test_kit::Cluster;
 
@@ -35,6 +36,7 @@ async fn sdk_examples_succeed() {
     let cluster = Cluster::start(&[&destination]);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();
-    let count = examples::run(&client).await;
+    let finished = tokio::time::timeout(Duration::from_secs(300), examples::run(&client)).await;
+    let count = finished.expect("every example ends, even that of a watch");
     assert!(count > 50, "only {count} were found");
 }
