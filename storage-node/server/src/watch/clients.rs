@@ -14,16 +14,19 @@ use yadkv_client::{Api, Client, Error, Options};
 
 /// The number of keyspaces whose clients are kept. A further one replaces the first, whose watches continue.
 const CLIENTS_MAX: usize = 256;
+/// A caller chooses the name. A longer one is not kept, and PD refuses it.
+const NAME_BYTES_MAX: usize = 1 << 10;
 
 /// A client, or the attempt to connect it, whose failure all its waiters share.
 type Connecting = Shared<BoxFuture<'static, Result<Client, Error>>>;
 
 /// A keyspace's name, which is `None` in API V1, and its id as far as the store knows it. A keyspace that is deleted
-/// and created again therefore gets a new client.
+/// and created again therefore gets a new client. Keys without an id sort first, so that made-up names replace each
+/// other instead of the clients of real keyspaces.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    name: Option<String>,
     id: Option<u32>,
+    name: Option<String>,
 }
 
 pub(super) struct Clients {
@@ -50,9 +53,12 @@ impl Clients {
     pub(super) async fn get(&self, api: Api, id: Option<u32>) -> Result<Client, Error> {
         let name = match &api {
             Api::V1 => None,
+            Api::V2 { keyspace } if keyspace.len() > NAME_BYTES_MAX => {
+                return self.connect(api).await;
+            }
             Api::V2 { keyspace } => Some(keyspace.clone()),
         };
-        let key = Key { name, id };
+        let key = Key { id, name };
         let connecting = {
             let mut clients = self.by_keyspace.lock();
             if clients.len() >= CLIENTS_MAX && !clients.contains_key(&key) {
