@@ -4,6 +4,7 @@
 mod observed;
 mod store;
 mod tests;
+mod watch;
 
 use crate::runtime::{CallError, Runtime};
 use crate::{Client, Options, Result};
@@ -64,6 +65,8 @@ pub(crate) struct Cluster {
     /// The wire key and value by routing key.
     pub(crate) data: BTreeMap<Bytes, (Bytes, Bytes)>,
     pub(crate) last_timestamp: u64,
+    /// The timestamp at which the stores start every span of a watch.
+    pub(crate) watch_start_ts: u64,
     pub(crate) trace: Vec<String>,
     next_id: u64,
 }

@@ -3,6 +3,7 @@
 use super::{Cluster, FakeRegion};
 use bytes::Bytes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::feedpb::{Item, ItemKind, PollRequest, PollResponse};
 use yadkv_proto::key::{KeyRange, min_end};
 use yadkv_proto::kvrpcpb::{self, ApiVersion, Context};
 use yadkv_proto::metapb::Peer;
@@ -138,6 +139,9 @@ fn boundary(context: &Context, key: &Bytes) -> Bytes {
 
 impl Cluster {
     pub(super) fn serve_store(&mut self, store: u64, request: StoreRequest) -> StoreResponse {
+        if let StoreRequest::PollFeed(poll) = &request {
+            return self.start_spans(poll);
+        }
         let context = context(&request);
         match self.check(store, &context, &request) {
             Ok(region) => self.execute(&context, &KeyRange::of(&region.region), request),
@@ -146,6 +150,19 @@ impl Cluster {
                 refuse(&request, *error)
             }
         }
+    }
+
+    fn start_spans(&self, poll: &PollRequest) -> StoreResponse {
+        let started = poll.subscribe.iter().map(|wanted| Item {
+            kind: ItemKind::Started.into(),
+            span: wanted.span,
+            ts: self.watch_start_ts,
+            ..Item::default()
+        });
+        StoreResponse::PollFeed(PollResponse {
+            items: started.collect(),
+            ..PollResponse::default()
+        })
     }
 
     fn check(

@@ -56,7 +56,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use yadkv_proto::key::KEY_BYTES_MAX;
-use yadkv_proto::time::ts_elapsed;
 
 const CALL: &str = "watch";
 /// The longest key, and one byte for the bound after it.
@@ -195,7 +194,6 @@ impl WatchBuilder {
             .map(|point| point.0);
         let starts_now = position.is_none() && !self.settings.snapshot;
         let is_txn = self.router.keyspace.space().txn;
-        let runtime = self.router.runtime.clone();
         let now = self.tso.timestamp().await?.version();
         let start = Start::new(
             &self.router,
@@ -207,19 +205,16 @@ impl WatchBuilder {
         )
         .await?;
         let memory = Memory::new(self.allowance, self.settings.buffer_bytes);
-        let mut driver = Box::new(Driver::new(self.router, start, self.settings, memory));
+        let router = self.router.clone();
+        let mut driver = Box::new(Driver::new(router, start, self.settings, memory));
         let mut first = Vec::new();
         if starts_now {
             first = driver.next_batch().await?;
         }
         if is_txn && let Some(Update::Event(Event::Checkpoint(cursor))) = first.first() {
-            // The checkpoint may lead PD's time, by a few seconds after a store has restarted. A transaction
-            // that begins after this call must commit above it.
             let checkpoint = cursor.timestamp().version();
-            let mut now = now;
-            while now < checkpoint {
-                now = self.tso.timestamp().await?.version();
-                runtime.sleep(ts_elapsed(now, checkpoint)).await;
+            if now < checkpoint {
+                start::wait_for_pd_time(&self.router, &self.tso, checkpoint).await?;
             }
         }
         let batches = stream::unfold(Some(driver), async |driver| {

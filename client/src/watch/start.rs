@@ -7,7 +7,7 @@ use super::settings::Settings;
 use super::spans::Span;
 use crate::error::{Error, quote};
 use crate::options::Api;
-use crate::routing::retry::Effect;
+use crate::routing::retry::{Backoff, Effect, Retry};
 use crate::routing::{Router, SafePoint};
 use crate::tso::Tso;
 use std::sync::Arc;
@@ -170,6 +170,32 @@ impl Start {
                 None => Span::new(range, Origin::Snapshot, 0),
             });
         }
+    }
+}
+
+/// Waits until PD has issued a timestamp at or above the first checkpoint of a transactional watch.
+///
+/// The checkpoint may lead PD's time, by a few seconds after a store has restarted. A transaction that began
+/// meanwhile could commit below it, and the watch would not deliver it.
+pub(super) async fn wait_for_pd_time(
+    router: &Router,
+    tso: &Arc<Tso>,
+    checkpoint: u64,
+) -> Result<(), Error> {
+    let mut budget = router.budget(CALL, Effect::Read);
+    loop {
+        budget.attempt()?;
+        let now = budget.wait_for(tso.timestamp()).await??.version();
+        if now >= checkpoint {
+            return Ok(());
+        }
+        let lead = ts_elapsed(now, checkpoint);
+        let cause = format!(
+            "a region's last change is {lead:.1?} ahead of PD's time: try again after that, and check the clocks with `yadkv ctl doctor`"
+        );
+        budget
+            .backoff(Retry::not_executed(Backoff::AtLeast(lead), cause))
+            .await?;
     }
 }
 
