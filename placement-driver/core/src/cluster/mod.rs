@@ -18,6 +18,7 @@
 mod access;
 mod barriers;
 pub mod bootstrap;
+pub mod capacity;
 pub mod id_allocator;
 pub mod jobs;
 mod keyspaces;

@@ -4,6 +4,7 @@
 //! interval. There is at most one entry per store and region of the replicated state. A region's
 //! term never decreases, and it has one leader per term.
 
+use super::capacity::Capacity;
 use super::region_load::RegionLoad;
 use super::region_map::RegionMap;
 use super::slow_store::SlowStoreDetector;
@@ -67,21 +68,16 @@ pub struct StoreReport {
     pub at: Moment,
     /// The time of its last reconnect or restart, if there was one.
     pub reconnected_at: Option<Moment>,
-    /// The free plus used bytes, rounded so that other users of the disk do not affect balancing.
-    pub capacity: f64,
+    pub capacity: Capacity,
 }
 
 impl StoreReport {
-    fn new(stats: StoreStats, known: Option<&Self>, now: Moment) -> Self {
+    fn new(stats: StoreStats, capacity: Capacity, known: Option<&Self>, now: Moment) -> Self {
         let returned = known.is_some_and(|known| {
             now.since(known.at) >= RECONNECT_GAP || known.stats.start_time != stats.start_time
         });
-        let bytes = (stats.available.saturating_add(stats.used_size) as f64).max(1.0);
-        let rounded = (bytes.log2() * CAPACITY_STEPS).round() / CAPACITY_STEPS;
-        let before = known.map(|known| known.capacity);
-        let is_close = |before: &f64| (before / bytes).log2().abs() * CAPACITY_STEPS < 0.75;
         Self {
-            capacity: before.filter(is_close).unwrap_or(rounded.exp2()),
+            capacity,
             reconnected_at: returned
                 .then_some(now)
                 .or(known.and_then(|known| known.reconnected_at)),
@@ -95,8 +91,6 @@ impl StoreReport {
 const RECONNECT_GAP: Duration = Duration::from_secs(15);
 /// The time within which a region's leader reports a change of its fence.
 const FENCE_REPORT_DELAY: Duration = Duration::from_secs(5);
-/// Capacities are rounded to this many steps per doubling, which are 26 % apart.
-const CAPACITY_STEPS: f64 = 3.0;
 
 /// A region's last heartbeat.
 #[derive(Clone, Debug)]
@@ -217,7 +211,10 @@ impl Reports {
             self.slow_stores
                 .report(id, Duration::from_micros(sync.value), now);
         }
-        let report = StoreReport::new(stats, self.stores.get(&id), now);
+        let known = self.stores.get(&id);
+        let capacities = self.stores.values().map(|report| report.capacity);
+        let capacity = Capacity::new(&stats, known.map(|known| known.capacity), capacities, now);
+        let report = StoreReport::new(stats, capacity, known, now);
         self.stores.insert(id, report);
     }
 
@@ -405,6 +402,47 @@ mod tests {
             term,
             ..RegionHeartbeatRequest::default()
         }
+    }
+
+    /// Reports the sizes of two stores in GiB, round after round, and returns their rounded capacities.
+    fn capacities_after(rounds: &[[f64; 2]]) -> [f64; 2] {
+        const GIB: f64 = (1 << 30) as f64;
+        let mut reports = Reports::new(Moment(0));
+        for (number, size) in (0..).zip(rounds.as_flattened()) {
+            let stats = StoreStats {
+                store_id: 1 + number % 2,
+                available: (size * GIB) as u64,
+                ..StoreStats::default()
+            };
+            reports.record_store(stats, Moment(number));
+        }
+        [1, 2].map(|id| (reports.store(StoreId(id)).unwrap().capacity.bytes() / GIB).round())
+    }
+
+    #[test]
+    fn equal_disks_get_the_same_capacity_whatever_their_history() {
+        let around_a_boundary = [[72.0, 71.7]; 2];
+        assert_eq!(capacities_after(&around_a_boundary), [64.0, 64.0]);
+        let one_dips = [[73.0, 73.0], [60.0, 73.0], [73.0, 73.0]];
+        assert_eq!(capacities_after(&one_dips), [64.0, 64.0]);
+        let one_peaks = [[70.0, 70.0], [76.2, 76.0], [76.0, 76.0]];
+        assert_eq!(capacities_after(&one_peaks), [81.0, 81.0]);
+    }
+
+    #[test]
+    fn a_capacity_follows_its_disk_but_not_noise() {
+        assert_eq!(
+            capacities_after(&[[64.0, 80.0], [70.0, 75.0]]),
+            [64.0, 81.0]
+        );
+        assert_eq!(
+            capacities_after(&[[64.0, 64.0], [75.0, 55.0]]),
+            [64.0, 64.0]
+        );
+        assert_eq!(
+            capacities_after(&[[64.0, 64.0], [128.0, 64.0]]),
+            [128.0, 64.0]
+        );
     }
 
     #[test]

@@ -109,7 +109,7 @@ impl StoreView {
                     .reconnected_at
                     .is_none_or(|back| now.since(back) >= STABLE_AFTER)
             }),
-            capacity: report.map_or(0.0, |report| report.capacity),
+            capacity: report.map_or(0.0, |report| report.capacity.bytes()),
             is_evicted: false,
             leader_weight: 1.0,
             data_weight: 1.0,
