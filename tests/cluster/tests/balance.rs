@@ -7,7 +7,7 @@ use std::time::Duration;
 use yadkv_client::{Client, Options};
 use yadkv_test_kit::hot_region::{Readers, busiest};
 use yadkv_test_kit::load::Load;
-use yadkv_test_kit::{Cluster, eventually, presplit_setting};
+use yadkv_test_kit::{Cluster, eventually, eventually_ok, presplit_setting};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -29,15 +29,26 @@ fn ctl_text(cluster: &Cluster, args: &[&str]) -> String {
     String::from_utf8(ctl_text).unwrap()
 }
 
-/// Succeeds if replica counts differ by at most two and no operator is running.
-fn is_balanced(cluster: &Cluster) -> Option<()> {
-    let stores = cluster.rows(&["store"])?;
+/// Succeeds if every store has more than five replicas, their counts differ by at most two, and no operator
+/// is running.
+fn check_balance(cluster: &Cluster, store_count: usize) -> Result<(), String> {
+    let stores = cluster.rows(&["store"]).ok_or("no list of stores")?;
     let up = stores.iter().filter(|store| store["state"] == "Up");
-    let counts: Option<Vec<u64>> = up.map(|store| store["region_count"].as_u64()).collect();
-    let counts = counts?;
-    let operators = cluster.rows(&["operator", "list"])?;
-    let still = operators.iter().all(|one| one["status"] != "RUNNING");
-    (still && counts.iter().max()? - counts.iter().min()? <= 2).then_some(())
+    let mut counts = Vec::from_iter(up.map(|store| store["region_count"].as_u64().unwrap()));
+    counts.sort_unstable();
+    let is_even =
+        counts.len() == store_count && counts[0] > 5 && counts[store_count - 1] - counts[0] <= 2;
+    let mut operators = cluster
+        .rows(&["operator", "list"])
+        .ok_or("no list of operators")?;
+    operators.retain(|operator| operator["status"] == "RUNNING");
+    if is_even && operators.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "replicas {counts:?}, operators {}",
+        Value::from(operators)
+    ))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,9 +66,8 @@ async fn replicas_move_to_new_stores_and_off_drained_ones() {
         .into_iter()
         .map(|new| cluster.store_id(new).to_string())
         .collect();
-    eventually("the new stores have their share", TIMEOUT, || {
-        let has = |id: &String| store(&cluster, id)["region_count"].as_u64() > Some(5);
-        new.iter().all(has).then(|| is_balanced(&cluster))?
+    eventually_ok("the new stores have their share", TIMEOUT, || {
+        check_balance(&cluster, 5)
     });
     load.wait_for_progress(300, "while data moved");
     let operators = ctl_text(&cluster, &["operator", "list"]);
@@ -85,9 +95,8 @@ async fn replicas_move_to_new_stores_and_off_drained_ones() {
     assert_eq!(store(&cluster, &first)["state"], "Draining");
 
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "keep", &first]);
-    eventually("the store gets replicas again", TIMEOUT, || {
-        let count = store(&cluster, &first)["region_count"].as_u64();
-        (count > Some(5)).then(|| is_balanced(&cluster))?
+    eventually_ok("the store gets replicas again", TIMEOUT, || {
+        check_balance(&cluster, 5)
     });
     println!("{} writes", load.stop().await);
 }

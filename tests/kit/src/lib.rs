@@ -43,7 +43,7 @@ pub mod workers;
 
 pub use addresses::free_addresses;
 pub use cluster::{Cluster, DiskFactory, NODES, Setup, presplit_setting, txn_split_key};
-pub use poll::eventually;
+pub use poll::{eventually, eventually_ok};
 pub use random::{random_value, seed};
 pub use server::{Process, binary, outcome};
 
