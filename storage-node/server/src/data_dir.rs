@@ -62,7 +62,7 @@ fn family_options(family: Family) -> FamilyOptions {
             memtable_divisor: 2,
             ..versions
         },
-        // The history is appended, scanned and soon deleted.
+        // The history is appended and soon deleted, and a catch-up looks up only rows that exist.
         layout::HISTORY => FamilyOptions {
             bloom_bits_per_key: 0.0,
             level0_files: 16,

@@ -20,8 +20,9 @@ use yadkv_storage_core::feed::{Feed, Limits, Poller, Scan, Scanned, SessionStatu
 
 /// More would take CPU time and disk bandwidth from requests.
 pub const SCAN_THREADS: usize = 2;
-/// The responses per second from which busy watchers take turns.
-const RESPONSES_PER_CORE: u32 = 1000;
+/// The responses per second from which busy watchers take turns. A higher rate takes CPU time from the
+/// writes, and a lower one delays the events of even a single busy watcher.
+const RESPONSES_PER_CORE: u32 = 250;
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of messages per step.
 const DRAIN_MAX: usize = 256;

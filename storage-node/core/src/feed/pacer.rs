@@ -1,7 +1,7 @@
 //! Limits the rate of a store's responses to polls.
 //!
 //! A response costs far more than an event in it. While many watchers are busy, their responses therefore
-//! take turns, and each carries the changes since the last. A few watchers never wait.
+//! take turns, and each carries the changes since the last. Below the store's rate, no watcher waits.
 
 use std::time::Duration;
 use yadkv_proto::time::Moment;
