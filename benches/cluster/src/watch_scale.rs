@@ -16,7 +16,7 @@ use yadkv_test_kit::{Cluster, random_value};
 
 const VALUE_BYTES: usize = 1000;
 const KEYS_PER_WRITE: usize = 100;
-/// The smaller backlog, which has 12 MB.
+/// The smallest backlog, which has 12 MB.
 const CHANGES: usize = 12_000;
 /// The default of the gRPC service.
 const BUFFER_BYTES: usize = 4 << 20;
@@ -115,10 +115,16 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let mut results = Vec::new();
     for (kind, is_txn) in [("raw", false), ("transactional", true)] {
-        let small = runtime.block_on(catch_up(is_txn, CHANGES));
-        let large = runtime.block_on(catch_up(is_txn, 10 * CHANGES));
-        let what = format!("ordered catch-up of 120 MB of {kind} changes, against 12 MB");
-        results.push(Measurement::at_most(what, 12.0, large / small, "×"));
+        let mut smaller = runtime.block_on(catch_up(is_txn, CHANGES));
+        // The first backlog fits into the memtables. Only the second ratio compares two that are read from files.
+        for changes in [10 * CHANGES, 100 * CHANGES] {
+            let larger = runtime.block_on(catch_up(is_txn, changes));
+            let megabytes = changes * VALUE_BYTES / 1_000_000;
+            let what =
+                format!("ordered catch-up of {megabytes} MB of {kind} changes, against a tenth");
+            results.push(Measurement::at_most(what, 12.0, larger / smaller, "×"));
+            smaller = larger;
+        }
     }
     let what = format!("a store's memory for each of {IDLE_WATCHES} idle gRPC watches");
     results.push(Measurement::at_most(
