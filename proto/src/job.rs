@@ -6,8 +6,7 @@ use crate::backuppb::{
     Selection,
 };
 use crate::key::KeyRange;
-use crate::time::{LOGICAL_BITS, ts_delta};
-use std::time::Duration;
+use crate::ts::Ts;
 
 /// A running job that has not been saved for this long has lost its coordinator.
 pub const LEASE_MS: u64 = 10_000;
@@ -20,12 +19,12 @@ pub const SCHEDULE_BARRIER: &str = "backup-history-schedule-";
 
 /// Returns the physical part of a timestamp, in milliseconds since the Unix epoch.
 pub fn physical_ms(ts: u64) -> u64 {
-    ts >> LOGICAL_BITS
+    Ts(ts).physical_ms()
 }
 
 /// Returns the first timestamp of a millisecond since the Unix epoch.
 pub fn first_ts(physical_ms: u64) -> u64 {
-    ts_delta(Duration::from_millis(physical_ms))
+    Ts::first_of_ms(physical_ms).0
 }
 
 impl Job {

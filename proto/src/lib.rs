@@ -27,6 +27,7 @@ pub mod space;
 pub mod tenant;
 pub mod time;
 pub mod transaction;
+pub mod ts;
 pub mod work;
 
 /// Messages of each package, generated from `proto/proto/*.proto`.

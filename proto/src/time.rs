@@ -3,6 +3,7 @@
 //! A [`Moment`] is monotonic and measures leases, elections and deadlines. The wall clock is used
 //! for TTLs and timestamps, and may jump in either direction.
 
+use crate::ts::Ts;
 use std::time::Duration;
 
 /// A point on this machine's CLOCK_BOOTTIME, in nanoseconds; comparable only within one machine.
@@ -35,19 +36,12 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
-/// The width of the logical part of a TSO timestamp.
-pub(crate) const LOGICAL_BITS: u32 = 18;
-
 /// Returns the difference between two TSO timestamps that are `duration` apart.
 pub const fn ts_delta(duration: Duration) -> u64 {
-    let millis = duration
-        .as_secs()
-        .saturating_mul(1000)
-        .saturating_add(duration.subsec_millis() as u64);
-    millis.saturating_mul(1 << LOGICAL_BITS)
+    Ts::ZERO.after(duration).0
 }
 
 /// Returns the time from one TSO timestamp to another, or zero if they are reversed.
 pub fn ts_elapsed(earlier: u64, later: u64) -> Duration {
-    Duration::from_millis(later.saturating_sub(earlier) >> LOGICAL_BITS)
+    Ts(later).since(Ts(earlier))
 }
