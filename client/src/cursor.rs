@@ -62,9 +62,10 @@ impl Cursor {
     /// Returns the request's `start_key` and `end_key`, which a reverse scan swaps.
     pub(crate) fn bounds(&self) -> (Bytes, Bytes) {
         let KeyRange { start, end } = self.left.clone();
-        match self.reverse {
-            true => (end, start),
-            false => (start, end),
+        if self.reverse {
+            (end, start)
+        } else {
+            (start, end)
         }
     }
 

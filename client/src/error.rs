@@ -6,9 +6,10 @@ use std::time::Duration;
 pub(crate) const LOCKED: &str = "another transaction holds a lock";
 
 fn advice(last: &str) -> &'static str {
-    match last.starts_with(LOCKED) {
-        true => "Try again once that transaction has ended",
-        false => "Check the cluster, then try again",
+    if last.starts_with(LOCKED) {
+        "Try again once that transaction has ended"
+    } else {
+        "Check the cluster, then try again"
     }
 }
 

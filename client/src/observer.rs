@@ -70,7 +70,8 @@ impl Observed {
         answer: BoxFuture<'static, Result<T, CallError>>,
         problem: fn(&T) -> Option<&'static str>,
     ) -> BoxFuture<'static, Result<T, CallError>> {
-        let (runtime, observer) = (self.runtime.clone(), self.observer.clone());
+        let runtime = self.runtime.clone();
+        let observer = self.observer.clone();
         let began = runtime.now();
         async move {
             let answer = answer.await;

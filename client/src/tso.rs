@@ -211,7 +211,8 @@ impl Tso {
                 now: first,
             });
         }
-        (state.last, state.last_at) = (last, Some(self.runtime.now()));
+        state.last = last;
+        state.last_at = Some(self.runtime.now());
         Ok(first)
     }
 }

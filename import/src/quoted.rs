@@ -114,9 +114,10 @@ impl Quoted {
             is_exact &= written.is_some_and(|field| Quoting::of(field) != Quoting::Stray);
             place = end + 1;
         }
-        match is_exact && place == content(lines).len() + 1 {
-            true => Ok(fields),
-            false => Err("stray quote: quotes must enclose a field or be doubled".into()),
+        if is_exact && place == content(lines).len() + 1 {
+            Ok(fields)
+        } else {
+            Err("stray quote: quotes must enclose a field or be doubled".into())
         }
     }
 }

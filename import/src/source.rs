@@ -25,9 +25,10 @@ impl Source {
     pub fn open(path: &Path) -> crate::Result<Self> {
         let name = path.display();
         let file = File::open(path).map_err(Error::reading(&name))?;
-        match file.metadata().map_err(Error::reading(&name))?.is_file() {
-            true => Ok(Self::File(file)),
-            false => Self::stream(file).map_err(Error::reading(&name)),
+        if file.metadata().map_err(Error::reading(&name))?.is_file() {
+            Ok(Self::File(file))
+        } else {
+            Self::stream(file).map_err(Error::reading(&name))
         }
     }
 
@@ -36,10 +37,7 @@ impl Source {
         let mut head = Vec::new();
         (&mut from).take(HEAD_BYTES).read_to_end(&mut head)?;
         let is_long = head.len() as u64 == HEAD_BYTES;
-        let rest: Option<Box<dyn Read>> = match is_long {
-            true => Some(Box::new(from)),
-            false => None,
-        };
+        let rest: Option<Box<dyn Read>> = if is_long { Some(Box::new(from)) } else { None };
         Ok(Self::Stream { head, rest })
     }
 

@@ -32,12 +32,13 @@ pub fn line(key: &[u8], value: &[u8]) -> String {
         (text, true) => text,
         (text, false) => format!("\\x22{}", &text[1..]),
     };
-    let key = match key.is_empty() {
-        true => EMPTY_KEY.to_owned(),
-        false => field(
+    let key = if key.is_empty() {
+        EMPTY_KEY.to_owned()
+    } else {
+        field(
             key,
             matches!(Quoting::of(key), Quoting::None | Quoting::Stray),
-        ),
+        )
     };
     let value = field(value, Quoting::of(value) != Quoting::Doubled);
     format!("{key}\t{value}")
@@ -240,15 +241,15 @@ impl<R: BufRead> Records<R> {
                 error.valid_up_to() + 1
             ));
         }
-        let fields = match self.form.quoted {
-            true => self.quoted.fields(&self.lines)?,
-            false if line.contains(&b'\r') || line.contains(&b'\n') => {
-                let reason = "found a stray carriage return or mixed line endings";
-                return Err(format!(
-                    "{reason}: escape a line break in a value as \\r or \\n"
-                ));
-            }
-            false => line.split(|byte| *byte == b'\t').collect(),
+        let fields = if self.form.quoted {
+            self.quoted.fields(&self.lines)?
+        } else if line.contains(&b'\r') || line.contains(&b'\n') {
+            let reason = "found a stray carriage return or mixed line endings";
+            return Err(format!(
+                "{reason}: escape a line break in a value as \\r or \\n"
+            ));
+        } else {
+            line.split(|byte| *byte == b'\t').collect()
         };
         if fields.len() > 1 && fields.iter().all(|field| field.is_empty()) {
             return Ok(None);
@@ -284,9 +285,10 @@ impl<R: BufRead> Records<R> {
             ));
         }
         Ok(Some(Record {
-            key: match *key == EMPTY_KEY.as_bytes() {
-                true => Bytes::new(),
-                false => field(key, "key")?,
+            key: if *key == EMPTY_KEY.as_bytes() {
+                Bytes::new()
+            } else {
+                field(key, "key")?
             },
             value: field(value, "value")?,
             ttl_s: seconds(ttl)?,

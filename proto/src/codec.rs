@@ -63,7 +63,8 @@ pub fn decode_into(encoded: &[u8], out: &mut BytesMut) -> Result<(), DecodeError
         let group = encoded
             .get(position..position + GROUP + 1)
             .ok_or(DecodeError::Short)?;
-        let (data, marker) = (&group[..GROUP], group[GROUP]);
+        let data = &group[..GROUP];
+        let marker = group[GROUP];
         position += GROUP + 1;
         if marker == MARKER_FULL {
             out.put_slice(data);
@@ -108,7 +109,8 @@ pub fn keyspaces(mode: u8) -> KeyRange {
 
 /// Returns the start and end of a keyspace's raw range, then those of its transactional range.
 pub fn keyspace_borders(id: u16) -> [Bytes; 4] {
-    let (raw, transactional) = (keyspace(b'r', id), keyspace(b'x', id));
+    let raw = keyspace(b'r', id);
+    let transactional = keyspace(b'x', id);
     [raw.start, raw.end, transactional.start, transactional.end]
 }
 

@@ -123,7 +123,8 @@ impl RangeSet {
 
     /// Returns the parts of `range` that are not in the set.
     pub fn gaps(&self, range: &KeyRange) -> Vec<KeyRange> {
-        let (mut gaps, mut rest) = (Vec::new(), range.clone());
+        let mut gaps = Vec::new();
+        let mut rest = range.clone();
         for covered in self.overlapping(range) {
             if covered.start > rest.start {
                 gaps.push(KeyRange::new(rest.start, covered.start.clone()));

@@ -67,9 +67,10 @@ impl Space {
         let all = self.routing_range();
         let range = KeyRange::new(codec::ceil(&range.start), codec::ceil(&range.end));
         let range = Some(range.intersect(&all)).filter(|range| !range.is_empty())?;
-        let end = match range.end == all.end {
-            true => Bytes::new(),
-            false => self.user_key(&range.end).filter(|end| !end.is_empty())?,
+        let end = if range.end == all.end {
+            Bytes::new()
+        } else {
+            self.user_key(&range.end).filter(|end| !end.is_empty())?
         };
         Some(KeyRange::new(
             self.user_key(&range.start).unwrap_or_default(),

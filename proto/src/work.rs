@@ -46,7 +46,8 @@ impl Work {
 impl Counts {
     /// Converts the counters to load.
     pub fn work(self) -> Work {
-        let (writes, written) = (self.writes as f64, self.written_bytes as f64 / BYTES);
+        let writes = self.writes as f64;
+        let written = self.written_bytes as f64 / BYTES;
         Work {
             reads: self.reads as f64 + self.read_bytes as f64 / BYTES,
             writes: LEADER_WRITE_COST * writes + written,
@@ -74,7 +75,8 @@ impl Counts {
 
     /// Reads the counters and the length of their interval from a heartbeat, if it has them.
     pub fn told(heartbeat: &RegionHeartbeatRequest) -> Option<(Self, Duration)> {
-        let (interval, requests) = (heartbeat.interval?, heartbeat.query_stats?);
+        let interval = heartbeat.interval?;
+        let requests = heartbeat.query_stats?;
         let seconds = interval.end_timestamp.checked_sub(interval.start_timestamp);
         let counts = Self {
             reads: requests.get,

@@ -30,12 +30,15 @@ impl Recovery {
         lost: &[u64],
         wall_ms: u64,
     ) -> Result<Self> {
-        let objection = |store: &Inventory| match store.reaches_pd {
-            true => Some(format!(
-                "PD is not lost, because it still serves store {}",
-                store.store_id
-            )),
-            false => stores::hears_from(lost, store),
+        let objection = |store: &Inventory| {
+            if store.reaches_pd {
+                Some(format!(
+                    "PD is not lost, because it still serves store {}",
+                    store.store_id
+                ))
+            } else {
+                stores::hears_from(lost, store)
+            }
         };
         Ok(Self {
             stores: Stores::inspect(runtime, addresses.clone(), objection).await?,
@@ -63,7 +66,8 @@ impl Recovery {
             corrupt,
         } = plan(inventories, &[]);
         let generation = metadata.version().0 + 1;
-        (plan.lost_stores, plan.generation) = (self.lost.clone(), generation);
+        plan.lost_stores = self.lost.clone();
+        plan.generation = generation;
         assign_ids(&mut plan, first_id(generation)..);
         let state = State::new(metadata, &plan, kept, self.wall_ms);
         Ok((
@@ -102,10 +106,8 @@ impl Recovery {
 
     /// Checks that every store of the cluster either responds or is declared lost.
     fn check_stores(&self, metadata: &Metadata) -> Result<()> {
-        let (failed, found) = (
-            |reason| Err(Error::Failed(reason)),
-            &self.stores.inventories,
-        );
+        let failed = |reason| Err(Error::Failed(reason));
+        let found = &self.stores.inventories;
         if found
             .windows(2)
             .any(|pair| pair[0].cluster_id != pair[1].cluster_id)
@@ -123,10 +125,8 @@ impl Recovery {
         }
         let mut absent = Vec::new();
         for store in &metadata.stores {
-            let (id, is_gone) = (
-                store.id,
-                store.state() == StoreState::Tombstone || self.lost.contains(&store.id),
-            );
+            let id = store.id;
+            let is_gone = store.state() == StoreState::Tombstone || self.lost.contains(&store.id);
             match (
                 found.iter().filter(|one| one.store_id == id).count(),
                 is_gone,
@@ -146,12 +146,13 @@ impl Recovery {
                 }
             }
         }
-        match absent.is_empty() {
-            true => Ok(()),
-            false => failed(format!(
+        if absent.is_empty() {
+            Ok(())
+        } else {
+            failed(format!(
                 "the cluster also has {}: add each address to --stores, or the id to --lost-stores if the store is gone permanently",
                 absent.join(" and ")
-            )),
+            ))
         }
     }
 }

@@ -70,7 +70,9 @@ struct Recovery {
 
 impl Recovery {
     async fn inspect(client: &Client, lost: &[u64]) -> Result<Self> {
-        let (admin, runtime, cluster_id) = (client.admin(), client.runtime(), client.cluster_id());
+        let admin = client.admin();
+        let runtime = client.runtime();
+        let cluster_id = client.cluster_id();
         let response: SyncMetadataResponse = admin
             .ask("metadata", |header| {
                 MetadataCopy::default().request(header).into()
@@ -121,7 +123,8 @@ impl Recovery {
         if let Some((store, _)) = pairs
             .find(|(store, found)| (found.cluster_id, found.store_id) != (cluster_id, store.id))
         {
-            let (id, address) = (store.id, &store.address);
+            let id = store.id;
+            let address = &store.address;
             return Err(Error::Failed(format!(
                 "another store responds at {address}: start store {id}, or name it in --lost-stores"
             )));
@@ -240,7 +243,8 @@ async fn wait_for_leaders(client: &Client, plan: &Plan) -> Result<()> {
             .filter(|region| rebuilt.overlaps(&KeyRange::of(region)));
         region.is_some_and(|region| version(region) < wanted || found.leader.is_none())
     };
-    let (runtime, started) = (client.runtime(), client.runtime().now());
+    let runtime = client.runtime();
+    let started = client.runtime().now();
     while region_map(&client.admin()).await?.iter().any(is_pending) {
         if runtime.now().since(started) > LEADER_TIMEOUT {
             let reason = "the plan is applied, but some new regions have not reported to PD: see `yadkv ctl cluster`";

@@ -86,15 +86,13 @@ impl Stores {
             ));
         }
         let inventories = vec![Inventory::default(); addresses.len()];
-        let (started, mut stores) = (
-            runtime.now(),
-            Self {
-                runtime,
-                addresses,
-                inventories,
-                ballot: 0,
-            },
-        );
+        let started = runtime.now();
+        let mut stores = Self {
+            runtime,
+            addresses,
+            inventories,
+            ballot: 0,
+        };
         loop {
             stores.inventories = stores.on_all(Step::Inspect, None).await?;
             match stores.inventories.iter().find_map(&objection) {
@@ -192,14 +190,12 @@ impl Stores {
 
     /// Repeats a step until one store has done it.
     async fn call(&self, number: usize, step: Step, request: RecoverRequest) -> Result<Inventory> {
-        let (
-            address,
-            Inventory {
-                cluster_id,
-                store_id,
-                ..
-            },
-        ) = (&self.addresses[number], &self.inventories[number]);
+        let address = &self.addresses[number];
+        let Inventory {
+            cluster_id,
+            store_id,
+            ..
+        } = &self.inventories[number];
         let request = RecoverRequest {
             cluster_id: *cluster_id,
             store_id: *store_id,

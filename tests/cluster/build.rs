@@ -99,9 +99,10 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     paths.sort();
     let mut found = Vec::new();
     for path in paths {
-        match path.is_dir() {
-            true => found.extend(files(&path)),
-            false => found.push(path),
+        if path.is_dir() {
+            found.extend(files(&path))
+        } else {
+            found.push(path)
         }
     }
     found

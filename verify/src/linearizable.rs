@@ -132,10 +132,12 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
         steps: 0,
         best: (usize::MAX, Vec::new()),
     };
-    match search.search(None, false) {
-        true => Ok(true),
-        false if search.steps >= STEPS_MAX => Ok(false),
-        false => Err(search.longest()),
+    if search.search(None, false) {
+        Ok(true)
+    } else if search.steps >= STEPS_MAX {
+        Ok(false)
+    } else {
+        Err(search.longest())
     }
 }
 

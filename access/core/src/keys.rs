@@ -16,9 +16,10 @@ pub(crate) fn scope(txn: bool, keyspace: Option<u32>, prefix: &[u8]) -> (DataKin
     let start = [&prefix_of(txn, id)[..], prefix].concat();
     let KeyRange { start, end } = KeyRange::prefix(start);
     // Clients send the whole prefix of the next keyspace, which sorts after a shortened one.
-    match end.len() <= PREFIX_BYTES {
-        true => (kind, KeyRange::new(start, prefix_of(txn, id + 1).to_vec())),
-        false => (kind, KeyRange::new(start, end)),
+    if end.len() <= PREFIX_BYTES {
+        (kind, KeyRange::new(start, prefix_of(txn, id + 1).to_vec()))
+    } else {
+        (kind, KeyRange::new(start, end))
     }
 }
 

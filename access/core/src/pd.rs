@@ -90,11 +90,13 @@ pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<()
     {
         rights.has(Need::Admin)?;
     }
-    let split = |keys: &[Bytes]| match keys.is_empty() {
-        true => rights.has(Need::Admin),
-        false => keys
-            .iter()
-            .try_for_each(|key| rights.check_split_key(key.clone())),
+    let split = |keys: &[Bytes]| {
+        if keys.is_empty() {
+            rights.has(Need::Admin)
+        } else {
+            keys.iter()
+                .try_for_each(|key| rights.check_split_key(key.clone()))
+        }
     };
     match request {
         _ if rights.is_admin() => Ok(()),
@@ -145,11 +147,12 @@ fn check_barrier(name: &[u8], (ts, ttl_s): (u64, i64), now_ms: u64) -> Result<()
     let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000);
     // Renewing a barrier must not extend the limit, so the age of its timestamp counts too.
     let age_ms = now_ms.saturating_sub(physical_ms(ts));
-    match ttl_ms > BARRIER_MS_MAX || (ttl_ms > 0 && age_ms > BARRIER_MS_MAX) {
-        true => Err(Refusal::Limit(
+    if ttl_ms > BARRIER_MS_MAX || (ttl_ms > 0 && age_ms > BARRIER_MS_MAX) {
+        Err(Refusal::Limit(
             "the TTL and the age of its GC barriers are at most 24 hours",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

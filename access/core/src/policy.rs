@@ -106,7 +106,8 @@ pub fn apply(
                 *at_ms != 0 && *at_ms == next.revert_ms,
                 PolicyError::NotEnforced,
             )?;
-            (next.mode, next.revert_ms) = (next.revert_to, 0);
+            next.mode = next.revert_to;
+            next.revert_ms = 0;
         }
         Action::SetQuota(quota) => {
             exists(quota.keyspace)?;
@@ -269,7 +270,8 @@ mod tests {
 
     #[test]
     fn an_admin_cannot_lock_itself_out_but_a_node_can_remove_it() {
-        let (policy, admin) = (&mut Policy::default(), grant("ada", Role::Admin, None));
+        let policy = &mut Policy::default();
+        let admin = grant("ada", Role::Admin, None);
         change(policy, "node", Action::Grant(admin.clone())).unwrap();
         let own_certificate = Action::RevokeCertificate("a".repeat(HASH_DIGITS));
         for action in [Action::Revoke(admin.clone()), own_certificate] {

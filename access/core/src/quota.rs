@@ -62,11 +62,12 @@ impl Bucket {
     pub fn admit(&mut self, units: f64, now: Moment) -> Option<Duration> {
         self.refill(now);
         self.has_throttled |= self.balance < 0.0;
-        let delay = match self.balance < 0.0 {
-            true => Duration::try_from_secs_f64(-self.balance / self.rate)
+        let delay = if self.balance < 0.0 {
+            Duration::try_from_secs_f64(-self.balance / self.rate)
                 .ok()
-                .filter(|delay| *delay <= WAIT_MAX)?,
-            false => Duration::ZERO,
+                .filter(|delay| *delay <= WAIT_MAX)?
+        } else {
+            Duration::ZERO
         };
         self.charge(units);
         Some(delay)
@@ -92,9 +93,10 @@ impl Bucket {
         let used = std::mem::take(&mut self.spent) / seconds.max(0.001);
         self.demand = self.demand.midpoint(used);
         // Clients that wait for their responses never show more demand than the rate allows.
-        match std::mem::take(&mut self.has_throttled) {
-            true => self.demand.max(2.0 * self.rate),
-            false => self.demand,
+        if std::mem::take(&mut self.has_throttled) {
+            self.demand.max(2.0 * self.rate)
+        } else {
+            self.demand
         }
     }
 }
@@ -138,7 +140,8 @@ impl Trickle {
 pub fn shares(rate: f64, demands: &[f64]) -> Vec<f64> {
     let mut order = Vec::from_iter(0..demands.len());
     order.sort_by(|left, right| demands[*left].total_cmp(&demands[*right]));
-    let (mut shares, mut left) = (vec![0.0; demands.len()], rate * (1.0 - RESERVE));
+    let mut shares = vec![0.0; demands.len()];
+    let mut left = rate * (1.0 - RESERVE);
     for (served, store) in order.into_iter().enumerate() {
         shares[store] =
             (demands[store].max(0.0) * HEADROOM).min(left / (demands.len() - served) as f64);

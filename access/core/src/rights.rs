@@ -134,7 +134,9 @@ impl Rights {
     }
 
     pub(crate) fn of(grants: &[&Grant]) -> Self {
-        let (mut rights, mut read, mut write) = (Self::default(), Vec::new(), Vec::new());
+        let mut rights = Self::default();
+        let mut read = Vec::new();
+        let mut write = Vec::new();
         for grant in grants {
             let scopes = [false, true].map(|txn| keys::scope(txn, grant.keyspace, &grant.prefix));
             match grant.role() {
@@ -238,11 +240,12 @@ impl Rights {
     /// Checks that the principal may split or fence the regions in a range of routing keys.
     pub(crate) fn check_owned(&self, range: &KeyRange) -> Result<(), Refusal> {
         let is_owned = self.owned.ranges().iter().any(|owned| owned.covers(range));
-        match self.is_admin || is_owned {
-            true => Ok(()),
-            false => Err(Refusal::Limit(
+        if self.is_admin || is_owned {
+            Ok(())
+        } else {
+            Err(Refusal::Limit(
                 "splits, restores and bulk imports need the write role on a whole keyspace",
-            )),
+            ))
         }
     }
 

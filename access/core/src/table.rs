@@ -223,7 +223,8 @@ impl Table {
                 keyspace: Some(id),
                 ..
             } if !rights.knows_keyspace(*id) => {
-                let (role, key) = (role_name(*role), for_key(refusal));
+                let role = role_name(*role);
+                let key = for_key(refusal);
                 format!("it lacks the {role} role in the keyspace with the id {id}{key}")
             }
             _ => self.explain(refusal),

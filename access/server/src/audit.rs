@@ -65,7 +65,8 @@ impl AuditLog {
 
     /// Starts to append a line. The future completes once it is durable, and may be dropped.
     pub(crate) fn write(&self, line: Value) -> impl Future<Output = ()> + use<> {
-        let (path, permit) = (self.path.clone(), self.waiting.clone().try_acquire_owned());
+        let path = self.path.clone();
+        let permit = self.waiting.clone().try_acquire_owned();
         let failed = |line: &Value, error: &dyn std::fmt::Display| tracing::warn!(%error, %line, "cannot write the audit log");
         let writing = permit
             .inspect_err(|_| failed(&line, &"too many lines are waiting for the disk"))

@@ -229,7 +229,8 @@ impl Session<'_> {
     }
 
     fn record(&self, action: &str, refusal: &Refusal, is_enforced: bool) {
-        let (lack, example) = (self.table.lack(refusal), self.table.explain(refusal));
+        let lack = self.table.lack(refusal);
+        let example = self.table.explain(refusal);
         let what = (self.principal.name.clone(), action.to_owned(), lack.clone());
         self.gate.refused.lock().iter().for_each(IntCounter::inc);
         if self

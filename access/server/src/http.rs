@@ -58,7 +58,8 @@ async fn check(
     };
     let path = request.uri().path();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let (of_grpc, is_static) = (routes::grpc(path), is_read && is_static(path));
+    let of_grpc = routes::grpc(path);
+    let is_static = is_read && is_static(path);
     let principal = match authenticate(&gate, &caller, &request, of_grpc.is_none()) {
         Ok(principal) => principal,
         Err(reason) => return (StatusCode::UNAUTHORIZED, reason).into_response(),
@@ -84,9 +85,10 @@ async fn check(
         .insert(FORWARDED_FOR, principal.to_header());
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(principal.clone());
-    match is_checked && of_grpc.is_none() && (!is_read || need == Need::Admin) {
-        true => audited(&gate, &principal, &action, request, next).await,
-        false => admit(request, next).await,
+    if is_checked && of_grpc.is_none() && (!is_read || need == Need::Admin) {
+        audited(&gate, &principal, &action, request, next).await
+    } else {
+        admit(request, next).await
     }
 }
 
@@ -96,7 +98,8 @@ fn authenticate(
     request: &Request,
     takes_token: bool,
 ) -> Result<Principal, &'static str> {
-    let (direct, headers) = (Principal::of(caller), request.headers());
+    let direct = Principal::of(caller);
+    let headers = request.headers();
     let authorization = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
@@ -105,7 +108,8 @@ fn authenticate(
         .and_then(|value| value.strip_prefix("Bearer "))
         .filter(|one| one.starts_with(token::PREFIX));
     if let Some(bearer) = bearer.filter(|_| takes_token) {
-        let (table, hash) = (gate.table(), token::hash(bearer));
+        let table = gate.table();
+        let hash = token::hash(bearer);
         let known = table.token(&hash, now_ms());
         let known = known.ok_or(
             "the token is unknown or has expired: get another with `yadkv ctl access token`\n",

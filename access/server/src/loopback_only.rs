@@ -32,12 +32,13 @@ impl LocalOnly {
         }
         let caller = request.extensions().get::<ConnectInfo<SocketAddr>>();
         let local_only = caller.is_some_and(|caller| caller.0.ip().to_canonical().is_loopback());
-        match self.open || local_only {
-            true => Ok(()),
-            false => Err(format!(
+        if self.open || local_only {
+            Ok(())
+        } else {
+            Err(format!(
                 "this endpoint accepts only loopback clients: call it on the server's host, or set {} = true\n",
                 self.setting
-            )),
+            ))
         }
     }
 }

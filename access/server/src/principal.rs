@@ -31,9 +31,10 @@ impl Principal {
         let identity = caller.identity.clone().unwrap_or_default();
         Self {
             name: identity.name,
-            credential: match caller.is_node {
-                true => Credential::Node,
-                false => Credential::Certificate(identity.fingerprint.clone()),
+            credential: if caller.is_node {
+                Credential::Node
+            } else {
+                Credential::Certificate(identity.fingerprint.clone())
             },
             address: caller.address,
             fingerprint: identity.fingerprint,

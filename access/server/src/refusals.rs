@@ -59,7 +59,8 @@ impl Refusals {
         }
         let is_logged = is_due && self.logged.1 < LINES_MAX;
         if is_logged {
-            (entry.logged_ms, self.logged.1) = (now_ms, self.logged.1 + 1);
+            entry.logged_ms = now_ms;
+            self.logged.1 = self.logged.1 + 1;
         }
         is_logged
     }

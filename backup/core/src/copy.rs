@@ -70,7 +70,8 @@ impl Transfer<'_> {
         let mut committed_bytes = 0;
         // The catalog is in the order of time, so parents come first.
         for backup in source.backups.iter().filter(|backup| backup.complete) {
-            let (id, parent) = (backup.id, backup.parent);
+            let id = backup.id;
+            let parent = backup.parent;
             // The target's own pruning may be deleting these files.
             if is_removed(&target, id) || is_removed(&target, parent) {
                 tracing::info!(

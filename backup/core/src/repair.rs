@@ -81,7 +81,8 @@ async fn reconcile(repository: &Repository, catalog: &mut Manifest) -> Result<Ve
     for backup in complete.iter().rev().filter(|backup| backup.continuous) {
         // Only the newest backup of a schedule can have grown.
         if schedules.insert(&backup.schedule) {
-            let (id, end) = (backup.id, clock.describe(backup.end_ts()));
+            let id = backup.id;
+            let end = clock.describe(backup.end_ts());
             lines.push(format!(
                 "gives up any times of the continuous backup {id} after {end}"
             ));

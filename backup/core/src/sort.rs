@@ -40,9 +40,10 @@ impl<'a> Sorter<'a> {
     pub async fn add(&mut self, row: Row) -> Result<()> {
         self.bytes += (size_of::<Row>() + row.bytes()) as u64;
         self.rows.push(row);
-        match self.bytes >= FILES_PER_RUN * self.options.file_bytes {
-            true => self.write_run().await,
-            false => Ok(()),
+        if self.bytes >= FILES_PER_RUN * self.options.file_bytes {
+            self.write_run().await
+        } else {
+            Ok(())
         }
     }
 
@@ -93,7 +94,8 @@ impl<'a> Sorter<'a> {
         let Some((Reverse(first), ..)) = heap.peek() else {
             return Ok(Vec::new());
         };
-        let (mut writer, mut last) = (self.writer(first), None);
+        let mut writer = self.writer(first);
+        let mut last = None;
         while let Some((Reverse(key), run, value, expires_ms)) = heap.pop() {
             heap.extend(
                 cursors[run]

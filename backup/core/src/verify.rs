@@ -52,12 +52,13 @@ impl Report {
 
     /// Returns the problems, or else a line that says what was checked.
     pub fn lines(&self) -> Vec<String> {
-        match self.problems.is_empty() {
-            true => vec![format!(
+        if self.problems.is_empty() {
+            vec![format!(
                 "backups checked: {}; no object is corrupt or missing",
                 self.backups
-            )],
-            false => self.problems.clone(),
+            )]
+        } else {
+            self.problems.clone()
         }
     }
 
@@ -177,16 +178,17 @@ impl Verifier<'_> {
         }
         let covered = timeline::compute(coverage, &metadata, (0, u64::MAX));
         let listed = timeline::decode(&backup.windows);
-        match listed.iter().all(|(name, set)| {
+        if listed.iter().all(|(name, set)| {
             covered
                 .get(name)
                 .is_some_and(|has| has.intersect(set) == *set)
         }) {
-            true => Ok(()),
-            false => Err(Error::Corrupt(format!(
+            Ok(())
+        } else {
+            Err(Error::Corrupt(format!(
                 "backup {} lists a window that its indexes do not cover",
                 backup.id
-            ))),
+            )))
         }
     }
 
@@ -227,7 +229,8 @@ impl Verifier<'_> {
         file: &Object,
         is_corrupt: bool,
     ) -> Result<()> {
-        let (storage, name) = (&self.repository.storage, mark_name(file));
+        let storage = &self.repository.storage;
+        let name = mark_name(file);
         // A listing shows the other kinds of damage without a mark.
         let changed = if is_corrupt && sizes.problem(file).await?.is_none() {
             storage.put(&name, Bytes::new()).await

@@ -117,7 +117,8 @@ impl Credentials {
 
 /// Reads the default profile of an AWS credentials file, or a file of environment variables.
 fn parse(text: &str) -> Option<Credentials> {
-    let (mut values, mut is_default) = ([None, None, None], true);
+    let mut values = [None, None, None];
+    let mut is_default = true;
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             is_default = line == "[default]";

@@ -61,7 +61,8 @@ impl Directory {
     /// Creates the folder of an object. `object_store` would let everyone enter it, and read the file while it
     /// is written.
     pub(crate) async fn prepare(&self, name: &str) -> std::io::Result<()> {
-        let (path, mode) = (self.root.join(name), self.mode);
+        let path = self.root.join(name);
+        let mode = self.mode;
         let create = move || {
             path.parent()
                 .map_or(Ok(()), |folder| create_folder(folder, mode))

@@ -98,14 +98,12 @@ async fn lag_s(admin: &AdminClient) -> Option<f64> {
 }
 
 async fn puts_per_second(cluster: &Cluster, is_raw: bool) -> f64 {
-    let target: Arc<dyn Target> = match is_raw {
-        true => watch::target(cluster).await,
-        false => {
-            let connected =
-                Transactions::connect(&cluster.pd(), Vec::new(), None, ReadMode::PerTransaction)
-                    .await;
-            Arc::new(connected.expect("the cluster is available"))
-        }
+    let target: Arc<dyn Target> = if is_raw {
+        watch::target(cluster).await
+    } else {
+        let connected =
+            Transactions::connect(&cluster.pd(), Vec::new(), None, ReadMode::PerTransaction).await;
+        Arc::new(connected.expect("the cluster is available"))
     };
     let mut sum = 0.0;
     for _ in 0..RUNS_PER_TURN {

@@ -210,9 +210,10 @@ mod tests {
             let fails = self.begun.elapsed() < self.fails_for;
             async move {
                 tokio::time::sleep(self.takes).await;
-                match fails {
-                    true => Err("not yet".into()),
-                    false => Ok(Found::values([[7; VALUE_BYTES]])),
+                if fails {
+                    Err("not yet".into())
+                } else {
+                    Ok(Found::values([[7; VALUE_BYTES]]))
                 }
             }
             .boxed()

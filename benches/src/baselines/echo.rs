@@ -118,9 +118,10 @@ fn message(id: u64, request: Request, value_bytes: u32) -> Message {
 
 /// Converts a response to the result of a read or write.
 fn found(message: &Message, reads: bool) -> Found {
-    match reads {
-        true => Found::values([&message.payload]),
-        false => Found::NOTHING,
+    if reads {
+        Found::values([&message.payload])
+    } else {
+        Found::NOTHING
     }
 }
 

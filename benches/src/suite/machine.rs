@@ -50,9 +50,10 @@ pub(super) struct Versions {
 impl Versions {
     /// Detects the installed versions.
     pub(super) fn here() -> Self {
-        let built = option_env!("YADKV_BUILD").unwrap_or(match cfg!(debug_assertions) {
-            true => "not optimised at all",
-            false => "plain release",
+        let built = option_env!("YADKV_BUILD").unwrap_or(if cfg!(debug_assertions) {
+            "not optimised at all"
+        } else {
+            "plain release"
         });
         Self {
             yadkv: format!("yadkv {} ({built})", env!("CARGO_PKG_VERSION")),

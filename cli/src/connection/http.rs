@@ -112,9 +112,10 @@ async fn request_with_failover<T: DeserializeOwned>(
     // response.
     let is_repeated = method == Method::GET && !others.is_empty();
     let brief = is_repeated.then_some((first, FAILOVER_TIMEOUT));
-    let (before, after) = match is_repeated {
-        true => (others, Vec::new()),
-        false => (Vec::new(), others),
+    let (before, after) = if is_repeated {
+        (others, Vec::new())
+    } else {
+        (Vec::new(), others)
     };
     let last_try = std::iter::once((first, TIMEOUT));
     let order = brief.into_iter().chain(before).chain(last_try).chain(after);

@@ -112,9 +112,10 @@ impl Playground {
             (None, None) => PathBuf::from("."),
         };
         let (pd_settings, store_settings) = partition_settings(&args.set)?;
-        let certificates = match args.tls {
-            true => Some(Certificates::prepare(&root.join("tls"))?),
-            false => None,
+        let certificates = if args.tls {
+            Some(Certificates::prepare(&root.join("tls"))?)
+        } else {
+            None
         };
         let client = certificates.as_ref().map(|both| both.client.clone());
         let mut playground = Self {

@@ -108,10 +108,11 @@ fn is_rebuilt(config: &Config) -> CliResult<bool> {
     {
         return Ok(true);
     }
-    match data_dir::is_new(root).context(&name)? {
-        true => Ok(false),
-        false => Err(CliError(format!(
+    if data_dir::is_new(root).context(&name)? {
+        Ok(false)
+    } else {
+        Err(CliError(format!(
             "{name} belongs to an earlier member: keep it, and give --recover a new --data-dir"
-        ))),
+        )))
     }
 }

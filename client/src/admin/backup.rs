@@ -150,7 +150,8 @@ impl AdminClient {
         };
         let mut stores = self.stores(false).await?;
         stores.retain(|store| release::entries(store) >= PREPARE_LEVEL);
-        let (mut has_answer, mut unreachable) = (false, None);
+        let mut has_answer = false;
+        let mut unreachable = None;
         for store in stores {
             match self.run_task(&store, request.clone(), LIST_TIMEOUT).await {
                 Ok(response) => {
@@ -266,7 +267,8 @@ impl AdminClient {
         timeout: Duration,
     ) -> Result<TaskResponse> {
         const CALL: &str = "backup task";
-        let (started, at) = (self.runtime.now(), address(&store.address));
+        let started = self.runtime.now();
+        let at = address(&store.address);
         let error = match self.runtime.store(&at, request.into(), timeout).await {
             Ok(StoreResponse::RunTask(response)) => return Ok(response),
             Ok(other) => CallError::Refused(format!("unexpected response type {}", other.name())),

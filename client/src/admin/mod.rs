@@ -292,7 +292,9 @@ impl AdminClient {
     ) -> Result<kvrpcpb::ScanLockResponse> {
         let mut budget = self.router.budget("locks", Effect::Read);
         let mut is_incomplete = false;
-        let (mut locks, mut start_key, mut place) = (Vec::new(), Bytes::new(), range.start.clone());
+        let mut locks = Vec::new();
+        let mut start_key = Bytes::new();
+        let mut place = range.start.clone();
         while locks.len() < limit {
             let page =
                 u32::try_from(limit - locks.len()).map_or(LOCKS_MAX, |rest| rest.min(LOCKS_MAX));
@@ -359,9 +361,10 @@ impl AdminClient {
         let place = Target::At(codec::encode(&key));
         let (_, response) = self.router.send(&mut budget, &place, request).await?;
         let response: kvrpcpb::MvccGetByKeyResponse = expect(&budget, response)?;
-        match response.error.is_empty() {
-            true => Ok(response.info.unwrap_or_default()),
-            false => Err(budget.refused(response.error)),
+        if response.error.is_empty() {
+            Ok(response.info.unwrap_or_default())
+        } else {
+            Err(budget.refused(response.error))
         }
     }
 

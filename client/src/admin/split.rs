@@ -72,7 +72,8 @@ impl AdminClient {
                 let below = self.router.route(&mut budget, &before).await?;
                 let parts = [below.region.clone(), route.region.clone()];
                 add(&mut regions, first, parts);
-                (rest, lost) = (&rest[1..], lost - 1);
+                rest = &rest[1..];
+                lost = lost - 1;
                 budget.renew(&self.options);
                 continue;
             }
@@ -90,7 +91,8 @@ impl AdminClient {
             match answer.await {
                 Ok(response) => {
                     add(&mut regions, first, parts(response)?);
-                    (rest, lost) = (&rest[inside..], lost.saturating_sub(inside));
+                    rest = &rest[inside..];
+                    lost = lost.saturating_sub(inside);
                     budget.renew(&self.options);
                 }
                 Err(Failure::Final(error)) => return Err(error),

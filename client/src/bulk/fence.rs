@@ -81,8 +81,10 @@ impl SpaceClient {
 
     async fn resolve_locks_in(&self, scanned: &KeyRange, range: &KeyRange) -> Result<()> {
         const CALL: &str = "resolve locks";
-        let (router, keyspace) = (&self.router, &self.router.keyspace);
-        let (range, transactions) = (keyspace.wire_range(range), self.transactions());
+        let router = &self.router;
+        let keyspace = &self.router.keyspace;
+        let range = keyspace.wire_range(range);
+        let transactions = self.transactions();
         let max_version = self.client.timestamp().await?.version();
         // An async-commit lock does not show where its transaction's other keys are.
         let matters = |lock: &&LockInfo| {

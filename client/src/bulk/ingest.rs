@@ -22,13 +22,15 @@ impl SpaceClient {
         mut rows: Vec<Row>,
         overwrites: bool,
     ) -> Result<()> {
-        let (router, keyspace) = (&self.router, &self.router.keyspace);
+        let router = &self.router;
+        let keyspace = &self.router.keyspace;
         for row in &mut rows {
             row.key = keyspace.wire_key(&row.key);
         }
         // A late copy writes the same rows or has an outdated token, so every failure can be retried.
         let mut budget = router.budget(CALL, Effect::Checked).with_growing_timeout();
-        let (mut rest, mut rows_max) = (&rows[..], rows.len());
+        let mut rest = &rows[..];
+        let mut rows_max = rows.len();
         while let Some(first) = rest.first() {
             let target = Target::At(keyspace.routing_key(&first.key));
             let route = router.route(&mut budget, &target).await?;

@@ -73,7 +73,8 @@ impl Client {
         let raw = space.keyspace.map_or(Keyspace::V1, Keyspace::v2);
         let keyspace = if space.txn { raw.transactional() } else { raw };
         let shared = &self.admin.router;
-        let (runtime, pd) = (shared.runtime.clone(), shared.pd.clone());
+        let runtime = shared.runtime.clone();
+        let pd = shared.pd.clone();
         let mut router = Router::new(runtime, pd, keyspace, shared.options.clone());
         router.is_maintenance = true;
         router
@@ -102,9 +103,11 @@ impl SpaceClient {
 
     /// Divides a range at the region boundaries that PD knows now.
     pub async fn regions(&self, range: &KeyRange) -> Result<Vec<RegionPart>> {
-        let (mut parts, mut rest) = (Vec::new(), range.clone());
+        let mut parts = Vec::new();
+        let mut rest = range.clone();
         loop {
-            let (start, known) = (self.routing_range(&rest).start, parts.len());
+            let start = self.routing_range(&rest).start;
+            let known = parts.len();
             for found in self.client.admin.regions(start, REGIONS_PAGE).await? {
                 let boundary = found.region.unwrap_or_default().end_key;
                 let end = self
@@ -147,8 +150,9 @@ impl SpaceClient {
 }
 
 fn no_error(call: &'static str, reason: String) -> Result<()> {
-    match reason.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Refused { call, reason }),
+    if reason.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::Refused { call, reason })
     }
 }

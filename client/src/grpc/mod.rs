@@ -105,9 +105,10 @@ pub(crate) fn tls(files: Option<&TlsFiles>) -> Result<Tls, String> {
         key,
         ..Settings::default()
     };
-    match settings.is_on() {
-        true => Tls::client(&settings).map_err(|error| error.to_string()),
-        false => Err("tls: no CA file is configured".into()),
+    if settings.is_on() {
+        Tls::client(&settings).map_err(|error| error.to_string())
+    } else {
+        Err("tls: no CA file is configured".into())
     }
 }
 

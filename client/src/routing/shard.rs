@@ -241,9 +241,10 @@ impl Item for kvrpcpb::Mutation {
     }
 
     fn shard_bytes_max(batch_bytes: usize) -> usize {
-        match batch_bytes > LARGE_TXN_BYTES {
-            true => LARGE_TXN_SHARD_BYTES,
-            false => SHARD_BYTES_MAX,
+        if batch_bytes > LARGE_TXN_BYTES {
+            LARGE_TXN_SHARD_BYTES
+        } else {
+            SHARD_BYTES_MAX
         }
     }
 }

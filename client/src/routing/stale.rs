@@ -46,7 +46,8 @@ impl Latencies {
             is_probing: false,
         });
         if known.probe_at <= now {
-            (known.probe_at, known.is_probing) = (now.after(PROBE_INTERVAL), true);
+            known.probe_at = now.after(PROBE_INTERVAL);
+            known.is_probing = true;
         }
         Some(peer)
     }
@@ -99,8 +100,10 @@ impl Router {
                 continue;
             };
             let mut context = self.context(route);
-            (context.peer, context.stale_read) = (Some(peer), true);
-            let (timeout, sent) = (budget.attempt()?, self.runtime.now());
+            context.peer = Some(peer);
+            context.stale_read = true;
+            let timeout = budget.attempt()?;
+            let sent = self.runtime.now();
             let response = self
                 .runtime
                 .store(&address, make(context), timeout)
@@ -129,7 +132,8 @@ mod tests {
             Some(Duration::from_millis(40)),
             Some(Duration::from_millis(1)),
         ];
-        let (mut latencies, mut reads) = (Latencies::default(), [0; 3]);
+        let mut latencies = Latencies::default();
+        let mut reads = [0; 3];
         for second in 0..100 {
             let mut peers = (0..3)
                 .map(|store_id| Peer {

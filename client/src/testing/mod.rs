@@ -323,9 +323,10 @@ impl Runtime for Fake {
                         StoreRequest::RawChecksum(_) => LATENCY + cluster.checksum_time,
                         _ => LATENCY,
                     };
-                    match time < timeout {
-                        true => (Ok(cluster.serve_store(store, request)), time),
-                        false => (Err(CallError::Lost("timed out".into())), timeout),
+                    if time < timeout {
+                        (Ok(cluster.serve_store(store, request)), time)
+                    } else {
+                        (Err(CallError::Lost("timed out".into())), timeout)
                     }
                 }
             }

@@ -178,9 +178,10 @@ impl Committer {
                 .await
                 .map(Committed::TwoPhase);
         }
-        let min_commit_ts = match has_read {
-            true => self.shared.tso.timestamp().await?.version(),
-            false => self.start + 1,
+        let min_commit_ts = if has_read {
+            self.shared.tso.timestamp().await?.version()
+        } else {
+            self.start + 1
         };
         let secondaries = mutations[1..].iter().map(|one| one.key.clone()).collect();
         let async_commit = AsyncCommit {
@@ -334,9 +335,12 @@ impl Committer {
         mutations: Vec<Mutation>,
         async_commit: Option<&AsyncCommit>,
     ) -> PrewriteRequest {
-        let check = |one: &Mutation| match self.held.contains_key(&one.key) {
-            true => PessimisticAction::DoPessimisticCheck as i32,
-            false => PessimisticAction::DoConstraintCheck as i32,
+        let check = |one: &Mutation| {
+            if self.held.contains_key(&one.key) {
+                PessimisticAction::DoPessimisticCheck as i32
+            } else {
+                PessimisticAction::DoConstraintCheck as i32
+            }
         };
         let has_primary = mutations.iter().any(|one| one.key == self.primary);
         PrewriteRequest {
@@ -346,9 +350,10 @@ impl Committer {
             lock_ttl: ttl_ms(&self.shared, self.began),
             txn_size: self.size,
             for_update_ts: self.held.values().max().copied().unwrap_or(0),
-            pessimistic_actions: match self.held.is_empty() {
-                true => Vec::new(),
-                false => mutations.iter().map(check).collect(),
+            pessimistic_actions: if self.held.is_empty() {
+                Vec::new()
+            } else {
+                mutations.iter().map(check).collect()
             },
             // A non-zero value lets readers push the commit timestamp above their snapshot.
             min_commit_ts: async_commit
@@ -397,13 +402,12 @@ impl Committer {
             let mut again = Vec::new();
             for (sent, answer) in sent.map_err(without_effect)? {
                 let response: PrewriteResponse = expect(budget, answer)?;
-                match response.errors.is_empty() {
-                    true => times.push(response.min_commit_ts),
-                    false => {
-                        self.handle_key_errors(budget, &mut others, response.errors, false)
-                            .await?;
-                        again.extend(sent);
-                    }
+                if response.errors.is_empty() {
+                    times.push(response.min_commit_ts)
+                } else {
+                    self.handle_key_errors(budget, &mut others, response.errors, false)
+                        .await?;
+                    again.extend(sent);
                 }
             }
             mutations = again;

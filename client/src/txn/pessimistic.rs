@@ -175,7 +175,8 @@ impl Inner {
         let Some(view) = self.view.get().filter(|_| !locks.keys.is_empty()) else {
             return;
         };
-        let (shared, start) = (self.shared.clone(), view.snapshot.timestamp().version());
+        let shared = self.shared.clone();
+        let start = view.snapshot.timestamp().version();
         let keys: Vec<Bytes> = locks.keys.into_keys().collect();
         let release_locks = async move {
             let call = "transaction unlock";
@@ -205,7 +206,8 @@ impl Drop for Inner {
 
 /// Sends heartbeats until the transaction ends.
 fn keep_alive(inner: &Arc<Inner>, start: u64, primary: Bytes) {
-    let (shared, inner) = (inner.shared.clone(), Arc::downgrade(inner));
+    let shared = inner.shared.clone();
+    let inner = Arc::downgrade(inner);
     let runtime = shared.router.runtime.clone();
     let heartbeats = async move {
         loop {

@@ -66,9 +66,10 @@ pub(super) fn scan(
         Ok(range) => range,
         Err(error) => return stream::iter([Err(error.into())]).boxed(),
     };
-    let range = match range.is_empty() {
-        true => range,
-        false => snapshot.shared.router.keyspace.wire_range(&range),
+    let range = if range.is_empty() {
+        range
+    } else {
+        snapshot.shared.router.keyspace.wire_range(&range)
     };
     let scan = Scan {
         snapshot,
@@ -172,9 +173,10 @@ impl Scan {
             key: self.snapshot.shared.user_key(key),
             value,
         };
-        match self.options.reverse {
-            true => all.into_iter().rev().map(user_key).collect(),
-            false => all.into_iter().map(user_key).collect(),
+        if self.options.reverse {
+            all.into_iter().rev().map(user_key).collect()
+        } else {
+            all.into_iter().map(user_key).collect()
         }
     }
 }

@@ -208,7 +208,8 @@ impl Transaction {
         let buffered = buffered
             .map(|(key, change)| (key.clone(), change.clone()))
             .collect();
-        let (this, range) = (self.clone(), (start.into(), end.into()));
+        let this = self.clone();
+        let range = (start.into(), end.into());
         let pairs = async move {
             let snapshot = this.snapshot().await?.clone();
             Ok::<_, TransactionError>(super::scan::scan(snapshot, buffered, range, options))
@@ -244,7 +245,8 @@ impl Transaction {
     /// # }
     /// ```
     pub fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
-        let (key, value) = (key.into(), value.into());
+        let key = key.into();
+        let value = value.into();
         match self.buffered(&key) {
             // This transaction has deleted the key, so a stored value does not matter.
             Some(Change::Delete) => self.change(&key, Change::Put(value)),

@@ -159,8 +159,9 @@ impl Driver {
             && let ranges = self.merger.unsubscribed()
             && !ranges.is_empty()
         {
-            let (router, pause, options) =
-                (self.router.clone(), self.backoff, &self.router.options);
+            let router = self.router.clone();
+            let pause = self.backoff;
+            let options = &self.router.options;
             self.backoff = (pause * 2)
                 .max(options.backoff_min)
                 .min(options.backoff_max);
@@ -182,7 +183,8 @@ impl Driver {
                 continue;
             }
             let polled = session.poll(request.clone(), self.router.options.attempt_timeout);
-            let (store, session) = (*store, session.id);
+            let store = *store;
+            let session = session.id;
             tasks.push(
                 polled
                     .map(move |result| Completion::Polled {
@@ -202,7 +204,8 @@ impl Driver {
 
     /// Returns the fields that the polls of all sessions share.
     fn request(&self) -> PollRequest {
-        let (space, settings) = (self.router.keyspace.space(), self.settings);
+        let space = self.router.keyspace.space();
+        let settings = self.settings;
         let usual = if settings.ordered {
             ORDERED_INTERVAL
         } else {
@@ -235,7 +238,8 @@ impl Driver {
     }
 
     fn on_located(&mut self, found: Result<Vec<Located>, Error>) -> Result<(), WatchError> {
-        (self.is_locating, self.must_locate) = (false, true);
+        self.is_locating = false;
+        self.must_locate = true;
         for Located {
             range,
             route,

@@ -168,7 +168,8 @@ impl WatchBuilder {
     }
 
     fn validate(&self) -> Result<(), &'static str> {
-        let (settings, is_txn) = (self.settings, self.router.keyspace.space().txn);
+        let settings = self.settings;
+        let is_txn = self.router.keyspace.space().txn;
         if self.range.is_empty() {
             Err("the range is empty or reversed: give the lower key first")
         } else if self.range.start.len().max(self.range.end.len()) > BOUND_BYTES_MAX {

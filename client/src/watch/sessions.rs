@@ -125,7 +125,8 @@ impl Session {
             subscribe,
             ..request
         };
-        (self.sequence, self.is_polling) = (self.sequence + 1, true);
+        self.sequence = self.sequence + 1;
+        self.is_polling = true;
         self.runtime.store(
             &self.address,
             request.into(),

@@ -102,16 +102,18 @@ impl ChunkEncoder {
         family: Family,
         range: KeyRange,
     ) -> yadkv_engine::Result<Vec<SnapshotPair>> {
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
         let visit = &mut |key: &[u8], value: &[u8]| {
             bytes += key.len() + value.len();
             pairs.push(SnapshotPair {
                 key: Bytes::copy_from_slice(key),
                 value: Bytes::copy_from_slice(value),
             });
-            match bytes >= self.bytes_max {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if bytes >= self.bytes_max {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         };
         let forward = Direction::Forward;
@@ -162,9 +164,10 @@ impl ChunkDecoder {
             });
         }
         self.expected += 1;
-        let sum = match chunk.last {
-            true => self.sum,
-            false => CRC.checksum(&chunk.pairs),
+        let sum = if chunk.last {
+            self.sum
+        } else {
+            CRC.checksum(&chunk.pairs)
         };
         if sum != chunk.checksum {
             return Err(ChunkError::Checksum(number));

@@ -352,7 +352,8 @@ impl LogStore {
         end: Index,
     ) -> Result<(Vec<LogEntry>, usize), OpenError> {
         let mut entries: Vec<LogEntry> = Vec::new();
-        let (mut problem, mut bytes) = (None, 0);
+        let mut problem = None;
+        let mut bytes = 0;
         self.engine.scan(
             layout::LOG,
             &layout::entry_key(group, first),
@@ -362,9 +363,10 @@ impl LogStore {
                 Ok(entry) => {
                     bytes += entry.data.len() + entry.context.len();
                     entries.push(entry);
-                    match bytes >= READ_BYTES_MAX {
-                        true => ControlFlow::Break(()),
-                        false => ControlFlow::Continue(()),
+                    if bytes >= READ_BYTES_MAX {
+                        ControlFlow::Break(())
+                    } else {
+                        ControlFlow::Continue(())
                     }
                 }
                 Err(error) => {

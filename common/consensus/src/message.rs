@@ -166,7 +166,8 @@ pub(crate) fn split_append(mut message: RaftMessage, bytes_max: u64, parts: &mut
                 ..message
             };
             parts.push(std::mem::replace(&mut message, next));
-            (bytes, count) = (0, 0);
+            bytes = 0;
+            count = 0;
         }
     }
     parts.push(message);

@@ -84,7 +84,8 @@ impl GroupLog {
 
     // ANCHOR: check
     fn check(&self, applied: Index) -> Result<(), OpenError> {
-        let (commit, last) = (self.hard_state.commit, self.terms.last());
+        let commit = self.hard_state.commit;
+        let last = self.terms.last();
         let reason = if applied < self.truncated.index {
             format!(
                 "applied {applied} is before the log's start {}",

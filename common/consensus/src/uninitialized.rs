@@ -73,7 +73,8 @@ impl LogStore {
             Some(MessageType::MsgRequestPreVote) => (true, MessageType::MsgRequestPreVoteResponse),
             _ => return Ok(None),
         };
-        let (voter, candidate) = (PeerId(request.to), PeerId(request.from));
+        let voter = PeerId(request.to);
+        let candidate = PeerId(request.from);
         let term = Term(request.term);
         let sane = voter != candidate && candidate != PeerId::NONE && term.0 < NUMBER_MAX;
         if !sane || term <= FIRST_TERM || self.owner(group)?.is_some() {
@@ -105,7 +106,8 @@ impl LogStore {
             return Ok(Some(respond(state.term, true)));
         }
         if !is_pre_vote {
-            (state.term, state.vote) = (term, candidate);
+            state.term = term;
+            state.vote = candidate;
             let key = layout::hard_state_key(group);
             batch.put(layout::STATE, key, layout::encode_hard_state(&state));
         }

@@ -412,7 +412,8 @@ struct MemoryIngestWriter<'a> {
 impl IngestWriter for MemoryIngestWriter<'_> {
     fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
         self.order.check_next(family, key)?;
-        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        let key = Bytes::copy_from_slice(key);
+        let value = Bytes::copy_from_slice(value);
         self.pairs.push((family, key, value));
         Ok(())
     }
@@ -627,7 +628,8 @@ impl Snapshot for View {
         };
         let mut pairs = self.family(family).range::<_, [u8]>(bounds);
         // The range that remains to be scanned.
-        let (mut low, mut high) = (start, bounds.1);
+        let mut low = start;
+        let mut high = bounds.1;
         loop {
             let next = match direction {
                 Direction::Forward => pairs.next(),

@@ -116,7 +116,8 @@ struct RowWeighter;
 
 impl Hash for RowKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let (family, key) = (self.family, &self.key[..]);
+        let family = self.family;
+        let key = &self.key[..];
         RowKeyRef { family, key }.hash(state);
     }
 }

@@ -83,9 +83,10 @@ fn try_copy(from: &std::path::Path, to: &std::path::Path) -> std::io::Result<()>
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let to = to.join(entry.file_name());
-        match entry.file_type()?.is_dir() {
-            true => try_copy(&entry.path(), &to)?,
-            false => drop(std::fs::copy(entry.path(), to)?),
+        if entry.file_type()?.is_dir() {
+            try_copy(&entry.path(), &to)?
+        } else {
+            drop(std::fs::copy(entry.path(), to)?)
         }
     }
     Ok(())

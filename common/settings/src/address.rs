@@ -31,24 +31,26 @@ pub fn advertised(
         allowed,
     };
     let (host, _) = split_host_port(listened).ok_or_else(|| unusable("host:port".into()))?;
-    match is_wildcard(host) {
-        true => Err(unusable(format!(
+    if is_wildcard(host) {
+        Err(unusable(format!(
             "an address that other hosts can reach, or advertise one with --set={section}.advertise_addr=HOST:PORT"
-        ))),
-        false => Ok(listened.to_owned()),
+        )))
+    } else {
+        Ok(listened.to_owned())
     }
 }
 
 /// Checks that an address has a non-wildcard host and a non-zero port.
 pub fn reachable(field: &str, address: &str) -> Result<String, InvalidAddress> {
     let fits = |(host, port): (&str, u16)| port != 0 && !is_wildcard(host);
-    match split_host_port(address).is_some_and(fits) {
-        true => Ok(address.to_owned()),
-        false => Err(InvalidAddress {
+    if split_host_port(address).is_some_and(fits) {
+        Ok(address.to_owned())
+    } else {
+        Err(InvalidAddress {
             field: field.to_owned(),
             value: address.to_owned(),
             allowed: "a host:port that other hosts can reach".to_owned(),
-        }),
+        })
     }
 }
 

@@ -88,22 +88,20 @@ fn response(rows: Vec<Setting>, lasts: Option<&str>) -> Json<Value> {
 /// Parses a request body.
 fn settings(body: &str) -> Result<Vec<Assignment>, String> {
     let body = body.trim();
-    let wanted: Vec<Assignment> = match body.starts_with('{') {
-        true => {
-            let table: toml::Table =
-                serde_json::from_str(body).map_err(|error| error.to_string())?;
-            let written = |(name, value)| Assignment { name, value };
-            table.into_iter().map(written).collect()
-        }
-        false => body
-            .split(['\n', '&'])
+    let wanted: Vec<Assignment> = if body.starts_with('{') {
+        let table: toml::Table = serde_json::from_str(body).map_err(|error| error.to_string())?;
+        let written = |(name, value)| Assignment { name, value };
+        table.into_iter().map(written).collect()
+    } else {
+        body.split(['\n', '&'])
             .filter(|part| !part.trim().is_empty())
             .map(|part| Assignment::parse(part).map_err(|error| error.to_string()))
-            .collect::<Result<_, _>>()?,
+            .collect::<Result<_, _>>()?
     };
-    match wanted.is_empty() {
-        true => Err("no setting is given: NAME=VALUE, or {\"NAME\": VALUE}".into()),
-        false => Ok(wanted),
+    if wanted.is_empty() {
+        Err("no setting is given: NAME=VALUE, or {\"NAME\": VALUE}".into())
+    } else {
+        Ok(wanted)
     }
 }
 

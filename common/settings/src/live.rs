@@ -181,9 +181,10 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
         };
         let Some(setting) = self.find(&name) else {
             let known = flatten(&self.start).unwrap_or_default();
-            return Err(match known.iter().any(|(known, _)| *known == name) {
-                true => ChangeError::Restart { name, value },
-                false => ChangeError::Unknown(name),
+            return Err(if known.iter().any(|(known, _)| *known == name) {
+                ChangeError::Restart { name, value }
+            } else {
+                ChangeError::Unknown(name)
             });
         };
         let mut file = Table::new();
@@ -243,9 +244,12 @@ pub(crate) mod tests {
 
     /// Creates a configuration in which `lag` must be at least `log`.
     pub(crate) fn live(apply: Box<Apply<Config>>) -> Live<Config> {
-        let validate = |config: &Config| match config.region.lag >= config.region.log {
-            true => Ok(()),
-            false => Err("region.lag: at least region.log".into()),
+        let validate = |config: &Config| {
+            if config.region.lag >= config.region.log {
+                Ok(())
+            } else {
+                Err("region.lag: at least region.log".into())
+            }
         };
         Live::new(
             Config::default(),
@@ -334,9 +338,10 @@ pub(crate) mod tests {
         let apply = move |_: Config, _| -> BoxFuture<'static, Result<&'static str, ChangeError>> {
             let busy = asked.load(Ordering::Relaxed);
             Box::pin(async move {
-                match busy {
-                    true => Err(ChangeError::Busy("later".into())),
-                    false => Ok(UNTIL_RESTART),
+                if busy {
+                    Err(ChangeError::Busy("later".into()))
+                } else {
+                    Ok(UNTIL_RESTART)
                 }
             })
         };

@@ -39,8 +39,9 @@ fn refuse(request: &Request) -> Response {
         PROBES.join(", ")
     );
     let kind = request.headers().get(header::CONTENT_TYPE);
-    match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        true => Status::unauthenticated(reason).into_http::<axum::body::Body>(),
-        false => (StatusCode::UNAUTHORIZED, reason + "\n").into_response(),
+    if kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        Status::unauthenticated(reason).into_http::<axum::body::Body>()
+    } else {
+        (StatusCode::UNAUTHORIZED, reason + "\n").into_response()
     }
 }

@@ -298,12 +298,13 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     let bytes = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let found = found.map_err(|error| malformed(path, error))?;
-    match found.is_empty() {
-        true => Err(LoadError::Nothing {
+    if found.is_empty() {
+        Err(LoadError::Nothing {
             path: path.to_owned(),
             what: "certificate",
-        }),
-        false => Ok(found),
+        })
+    } else {
+        Ok(found)
     }
 }
 

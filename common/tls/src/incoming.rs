@@ -111,9 +111,10 @@ impl Incoming {
     }
 
     fn handshakes_max(&self) -> usize {
-        match self.tls.accepts_plain_text() {
-            true => SILENT_MAX,
-            false => HANDSHAKES_MAX,
+        if self.tls.accepts_plain_text() {
+            SILENT_MAX
+        } else {
+            HANDSHAKES_MAX
         }
     }
 
@@ -146,9 +147,10 @@ async fn back_off_after(error: &io::Error) {
 
 async fn handshake(tls: Tls, protocol: Protocol, stream: TcpStream) -> Result<Connection, Failure> {
     let handshake_result = tokio::time::timeout(HANDSHAKE_TIMEOUT, async {
-        let first = match tls.accepts_plain_text() {
-            true => first_byte(&stream).await?,
-            false => TLS_FIRST,
+        let first = if tls.accepts_plain_text() {
+            first_byte(&stream).await?
+        } else {
+            TLS_FIRST
         };
         let Some(loaded) = tls.current().await.filter(|_| first == TLS_FIRST) else {
             return Ok(Connection::plain(stream).beginning_with(first));

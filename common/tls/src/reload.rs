@@ -236,10 +236,7 @@ impl Tls {
 
     /// Returns the scheme of outbound connections: `https` or `http`.
     pub fn scheme(&self) -> &'static str {
-        match self.dials_tls() {
-            true => "https",
-            false => "http",
-        }
+        if self.dials_tls() { "https" } else { "http" }
     }
 
     /// Wraps a listener.

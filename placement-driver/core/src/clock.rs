@@ -185,15 +185,17 @@ impl ClusterClock {
         let covers_half = |time: &Duration| all.clone().filter(|one| one <= time).count() >= half;
         let median = all.clone().filter(covers_half).min().unwrap_or(own);
         // The other readings are late by the network delay, so the local clock is the more exact one where they agree.
-        match own.abs_diff(median) <= STEP_MAX {
-            true => own,
-            false => median,
+        if own.abs_diff(median) <= STEP_MAX {
+            own
+        } else {
+            median
         }
     }
 
     /// Returns the leader's next reading, which is never before the last one.
     fn steer(&mut self, now: Moment) -> Duration {
-        let (wall, expected) = (self.median_wall(), self.cluster.extrapolate(now));
+        let wall = self.median_wall();
+        let expected = self.cluster.extrapolate(now);
         let slew = now.since(self.cluster.at).as_nanos() / SLEW_DIVISOR;
         let slew = Duration::from_nanos(slew as u64);
         let gap = wall.saturating_sub(expected);

@@ -227,7 +227,8 @@ impl Config {
     ) -> Result<CoreConfig, ConfigError> {
         let mut config = CoreConfig::new(member, members, boot_id, seed);
         let changeable = self.online();
-        (config.schedule, config.log) = (changeable.schedule, changeable.log);
+        config.schedule = changeable.schedule;
+        config.log = changeable.log;
         config.gc = changeable.gc;
         config.bootstrap.stores = self.bootstrap.stores;
         for text in &self.bootstrap.borders {
@@ -262,9 +263,10 @@ impl Config {
     }
 
     fn url(&self, address: &str) -> String {
-        match self.tls.is_on() {
-            true => format!("https://{address}"),
-            false => format!("http://{address}"),
+        if self.tls.is_on() {
+            format!("https://{address}")
+        } else {
+            format!("http://{address}")
         }
     }
 
@@ -281,7 +283,8 @@ impl Config {
 
     /// Returns this member's advertised address.
     pub fn own_address(&self, bound: SocketAddr) -> Result<String, ConfigError> {
-        let (advertised, addr) = (&self.pd.advertise_addr, &self.pd.addr);
+        let advertised = &self.pd.advertise_addr;
+        let addr = &self.pd.addr;
         if advertised.is_empty() && bound.ip().is_unspecified() {
             checked_address(address::advertised("pd", "", &bound.to_string()))?;
         }
@@ -295,9 +298,10 @@ impl Config {
     }
 
     fn members(&self, own: &str) -> Result<Vec<MemberAddress>, ConfigError> {
-        let listed = match self.pd.members.is_empty() {
-            true => vec![own.to_owned()],
-            false => self.pd.members.clone(),
+        let listed = if self.pd.members.is_empty() {
+            vec![own.to_owned()]
+        } else {
+            self.pd.members.clone()
         };
         let malformed =
             |text: &str| ConfigError::value("pd.members", text, "host:port or ID=host:port");

@@ -180,7 +180,8 @@ impl DataDir {
     ) -> Result<Self, OpenError> {
         let mut data = Self::open_unmarked(root, memory_bytes, config)?;
         if data.incarnation == 0 {
-            (data.incarnation, data.identity.marker.life) = (random.get(), random.get());
+            data.incarnation = random.get();
+            data.identity.marker.life = random.get();
             data.identity.write()?;
         }
         Ok(data)
@@ -281,15 +282,17 @@ impl Identity {
                 .into_iter()
                 .filter(|one| !before.members.contains(one)),
         );
-        match self.marker == before {
-            true => Ok(()),
-            false => self.write(),
+        if self.marker == before {
+            Ok(())
+        } else {
+            self.write()
         }
     }
 
     /// Marks a new directory as that of a rebuilt PD's first member.
     pub(crate) fn record_rebuild(&mut self) -> Result<(), OpenError> {
-        (self.marker.changed, self.marker.rebuilt) = (true, true);
+        self.marker.changed = true;
+        self.marker.rebuilt = true;
         self.write()
     }
 
@@ -447,7 +450,8 @@ mod tests {
             };
             expected_marker(&Config::new(PeerId(1), vec![member], 1, 1))
         };
-        let (plain, encrypted) = (marker("http"), marker("https"));
+        let plain = marker("http");
+        let encrypted = marker("https");
         assert_eq!(plain.members, ["1=http://10.0.0.1:2379"]);
         assert!(check_identity(Path::new("MEMBER"), &plain, &encrypted).is_ok());
     }

@@ -64,8 +64,9 @@ impl Discovery {
 
     /// Announces this member until the future is dropped.
     pub async fn run(self, configured: Vec<String>, tls: Tls) {
-        let (mut interval, mut suggested, mut clients) =
-            (INTERVAL_MIN, Vec::new(), BTreeMap::new());
+        let mut interval = INTERVAL_MIN;
+        let mut suggested = Vec::new();
+        let mut clients = BTreeMap::new();
         loop {
             let own = &self.announcement();
             let mut addresses: BTreeSet<String> = configured

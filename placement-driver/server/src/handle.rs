@@ -130,7 +130,8 @@ impl Handle {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<RegionOverview>, RequestError> {
-        let (mut regions, mut from) = (Vec::new(), Some(range.start.clone()));
+        let mut regions = Vec::new();
+        let mut from = Some(range.start.clone());
         while let Some(key) = from.filter(|key| range.contains(key) && regions.len() < limit) {
             let next = self.call(|reply| Input::Regions(key, reply)).await?;
             from = append(&mut regions, next);

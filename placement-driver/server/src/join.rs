@@ -43,7 +43,9 @@ pub async fn configuration(
     tls: &Tls,
     stop: &CancellationToken,
 ) -> Result<Option<(CoreConfig, NonZeroU64)>, JoinError> {
-    let (boot_id, seed, incarnation) = (rand::random(), rand::random(), rand::random());
+    let boot_id = rand::random();
+    let seed = rand::random();
+    let incarnation = rand::random();
     let at = |place: &StoredMembership| config.core_at(place, bound, boot_id, seed);
     let root = &config.pd.data_dir;
     // A list of another length is an attempt to change the membership, which opening the directory rejects.

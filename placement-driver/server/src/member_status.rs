@@ -10,7 +10,8 @@ use yadkv_util::host_and_port;
 pub fn advice(status: MemberStatus, own: PeerId, members: &[MemberAddress]) -> Option<String> {
     let others = members.iter().filter(|member| member.id != own);
     let urls: Vec<&str> = others.map(|member| member.client_url.as_str()).collect();
-    let (own, url) = (own.0, urls.first().copied().unwrap_or_default());
+    let own = own.0;
+    let url = urls.first().copied().unwrap_or_default();
     Some(match status {
         MemberStatus::Active => return None,
         MemberStatus::Waiting => format!(

@@ -107,7 +107,8 @@ pub async fn run(
         return Ok(());
     };
     let opening = {
-        let (config, core) = (config.clone(), core.clone());
+        let config = config.clone();
+        let core = core.clone();
         tokio::task::spawn_blocking(move || open(&config, core, incarnation))
     };
     let (data, member) = opening.await.map_err(|_| NodeError::Panicked)??;
@@ -345,7 +346,8 @@ async fn serve(
     keys: KeyFormat,
     (leave, stop): (CancellationToken, CancellationToken),
 ) -> Result<(), NodeError> {
-    let (handle, tasks) = (service.dispatcher.handle.clone(), service.tasks.clone());
+    let handle = service.dispatcher.handle.clone();
+    let tasks = service.tasks.clone();
     let etcd = Etcd {
         dispatcher: service.dispatcher.clone(),
         member_id: core.member.0,

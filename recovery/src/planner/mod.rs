@@ -40,7 +40,8 @@ pub(crate) fn plan(stores: &[Inventory], map: &[Region]) -> Planned {
     let same_region =
         |left: &Segment, right: &Segment| left.newest.is_some() && left.newest == right.newest;
     let mut kept: Vec<&[Segment]> = segments.chunk_by(same_region).collect();
-    let (mut rebuilt, mut ranges) = (Vec::new(), RangeSet::default());
+    let mut rebuilt = Vec::new();
+    let mut ranges = RangeSet::default();
     loop {
         let known = rebuilt.len();
         rebuilt.extend(kept.extract_if(.., |run| !planner.can_keep(run, &ranges)));
@@ -199,7 +200,8 @@ impl Planner {
     /// A split or merge in an uncommitted tail raises the version, but counts only in a region's most
     /// up-to-date log. Another tail may be a deposed leader's.
     fn recency(&self, copy: &StoreCopy) -> (u64, (u64, u64)) {
-        let (survivor, end) = (copy.survivor, (copy.survivor.term, copy.survivor.index));
+        let survivor = copy.survivor;
+        let end = (copy.survivor.term, copy.survivor.index);
         let region = survivor.descriptor();
         match self.log_ends.get(&survivor.log_id) == Some(&end) {
             false => (epoch_of(copy.replica.descriptor()).version, end),
@@ -312,14 +314,17 @@ impl Planner {
 }
 
 fn retirements(stores: &[Inventory], kept: &[Region], rebuilt: &RangeSet) -> Vec<Retirement> {
-    let ranges_of = |store: &Inventory| match is_log_salvaged(store) {
-        true => RangeSet::from_iter([KeyRange::default()]),
-        false => store
-            .replicas
-            .iter()
-            .map(extent)
-            .filter(|range| rebuilt.overlaps(range))
-            .collect(),
+    let ranges_of = |store: &Inventory| {
+        if is_log_salvaged(store) {
+            RangeSet::from_iter([KeyRange::default()])
+        } else {
+            store
+                .replicas
+                .iter()
+                .map(extent)
+                .filter(|range| rebuilt.overlaps(range))
+                .collect()
+        }
     };
     let mut retired: BTreeMap<_, _> = stores
         .iter()

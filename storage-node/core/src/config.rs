@@ -271,13 +271,14 @@ pub fn check(
     value: String,
     allowed: &'static str,
 ) -> Result<(), ConfigError> {
-    match ok {
-        true => Ok(()),
-        false => Err(ConfigError {
+    if ok {
+        Ok(())
+    } else {
+        Err(ConfigError {
             field,
             value,
             allowed,
-        }),
+        })
     }
 }
 

@@ -116,9 +116,10 @@ fn a_split_that_was_applied_just_before_waits_for_the_placement_driver() {
         depose(&mut cluster, leader);
         cluster.settle();
         assert_eq!(response.take(), None);
-        match is_reported {
-            true => cluster.input(leader, reported(&cluster)),
-            false => (0..3).for_each(|_| cluster.tick()),
+        if is_reported {
+            cluster.input(leader, reported(&cluster))
+        } else {
+            (0..3).for_each(|_| cluster.tick())
         }
         assert_is_split(&response);
     }

@@ -177,7 +177,8 @@ impl Renewal<'_> {
     /// Asks PD and the given stores at once, and replaces that list with PD's.
     async fn round(&self, stores: &mut Vec<Store>) -> Result<Round, RegisterError> {
         let dispatcher = &self.store.dispatcher;
-        let (own, registry) = (dispatcher.store.0, &dispatcher.registry);
+        let own = dispatcher.store.0;
+        let registry = &dispatcher.registry;
         let witnesses = self.choose_witnesses(stores);
         let ask = |one| witness::ask(self.store, one, Vec::new());
         let (listed, testimonies) = join(

@@ -47,7 +47,8 @@ impl Rounds<'_> {
 
     async fn start_round(&self, scope: Scope) -> yadkv_engine::Result<()> {
         let dispatcher = &self.store.dispatcher;
-        let (stamps, asked) = (dispatcher.registry.stamps(), self.store.pd.now());
+        let stamps = dispatcher.registry.stamps();
+        let asked = self.store.pd.now();
         if stamps.floor() == 0
             && dispatcher.entry_level.load(Ordering::Relaxed) < round::ENTRY_LEVEL
         {
@@ -75,10 +76,8 @@ impl Rounds<'_> {
     }
 
     async fn persist_floor(&self) -> yadkv_engine::Result<()> {
-        let (stamps, log) = (
-            self.store.dispatcher.registry.stamps().clone(),
-            self.log.clone(),
-        );
+        let stamps = self.store.dispatcher.registry.stamps().clone();
+        let log = self.log.clone();
         if stamps.needs_bound()
             && let Some(written) = self
                 .store

@@ -118,7 +118,8 @@ async fn report(
 /// Deletes the recorded changes of raw keys as the safe point passes them.
 async fn truncate_history(store: &LocalStore, gc_state: &GcState, mut updates: Receiver<()>) {
     while updates.next().await.is_some() {
-        let (kv, safe_point) = (store.kv.clone(), gc_state.safe_point());
+        let kv = store.kv.clone();
+        let safe_point = gc_state.safe_point();
         if let Some(Err(error)) = store
             .run_blocking(move || history::rows::truncate(&*kv, safe_point))
             .await
@@ -134,9 +135,11 @@ async fn scan_locks(
     target: u64,
     lock_resolver: LockResolver<'_>,
 ) -> Vec<ResolvedRange> {
-    let (kv, views) = (store.kv.clone(), store.dispatcher.registry.all());
+    let kv = store.kv.clone();
+    let views = store.dispatcher.registry.all();
     let scan = store.run_blocking(move || {
-        let (mut ranges, mut unresolved) = (Vec::new(), Vec::new());
+        let mut ranges = Vec::new();
+        let mut unresolved = Vec::new();
         for view in views {
             match gc::resolved_ts(&view, &*kv, target) {
                 Ok(Some(resolved)) => {
@@ -182,12 +185,14 @@ async fn collect_garbage(store: &LocalStore, gc_state: &GcState, mut updates: Re
             let latest = gc_state.0.lock();
             (latest.safe_point, latest.life_ms)
         };
-        let (dispatcher, kv) = (store.dispatcher.clone(), store.kv.clone());
+        let dispatcher = store.dispatcher.clone();
+        let kv = store.kv.clone();
         let due = store.run_blocking(move || gc::due_regions(&dispatcher.registry, &*kv, gc_state));
         let mut pace = GcRate(RATE_MIN);
         for view in due.await.unwrap_or_default() {
             pace.keep_up_with(gc::garbage_rows(&store.dispatcher.registry));
-            let (mut deleted, mut batch) = (0, Some(gc::first_batch(&view, gc_state.0)));
+            let mut deleted = 0;
+            let mut batch = Some(gc::first_batch(&view, gc_state.0));
             while let Some(request) = batch {
                 let began = store.pd.now();
                 let Some(done) = store.host.sweep(request.clone()).await else {

@@ -127,9 +127,10 @@ impl Splits<'_> {
 
     fn ask_for(&self, request: &SplitIdRequest) -> AskBatchSplitRequest {
         let is_manual = request.responder.is_some();
-        let reason = match is_manual {
-            true => SplitReason::Admin,
-            false => SplitReason::Size,
+        let reason = if is_manual {
+            SplitReason::Admin
+        } else {
+            SplitReason::Size
         };
         AskBatchSplitRequest {
             header: self.store.header(),

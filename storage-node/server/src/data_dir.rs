@@ -136,9 +136,10 @@ pub(crate) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError + use<
 
 /// Checks that a directory has a data engine and is not a PD member's, before a tool opens it.
 pub(crate) fn check_is_store(root: &Path) -> Result<(), OpenError> {
-    match root.join("kv").is_dir() && !root.join("MEMBER").exists() {
-        true => Ok(()),
-        false => Err(OpenError::NoStore(root.display().to_string())),
+    if root.join("kv").is_dir() && !root.join("MEMBER").exists() {
+        Ok(())
+    } else {
+        Err(OpenError::NoStore(root.display().to_string()))
     }
 }
 
@@ -217,7 +218,8 @@ impl DataDir {
         let raft_path = root.join("raft");
         let raft_existed = journal::exists(&raft_path);
         let rocks = Arc::new(open_data(root, &data_options(config))?);
-        let (families, bytes) = (layout::DATA, config.row_bytes());
+        let families = layout::DATA;
+        let bytes = config.row_bytes();
         let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());
         let rows = Arc::new(rows);
         let (kv, intake): (Arc<dyn Engine>, Arc<dyn Ingest>) = (rows.clone(), rows.clone());

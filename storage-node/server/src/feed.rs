@@ -100,12 +100,11 @@ pub fn new(
         response_spacing: Duration::from_secs(1) / RESPONSES_PER_CORE / cores as u32,
         ..Limits::default()
     };
-    let ((sender, inbox), (scans, queued)) = (
-        channel::bounded(2 * limits.sessions),
-        channel::bounded(limits.sessions),
-    );
+    let (sender, inbox) = channel::bounded(2 * limits.sessions);
+    let (scans, queued) = channel::bounded(limits.sessions);
     let (scanned, results) = channel::bounded(SCAN_THREADS);
-    let (handle, waker) = (FeedHandle(sender.clone()), FeedHandle(sender));
+    let handle = FeedHandle(sender.clone());
+    let waker = FeedHandle(sender);
     dispatcher
         .registry
         .changes()
@@ -132,7 +131,8 @@ pub fn new(
 impl FeedThread {
     /// Runs until the node stops.
     pub fn run(mut self, metrics: &WatchMetrics, stop: &CancellationToken) {
-        let (inbox, mut metrics_due) = (self.inbox.clone(), Moment(0));
+        let inbox = self.inbox.clone();
+        let mut metrics_due = Moment(0);
         while !stop.is_cancelled() {
             let due = self
                 .feed

@@ -17,7 +17,8 @@ pub fn parse(text: &str) -> Result<Vec<StoreLabel>, ConfigError> {
             |ok, allowed| check(ok, "store.labels", format!("{:?}", label.trim()), allowed);
         require(labels.len() < LABELS_MAX, "at most 16 labels")?;
         let (key, value) = label.split_once('=').unwrap_or_default();
-        let (key, value) = (key.trim(), value.trim());
+        let key = key.trim();
+        let value = value.trim();
         require(
             !key.is_empty() && !value.is_empty(),
             "NAME=VALUE, neither of them empty, with a comma between two labels",

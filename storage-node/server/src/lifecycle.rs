@@ -72,7 +72,8 @@ impl Lifecycle {
         if !self.state.registered.load(Ordering::Relaxed) {
             return Err("not registered with the placement driver yet".into());
         }
-        let (registry, now) = (&self.dispatcher.registry, clock::moment());
+        let registry = &self.dispatcher.registry;
+        let now = clock::moment();
         if !registry.clearance().is_valid(now) {
             return Err(
                 "asking PD and the other stores whether this one may serve after its pause".into(),
@@ -112,7 +113,8 @@ impl Lifecycle {
             self.router.offer(|| Input::EvictLeaders);
             sleep(POLL_INTERVAL).await;
         }
-        let (left, milliseconds) = (count_leaders(), began.elapsed().as_millis());
+        let left = count_leaders();
+        let milliseconds = began.elapsed().as_millis();
         tracing::info!(leaders = first, left, milliseconds, "leaders transferred");
         if first > left {
             sleep(REDIRECT_TIME).await;

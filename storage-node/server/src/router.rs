@@ -184,7 +184,8 @@ impl Router {
     /// Routes a Raft message, or drops it if the inbox is full.
     pub fn receive(&self, envelope: Envelope) {
         let handle = self.worker(RegionId(envelope.region_id));
-        let (mailbox, bytes) = (&handle.mailbox, entry_bytes(&envelope));
+        let mailbox = &handle.mailbox;
+        let bytes = entry_bytes(&envelope);
         if !mailbox.admit(bytes) {
             mailbox.dropped.fetch_add(1, Ordering::Relaxed);
             return;

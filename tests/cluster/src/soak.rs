@@ -60,9 +60,10 @@ fn faults() -> Vec<Fault> {
     ];
     // Region changes are about as frequent as all other faults together.
     faults.extend([Fault::Churn; 6]);
-    match Disk::may_mount() {
-        true => faults.extend([Fault::DiskFull, Fault::DiskStall]),
-        false => println!("SKIPPED: disk-full and disk-stall faults need permission to mount"),
+    if Disk::may_mount() {
+        faults.extend([Fault::DiskFull, Fault::DiskStall])
+    } else {
+        println!("SKIPPED: disk-full and disk-stall faults need permission to mount")
     }
     faults
 }
@@ -75,9 +76,10 @@ async fn soak(time: Duration) {
             Disk::in_file(folder.join("store-1"), DISK_MIB),
         ]
     };
-    let disks: Option<DiskFactory<'_>> = match Disk::may_mount() {
-        true => Some(Box::new(disks)),
-        false => None,
+    let disks: Option<DiskFactory<'_>> = if Disk::may_mount() {
+        Some(Box::new(disks))
+    } else {
+        None
     };
     let settings = [
         &*presplit_setting(8),

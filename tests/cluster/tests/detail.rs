@@ -230,9 +230,10 @@ fn check_replicas(region: &Value) {
     let leader = &region["leader"];
     for peer in peers(region) {
         let reported = &peer["replica"];
-        let role = match peer["id"] == leader["id"] {
-            true => "Leader",
-            false => "Follower",
+        let role = if peer["id"] == leader["id"] {
+            "Leader"
+        } else {
+            "Follower"
         };
         assert_eq!(
             (&reported["role"], &reported["peer_id"]),

@@ -45,9 +45,10 @@ impl Tracer {
             let took: f64 = took.strip_suffix('>')?.parse().ok()?;
             // A "resumed" line has the time at which the call returned; any other has the time at
             // which it started.
-            Some(match line.contains("resumed") {
-                true => at - took..at,
-                false => at..at + took,
+            Some(if line.contains("resumed") {
+                at - took..at
+            } else {
+                at..at + took
             })
         };
         let trace = fs::read_to_string(&self.output).unwrap();

@@ -51,9 +51,10 @@ pub fn try_run(pd: &str, line: &str) -> Result<String, String> {
         matches!(output.status.code(), Some(0..=2)),
         "{line}: {output:?}"
     );
-    match output.status.success() {
-        true => Ok(text),
-        false => Err(text + &String::from_utf8_lossy(&output.stderr)),
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(text + &String::from_utf8_lossy(&output.stderr))
     }
 }
 

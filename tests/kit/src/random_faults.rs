@@ -239,9 +239,10 @@ impl FaultInjector {
 
     async fn fill(&mut self, cluster: &Cluster) {
         if let Some(disk) = cluster.disks.first() {
-            match self.random.chance(500) {
-                true => disk.fill_up(),
-                false => disk.fill(SCARCE_MIB),
+            if self.random.chance(500) {
+                disk.fill_up()
+            } else {
+                disk.fill(SCARCE_MIB)
             }
             sleep(self.random.millis(1000, 6000)).await;
             disk.empty();

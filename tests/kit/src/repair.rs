@@ -65,9 +65,10 @@ fn replace_store(cluster: &mut Cluster, index: usize) {
     let data = cluster.stores[index].data();
     for entry in fs::read_dir(data).expect("its directory").flatten() {
         let path = entry.path();
-        let removed = match path.is_dir() {
-            true => fs::remove_dir_all(&path),
-            false => fs::remove_file(&path),
+        let removed = if path.is_dir() {
+            fs::remove_dir_all(&path)
+        } else {
+            fs::remove_file(&path)
         };
         removed.expect("its own files");
     }

@@ -65,9 +65,10 @@ fn head(ended: &FinishedRun) -> String {
     });
     let mut text = format!("Seed {}{bug}\n", plan.seed);
     let clients: Vec<String> = plan.clients.iter().map(ToString::to_string).collect();
-    let clients = match clients.is_empty() {
-        true => "no clients".to_owned(),
-        false => format!("clients {}", clients.join(", ")),
+    let clients = if clients.is_empty() {
+        "no clients".to_owned()
+    } else {
+        format!("clients {}", clients.join(", "))
     };
     let _ = writeln!(
         text,

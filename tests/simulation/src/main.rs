@@ -173,9 +173,10 @@ fn many(arguments: &Arguments) -> bool {
     let started = Instant::now();
     let jobs = arguments.jobs.unwrap_or_else(cpu_count);
     let failed = AtomicU64::new(0);
-    let run = match arguments.trace || seeds == 1 {
-        true => run,
-        false => run_untraced,
+    let run = if arguments.trace || seeds == 1 {
+        run
+    } else {
+        run_untraced
     };
     run_many(first..first + seeds, jobs, run, |report| {
         // Keep one seed's lines together.

@@ -211,9 +211,10 @@ impl PdHost {
             LogStore::open(Arc::new(self.raft.clone()), CACHE_BYTES).expect("the log store opens");
         let used = self.directory.1;
         self.directory.1 = true;
-        let start = match used {
-            false => Start::Bootstrap,
-            true => Start::Restart,
+        let start = if used {
+            Start::Restart
+        } else {
+            Start::Bootstrap
         };
         let now = scheduler.clock(machine);
         match Member::open(
@@ -652,9 +653,10 @@ async fn join(scheduler: Shared, number: usize, boot_id: u64, request: JoinMembe
 
 /// Schedules the trap's crash after the state is replaced, at a random point of the log reset.
 fn spring(scheduler: &Shared, machine: Machine, trap: InstallTrap) {
-    let end = match trap.power_loss {
-        true => Action::PowerLoss(machine, trap.downtime),
-        false => Action::Crash(machine, trap.downtime),
+    let end = if trap.power_loss {
+        Action::PowerLoss(machine, trap.downtime)
+    } else {
+        Action::Crash(machine, trap.downtime)
     };
     let mut scheduler = scheduler.lock();
     let at = scheduler.rngs.machine(machine).micros(0, 1500);

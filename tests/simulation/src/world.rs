@@ -69,9 +69,10 @@ impl World {
             scheduler.clocks.insert(machine, clock);
         }
         let workers = scheduler.random.between(1, 3);
-        let gc_life = match keeps_history(seed) {
-            true => Duration::from_secs(600),
-            false => GC_LIFE,
+        let gc_life = if keeps_history(seed) {
+            Duration::from_secs(600)
+        } else {
+            GC_LIFE
         };
         Self {
             scheduler: Arc::new(Mutex::new(scheduler)),

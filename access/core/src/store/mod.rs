@@ -182,9 +182,12 @@ fn authorize_poll(rights: &Rights, poll: &PollRequest) -> Result<(), Refusal> {
 /// Returns the kind and the keys of a watch, or `None` if its range is malformed.
 fn watched(poll: &PollRequest) -> Option<(DataKind, KeyRange)> {
     let kind = poll.options.unwrap_or_default().kind();
-    let decode = |key: &Bytes| match kind == DataKind::RawV1Data || key.is_empty() {
-        true => Some(key.clone()),
-        false => codec::decode(key).ok(),
+    let decode = |key: &Bytes| {
+        if kind == DataKind::RawV1Data || key.is_empty() {
+            Some(key.clone())
+        } else {
+            codec::decode(key).ok()
+        }
     };
     Some((
         kind,
@@ -196,10 +199,8 @@ fn watched(poll: &PollRequest) -> Option<(DataKind, KeyRange)> {
 /// keys must lie in one region.
 pub fn keyspaces(request: &mut StoreRequest) -> Option<RangeInclusive<u32>> {
     let of_range = |kind, start: &Bytes, end: &Bytes| {
-        let (first, last) = (
-            keys::keyspace_of(kind, start),
-            keys::keyspace_below(kind, end),
-        );
+        let first = keys::keyspace_of(kind, start);
+        let last = keys::keyspace_below(kind, end);
         let first = first.or(last)?;
         Some(first..=last.unwrap_or(first).max(first))
     };

@@ -22,9 +22,10 @@ fn is_v2(context: &Option<Box<Context>>) -> bool {
 
 /// A reverse scan starts at its upper bound.
 fn scan<'a>(is_reverse: bool, start: &'a mut Bytes, end: &'a mut Bytes) -> Span<'a> {
-    match is_reverse {
-        true => Span::Range(end, start),
-        false => Span::Range(start, end),
+    if is_reverse {
+        Span::Range(end, start)
+    } else {
+        Span::Range(start, end)
     }
 }
 
@@ -39,7 +40,8 @@ pub(super) fn visit<E>(
     visitor: &mut impl FnMut(DataKind, Span<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     use StoreRequest as R;
-    let (raw, txn) = (false, true);
+    let raw = false;
+    let txn = true;
     macro_rules! keys {
         ($is_txn:expr, $request:ident, $keys:expr) => {{
             let kind = DataKind::of($is_txn, is_v2(&$request.context));
@@ -127,8 +129,11 @@ pub(super) fn split_keys(split: &SplitRegionRequest) -> impl Iterator<Item = Byt
         .split_keys
         .iter()
         .chain(split.split_keys.is_empty().then_some(&split.split_key));
-    keys.map(|key| match split.is_raw_kv && !is_v2(&split.context) {
-        true => key.clone(),
-        false => codec::encode(key),
+    keys.map(|key| {
+        if split.is_raw_kv && !is_v2(&split.context) {
+            key.clone()
+        } else {
+            codec::encode(key)
+        }
     })
 }

@@ -75,23 +75,24 @@ fn scan(txn: bool, is_v2: bool, reverse: bool, KeyRange { start, end }: KeyRange
         context(is_v2),
         if reverse { (end, start) } else { (start, end) },
     );
-    match txn {
-        true => kv::ScanRequest {
+    if txn {
+        kv::ScanRequest {
             context,
             start_key,
             end_key,
             reverse,
             ..Default::default()
         }
-        .into(),
-        false => kv::RawScanRequest {
+        .into()
+    } else {
+        kv::RawScanRequest {
             context,
             start_key,
             end_key,
             reverse,
             ..Default::default()
         }
-        .into(),
+        .into()
     }
 }
 

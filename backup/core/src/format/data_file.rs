@@ -173,7 +173,8 @@ impl Writer {
         ts: u64,
     ) -> Result<(), String> {
         if key.len() + value.len() > ROW_BYTES_MAX {
-            let (key, mib) = (key.escape_ascii(), ROW_BYTES_MAX >> 20);
+            let key = key.escape_ascii();
+            let mib = ROW_BYTES_MAX >> 20;
             return Err(format!(
                 "key {key} and its value exceed the limit of {mib} MiB"
             ));
@@ -193,9 +194,10 @@ impl Writer {
         self.rows += 1;
         self.bytes += (key.len() + value.len()) as u64;
         self.row_bytes_max = self.row_bytes_max.max(entry_bytes(key.len(), value.len()));
-        match self.block.len() >= BLOCK_BYTES {
-            true => self.end_block(),
-            false => Ok(()),
+        if self.block.len() >= BLOCK_BYTES {
+            self.end_block()
+        } else {
+            Ok(())
         }
     }
 
@@ -271,13 +273,16 @@ impl Reader {
         }
         let block = &mut self.block;
         let flags = block.get_u8();
-        let (key_bytes, value_bytes) = (varint(block)?, varint(block)?);
+        let key_bytes = varint(block)?;
+        let value_bytes = varint(block)?;
         let mut optional = |flag| match flags & flag {
             0 => Ok(0),
             _ => varint(block),
         };
-        let (expires_ms, ts) = (optional(EXPIRES)?, optional(TIMED)?);
-        let (key, value) = (take(block, key_bytes)?, take(block, value_bytes)?);
+        let expires_ms = optional(EXPIRES)?;
+        let ts = optional(TIMED)?;
+        let key = take(block, key_bytes)?;
+        let value = take(block, value_bytes)?;
         let effect = match flags {
             _ if flags & TIMED != 0 && ts == 0 => {
                 return Err(Malformed("a change has no timestamp"));
@@ -298,7 +303,8 @@ impl Reader {
     fn read_block(&mut self) -> Result<(), FormatError> {
         let header = take(&mut self.file, HEADER_BYTES as u64)?;
         let fields = &mut &header[..];
-        let (kind, stored_bytes) = (fields.get_u8(), fields.get_u32_le());
+        let kind = fields.get_u8();
+        let stored_bytes = fields.get_u32_le();
         let plain_bytes = fields.get_u32_le() as usize;
         let expected = take(&mut self.file, 4)?.get_u32_le();
         let payload = take(&mut self.file, stored_bytes.into())?;
@@ -326,9 +332,10 @@ impl Reader {
 }
 
 fn take(bytes: &mut Bytes, count: u64) -> Result<Bytes, FormatError> {
-    match count <= bytes.len() as u64 {
-        true => Ok(bytes.split_to(count as usize)),
-        false => Err(Malformed("it is truncated")),
+    if count <= bytes.len() as u64 {
+        Ok(bytes.split_to(count as usize))
+    } else {
+        Err(Malformed("it is truncated"))
     }
 }
 

@@ -92,9 +92,10 @@ fn check_limits<R: Record>(message: &[u8]) -> Result<(), FormatError> {
     let entries = count_entries(message, &R::NESTED);
     let entries = entries.ok_or(Malformed("its message cannot be decoded"))?;
     let framed_bytes = MAGIC.len() + 2 * size_of::<u32>() + message.len();
-    match entries <= ENTRIES_MAX && framed_bytes as u64 <= RECORD_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Malformed("it exceeds 16 MiB or 200,000 entries")),
+    if entries <= ENTRIES_MAX && framed_bytes as u64 <= RECORD_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(Malformed("it exceeds 16 MiB or 200,000 entries"))
     }
 }
 

@@ -26,7 +26,8 @@ impl Claim {
     /// Claims a job that has no coordinator. It fails if the job has changed since it was read.
     pub async fn take(client: Client, mut job: Job, store_id: u64) -> Result<Self> {
         let owner = client.timestamp().await?.version();
-        (job.owner, job.store_id) = (owner, store_id);
+        job.owner = owner;
+        job.store_id = store_id;
         job.set_state(JobState::Running);
         match client.admin().save_job(job).await? {
             Some(job) if job.owner == owner => Ok(Self {
@@ -54,7 +55,8 @@ impl Claim {
                     }
                 }
                 _ => {
-                    let (id, kind) = (submitted.id, submitted.kind_name());
+                    let id = submitted.id;
+                    let kind = submitted.kind_name();
                     return Err(Error::Refused(format!(
                         "another command is running this {kind} as job {id}"
                     )));
@@ -76,7 +78,8 @@ impl Claim {
 
     /// Adds a line for the operator, unless an earlier attempt has.
     pub(super) fn note(&self, note: String) {
-        let (mut job, note) = (self.job.lock(), shortened(note));
+        let mut job = self.job.lock();
+        let note = shortened(note);
         if job.notes.contains(&note) {
             return;
         }
@@ -120,8 +123,9 @@ impl Claim {
             let stored = stored.filter(|stored| stored.owner == sent.owner);
             let stored = stored.ok_or(Error::Superseded)?;
             self.update(|job| {
-                (job.revision, job.updated_ms, job.cancel) =
-                    (stored.revision, stored.updated_ms, stored.cancel)
+                job.revision = stored.revision;
+                job.updated_ms = stored.updated_ms;
+                job.cancel = stored.cancel;
             });
             let expected = Job {
                 revision: sent.revision + 1,

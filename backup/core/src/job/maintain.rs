@@ -16,8 +16,9 @@ pub(super) async fn verify(claim: &Claim, tasks: &Dispatcher, spec: VerifySpec) 
         concurrency: tasks.prepare().await?,
         observe: &|report| {
             claim.update(|job| {
-                (job.rows, job.bytes, job.total_bytes) =
-                    (report.rows, report.bytes, report.total_bytes)
+                job.rows = report.rows;
+                job.bytes = report.bytes;
+                job.total_bytes = report.total_bytes;
             });
         },
     };

@@ -65,7 +65,11 @@ pub(super) async fn run(
         check_source(claim, source, space, row_limit, limits).await?;
     }
     let token = load::begin(claim, &targets, spec.replace).await?;
-    claim.update(|job| (job.rows, job.bytes, job.notes) = (0, 0, Vec::new()));
+    claim.update(|job| {
+        job.rows = 0;
+        job.bytes = 0;
+        job.notes = Vec::new();
+    });
     let pass = Pass {
         claim,
         client: claim.client.space(space),
@@ -88,9 +92,10 @@ pub(super) async fn run(
     claim.note(format!(
         "this pass wrote or deleted {differences} keys, and verified the copy"
     ));
-    match source.is_final {
-        true => load::finish(claim).await.map(|()| JobState::Succeeded),
-        false => Ok(JobState::Paused),
+    if source.is_final {
+        load::finish(claim).await.map(|()| JobState::Succeeded)
+    } else {
+        Ok(JobState::Paused)
     }
 }
 
@@ -109,7 +114,8 @@ async fn check_nothing_to_delete(claim: &Claim, targets: &[Target]) -> Result<()
 }
 
 fn source_barrier<'a>(claim: &Claim, source: &'a Source) -> Barrier<'a> {
-    let (cluster_id, job) = (claim.client.cluster_id(), claim.job().id);
+    let cluster_id = claim.client.cluster_id();
+    let job = claim.job().id;
     Barrier {
         client: &source.client,
         name: format!("yadkv-migrate-{cluster_id}-{job}"),
@@ -180,7 +186,8 @@ async fn rows<'a>(
         return Ok(pairs.map_ok(move |pair| row(pair, 0)).boxed());
     }
     let runtime = claim.client.runtime();
-    let (started_ms, started) = (claim.now_ms().await?, runtime.now());
+    let started_ms = claim.now_ms().await?;
+    let started = runtime.now();
     let with_ttl = move |pair: Pair| async move {
         let ttl = source
             .client
@@ -242,7 +249,8 @@ impl Pass<'_> {
         &self,
         rows: &mut (impl Stream<Item = Result<Row>> + Unpin),
     ) -> Result<(Vec<Row>, Option<Bytes>)> {
-        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
         while let Some(row) = rows.try_next().await? {
             check_row(self.targets[0].space, self.row_limit, &row)?;
             bytes += size_of::<Row>() + row.bytes();
@@ -275,7 +283,8 @@ impl Pass<'_> {
 
     /// Makes a range of the target hold exactly `rows`.
     async fn copy(&self, range: KeyRange, mut rows: Vec<Row>) -> Result<u64> {
-        let (token, ts) = (self.token, self.claim.job().ts);
+        let token = self.token;
+        let ts = self.claim.job().ts;
         let mut expected = Expected::new(self.claim.now_ms().await?);
         let options = ExportOptions {
             page_bytes: self.page_bytes,
@@ -283,13 +292,16 @@ impl Pass<'_> {
             ..ExportOptions::default()
         };
         let mut export = self.client.export(range.clone(), options);
-        let (mut is_present, mut differences, mut overwrites) = (vec![false; rows.len()], 0, false);
+        let mut is_present = vec![false; rows.len()];
+        let mut differences = 0;
+        let mut overwrites = false;
         while let Some(page) = export.next().await? {
             let mut deletes = Vec::new();
             for found in page.rows {
                 match rows.binary_search_by(|row| row.key.cmp(&found.key)) {
                     Ok(position) if is_same(&rows[position], &found) => {
-                        (rows[position], is_present[position]) = (found, true);
+                        rows[position] = found;
+                        is_present[position] = true;
                     }
                     // A changed key is not deleted first, because a late copy of that request would
                     // remove its new value.

@@ -120,7 +120,8 @@ async fn show_waiting(claim: &Claim, input: &Input) -> Error {
 /// Repeats the job for as long as it gets further each time. A continuous backup outlasts any outage.
 async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
     let progress = |job: Job| (job.phase, job.pieces_done);
-    let (mut furthest, mut failures) = (progress(claim.job()), 1);
+    let mut furthest = progress(claim.job());
+    let mut failures = 1;
     loop {
         let error = match attempt(claim, input).await {
             Err(error) => error,
@@ -130,7 +131,8 @@ async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
         if claim.job().has_streamed() && (is_unavailable || error.is_of_destination()) {
             claim.set_problem(Some(&error));
         } else if is_unavailable && progress(claim.job()) > furthest {
-            (furthest, failures) = (progress(claim.job()), 1);
+            furthest = progress(claim.job());
+            failures = 1;
         } else if is_unavailable && failures < ATTEMPTS_MAX {
             failures += 1;
         } else {
@@ -201,8 +203,9 @@ async fn clean_up(claim: &Claim, input: &Input, error: Error) -> Result<JobState
             Err(other) => return Err(other),
         },
     };
-    match has_finished {
-        true => Ok(JobState::Succeeded),
-        false => Err(error),
+    if has_finished {
+        Ok(JobState::Succeeded)
+    } else {
+        Err(error)
     }
 }

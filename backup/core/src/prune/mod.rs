@@ -66,7 +66,8 @@ impl Report {
 
 /// Prunes a repository.
 pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
-    let (grace_ms, now_ms) = (request.spec.grace_ms, request.now_ms);
+    let grace_ms = request.spec.grace_ms;
+    let now_ms = request.now_ms;
     let catalog = repository.catalog().await?;
     let cluster_id = catalog.cluster_id;
     let expiry = Expiry::decide(repository, &catalog, request).await?;

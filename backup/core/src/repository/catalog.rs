@@ -44,13 +44,14 @@ impl Repository {
             create().await?;
         }
         check_owner(self.read_header().await.map_err(advise_repair)?, cluster_id)?;
-        match create().await? {
-            false => Ok(()),
-            true => Err(Error::Refused(
+        if create().await? {
+            Err(Error::Refused(
                 "the destination ignores conditional writes (If-None-Match), so concurrent jobs \
                  could corrupt it: use another one"
                     .into(),
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -177,9 +178,10 @@ impl Repository {
             ))
         })?;
         let name = manifest_name(next.sequence);
-        match planted::is(Planted::ManifestOverwritten) {
-            true => self.storage.put(&name, bytes).await.map(|()| true),
-            false => self.storage.create(&name, bytes).await,
+        if planted::is(Planted::ManifestOverwritten) {
+            self.storage.put(&name, bytes).await.map(|()| true)
+        } else {
+            self.storage.create(&name, bytes).await
         }
     }
 
@@ -204,9 +206,10 @@ impl Repository {
             },
             _ => self.read_manifest(sequence).await?,
         };
-        match manifest.cluster_id == cluster_id {
-            true => Ok(manifest),
-            false => Err(Error::corrupt(HEADER, "the manifests name another cluster")),
+        if manifest.cluster_id == cluster_id {
+            Ok(manifest)
+        } else {
+            Err(Error::corrupt(HEADER, "the manifests name another cluster"))
         }
     }
 
@@ -226,9 +229,10 @@ impl Repository {
         let bytes = self.storage.get(&name, RECORD_BYTES_MAX).await?;
         let bytes = bytes.ok_or_else(|| Error::missing(&name))?;
         let manifest: Manifest = record::decode(bytes).map_err(|error| error.at(&name))?;
-        match manifest.sequence == sequence && sequence < u64::MAX {
-            true => Ok(manifest),
-            false => Err(Error::corrupt(&name, "it has another sequence number")),
+        if manifest.sequence == sequence && sequence < u64::MAX {
+            Ok(manifest)
+        } else {
+            Err(Error::corrupt(&name, "it has another sequence number"))
         }
     }
 
@@ -273,7 +277,8 @@ pub fn chain<'a>(backups: &'a [Backup], mut last: &'a Backup) -> Result<Vec<&'a 
         // Timestamps fall along the chain, so even a forged catalog has no cycle.
         let is_parent = |one: &&Backup| one.id == last.parent && one.complete && one.ts < last.ts;
         last = backups.iter().find(is_parent).ok_or_else(|| {
-            let (id, parent) = (last.id, last.parent);
+            let id = last.id;
+            let parent = last.parent;
             Error::Corrupt(format!(
                 "backup {id} continues backup {parent}, which is not in the catalog"
             ))

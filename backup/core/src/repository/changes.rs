@@ -63,9 +63,10 @@ impl<'a> ChangeWriter<'a> {
     pub async fn add(&mut self, change: Change) -> Result<()> {
         self.memory += memory(&change);
         self.changes.push(change);
-        match self.memory >= self.options.file_bytes {
-            true => self.write_file().await,
-            false => Ok(()),
+        if self.memory >= self.options.file_bytes {
+            self.write_file().await
+        } else {
+            Ok(())
         }
     }
 
@@ -82,11 +83,14 @@ impl<'a> ChangeWriter<'a> {
         let (Some(first), Some(last)) = (changes.first(), changes.last()) else {
             return Ok(());
         };
-        let (mut file, mut end) = (Writer::default(), last.keys().end);
-        let (mut first_ts, mut ts) = (first.ts, first.ts);
+        let mut file = Writer::default();
+        let mut end = last.keys().end;
+        let mut first_ts = first.ts;
+        let mut ts = first.ts;
         for change in &changes {
             file.add_change(change).map_err(Error::Refused)?;
-            (first_ts, ts) = (first_ts.min(change.ts), ts.max(change.ts));
+            first_ts = first_ts.min(change.ts);
+            ts = ts.max(change.ts);
             if let Effect::DeleteRange { end: deleted } = &change.effect
                 && !end.is_empty()
                 && (deleted.is_empty() || *deleted > end)
@@ -202,7 +206,8 @@ impl<'a> ChangeReader<'a> {
         }
         self.compact(&mut pass.changes);
         pass.changes.reverse();
-        (self.ready, self.rest) = (pass.changes, pass.limit);
+        self.ready = pass.changes;
+        self.rest = pass.limit;
         Ok(())
     }
 
@@ -232,7 +237,8 @@ impl<'a> ChangeReader<'a> {
     fn select(&self, mut change: Change) -> Option<Change> {
         if let Effect::DeleteRange { .. } = change.effect {
             let KeyRange { start, end } = change.keys().intersect(&self.range);
-            (change.key, change.effect) = (start, Effect::DeleteRange { end });
+            change.key = start;
+            change.effect = Effect::DeleteRange { end };
             if change.keys().is_empty() {
                 return None;
             }

@@ -53,7 +53,8 @@ impl Clock {
         let mut readings = Vec::new();
         for backup in backups {
             // Format 1 has no readings, and its times were shown as those of its timestamps.
-            let (ts, wall_ms) = (backup.ts, physical_ms(backup.ts));
+            let ts = backup.ts;
+            let wall_ms = physical_ms(backup.ts);
             readings.extend(
                 backup
                     .clock

@@ -27,9 +27,10 @@ struct History {
 impl History {
     /// Returns the timestamps that a base can restore.
     fn window(&self, (ts, is_exact): (u64, bool)) -> (u64, u64) {
-        let changes = match planted::is(Planted::HoleIgnored) {
-            true => self.changes.intervals().last().copied(),
-            false => self.changes.around(ts),
+        let changes = if planted::is(Planted::HoleIgnored) {
+            self.changes.intervals().last().copied()
+        } else {
+            self.changes.around(ts)
         };
         (
             ts,

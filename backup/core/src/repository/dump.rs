@@ -29,7 +29,8 @@ impl Repository {
         pieces: &[Piece],
         random: impl Fn() -> u64,
     ) -> Result<Backup> {
-        let (id, ts) = (Self::DUMP_ID, pieces.first().map_or(0, |piece| piece.ts));
+        let id = Self::DUMP_ID;
+        let ts = pieces.first().map_or(0, |piece| piece.ts);
         let index = Index {
             pieces: pieces.to_vec(),
             ..Index::default()
@@ -54,11 +55,12 @@ impl Repository {
             if catalog.backups.is_empty() {
                 catalog.backups.push(backup.clone());
             }
-            match catalog.backups.contains(&backup) {
-                true => Ok(()),
-                false => Err(Error::Refused(
+            if catalog.backups.contains(&backup) {
+                Ok(())
+            } else {
+                Err(Error::Refused(
                     "another command has written to the destination".into(),
-                )),
+                ))
             }
         })
         .await?;

@@ -52,7 +52,8 @@ impl Repository {
 
     /// Reads some index objects into one index.
     pub(crate) async fn read_indexes(&self, objects: &[Object]) -> Result<Index> {
-        let (mut all, mut seen) = (Index::default(), BTreeSet::new());
+        let mut all = Index::default();
+        let mut seen = BTreeSet::new();
         for object in objects {
             let index: Index = self.get_record(object).await?;
             // These checks keep the memory in proportion to the size of the repository.

@@ -118,9 +118,10 @@ impl Repository {
         let bytes = self.storage.get(&name, object.size).await?;
         let bytes = bytes.ok_or_else(|| Error::missing(&name))?;
         check_size(object, bytes.len() as u64)?;
-        match xxh3_64(&bytes) == object.hash {
-            true => Ok(bytes),
-            false => Err(Error::corrupt(&name, "it does not match its hash")),
+        if xxh3_64(&bytes) == object.hash {
+            Ok(bytes)
+        } else {
+            Err(Error::corrupt(&name, "it does not match its hash"))
         }
     }
 
@@ -171,7 +172,8 @@ impl Repository {
 
     /// Deletes all objects of a backup, and returns their total size.
     pub(crate) async fn delete_backup(&self, backup_id: u64) -> Result<u64> {
-        let (folder, mut bytes) = (folder(backup_id), 0);
+        let folder = folder(backup_id);
+        let mut bytes = 0;
         for object in self.storage.list(&folder).await?.objects {
             self.storage
                 .delete(&format!("{folder}/{}", object.name))
@@ -198,7 +200,8 @@ impl<'a> Sizes<'a> {
 
     /// Returns the corruption of an object that is missing, has the wrong size, or is marked as corrupt.
     pub(crate) async fn problem(&mut self, object: &Object) -> Result<Option<Error>> {
-        let (name, listed) = (object_name(object), self.folder(object.backup_id).await?);
+        let name = object_name(object);
+        let listed = self.folder(object.backup_id).await?;
         let Some(found) = listed.get(&name) else {
             return Ok(Some(Error::missing(&name)));
         };

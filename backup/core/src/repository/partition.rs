@@ -22,10 +22,14 @@ pub fn partition(range: &KeyRange, pieces: &[(KeyRange, u64)]) -> Vec<Share> {
     let overlapping = (0..pieces.len()).filter(|number| pieces[*number].0.overlaps(range));
     let mut order = Vec::from_iter(overlapping);
     order.sort_by_key(|number| &pieces[*number].0.start);
-    let (mut shares, mut start, mut members) = (Vec::new(), range.start.clone(), Vec::new());
+    let mut shares = Vec::new();
+    let mut start = range.start.clone();
+    let mut members = Vec::new();
     // The pieces that extend beyond the current key, by their ends.
     let mut open: BinaryHeap<Reverse<((bool, &Bytes), usize)>> = BinaryHeap::new();
-    let (mut open_bytes, mut finished_bytes, mut finished) = (0_u128, 0_u128, 0);
+    let mut open_bytes = 0_u128;
+    let mut finished_bytes = 0_u128;
+    let mut finished = 0;
     let mut previous = &range.start;
     for number in order {
         let (keys, bytes) = &pieces[number];
@@ -43,7 +47,8 @@ pub fn partition(range: &KeyRange, pieces: &[(KeyRange, u64)]) -> Vec<Share> {
             let start = std::mem::replace(&mut start, keys.start.clone());
             let members = std::mem::replace(&mut members, continuing);
             shares.push(share(KeyRange::new(start, keys.start.clone()), members));
-            (finished_bytes, finished) = (0, 0);
+            finished_bytes = 0;
+            finished = 0;
         }
         open.push(Reverse(((keys.end.is_empty(), &keys.end), number)));
         open_bytes += u128::from(*bytes);

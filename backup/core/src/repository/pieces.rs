@@ -122,7 +122,8 @@ impl Repository {
         if let Some(encrypt) = &self.encrypt {
             bytes = encrypt.encrypt(&bytes).map_err(Error::Refused)?;
         }
-        let (backup_id, id) = (options.backup_id, (options.random)());
+        let backup_id = options.backup_id;
+        let id = (options.random)();
         match self.put_object(backup_id, id, bytes.clone()).await {
             Err(_) if planted::is(Planted::UploadUnconfirmed) => {
                 Ok(reference(backup_id, id, &bytes))

@@ -24,7 +24,8 @@ impl Repository {
 
     /// Returns the pinned backups, and the names of the pins that have expired.
     pub(crate) async fn pins(&self, now_ms: u64) -> Result<(BTreeSet<u64>, Vec<String>)> {
-        let (mut pinned, mut expired) = (BTreeSet::new(), Vec::new());
+        let mut pinned = BTreeSet::new();
+        let mut expired = Vec::new();
         for object in self.storage.list(PINS).await?.objects {
             let mut numbers = object.name.split('-').map(str::parse::<u64>);
             match (numbers.next(), numbers.next()) {

@@ -34,7 +34,8 @@ pub fn pieces(state: &State) -> impl Iterator<Item = &Piece> {
 
 impl Contents {
     pub fn new(index: Index) -> Self {
-        let (coverage, mut spaces) = (Coverage::of(&index), BTreeMap::<_, Index>::new());
+        let coverage = Coverage::of(&index);
+        let mut spaces = BTreeMap::<_, Index>::new();
         for piece in index.pieces.into_iter().chain(index.change_files) {
             let own = spaces.entry(piece.space.unwrap_or_default()).or_default();
             match piece.first_ts {
@@ -58,7 +59,8 @@ impl Contents {
 
     /// Selects the pieces that a range needs at `ts`. It fails unless all its keys are restorable then.
     pub fn state(&self, space: Space, range: &KeyRange, ts: u64) -> Result<State> {
-        let (parts, empty) = (self.coverage.bases(space, range, ts)?, Index::default());
+        let parts = self.coverage.bases(space, range, ts)?;
+        let empty = Index::default();
         let index = self.spaces.get(&space).unwrap_or(&empty);
         let overlapping = |piece: &Piece| {
             let keys = range_of(piece);
@@ -145,7 +147,8 @@ impl<'a> StateReader<'a> {
         range: KeyRange,
         file_bytes: u64,
     ) -> Self {
-        let (files, versions) = (&state.change_files, Versions::NewestAt(state.ts));
+        let files = &state.change_files;
+        let versions = Versions::NewestAt(state.ts);
         Self {
             repository,
             slices: state.bases.iter(),
@@ -252,7 +255,8 @@ mod tests {
         let one = (0..10_u8, prop::sample::select(&KEYS[..]), range());
         vec(one, 1..120).prop_map(|kinds| {
             let change = |(ts, (kind, key, range)): (u64, (u8, &'static str, KeyRange))| {
-                let (value, expires_ms) = (ts.to_string().into(), ts % 3);
+                let value = ts.to_string().into();
+                let expires_ms = ts % 3;
                 let (key, effect) = match kind {
                     0 => (range.start, Effect::DeleteRange { end: range.end }),
                     1 | 2 => (key.into(), Effect::Delete),

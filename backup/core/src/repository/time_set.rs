@@ -61,7 +61,8 @@ impl TimeSet {
 
 impl FromIterator<(u64, u64)> for TimeSet {
     fn from_iter<I: IntoIterator<Item = (u64, u64)>>(intervals: I) -> Self {
-        let (mut set, mut sorted) = (Self::default(), Vec::from_iter(intervals));
+        let mut set = Self::default();
+        let mut sorted = Vec::from_iter(intervals);
         sorted.sort_unstable();
         sorted.into_iter().for_each(|interval| set.insert(interval));
         set

@@ -88,10 +88,8 @@ pub fn list(backups: &[Backup]) -> Vec<Window> {
         let wanted = backups.iter().filter(|one| one.complete && is_wanted(one));
         decode(wanted.flat_map(|backup| &backup.windows))
     };
-    let (all, continuous) = (
-        of(|one| one.continuous || one.parent != 0),
-        of(|one| one.continuous),
-    );
+    let all = of(|one| one.continuous || one.parent != 0);
+    let continuous = of(|one| one.continuous);
     let mut periods = Vec::new();
     for (name, set) in &all {
         let is_continuous = |ts| {
@@ -109,7 +107,8 @@ pub fn list(backups: &[Backup]) -> Vec<Window> {
             ));
         }
     }
-    let (mut windows, clock) = (group(periods.into_iter()), Clock::of(backups));
+    let mut windows = group(periods.into_iter());
+    let clock = Clock::of(backups);
     for window in &mut windows {
         (window.from_ms, window.to_ms) =
             (clock.wall_ms(window.from_ts), clock.wall_ms(window.to_ts));

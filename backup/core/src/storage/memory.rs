@@ -41,7 +41,8 @@ impl Storage for Memory {
     }
 
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Listing>> {
-        let (mut listing, prefix) = (Listing::default(), format!("{folder}/"));
+        let mut listing = Listing::default();
+        let prefix = format!("{folder}/");
         for (name, bytes) in self.0.lock().iter() {
             match name
                 .strip_prefix(&prefix)

@@ -29,9 +29,10 @@ pub(super) async fn run(worker: &Worker, task: BackupTask) -> Result<Vec<Piece>>
         random: &|| worker.client.runtime().random(),
     };
     let range = task.range.unwrap_or_default().into();
-    let mut pieces = match options.space.txn {
-        true => scan_versions(worker, options, range).await?,
-        false => export_raw(worker, options, range).await?,
+    let mut pieces = if options.space.txn {
+        scan_versions(worker, options, range).await?
+    } else {
+        export_raw(worker, options, range).await?
     };
     pieces.iter_mut().for_each(|piece| piece.exact = true);
     Ok(pieces)
@@ -90,7 +91,9 @@ async fn export_raw(
         .space(options.space)
         .export(range.clone(), exact);
     let new_writer = |start| PieceWriter::new(&worker.repository, options, start);
-    let (mut pieces, mut region_start, mut restarts) = (Vec::new(), range.start, 0);
+    let mut pieces = Vec::new();
+    let mut region_start = range.start;
+    let mut restarts = 0;
     let mut writer = new_writer(region_start.clone());
     while let Some(page) = export.next().await? {
         if page.restarts_region {
@@ -115,9 +118,10 @@ async fn export_raw(
             let outdated = || {
                 Error::Refused("a store cannot tell the time of its raw keys: upgrade it".into())
             };
-            let ts = match planted::is(Planted::BaseBackdated) {
-                true => options.ts,
-                false => options.ts.max(page.stamp.ok_or_else(outdated)?),
+            let ts = if planted::is(Planted::BaseBackdated) {
+                options.ts
+            } else {
+                options.ts.max(page.stamp.ok_or_else(outdated)?)
             };
             let bases = full.finish(end).await?.into_iter();
             pieces.extend(bases.map(|base| Piece { ts, ..base }));

@@ -21,10 +21,8 @@ const FILES_MAX: usize = 64;
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskResponse> {
-    let (metadata, interval) = (
-        task.metadata.unwrap_or_default(),
-        task.interval.unwrap_or_default(),
-    );
+    let metadata = task.metadata.unwrap_or_default();
+    let interval = task.interval.unwrap_or_default();
     let mut stream = match worker.streams.take(task.stream) {
         Some(stream) => stream,
         None => {
@@ -39,7 +37,8 @@ pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskRespon
         &random,
     );
     let mut writer = ChangeWriter::new(&worker.repository, options);
-    let (mut unpaid, mut too_old) = (0, false);
+    let mut unpaid = 0;
+    let mut too_old = false;
     while stream.checkpoint < interval.to_ts && writer.file_count() < FILES_MAX && !too_old {
         match stream.watch.try_next().await {
             Ok(Some(Event::Checkpoint(_))) if planted::is(Planted::IntervalUnresolved) => {
@@ -59,7 +58,8 @@ pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskRespon
     }
     worker.throttle(unpaid).await;
     if too_old && planted::is(Planted::TooOldIgnored) {
-        (stream.checkpoint, too_old) = (interval.to_ts, false);
+        stream.checkpoint = interval.to_ts;
+        too_old = false;
     }
     let mut response = TaskResponse {
         pieces: writer.finish().await?,

@@ -7,11 +7,13 @@ use crate::repository::changes::{ChangeReader, ChangeWriter, Versions};
 use yadkv_proto::backuppb::{MergeTask, Piece};
 
 pub(super) async fn run(worker: &Worker, task: MergeTask) -> Result<Vec<Piece>> {
-    let (repository, random) = (&worker.repository, || worker.client.runtime().random());
+    let repository = &worker.repository;
+    let random = || worker.client.runtime().random();
     let options = worker.change_options(task.backup_id, task.space.unwrap_or_default(), &random);
-    let versions = match planted::is(Planted::MergeDropsVersions) {
-        true => Versions::NewestAt(u64::MAX),
-        false => Versions::All,
+    let versions = if planted::is(Planted::MergeDropsVersions) {
+        Versions::NewestAt(u64::MAX)
+    } else {
+        Versions::All
     };
     let range = task.range.unwrap_or_default().into();
     let mut reader = ChangeReader::new(
@@ -21,7 +23,8 @@ pub(super) async fn run(worker: &Worker, task: MergeTask) -> Result<Vec<Piece>> 
         versions,
         options.file_bytes,
     );
-    let (mut writer, mut unpaid) = (ChangeWriter::new(repository, options), 0);
+    let mut writer = ChangeWriter::new(repository, options);
+    let mut unpaid = 0;
     while let Some(change) = reader.next().await? {
         worker.pay(&mut unpaid, change.bytes()).await;
         writer.add(change).await?;

@@ -53,8 +53,8 @@ impl Expected {
             checksum_only: true,
             ..ExportOptions::default()
         };
-        let (mut export, mut found) =
-            (space.export(range.clone(), options), RowChecksum::default());
+        let mut export = space.export(range.clone(), options);
+        let mut found = RowChecksum::default();
         while let Some(page) = export.next().await? {
             found.merge(page.checksum);
         }
@@ -76,10 +76,8 @@ impl Expected {
 /// Returns the number of rows that were written, and the size of their keys and values.
 pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)> {
     let space = worker.client.space(task.space.unwrap_or_default());
-    let (state, range) = (
-        task.state.unwrap_or_default(),
-        KeyRange::from(task.range.unwrap_or_default()),
-    );
+    let state = task.state.unwrap_or_default();
+    let range = KeyRange::from(task.range.unwrap_or_default());
     let file_bytes = worker.limits.change_file_bytes;
     let mut batches = Batches {
         reader: StateReader::new(&worker.repository, &state, range.clone(), file_bytes),
@@ -88,11 +86,14 @@ pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)
         batch_bytes: worker.limits.page_bytes as usize,
     };
     let mut expected = Expected::new(batches.now_ms);
-    let (mut in_flight, mut rows, mut bytes) = (FuturesUnordered::new(), 0, 0);
+    let mut in_flight = FuturesUnordered::new();
+    let mut rows = 0;
+    let mut bytes = 0;
     while let Some(batch) = batches.next().await? {
         batch.iter().for_each(|row| expected.add(row));
         let batch_bytes: u64 = batch.iter().map(|row| row.bytes() as u64).sum();
-        (rows, bytes) = (rows + batch.len() as u64, bytes + batch_bytes);
+        rows = rows + batch.len() as u64;
+        bytes = bytes + batch_bytes;
         let space = &space;
         in_flight.push(async move {
             worker.throttle(batch_bytes).await;
@@ -117,7 +118,8 @@ struct Batches<'a> {
 
 impl Batches<'_> {
     async fn next(&mut self) -> Result<Option<Vec<Row>>> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < self.batch_bytes
             && let Some(mut row) = self.reader.next_row().await?
         {

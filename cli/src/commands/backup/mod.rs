@@ -215,12 +215,10 @@ async fn cancel(common: &CommonArgs, id: u64) -> CliResult {
         "job {id} may still be running: see `yadkv backup status {id}`"
     ))?;
     let (kind, state) = (job.kind_name(), job.state_name(job.updated_ms));
-    match common.json {
-        true => print_line(job::to_json(&job, job.updated_ms))?,
-        false if job.state() == JobState::Cancelled => {
-            print_line(format_args!("{kind} job {id} is cancelled"))?
-        }
-        false => {}
+    if common.json {
+        print_line(job::to_json(&job, job.updated_ms))?
+    } else if job.state() == JobState::Cancelled {
+        print_line(format_args!("{kind} job {id} is cancelled"))?
     }
     match job.state() {
         JobState::Cancelled => Ok(()),

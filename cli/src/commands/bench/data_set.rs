@@ -32,9 +32,10 @@ pub(super) async fn run(
     let data_set = DataSet::new(running.target.clone(), options, running.local_stores());
     let print = |phase: Result<Phase, yadkv_load::Error>| {
         let phase = phase.context("benchmark")?;
-        match json {
-            true => print_line(serde_json::to_string(&phase).context("report")?),
-            false => print_line(row(&phase)),
+        if json {
+            print_line(serde_json::to_string(&phase).context("report")?)
+        } else {
+            print_line(row(&phase))
         }
     };
     if !json {

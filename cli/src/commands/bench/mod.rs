@@ -264,9 +264,10 @@ pub async fn run_against(running: Running, args: &BenchArgs) -> CliResult {
 /// Runs one workload against a target.
 pub async fn measure(running: &Running, options: Options) -> CliResult<Report> {
     // Read workloads preload their records, which would distort the write batching statistics.
-    let before = match options.workload.reads() {
-        true => None,
-        false => running.metrics().await,
+    let before = if options.workload.reads() {
+        None
+    } else {
+        running.metrics().await
     };
     let report = yadkv_load::run(running.target.clone(), options).await;
     let mut report = report.context("benchmark")?;
@@ -315,9 +316,10 @@ fn kinds(report: &Report) -> String {
     let kinds: Vec<_> = kinds
         .map(|(kind, count)| format!("{count} × {kind}"))
         .collect();
-    match kinds.is_empty() {
-        true => String::new(),
-        false => format!(" ({})", kinds.join(", ")),
+    if kinds.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", kinds.join(", "))
     }
 }
 

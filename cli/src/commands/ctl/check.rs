@@ -35,9 +35,10 @@ pub(super) async fn run(pd: &Endpoints, region: Option<u64>, json: bool) -> CliR
         let report = admin.check_region(region.start_key).await;
         let report = report.context(format!("region {}", region.id))?;
         let row = row(&report);
-        match json {
-            true => print_line(&row)?,
-            false => print_line(line(&decode_keys(row, &keyspaces)))?,
+        if json {
+            print_line(&row)?
+        } else {
+            print_line(line(&decode_keys(row, &keyspaces)))?
         }
         checked += 1;
         bad += usize::from(report.difference.is_some() || !report.silent.is_empty());

@@ -153,9 +153,10 @@ fn describe(results: Vec<(String, CliResult<Settings>)>, is_change: bool) -> Res
         }
     }
     let names = ["NAME", "VALUE", "CHANGES", "AT START", "SERVERS"];
-    let mut human_lines = match cells.is_empty() {
-        true => Vec::new(),
-        false => columns(&names, &cells),
+    let mut human_lines = if cells.is_empty() {
+        Vec::new()
+    } else {
+        columns(&names, &cells)
     };
     human_lines.extend(lasts.filter(|_| is_change));
     let failed = failed.into_iter();

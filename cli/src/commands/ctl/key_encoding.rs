@@ -104,9 +104,10 @@ impl UserSpace {
             None => !self.space.txn || key.is_empty(),
             Some(_) => !self.args.is_given() && is_boundary(&key),
         };
-        Ok(match is_verbatim {
-            true => key.into(),
-            false => encode(&self.wire_key(typed)?),
+        Ok(if is_verbatim {
+            key.into()
+        } else {
+            encode(&self.wire_key(typed)?)
         })
     }
 
@@ -173,9 +174,10 @@ impl KeyspaceNames {
     pub(super) fn describe(&self, boundary: &[u8]) -> String {
         // A boundary that is not a valid encoding divides the keys exactly as the next valid encoding
         // does.
-        let whole = match begins_default(boundary) {
-            true => decode(&ceil(boundary)),
-            false => decode(boundary),
+        let whole = if begins_default(boundary) {
+            decode(&ceil(boundary))
+        } else {
+            decode(boundary)
         };
         let Ok(key) = whole else {
             return show(boundary);

@@ -127,12 +127,13 @@ async fn quotas(pd: &Endpoints, name: Option<&str>) -> CliResult<Output> {
             optional(row.rate),
         ]
     };
-    let lines = match rows.is_empty() {
-        true => vec!["there is no quota".into()],
-        false => columns(
+    let lines = if rows.is_empty() {
+        vec!["there is no quota".into()]
+    } else {
+        columns(
             &["KEYSPACE", "SIZE", "STORAGE QUOTA", "DEMAND", "RATE QUOTA"],
             &Vec::from_iter(rows.iter().map(cells)),
-        ),
+        )
     };
     Ok(Output::both(json_rows(&rows), lines))
 }

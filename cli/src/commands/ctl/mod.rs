@@ -330,9 +330,10 @@ pub(crate) async fn run(args: CtlArgs) -> CliResult {
     if let CtlCommand::Config { action } = &args.command {
         let result = config::run(&pd, action).await?;
         result.shown.print(args.json)?;
-        return match result.failed.is_empty() {
-            true => Ok(()),
-            false => Err(CliError(result.failed.join("; "))),
+        return if result.failed.is_empty() {
+            Ok(())
+        } else {
+            Err(CliError(result.failed.join("; ")))
         };
     }
     show(&pd, &args).await?.print(args.json)

@@ -61,18 +61,17 @@ pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliRes
         return Ok(all);
     };
     all.retain(|server| (server.kind, server.id) == only);
-    match all.is_empty() {
-        false => Ok(all),
-        true => {
-            let (what, list) = match only.0 {
-                Kind::Member => ("PD member", "member"),
-                Kind::Store => ("store", "store"),
-            };
-            Err(CliError(format!(
-                "there is no {what} {}: `yadkv ctl {list}` lists them",
-                only.1
-            )))
-        }
+    if all.is_empty() {
+        let (what, list) = match only.0 {
+            Kind::Member => ("PD member", "member"),
+            Kind::Store => ("store", "store"),
+        };
+        Err(CliError(format!(
+            "there is no {what} {}: `yadkv ctl {list}` lists them",
+            only.1
+        )))
+    } else {
+        Ok(all)
     }
 }
 

@@ -42,9 +42,10 @@ pub(super) async fn locks(
         keyspace,
         ..SpaceArgs::default()
     };
-    let range = match space.is_given() {
-        true => space.resolve_txn(pd).await?.all(),
-        false => KeyRange::default(),
+    let range = if space.is_given() {
+        space.resolve_txn(pd).await?.all()
+    } else {
+        KeyRange::default()
     };
     let client = pd.connect(Api::V1).await?;
     let now = client.timestamp().await.context("timestamp")?.version();
@@ -129,14 +130,15 @@ pub(super) async fn mvcc(pd: &Endpoints, space: &SpaceArgs, typed: &str) -> CliR
         .map(|lock| locked_row(lock, &info, &keyspaces));
     let ended = info.writes.iter().map(|write| version_row(write, &info));
     let rows: Vec<Value> = locked.chain(ended).collect();
-    let human_lines = match rows.is_empty() {
-        true => vec![format!(
+    let human_lines = if rows.is_empty() {
+        vec![format!(
             "{typed}: no transaction has written it; raw keys have no MVCC versions"
-        )],
-        false => columns(
+        )]
+    } else {
+        columns(
             &["COMMITTED", "COMMIT_TS", "START_TS", "TYPE", "VALUE"],
             &rows.iter().map(version_cells).collect::<Vec<_>>(),
-        ),
+        )
     };
     Ok(Output::both(rows, human_lines))
 }

@@ -258,9 +258,10 @@ async fn cas(
     };
     // Detect an OLD that the user copied from escaped output.
     let is_printed = old.is_some_and(|old| unescape_bytes(&old).as_deref() == Ok(&present[..]));
-    let help = match is_printed {
-        true => ": OLD contains escapes, so pass --escaped",
-        false => "",
+    let help = if is_printed {
+        ": OLD contains escapes, so pass --escaped"
+    } else {
+        ""
     };
     let present = show(&present);
     Err(CliError(format!(

@@ -67,9 +67,10 @@ pub(super) async fn run(
                 Ok(Records::new(reader, name.clone(), form)?)
             };
             let mut records = open()?;
-            match checkpoint.resume(&mut records)? {
-                true => records,
-                false => open()?,
+            if checkpoint.resume(&mut records)? {
+                records
+            } else {
+                open()?
             }
         }
         None => Records::new(source.read().context(&name)?, name.clone(), form)?,

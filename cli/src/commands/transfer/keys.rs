@@ -19,9 +19,10 @@ pub(crate) enum KeyKind {
 
 impl KeyKind {
     pub(crate) fn raw(with_ttl: bool) -> Self {
-        match with_ttl {
-            true => Self::RawWithTtl,
-            false => Self::Raw,
+        if with_ttl {
+            Self::RawWithTtl
+        } else {
+            Self::Raw
         }
     }
 }

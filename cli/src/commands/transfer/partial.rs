@@ -159,9 +159,10 @@ impl Partial {
         let is_old = age.is_some_and(|age| age > AGE_MAX);
         if is_old || written != range.json() {
             if known.len() > 0 {
-                let reason = match is_old {
-                    true => "is more than an hour old",
-                    false => "belongs to another range, cluster or snapshot",
+                let reason = if is_old {
+                    "is more than an hour old"
+                } else {
+                    "belongs to another range, cluster or snapshot"
                 };
                 notice!("yadkv: {name} {reason}: starting over");
             }

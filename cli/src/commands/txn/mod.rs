@@ -146,9 +146,12 @@ pub(crate) async fn run(args: TxnArgs) -> CliResult {
 
 async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) -> CliResult {
     let begin = async || client.begin().await.context("begin");
-    let snapshot = async |stale| match stale {
-        true => client.stale_snapshot(STALE_AGE).await.context("begin"),
-        false => Ok(client.snapshot(begin().await?.start().await.context("begin")?)),
+    let snapshot = async |stale| {
+        if stale {
+            client.stale_snapshot(STALE_AGE).await.context("begin")
+        } else {
+            Ok(client.snapshot(begin().await?.start().await.context("begin")?))
+        }
     };
     match command {
         TxnCommand::Get { key, raw, stale } => {
@@ -211,9 +214,10 @@ async fn print(
     let mut pairs = std::pin::pin!(pairs);
     while let Some(pair) = pairs.next().await {
         let pair = pair.context("scan")?;
-        let written = match keys_only {
-            true => writeln!(out, "{}", show_key(&pair.key)),
-            false => writeln!(out, "{}\t{}", show_key(&pair.key), show(&pair.value)),
+        let written = if keys_only {
+            writeln!(out, "{}", show_key(&pair.key))
+        } else {
+            writeln!(out, "{}\t{}", show_key(&pair.key), show(&pair.value))
         };
         if !ignore_broken_pipe(written)? {
             return Ok(());

@@ -42,11 +42,13 @@ impl Shared {
         primary: &LockInfo,
         is_expired: bool,
     ) -> Result<AsyncStatus> {
-        let status = match is_expired {
-            true => self.check_secondaries(primary).await?,
+        let status = if is_expired {
+            self.check_secondaries(primary).await?
+        } else if !budget.has_waited() {
             // A live client usually finishes within the first backoff.
-            false if !budget.has_waited() => AsyncStatus::Open,
-            false => self.probe_secondaries(budget, primary).await?,
+            AsyncStatus::Open
+        } else {
+            self.probe_secondaries(budget, primary).await?
         };
         let AsyncStatus::Ended(commit) = status else {
             return Ok(status);
@@ -57,7 +59,8 @@ impl Shared {
             // reads.
             return Ok(AsyncStatus::Open);
         }
-        let (shared, primary) = (self.clone(), primary.clone());
+        let shared = self.clone();
+        let primary = primary.clone();
         let others = self.possible_secondaries(&primary);
         let end_others = async move {
             let make = |context, keys| resolve_request(context, keys, &primary, commit);
@@ -173,7 +176,8 @@ impl Shared {
         };
         let mut budget = self.router.budget(CALL, Effect::Checked);
         let sent = self.router.send_all(&mut budget, keys, make).await;
-        let (mut locks, mut ended) = (Vec::new(), None);
+        let mut locks = Vec::new();
+        let mut ended = None;
         for (keys, answer) in sent.map_err(without_effect)? {
             let response: CheckSecondaryLocksResponse = crate::routing::expect(&budget, answer)?;
             if let Some(error) = response.error {

@@ -91,9 +91,10 @@ impl Shared {
                 Err(resolution) => return Ok(resolution),
             },
         };
-        let keys = match lock.txn_size > SMALL_TXN_KEYS || matches!(caller, Caller::Store) {
-            true => Vec::new(),
-            false => vec![lock.key.clone()],
+        let keys = if lock.txn_size > SMALL_TXN_KEYS || matches!(caller, Caller::Store) {
+            Vec::new()
+        } else {
+            vec![lock.key.clone()]
         };
         if is_pessimistic(lock) {
             self.roll_back_pessimistic(budget, lock, keys).await?;

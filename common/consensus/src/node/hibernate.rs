@@ -16,7 +16,8 @@ impl Node {
     /// Returns whether the replica needs no ticks: it has a leader, nothing is in flight, and its
     /// log is durable, committed and applied.
     pub fn is_idle(&self) -> bool {
-        let (last, raft) = (self.last_index(), &self.raw.raft);
+        let last = self.last_index();
+        let raft = &self.raw.raft;
         !self.is_corrupt()
             && !self.writing
             && self.unsynced.is_empty()
@@ -50,10 +51,7 @@ impl Node {
         }
         let raft = &mut self.raw.raft;
         let waited = leader_is_gone && raft.state != raft::StateRole::Leader;
-        raft.election_elapsed = match waited {
-            true => raft.election_timeout(),
-            false => 0,
-        };
+        raft.election_elapsed = if waited { raft.election_timeout() } else { 0 };
         if self.role() == Role::Leader {
             self.raw.ping();
         }

@@ -161,7 +161,8 @@ impl Node {
         if self.is_corrupt() {
             return Err(StepError::Corrupt);
         }
-        let (from, term) = (message.from, message.term);
+        let from = message.from;
+        let term = message.term;
         let is_member = |peer: PeerId| self.raw.raft.prs().get(peer.0).is_some();
         let kind = validate::check(&message, &self.view(), is_member)?;
         self.election.admit(kind, &message, self.term(), now)?;
@@ -216,7 +217,8 @@ impl Node {
                 leader: self.leader(),
             });
         }
-        let (bytes, max) = (data.len() as u64, self.config.entry_bytes_max);
+        let bytes = data.len() as u64;
+        let max = self.config.entry_bytes_max;
         if bytes > max {
             return Err(ProposeError::TooLarge { bytes, max });
         }

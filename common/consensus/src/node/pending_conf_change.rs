@@ -18,12 +18,13 @@ use yadkv_proto::yadkvpb::LogEntry;
 impl Node {
     /// Accepts newly committed entries, and returns those that may be applied now.
     pub(super) fn hold(&mut self, committed: Vec<LogEntry>) -> Vec<LogEntry> {
-        let mut free = match self.held.is_empty() {
-            true => committed,
-            false => std::mem::take(&mut self.held)
+        let mut free = if self.held.is_empty() {
+            committed
+        } else {
+            std::mem::take(&mut self.held)
                 .into_iter()
                 .chain(committed)
-                .collect(),
+                .collect()
         };
         let durable = self.raw.store().hard_state().commit;
         let waits = |entry: &LogEntry| entry.kind == CONF_CHANGE_ENTRY && entry.index > durable.0;

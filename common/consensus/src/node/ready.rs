@@ -140,10 +140,7 @@ impl Node {
         }
         self.raw.on_persist_ready(number.0);
         self.after_input(now);
-        match self.is_corrupt() {
-            true => Vec::new(),
-            false => send,
-        }
+        if self.is_corrupt() { Vec::new() } else { send }
     }
 
     /// Combines [`Self::written`] and [`Self::synced`]. This batch and all earlier ones must
@@ -237,7 +234,8 @@ impl Node {
     ) -> (Vec<RaftMessage>, Vec<RaftMessage>) {
         let leads = self.raw.raft.state == raft::StateRole::Leader && early;
         let vote_early = planted::is(Planted::VoteBeforeHardState);
-        let (mut now, mut later) = (Vec::new(), Vec::new());
+        let mut now = Vec::new();
+        let mut later = Vec::new();
         for message in messages.into_iter().filter(uses_raft_transport) {
             let early = match message.get_msg_type() {
                 MessageType::MsgAppend
@@ -268,9 +266,10 @@ impl Node {
 
 /// Appends `more`, without copying in the usual case that `list` is empty.
 fn join<T>(list: &mut Vec<T>, more: Vec<T>) {
-    match list.is_empty() {
-        true => *list = more,
-        false => list.extend(more),
+    if list.is_empty() {
+        *list = more;
+    } else {
+        list.extend(more)
     }
 }
 

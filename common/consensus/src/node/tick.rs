@@ -40,11 +40,13 @@ impl Node {
     fn tick_leader(&mut self, now: Moment) {
         let raft = &self.raw.raft;
         let regular = raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout();
-        let (due, before) = (regular || self.heartbeat_deferred, raft.msgs.len());
+        let due = regular || self.heartbeat_deferred;
+        let before = raft.msgs.len();
         // The appends may be one tick old.
-        self.skip_heartbeat_ticks = match self.appends_suffice() {
-            true => self.config.heartbeat_ticks - 1,
-            false => self.skip_heartbeat_ticks.saturating_sub(1),
+        self.skip_heartbeat_ticks = if self.appends_suffice() {
+            self.config.heartbeat_ticks - 1
+        } else {
+            self.skip_heartbeat_ticks.saturating_sub(1)
         };
         self.heartbeat_deferred = due && self.skip_heartbeat_ticks > 0;
         if due && !self.heartbeat_deferred {
@@ -84,7 +86,8 @@ impl Node {
         };
         // `RawNode::read_index` would send its own heartbeats in addition to the tick's.
         let message = local_message(MessageType::MsgReadIndex, context);
-        let (commit, id) = (raft.raft_log.committed, raft.id);
+        let commit = raft.raft_log.committed;
+        let id = raft.id;
         self.raw.raft.read_only.add_request(commit, message, id);
     }
 

@@ -209,9 +209,10 @@ impl Cluster {
         let changes = committed
             .iter()
             .any(|entry| entry.kind == CONF_CHANGE_ENTRY);
-        let (early, late) = match changes {
-            true => (Vec::new(), committed),
-            false => (committed, Vec::new()),
+        let (early, late) = if changes {
+            (Vec::new(), committed)
+        } else {
+            (committed, Vec::new())
         };
         self.apply(id, early);
         for read in &ready.reads {

@@ -73,7 +73,8 @@ impl GroupCommit {
                 self.ended.wait(&mut in_flight);
                 continue;
             };
-            let (now, due) = (Instant::now(), in_flight.began + self.gap);
+            let now = Instant::now();
+            let due = in_flight.began + self.gap;
             if furthest.is_none() || now >= due {
                 in_flight.slots[slot] = Some(sequence);
                 in_flight.began = now;

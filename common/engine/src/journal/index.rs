@@ -180,9 +180,10 @@ impl Index {
                 pairs.take(limit).collect()
             }
             Self::InMemory { pairs, .. } => {
-                let end = match end.is_empty() {
-                    true => Bound::Unbounded,
-                    false => Bound::Excluded(end),
+                let end = if end.is_empty() {
+                    Bound::Unbounded
+                } else {
+                    Bound::Excluded(end)
                 };
                 let pairs = pairs.range::<[u8], _>((Bound::Included(start), end));
                 let found = |(key, (value, _)): (&Bytes, &(Bytes, Location))| {
@@ -257,9 +258,10 @@ fn lower_bound(bound: &[u8]) -> Option<u128> {
 
 /// Converts the end of a range to an exclusive upper bound. `None` means unbounded.
 fn upper_bound(end: &[u8]) -> Option<u128> {
-    match end.is_empty() {
-        true => None,
-        false => lower_bound(end),
+    if end.is_empty() {
+        None
+    } else {
+        lower_bound(end)
     }
 }
 

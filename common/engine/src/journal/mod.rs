@@ -217,7 +217,8 @@ impl LogEngine for Journal {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
-        let (mut start, mut end) = (start.to_vec(), end.to_vec());
+        let mut start = start.to_vec();
+        let mut end = end.to_vec();
         loop {
             let some = self.shared.scan_step(family, (&start, &end), direction);
             let complete = some.len() < SCAN_STEP;
@@ -236,9 +237,10 @@ impl LogEngine for Journal {
     }
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
-        let sequence = match batch.is_empty() {
-            true => self.shared.state.lock().healthy()?.sequence,
-            false => self.shared.append(&batch)?,
+        let sequence = if batch.is_empty() {
+            self.shared.state.lock().healthy()?.sequence
+        } else {
+            self.shared.append(&batch)?
         };
         match durability {
             Durability::Buffered => Ok(()),

@@ -240,7 +240,8 @@ impl<'a> Record<'a> {
 
     /// Decodes the changes. Returns `None` if they are malformed or a value fails its checksum.
     pub(super) fn changes(&self) -> Option<Vec<Change>> {
-        let (mut rest, mut values) = (self.changes, self.values);
+        let mut rest = self.changes;
+        let mut values = self.values;
         let mut offset = self.at + HEADER + self.changes.len();
         let mut changes = Vec::new();
         while !rest.is_empty() {

@@ -106,13 +106,15 @@ pub(super) fn later_format(directory: &Path, format: u32) -> Error {
 
 impl Recovery {
     fn replay_segment(&mut self, segment: Segment, bytes: &[u8]) -> Result<()> {
-        let (number, salt) = (segment.number, segment.salt);
+        let number = segment.number;
+        let salt = segment.salt;
         let segment = Arc::new(segment);
         let first_of_all = number == NonZeroU32::MIN;
         if first_of_all && self.sequence.is_none() {
             self.sequence = Some(0);
         }
-        let (mut at, mut ended) = (START as usize, false);
+        let mut at = START as usize;
+        let mut ended = false;
         while let Some(record) = self.next(bytes, at, salt) {
             let Some(changes) = record.changes() else {
                 break;
@@ -138,9 +140,10 @@ impl Recovery {
             return Ok(());
         }
         self.check_tail(&segment, bytes, at)?;
-        match at == START as usize {
-            true => self.unused.push(number),
-            false => self.open_end = Some(at as u64),
+        if at == START as usize {
+            self.unused.push(number)
+        } else {
+            self.open_end = Some(at as u64);
         }
         Ok(())
     }
@@ -166,9 +169,10 @@ impl Recovery {
         }
         let begins_with_record =
             at == START as usize && Record::read(bytes, at, segment.salt).is_some();
-        match gap.is_format_1 && !begins_with_record {
-            true => Err(corruption(segment.path(), at as u64, CORRUPT_OR_IMITATED)),
-            false => Err(self.gap_error(segment, at)),
+        if gap.is_format_1 && !begins_with_record {
+            Err(corruption(segment.path(), at as u64, CORRUPT_OR_IMITATED))
+        } else {
+            Err(self.gap_error(segment, at))
         }
     }
 

@@ -42,7 +42,8 @@ impl Shared {
         state: &mut MutexGuard<'_, State>,
         sync: impl FnOnce(&Segment) -> io::Result<()>,
     ) -> Result<()> {
-        let (last, next) = (state.current().clone(), state.spares[0].clone());
+        let last = state.current().clone();
+        let next = state.spares[0].clone();
         self.write(state, Kind::End, Draft::empty())?;
         state.rotating = true;
         let handles = MutexGuard::unlocked(state, || sync(&last).and_then(|()| next.handles()));

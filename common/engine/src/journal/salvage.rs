@@ -17,7 +17,8 @@ pub fn salvage(directory: &Path, target: &dyn LogEngine) -> Result<Vec<Error>> {
     if !super::exists(directory) {
         return Ok(vec![corruption(directory, 0, "the Raft log is missing")]);
     }
-    let (mut problems, mut sequence) = (Vec::new(), None);
+    let mut problems = Vec::new();
+    let mut sequence = None;
     for number in segment::numbers(directory)? {
         let path = directory.join(segment::name(number));
         let bytes = match segment::read(&path) {
@@ -51,7 +52,8 @@ fn copy_segment(
     sequence: &mut Option<u64>,
     target: &dyn LogEngine,
 ) -> Result<Option<usize>> {
-    let (mut at, mut gap) = (START as usize, None);
+    let mut at = START as usize;
+    let mut gap = None;
     loop {
         let intact = |offset| {
             let record = Record::read(bytes, offset, salt)?;
@@ -73,7 +75,8 @@ fn copy_segment(
             return Ok(gap);
         }
         target.write(batch(bytes, changes), Durability::Buffered)?;
-        (at, *sequence) = (record.end(), Some(record.stamp.sequence));
+        at = record.end();
+        *sequence = Some(record.stamp.sequence);
         if record.stamp.kind == Kind::End {
             return Ok(gap);
         }

@@ -165,10 +165,7 @@ impl Segment {
     /// Writes the buffered records to the file if they have reached their bound.
     pub(super) fn write_out_if_full(&self) -> io::Result<()> {
         let is_full = self.tail.lock().is_full();
-        match is_full {
-            true => self.write_out(),
-            false => Ok(()),
-        }
+        if is_full { self.write_out() } else { Ok(()) }
     }
 
     /// Writes the buffered records to the file. Other threads can append meanwhile.
@@ -224,11 +221,13 @@ impl Segment {
 
     /// Reads a value and verifies its checksum.
     pub(super) fn value(&self, span: Span) -> Result<Bytes> {
-        let (offset, length) = (u64::from(span.offset), span.length as usize);
+        let offset = u64::from(span.offset);
+        let length = span.length as usize;
         let is_written = offset + length as u64 <= self.written.load(Ordering::Acquire);
-        let in_memory = match is_written {
-            true => None,
-            false => self.tail.lock().value(offset, length),
+        let in_memory = if is_written {
+            None
+        } else {
+            self.tail.lock().value(offset, length)
         };
         let value = match in_memory {
             Some(value) => value,
@@ -239,13 +238,14 @@ impl Segment {
                 value
             }
         };
-        match crc32fast::hash(&value) == span.crc {
-            true => Ok(value.into()),
-            false => Err(corruption(
+        if crc32fast::hash(&value) == span.crc {
+            Ok(value.into())
+        } else {
+            Err(corruption(
                 &self.path,
                 offset,
                 "a value does not match its checksum",
-            )),
+            ))
         }
     }
 

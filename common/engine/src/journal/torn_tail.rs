@@ -34,9 +34,10 @@ pub(super) struct Gap<'a> {
 impl Gap<'_> {
     /// Returns whether a later record proves that the missing record was durable.
     pub(super) fn is_corruption(&self) -> bool {
-        let later = match self.is_format_1 {
-            true => self.unsalted_records(),
-            false => self.salted_records(),
+        let later = if self.is_format_1 {
+            self.unsalted_records()
+        } else {
+            self.salted_records()
         };
         let before_first = || {
             let first = later.iter().map(|stamp| stamp.sequence).min();
@@ -68,7 +69,8 @@ impl Gap<'_> {
     fn examine(&self, offset: usize, found: &mut Vec<Stamp>, budget: &mut usize) -> Option<usize> {
         let header = Unverified::read(self.bytes, offset)?;
         // In format 1 the tag is the segment number, and earlier uses of the file had lower numbers.
-        let (tag, number) = (header.tag, self.salt.tag);
+        let tag = header.tag;
+        let number = self.salt.tag;
         if tag == number && self.can_follow(header.stamp, offset) {
             found.push(Record::read(self.bytes, offset, self.salt)?.stamp);
             // The expected record is ours even if its values are torn, so its length can be trusted.

@@ -131,7 +131,8 @@ impl Rocks {
     /// are live, so it is enabled only while there is enough garbage. An idle database also
     /// compacts level 0, which drops the values that it has overwritten.
     pub fn adapt_compaction(&self, is_idle: bool) -> Result<()> {
-        let (options, tuning) = (&self.options, &self.reclaim.tuning);
+        let options = &self.options;
+        let tuning = &self.reclaim.tuning;
         for (family, current) in options.families.iter().zip(tuning.lock().iter_mut()) {
             let name = &family.name;
             let blobs = self.property_of(name, BLOB_BYTES);

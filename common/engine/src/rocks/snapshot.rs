@@ -59,7 +59,8 @@ impl Snapshot for View<'_> {
             self.snapshot
                 .raw_iterator_cf_opt(self.engine.family(family), options)
         };
-        let (mut pairs, mut bytes) = (iterator(), 0);
+        let mut pairs = iterator();
+        let mut bytes = 0;
         match direction {
             Direction::Forward => pairs.seek_to_first(),
             Direction::Backward => pairs.seek_to_last(),
@@ -71,7 +72,8 @@ impl Snapshot for View<'_> {
                     Direction::Forward => renewed.seek(key),
                     Direction::Backward => renewed.seek_for_prev(key),
                 }
-                (pairs, bytes) = (renewed, 0);
+                pairs = renewed;
+                bytes = 0;
                 continue;
             }
             bytes += key.len() + value.len();

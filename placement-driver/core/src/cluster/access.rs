@@ -51,7 +51,8 @@ impl Cluster {
     }
 
     pub(super) fn save_policy(&mut self, policy: Policy, batch: &mut WriteBatch) {
-        (self.access.format, self.access.policy) = (FORMAT, Some(policy));
+        self.access.format = FORMAT;
+        self.access.policy = Some(policy);
         self.table.take();
         batch.put(
             record::META,

@@ -220,23 +220,27 @@ impl Jobs {
                     (spec.continuous, one.destination.clone(), spec.selection)
                 };
                 let is_same = source(known) == source(&schedule);
-                let latest_ms = match schedule.is_continuous() && !is_same {
-                    true => schedule.created_ms,
-                    false => schedule.created_ms.saturating_add(schedule.every_ms),
+                let latest_ms = if schedule.is_continuous() && !is_same {
+                    schedule.created_ms
+                } else {
+                    schedule.created_ms.saturating_add(schedule.every_ms)
                 };
                 schedule.restorable_ms = if is_same { known.restorable_ms } else { 0 };
                 schedule.next_ms = known.next_ms.min(latest_ms);
                 schedule.last_backup_ms = known.last_backup_ms;
                 schedule.created_ms = known.created_ms;
-                (schedule.failed_job, schedule.omitted) = (known.failed_job, known.omitted);
+                schedule.failed_job = known.failed_job;
+                schedule.omitted = known.omitted;
             }
             None if self.schedules.len() >= SCHEDULES_MAX => {
                 return Err(JobError::TooManySchedules);
             }
             None => {
                 schedule.next_ms = schedule.created_ms;
-                (schedule.last_backup_ms, schedule.restorable_ms) = (0, 0);
-                (schedule.failed_job, schedule.omitted) = (0, 0);
+                schedule.last_backup_ms = 0;
+                schedule.restorable_ms = 0;
+                schedule.failed_job = 0;
+                schedule.omitted = 0;
             }
         }
         self.store_schedule(schedule, batch);
@@ -294,7 +298,8 @@ fn advance(mut schedule: Schedule, job: &Job, has_sibling: bool) -> Schedule {
         schedule.failed_job = schedule.failed_job.max(job.id);
     } else if job.backup_ms().is_some() && job.id > schedule.failed_job {
         // A continuous backup keeps running until its successor is complete, and must not hide that one's failure.
-        (schedule.failed_job, schedule.omitted) = (0, job.omitted);
+        schedule.failed_job = 0;
+        schedule.omitted = job.omitted;
     }
     // A job from before a change of the schedule must not hide that its successor has stalled.
     let source = |spec: &JobSpec| match &spec.kind {

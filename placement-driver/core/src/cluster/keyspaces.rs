@@ -78,7 +78,8 @@ impl Cluster {
         // No valid name has this character.
         keyspace.name = format!("{}~{}", keyspace.name, keyspace.id);
         keyspace.set_state(KeyspaceState::Tombstone);
-        (keyspace.deleted, keyspace.changed_ms) = (true, delete.now_ms);
+        keyspace.deleted = true;
+        keyspace.changed_ms = delete.now_ms;
         self.save_keyspace(keyspace, batch);
         let mut policy = self.policy().clone();
         forget_keyspace(&mut policy, delete.id);
@@ -94,7 +95,8 @@ impl Cluster {
         let known = self.keyspace_by_id(set.id);
         let mut keyspace = known.cloned().ok_or(CommandError::NoKeyspace(set.id))?;
         use KeyspaceState::{Archived, Disabled, Enabled, Tombstone};
-        let (from, to) = (keyspace.state(), set.state());
+        let from = keyspace.state();
+        let to = set.state();
         match (from, to) {
             (from, to) if from == to => return Ok(()),
             // Clients that name no keyspace use this one, so it stays enabled.

@@ -45,7 +45,8 @@ impl Cluster {
         regions: Vec<Region>,
         kept_until_ms: u64,
     ) -> Result<WriteBatch, CommandError> {
-        let (mut cluster, mut batch) = (Self::default(), WriteBatch::new());
+        let mut cluster = Self::default();
+        let mut batch = WriteBatch::new();
         for family in record::ALL {
             batch.delete_range(family, "", "");
         }

@@ -514,7 +514,8 @@ impl Cluster {
             index.0 > self.meta.applied_index,
             "entries apply once and in order"
         );
-        (self.meta.applied_index, self.meta.applied_term) = (index.0, term.0);
+        self.meta.applied_index = index.0;
+        self.meta.applied_term = term.0;
         batch.put(
             record::META,
             record::CLUSTER_KEY,
@@ -670,9 +671,10 @@ impl Cluster {
             _ => return Err(CommandError::AlreadyDone),
         }
         store.set_state(set.state());
-        store.set_node_state(match set.stays {
-            true => DRAINED,
-            false => NodeState::Serving,
+        store.set_node_state(if set.stays {
+            DRAINED
+        } else {
+            NodeState::Serving
         });
         if set.state() == Tombstone {
             self.forget_tuning(id, batch);

@@ -44,14 +44,16 @@ impl RegionLoad {
             self.window = Duration::ZERO;
         }
         if now.since(self.since) >= PEAK_PERIOD {
-            (self.peaks, self.since) = ([0.0, self.peaks[0]], now);
+            self.peaks = [0.0, self.peaks[0]];
+            self.since = now;
         }
         let Some((counts, over)) = Counts::told(heartbeat) else {
             return self;
         };
         self.window = (self.window + over).min(WINDOW.max(over));
         let part = over.as_secs_f64() / self.window.as_secs_f64();
-        let (all, seconds) = (counts.work(), over.as_secs_f64());
+        let all = counts.work();
+        let seconds = over.as_secs_f64();
         for (mean, now) in [
             (&mut self.mean.reads, all.reads),
             (&mut self.mean.writes, all.writes),

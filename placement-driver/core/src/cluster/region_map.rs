@@ -237,7 +237,8 @@ impl RegionMap {
 /// change only with the version. For different ids the version must increase, as it does in every
 /// split and merge.
 pub fn supersedes(new: &Region, old: &Region) -> bool {
-    let (new_epoch, old_epoch) = (epoch_of(new), epoch_of(old));
+    let new_epoch = epoch_of(new);
+    let old_epoch = epoch_of(old);
     if new.id != old.id {
         return new_epoch.version > old_epoch.version;
     }
@@ -285,7 +286,8 @@ fn tiles<R: AsRef<Region>>(regions: &[R], range: &KeyRange) -> bool {
         return false;
     };
     let joined = regions.windows(2).all(|pair| {
-        let (left, right) = (pair[0].as_ref(), pair[1].as_ref());
+        let left = pair[0].as_ref();
+        let right = pair[1].as_ref();
         !left.end_key.is_empty() && left.end_key == right.start_key
     });
     joined && first.as_ref().start_key == range.start && last.as_ref().end_key == range.end

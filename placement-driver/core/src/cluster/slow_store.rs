@@ -47,7 +47,8 @@ impl SlowStoreDetector {
     pub fn report(&mut self, store: StoreId, sync: Duration, now: Moment) {
         self.0.retain(|_, disk| now.since(disk.at) < REPORT_TTL);
         let disk = self.0.entry(store).or_default();
-        (disk.sync, disk.at) = (sync, now);
+        disk.sync = sync;
+        disk.at = now;
         let mut syncs: Vec<_> = self.0.values().map(|disk| disk.sync).collect();
         syncs.sort_unstable();
         let median = syncs[(syncs.len() - 1) / 2];
@@ -56,20 +57,23 @@ impl SlowStoreDetector {
         let Some(disk) = self.0.get_mut(&store) else {
             return;
         };
-        disk.slow_reports = match sync > (median * SLOW_FACTOR).max(SLOW_MIN) {
-            true => disk.slow_reports + 1,
-            false => 0,
+        disk.slow_reports = if sync > (median * SLOW_FACTOR).max(SLOW_MIN) {
+            disk.slow_reports + 1
+        } else {
+            0
         };
-        disk.fast_since = match sync < (median * FAST_FACTOR).max(SLOW_MIN) {
-            true => disk.fast_since.or(Some(now)),
-            false => None,
+        disk.fast_since = if sync < (median * FAST_FACTOR).max(SLOW_MIN) {
+            disk.fast_since.or(Some(now))
+        } else {
+            None
         };
         let recovered = disk
             .fast_since
             .is_some_and(|since| now.since(since) >= RECOVERY_TIME);
-        let is_slow = match disk.is_slow {
-            true => !recovered,
-            false => disk.slow_reports >= SLOW_REPORTS && has_room,
+        let is_slow = if disk.is_slow {
+            !recovered
+        } else {
+            disk.slow_reports >= SLOW_REPORTS && has_room
         };
         if is_slow != disk.is_slow {
             tracing::info!(

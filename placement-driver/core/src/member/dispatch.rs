@@ -77,8 +77,10 @@ fn check_request(replica: &Replica, request: &PdRequest) -> Result<(), RequestEr
 fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, deadline: Moment) {
     use PdRequest as Pd;
     let (services, ctx) = &mut leader.services();
-    let (tso, regions) = (&mut services.tso, &mut services.regions);
-    let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
+    let tso = &mut services.tso;
+    let regions = &mut services.regions;
+    let splits = &mut services.splits;
+    let scheduler = &mut services.scheduler;
     match request {
         Pd::Tso(_) | Pd::GetMinTs(_) => tso.enqueue(ctx, Call::Pd(request, reply), deadline),
         Pd::AllocId(request) => services.ids.alloc_id(ctx, request, reply, deadline),

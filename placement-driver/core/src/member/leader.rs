@@ -217,7 +217,8 @@ impl Leader<'_> {
         membership::leave_joint(ctx);
 
         let (services, ctx) = &mut self.services();
-        let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
+        let splits = &mut services.splits;
+        let scheduler = &mut services.scheduler;
         services.bootstrapper.try_bootstrap(ctx);
         services.regions.leaders().persist_hints(ctx);
         barriers::expire(ctx);
@@ -232,7 +233,8 @@ impl Leader<'_> {
 
     pub(super) fn schedule(&mut self) {
         let (services, ctx) = &mut self.services();
-        let (decommissioner, regions) = (&mut services.decommissioner, &services.regions);
+        let decommissioner = &mut services.decommissioner;
+        let regions = &services.regions;
         services.scheduler.step(ctx, |ctx, projected| {
             decommissioner.remove_empty_store(ctx, regions, projected);
         });

@@ -282,10 +282,8 @@ impl Member {
 
     /// Updates the leadership from the Raft role. A new term always passes through `Follower`.
     fn follow_role(&mut self, now: Now) {
-        let (leads, term) = (
-            self.replica.node().role() == Role::Leader,
-            self.replica.node().term(),
-        );
+        let leads = self.replica.node().role() == Role::Leader;
+        let term = self.replica.node().term();
         let held = match &self.leadership {
             Leadership::Follower => None,
             Leadership::Elected { term, .. } => Some(*term),

@@ -48,7 +48,8 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
                 response.usage = services.quotas.totals();
             }
             if let Some(size) = scheduler.smallest_split_size() {
-                (response.split_bytes, response.split_keys) = (size.bytes, size.keys);
+                response.split_bytes = size.bytes;
+                response.split_keys = size.keys;
             }
             ReadResponse::Pd(Box::new(PdResponse::GetMetadata(response)))
         }
@@ -72,9 +73,10 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
             let page = |view: Option<&View<'_>>| {
                 overview::regions(&ctx.query(), scheduler.projected(), view, from)
             };
-            ReadResponse::Regions(match ctx.cluster.rules().is_empty() {
-                true => page(None),
-                false => scheduler.with_view(ctx, |view| page(Some(view))),
+            ReadResponse::Regions(if ctx.cluster.rules().is_empty() {
+                page(None)
+            } else {
+                scheduler.with_view(ctx, |view| page(Some(view)))
             })
         }
         Call::Overview(_) => ReadResponse::Overview(Box::new(cluster_overview(ctx, services))),
@@ -87,7 +89,8 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
         let stores = overview::stores(&ctx.query(), view, |id| scheduler.drain_start(id));
         (stores, Imbalance::of(view))
     });
-    let (rules, operators) = (ctx.cluster.rules().values(), scheduler.operators());
+    let rules = ctx.cluster.rules().values();
+    let operators = scheduler.operators();
     Overview {
         gc: services.gc.overview(ctx),
         backup: backups::overview(&ctx.query()),

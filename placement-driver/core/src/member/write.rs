@@ -12,7 +12,8 @@ use crate::service::{gc, jobs, keyspaces, settings, stores, v1_owner};
 /// Proposes everything queued. If Raft drops a command, its service reverts its in-flight state.
 pub(super) fn propose(leader: &mut Leader<'_>) {
     let state = &mut *leader.state;
-    let (services, ids) = (&mut state.services, &mut state.ids);
+    let services = &mut state.services;
+    let ids = &mut state.ids;
     let on_dropped = |completion: &Completion| match completion {
         Completion::TsoBound => services.tso.on_bound_dropped(),
         Completion::IdBound => ids.on_bound_dropped(),
@@ -38,7 +39,8 @@ pub(super) fn on_applied(leader: &mut Leader<'_>, entries: Vec<AppliedEntry>) {
 
 fn complete(leader: &mut Leader<'_>, completion: Completion, result: ApplyResult) {
     let (services, ctx) = &mut leader.services();
-    let (splits, scheduler) = (&mut services.splits, &mut services.scheduler);
+    let splits = &mut services.splits;
+    let scheduler = &mut services.scheduler;
     let invalid = |error: CommandError| RequestError::Invalid(error.to_string());
     match completion {
         Completion::FormCluster | Completion::Nothing => {}

@@ -106,7 +106,8 @@ impl Group {
         let mut batch = WriteBatch::new();
         let mut applied = Vec::with_capacity(entries.len());
         for entry in entries {
-            let (index, term) = (Index(entry.index), Term(entry.term));
+            let index = Index(entry.index);
+            let term = Term(entry.term);
             let fatal = |reason: String| Fatal::Entry { index, reason };
             let results = match entry.kind {
                 NORMAL => {
@@ -162,11 +163,13 @@ impl Group {
     /// Returns whether the group has never had another member. The log is checked too, because the
     /// state may lag behind it after a crash.
     pub(super) fn has_always_been_alone(&self) -> Result<bool, OpenError> {
-        let (cluster, own) = (&self.cluster, self.config.member);
+        let cluster = &self.cluster;
+        let own = self.config.member;
         if self.config.member_ids() != [own.0] || !cluster.members().is_empty() {
             return Ok(false);
         }
-        let (first, last) = (cluster.applied().0.next(), self.node.last_index());
+        let first = cluster.applied().0.next();
+        let last = self.node.last_index();
         for entry in self.log.all_entries(GROUP, first, last) {
             if adds_other_members(&entry?, own) {
                 return Ok(false);

@@ -337,9 +337,10 @@ impl Incarnations {
         let known = state
             .incarnation(group.config.member)
             .map(|known| known.life);
-        match self.status(group) == MemberStatus::Waiting && known != Some(self.own) {
-            true => Err("the snapshot predates this member's admission: send a newer one".into()),
-            false => Ok(()),
+        if self.status(group) == MemberStatus::Waiting && known != Some(self.own) {
+            Err("the snapshot predates this member's admission: send a newer one".into())
+        } else {
+            Ok(())
         }
     }
 

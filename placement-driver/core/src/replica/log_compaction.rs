@@ -97,16 +97,19 @@ impl LogCompaction {
 
     /// Returns the end of the prefix beyond the retention limits, if it is worth deleting.
     fn due(&self, config: &LogConfig) -> Option<Index> {
-        let (mut entries, mut bytes) = (0, 0);
+        let mut entries = 0;
+        let mut bytes = 0;
         let mut end = None;
         for span in &self.spans {
-            let (dropped, dropped_bytes) = (entries + span.entries, bytes + span.bytes);
+            let dropped = entries + span.entries;
+            let dropped_bytes = bytes + span.bytes;
             if self.entries - dropped < config.keep_entries
                 && self.bytes - dropped_bytes < config.keep_bytes
             {
                 break;
             }
-            (entries, bytes) = (dropped, dropped_bytes);
+            entries = dropped;
+            bytes = dropped_bytes;
             end = Some(span.last);
         }
         let is_worthwhile =
@@ -152,9 +155,10 @@ impl LogCompaction {
     /// Returns the end of the prefix that can be deleted now.
     pub(super) fn prefix(&self, group: &Group) -> Option<Index> {
         let due = self.due(&group.config.log)?;
-        let durable = match planted::is(Planted::PdLogTruncatedBeforeSync) {
-            true => group.cluster.applied().0,
-            false => self.durable,
+        let durable = if planted::is(Planted::PdLogTruncatedBeforeSync) {
+            group.cluster.applied().0
+        } else {
+            self.durable
         };
         // With no lag allowed, only snapshots in flight and the end of the log limit the result.
         let needed = group.node.replicated_index_within(0).unwrap_or(due);

@@ -32,9 +32,10 @@ impl Membership {
             let record = |member: &MemberAddress| MemberRecord {
                 id: member.id.0,
                 address: address(&member.client_url).to_owned(),
-                role: match member.is_learner {
-                    true => MemberRole::Learner,
-                    false => MemberRole::Voter,
+                role: if member.is_learner {
+                    MemberRole::Learner
+                } else {
+                    MemberRole::Voter
                 } as i32,
             };
             config.members.iter().map(record).collect()
@@ -110,9 +111,10 @@ impl Membership {
         Members {
             voters: self.voters(),
             learners: self.learners(),
-            outgoing: match self.is_joint() {
-                true => self.ids_with_roles(&[MemberRole::Voter, MemberRole::Leaving]),
-                false => Vec::new(),
+            outgoing: if self.is_joint() {
+                self.ids_with_roles(&[MemberRole::Voter, MemberRole::Leaving])
+            } else {
+                Vec::new()
             },
             demoted: Vec::new(),
         }
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn only_single_conf_changes_are_accepted() {
-        let (old, is_learner) = (three(), three().with_learner(PeerId(4), "pd4:2379"));
+        let old = three();
+        let is_learner = three().with_learner(PeerId(4), "pd4:2379");
         let votes = is_learner.with_voter(PeerId(4));
         let change = MemberChange::Voter(PeerId(4));
         assert_eq!(

@@ -16,7 +16,8 @@ pub(super) enum Payload {
 
 /// Returns the sender and payload of a well-formed message from another member to this one.
 pub(super) fn open_envelope(config: &Config, envelope: Envelope) -> Option<(PeerId, Payload)> {
-    let (from, to) = (envelope.from?.id, envelope.to?.id);
+    let from = envelope.from?.id;
+    let to = envelope.to?.id;
     let known = config.members.iter().any(|member| member.id.0 == from);
     let fits = to == config.member.0 && from != to;
     if envelope.region_id != GROUP.0 || !known || !fits {

@@ -105,7 +105,8 @@ pub fn explain(view: &View<'_>, id: RegionId, now: Moment) -> Option<Explanation
 }
 
 fn describe_replica_move(view: &View<'_>, region: &RegionView, from: StoreId, to: StoreId) -> Move {
-    let (id, projected) = (RegionId(region.region.id), view.inputs.projected);
+    let id = RegionId(region.region.id);
+    let projected = view.inputs.projected;
     let score = score_move(view, id, from, to);
     let size = projected
         .region(id)

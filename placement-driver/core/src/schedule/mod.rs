@@ -410,18 +410,20 @@ impl<'a> View<'a> {
             ));
         }
         if let Some(rule) = self.forbids(&region.region, store) {
-            let (id, name) = (region.region.id, &rule.name);
+            let id = region.region.id;
+            let name = &rule.name;
             return Err(format!(
                 "rule {name} does not allow region {id} on store {}: change the rule first",
                 store.0
             ));
         }
-        match target.accepts_replicas() {
-            true => Ok(()),
-            false => Err(format!(
+        if target.accepts_replicas() {
+            Ok(())
+        } else {
+            Err(format!(
                 "store {} is full, busy or has corrupt data: choose another",
                 store.0
-            )),
+            ))
         }
     }
 

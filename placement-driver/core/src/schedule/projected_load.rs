@@ -166,9 +166,10 @@ impl ProjectedLoad {
         limit: usize,
         mut projection: impl FnMut(RegionId) -> Option<ProjectedRegion>,
     ) -> BTreeSet<RegionId> {
-        let touched = match self.dirty.len() <= limit {
-            true => std::mem::take(&mut self.dirty),
-            false => (0..limit).filter_map(|_| self.dirty.pop_first()).collect(),
+        let touched = if self.dirty.len() <= limit {
+            std::mem::take(&mut self.dirty)
+        } else {
+            (0..limit).filter_map(|_| self.dirty.pop_first()).collect()
         };
         for id in &touched {
             self.replace(*id, projection(*id));
@@ -226,13 +227,19 @@ impl ProjectedLoad {
     /// Adds a region to its stores' totals, or subtracts it.
     fn update_totals(&mut self, id: RegionId, projection: &ProjectedRegion, add: bool) {
         let bytes = projection.bytes.unwrap_or(0);
-        let change = |count: &mut usize| match add {
-            true => *count += 1,
-            false => *count -= 1,
+        let change = |count: &mut usize| {
+            if add {
+                *count += 1;
+            } else {
+                *count -= 1;
+            }
         };
-        let change_sum = |sum: &mut u64, part: u64| match add {
-            true => *sum += part,
-            false => *sum -= part,
+        let change_sum = |sum: &mut u64, part: u64| {
+            if add {
+                *sum += part;
+            } else {
+                *sum -= part;
+            }
         };
         if projection.bytes.is_some() {
             change(&mut self.measured.0);
@@ -250,9 +257,10 @@ impl ProjectedLoad {
             change_sum(&mut totals.load, load);
             if leads && projection.leader_load > 0 {
                 let busy = (projection.leader_load, id);
-                match add {
-                    true => totals.hot_regions.insert(busy),
-                    false => totals.hot_regions.remove(&busy),
+                if add {
+                    totals.hot_regions.insert(busy)
+                } else {
+                    totals.hot_regions.remove(&busy)
                 };
             }
             if projection.bytes.is_none() {
@@ -325,7 +333,8 @@ impl ProjectedLoad {
         let differs = |id: &&RegionId| self.regions.get(id) != other.regions.get(id);
         let regions = self.regions.keys().chain(other.regions.keys());
         if let Some(id) = regions.into_iter().find(differs) {
-            let (one, two) = (self.regions.get(id), other.regions.get(id));
+            let one = self.regions.get(id);
+            let two = other.regions.get(id);
             return Some(format!("region {}: {one:?} and {two:?}", id.0));
         }
         let same = self.stores == other.stores && self.measured == other.measured;

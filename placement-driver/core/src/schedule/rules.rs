@@ -84,9 +84,12 @@ impl ResolvedRule {
     /// Returns whether a region's replicas satisfy the rule. The leader is not checked.
     pub fn is_satisfied(&self, region: &Region) -> bool {
         let is_learner = |peer: &&Peer| peer.role() == PeerRole::Learner;
-        let is_there = |peer: &Peer| match is_learner(&peer) {
-            true => self.allows_learner(StoreId(peer.store_id)),
-            false => self.allows_voter(StoreId(peer.store_id)),
+        let is_there = |peer: &Peer| {
+            if is_learner(&peer) {
+                self.allows_learner(StoreId(peer.store_id))
+            } else {
+                self.allows_voter(StoreId(peer.store_id))
+            }
         };
         let learners = region.peers.iter().filter(is_learner).count();
         learners >= self.learners as usize && region.peers.iter().all(is_there)
@@ -184,7 +187,8 @@ pub fn unsatisfiable_reason(
         .filter(|id| resolved.allows_voter(***id))
         .count();
     if fit < resolved.replicas as usize {
-        let (wanted, fit) = (resolved.replicas, fit);
+        let wanted = resolved.replicas;
+        let fit = fit;
         return Some(format!(
             "it requires {wanted} replicas, but only {fit} stores match"
         ));
@@ -195,7 +199,8 @@ pub fn unsatisfiable_reason(
         .count();
     let all = resolved.replicas + resolved.learners;
     if learn < resolved.learners as usize || live.len() < all as usize {
-        let (learners, live) = (resolved.learners, live.len());
+        let learners = resolved.learners;
+        let live = live.len();
         return Some(format!(
             "it requires {learners} learners besides its voters, and {learn} of {live} \
              stores match"

@@ -95,9 +95,10 @@ impl Distribution {
 
     /// Converts an amount moved into units of imbalance.
     pub fn cost(&self, cost: f64) -> f64 {
-        match self.total > 0.0 {
-            true => 2.0 * MOVE_COST * cost / self.total,
-            false => 0.0,
+        if self.total > 0.0 {
+            2.0 * MOVE_COST * cost / self.total
+        } else {
+            0.0
         }
     }
 
@@ -161,7 +162,8 @@ impl Distribution {
     /// Scores moving an amount between two stores. `cost` is the amount that is charged: the amount
     /// moved plus any fixed overhead.
     pub fn score(&self, from: StoreId, to: StoreId, size: f64, cost: f64) -> Option<Score> {
-        let (from_weight, to_weight) = (self.shares.get(&from)?.1, self.shares.get(&to)?.1);
+        let from_weight = self.shares.get(&from)?.1;
+        let to_weight = self.shares.get(&to)?.1;
         if self.total <= 0.0 || from == to {
             return None;
         }
@@ -184,12 +186,13 @@ impl Distribution {
             let (amount, weight) = self.shares.get(store)?;
             Some(change * (2.0 * amount + change) / (weight * self.total * self.total))
         };
-        match self.total > 0.0 {
-            true => Score {
+        if self.total > 0.0 {
+            Score {
                 gain: -all.iter().filter_map(rise).sum::<f64>(),
                 cost: self.cost(cost),
-            },
-            false => Score::default(),
+            }
+        } else {
+            Score::default()
         }
     }
 

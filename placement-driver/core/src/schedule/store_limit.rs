@@ -44,7 +44,8 @@ struct StoreUsage {
 
 impl InFlight {
     pub fn of(operators: &Operators, projected: &ProjectedLoad) -> Self {
-        let (mut stores, mut regions) = (BTreeMap::<StoreId, StoreUsage>::new(), BTreeSet::new());
+        let mut stores = BTreeMap::<StoreId, StoreUsage>::new();
+        let mut regions = BTreeSet::new();
         for operator in operators.running() {
             regions.extend(operator.target().into_iter().chain([operator.region]));
             let merging = operator
@@ -99,7 +100,8 @@ impl InFlight {
         nearly_full: bool,
         config: &ScheduleConfig,
     ) -> bool {
-        let (current, more) = (self.on(store).bytes, bytes.max(REGION_BYTES_MIN));
+        let current = self.on(store).bytes;
+        let more = bytes.max(REGION_BYTES_MIN);
         let times = if nearly_full { NEARLY_FULL_FACTOR } else { 1 };
         let most = times * u64::from(config.snapshots_per_store_max) * REGION_BYTES_MIN;
         current == 0 || current.saturating_add(more) <= most

@@ -155,7 +155,8 @@ impl TestCluster {
             at => Bytes::from(format!("{at:09}")),
         };
         for (at, region) in self.regions.iter_mut().enumerate() {
-            (region.start_key, region.end_key) = (boundary(at), boundary(at + 1));
+            region.start_key = boundary(at);
+            region.end_key = boundary(at + 1);
         }
         self.map = RegionMap::load(self.regions.clone()).expect("the regions tile");
         self.reports = Reports::new(Moment(0));
@@ -193,7 +194,9 @@ impl TestCluster {
         for region in &self.regions {
             self.ledger.mark_dirty(RegionId(region.id));
         }
-        let (map, reports, operators) = (&self.map, &self.reports, &self.operators);
+        let map = &self.map;
+        let reports = &self.reports;
+        let operators = &self.operators;
         self.ledger.refresh(usize::MAX, |id| {
             let region = map.by_id(id)?;
             Some(ProjectedRegion::of(

@@ -132,7 +132,8 @@ fn host_of(address: &str) -> Option<&str> {
 /// Checks that each label of a store is a location label and occurs once.
 pub fn check_labels(store: &Store, levels: &[String]) -> Result<(), String> {
     for (at, label) in store.labels.iter().enumerate() {
-        let (name, value) = (&label.key, &label.value);
+        let name = &label.key;
+        let value = &label.value;
         if !levels.contains(name) {
             return Err(format!(
                 "store {} has the label {name}={value}, but the cluster's location labels are \

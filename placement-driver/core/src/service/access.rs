@@ -86,22 +86,24 @@ fn propose(ctx: &mut Context<'_>, operation: Operation, reply: Reply, response: 
     // A revocation must not wait for a member that is down, and an earlier change proves the level.
     let members_fit =
         !ctx.cluster.policy_log().is_empty() || ctx.replica.all_members_support(COMMAND_LEVEL);
-    match members_fit
+    if members_fit
         && ctx
             .cluster
             .entry_version()
             .is_none_or(|level| level >= ENTRY_LEVEL)
     {
-        true => ctx.propose(operation, Completion::Access(reply, Box::new(response))),
-        false => reply(Err(RequestError::Unavailable(
+        ctx.propose(operation, Completion::Access(reply, Box::new(response)))
+    } else {
+        reply(Err(RequestError::Unavailable(
             "access control and the deletion of keyspaces are unavailable until every PD member and store runs this release",
-        ))),
+        )))
     }
 }
 
 /// Returns to the previous mode once the time for confirming enforcement has passed.
 pub(crate) fn revert_unconfirmed(ctx: &mut Context<'_>) {
-    let (revert_ms, now_ms) = (ctx.cluster.policy().revert_ms, ctx.now.wall_ms);
+    let revert_ms = ctx.cluster.policy().revert_ms;
+    let now_ms = ctx.now.wall_ms;
     if revert_ms != 0 && revert_ms <= now_ms {
         tracing::warn!(
             "ending the enforcement of the access policy, which was not confirmed in time"

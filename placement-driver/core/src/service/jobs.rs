@@ -86,13 +86,14 @@ pub(crate) fn set_schedule(ctx: &mut Context<'_>, request: SetScheduleRequest, r
         return reply(Err(error));
     }
     schedule.created_ms = ctx.now.wall_ms;
-    let operation = match request.remove {
-        true => Operation::RemoveSchedule(RemoveSchedule {
+    let operation = if request.remove {
+        Operation::RemoveSchedule(RemoveSchedule {
             name: schedule.name,
-        }),
-        false => Operation::SetSchedule(SetSchedule {
+        })
+    } else {
+        Operation::SetSchedule(SetSchedule {
             schedule: Some(schedule),
-        }),
+        })
     };
     ctx.propose(operation, Completion::Schedule(reply));
 }
@@ -109,11 +110,12 @@ pub(crate) fn on_schedule_set(ctx: &Context<'_>, reply: Reply, result: ApplyResu
 fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
     let jobs = ctx.cluster.jobs();
     let in_use = jobs.all().next().is_some() || jobs.schedules().next().is_some();
-    match in_use || ctx.replica.all_members_support(JOBS_LEVEL) {
-        true => Ok(()),
-        false => Err(RequestError::Unavailable(
+    if in_use || ctx.replica.all_members_support(JOBS_LEVEL) {
+        Ok(())
+    } else {
+        Err(RequestError::Unavailable(
             "backups are unavailable until every PD member runs this release",
-        )),
+        ))
     }
 }
 

@@ -175,10 +175,11 @@ fn split_and_respond(
 
 /// Checks that every member supports the keyspace commands.
 fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
-    match ctx.replica.all_members_upgraded() {
-        true => Ok(()),
-        false => Err(RequestError::Unavailable(
+    if ctx.replica.all_members_upgraded() {
+        Ok(())
+    } else {
+        Err(RequestError::Unavailable(
             "keyspaces cannot be changed until every PD member runs this release",
-        )),
+        ))
     }
 }

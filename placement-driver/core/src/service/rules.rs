@@ -111,7 +111,8 @@ fn check_rule(ctx: &Context<'_>, rule: &Rule) -> Result<(), String> {
 }
 
 fn unsatisfiable_reason(ctx: &Context<'_>, rule: &Rule) -> Option<String> {
-    let (stores, config) = (ctx.cluster.stores(), &ctx.config.schedule);
+    let stores = ctx.cluster.stores();
+    let config = &ctx.config.schedule;
     let none = std::iter::empty();
     let seen = Stores::of(stores, none, ctx.reports, config, ctx.now.moment);
     rules::unsatisfiable_reason(rule, stores, &seen.by_id, config)

@@ -71,9 +71,10 @@ pub(crate) fn on_registered(ctx: &Context<'_>, reply: Reply, bootstrap: bool, re
             error(cluster_id, kind, reject.to_string())
         }
     };
-    reply(Ok(match bootstrap {
-        true => PdResponse::Bootstrap(pdpb::BootstrapResponse { header }),
-        false => PdResponse::PutStore(pdpb::PutStoreResponse { header }),
+    reply(Ok(if bootstrap {
+        PdResponse::Bootstrap(pdpb::BootstrapResponse { header })
+    } else {
+        PdResponse::PutStore(pdpb::PutStoreResponse { header })
     }));
 }
 

@@ -87,12 +87,12 @@ async fn stores(http: &Http) -> Result<Vec<Value>, RequestError> {
 }
 
 async fn ask(http: &Http, id: u64, address: String) -> Value {
-    let fetched = match address.is_empty() {
-        true => Err("it has no store.status_addr".to_owned()),
-        false => http
-            .fetch(&address, "/activity", &HeaderMap::new())
+    let fetched = if address.is_empty() {
+        Err("it has no store.status_addr".to_owned())
+    } else {
+        http.fetch(&address, "/activity", &HeaderMap::new())
             .await
-            .map_err(|error| error.to_string()),
+            .map_err(|error| error.to_string())
     };
     fetched.unwrap_or_else(|error| json!({ "store_id": id, "error": error }))
 }

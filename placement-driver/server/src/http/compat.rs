@@ -100,9 +100,11 @@ pub(super) fn for_caller(mut store: Value, headers: &HeaderMap) -> Value {
 /// Formats a size with at most four digits, such as `1.2TiB`.
 fn size(bytes: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let (mut left, mut unit) = (bytes as f64, 0);
+    let mut left = bytes as f64;
+    let mut unit = 0;
     while left >= 1024.0 && unit + 1 < units.len() {
-        (left, unit) = (left / 1024.0, unit + 1);
+        left = left / 1024.0;
+        unit = unit + 1;
     }
     let places = match left {
         ..10.0 => 3,
@@ -111,9 +113,10 @@ fn size(bytes: u64) -> String {
         _ => 0,
     };
     let digits = format!("{left:.places$}");
-    let digits = match digits.contains('.') {
-        true => digits.trim_end_matches('0').trim_end_matches('.'),
-        false => &digits,
+    let digits = if digits.contains('.') {
+        digits.trim_end_matches('0').trim_end_matches('.')
+    } else {
+        &digits
     };
     format!("{digits}{}", units[unit])
 }

@@ -59,7 +59,9 @@ pub(super) async fn show(
             "only an admin may select a key range",
         );
     }
-    let (keys, history, table) = (http.keys, &http.history, &session.table);
+    let keys = http.keys;
+    let history = &http.history;
+    let table = &session.table;
     http.render_cached(&headers, &uri, |overview| {
         heat_map(overview, (&from, &to), &wanted, keys, history, table)
     })

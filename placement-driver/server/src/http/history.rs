@@ -73,7 +73,8 @@ impl Sample {
 
     /// Returns the reads and writes of each range. A bucket that covers several is divided equally.
     fn spread(&self, ranges: &[KeyRange]) -> (Vec<u64>, Vec<u64>) {
-        let (mut reads, mut writes) = (vec![0; ranges.len()], vec![0; ranges.len()]);
+        let mut reads = vec![0; ranges.len()];
+        let mut writes = vec![0; ranges.len()];
         for (at, (start, read, written)) in self.buckets.iter().enumerate() {
             let bucket = range(start, self.buckets.get(at + 1).map(|(next, ..)| next));
             let is_before = |cell: &KeyRange| !cell.end.is_empty() && cell.end <= bucket.start;

@@ -35,10 +35,8 @@ use yadkv_proto::yadkvpb::{
 pub(super) async fn list(http: Http, uri: Uri) -> Response {
     let page = async {
         let parameters = Parameters::of(&uri);
-        let (start, limit) = (
-            parameters.one("page_token")?,
-            parameters.one::<u32>("limit")?.filter(|limit| *limit > 0),
-        );
+        let start = parameters.one("page_token")?;
+        let limit = parameters.one::<u32>("limit")?.filter(|limit| *limit > 0);
         let mut keyspaces = http
             .keyspaces_from(
                 start.unwrap_or(0),

@@ -128,9 +128,10 @@ pub struct KeyFormat {
 impl KeyFormat {
     /// Returns a key in hexadecimal, or `?` if redacted. An infinite boundary is empty.
     fn show(self, key: &[u8]) -> String {
-        match self.redact && !key.is_empty() {
-            true => "?".into(),
-            false => key.iter().map(|byte| format!("{byte:02X}")).collect(),
+        if self.redact && !key.is_empty() {
+            "?".into()
+        } else {
+            key.iter().map(|byte| format!("{byte:02X}")).collect()
         }
     }
 

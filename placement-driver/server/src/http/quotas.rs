@@ -34,7 +34,8 @@ async fn list(http: Http) -> HttpResult<Quotas> {
         principal: Principal::own(),
         ..http
     };
-    let (access, names) = (http.access().await?, http.keyspace_names().await?);
+    let access = http.access().await?;
+    let names = http.keyspace_names().await?;
     let show = |quota: &Quota| {
         let usage = access
             .usage

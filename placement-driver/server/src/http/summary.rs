@@ -37,7 +37,8 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
     let regions = &overview.regions;
     let sum =
         |of: fn(&RegionOverview) -> Option<u64>| -> u64 { regions.iter().filter_map(of).sum() };
-    let (load, reads) = (sum(|region| region.load), sum(|region| region.reads));
+    let load = sum(|region| region.load);
+    let reads = sum(|region| region.reads);
     let leader = overview.members.iter();
     let leader = leader.filter(|member| member.id == overview.leader);
     let waits = overview.waits.iter().map(|wait| {
@@ -129,7 +130,8 @@ fn problems(overview: &Overview) -> Vec<Value> {
         }
     }
     if let Some((id, reason)) = overview.stuck.iter().next() {
-        let (count, id) = (overview.stuck.len(), id.0);
+        let count = overview.stuck.len();
+        let id = id.0;
         report(
             format!("{count} regions cannot be repaired; region {id}: {reason}"),
             "regions-stuck",

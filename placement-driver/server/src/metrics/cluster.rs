@@ -145,10 +145,8 @@ impl Cluster {
                 .with_label_values(&id)
                 .set(gauge_value(store.leaders));
         }
-        let (percent, imbalance) = (
-            |part: f64| (100.0 * part).round() as i64,
-            &overview.imbalance,
-        );
+        let percent = |part: f64| (100.0 * part).round() as i64;
+        let imbalance = &overview.imbalance;
         let parts = [
             ("leaders", imbalance.leaders),
             ("data", imbalance.data),
@@ -223,7 +221,8 @@ fn has_leader(region: &RegionOverview, heard: &BTreeSet<u64>) -> bool {
         .peers
         .iter()
         .filter(|peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter));
-    let (mut live, mut all) = (0, 0);
+    let mut live = 0;
+    let mut all = 0;
     for peer in voters {
         all += 1;
         live += usize::from(heard.contains(&peer.store_id));

@@ -55,7 +55,8 @@ impl Dispatcher {
             {
                 return Err(Status::invalid_argument(NODE_REVOCATION));
             }
-            (change.author, change.by_node) = (principal.name.to_string(), principal.is_node());
+            change.author = principal.name.to_string();
+            change.by_node = principal.is_node();
             change.fingerprint = match &principal.credential {
                 Credential::Certificate(fingerprint) => fingerprint.to_string(),
                 _ => principal.fingerprint.to_string(),

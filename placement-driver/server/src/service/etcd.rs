@@ -67,7 +67,8 @@ fn uses_revisions(request: &RangeRequest) -> bool {
 /// Returns whether the requested range contains the safe-point key. In etcd, an empty end selects one key and a single zero byte
 /// means infinity.
 fn covers_safe_point(request: &RangeRequest) -> bool {
-    let (start, key) = (&request.key[..], SAFE_POINT.as_bytes());
+    let start = &request.key[..];
+    let key = SAFE_POINT.as_bytes();
     match &request.range_end[..] {
         [] => start == key,
         [0] => start <= key,
@@ -81,22 +82,25 @@ impl Kv for Etcd {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let (header, request) = (self.header(), request.into_inner());
+        let header = self.header();
+        let request = request.into_inner();
         if uses_revisions(&request) {
             let reason = "PD keeps no etcd revisions: leave the revision and its filters unset";
             return Err(Status::invalid_argument(reason));
         }
-        let safe_point = match covers_safe_point(&request) {
-            true => self.safe_point(header).await?,
-            false => 0,
+        let safe_point = if covers_safe_point(&request) {
+            self.safe_point(header).await?
+        } else {
+            0
         };
         // The key does not exist until the safe point has first advanced.
         let exists = safe_point != 0;
         let pair = (exists && !request.count_only).then(|| KeyValue {
             key: SAFE_POINT.into(),
-            value: match request.keys_only {
-                true => Default::default(),
-                false => safe_point.to_string().into(),
+            value: if request.keys_only {
+                Default::default()
+            } else {
+                safe_point.to_string().into()
             },
             ..KeyValue::default()
         });

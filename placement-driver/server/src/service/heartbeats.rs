@@ -106,7 +106,9 @@ async fn serve_requests(
             *store = leads;
             service.streams.register(leads, sender);
         }
-        let (timer, sender, refused) = (seconds.start_timer(), sender.clone(), refused.clone());
+        let timer = seconds.start_timer();
+        let sender = sender.clone();
+        let refused = refused.clone();
         let reply = move |response| {
             timer.observe_duration();
             let Some(response) = non_empty(response) else {

@@ -21,9 +21,11 @@ pub(super) fn watch(
     service: &Service,
     request: Request<WatchKeyspacesRequest>,
 ) -> Response<BoxStream<WatchKeyspacesResponse>> {
-    let (principal, request) = (principal_of(&request), request.into_inner());
+    let principal = principal_of(&request);
+    let request = request.into_inner();
     let (responses, receiver) = mpsc::channel(1);
-    let (dispatcher, stop) = (service.dispatcher.clone(), service.stop.clone());
+    let dispatcher = service.dispatcher.clone();
+    let stop = service.stop.clone();
     service.tasks.spawn(async move {
         let mut known: BTreeMap<String, KeyspaceMeta> = BTreeMap::new();
         let mut is_first = true;

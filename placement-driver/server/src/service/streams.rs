@@ -67,7 +67,8 @@ where
 {
     let (responses, receiver) = mpsc::channel(RESPONSE_QUEUE);
     let service_task = service.clone();
-    let (principal, requests) = (principal_of(&request), request.into_inner());
+    let principal = principal_of(&request);
+    let requests = request.into_inner();
     service.tasks.spawn(async move {
         let stop = service_task.stop.clone();
         let end = tokio::select! {

@@ -73,9 +73,10 @@ pub fn page(
         },
     };
     let mut page = Page::new(request, keys::is_v1(Some(context)));
-    match request.txn {
-        true => page.read_versions(&*snapshot.engine, region.range())?,
-        false => page.read_raw(&snapshot, raw, region.range())?,
+    if request.txn {
+        page.read_versions(&*snapshot.engine, region.range())?
+    } else {
+        page.read_raw(&snapshot, raw, region.range())?
     }
     if id.number != 0 && page.next.is_some() {
         region.export_snapshots().keep(id, snapshot);

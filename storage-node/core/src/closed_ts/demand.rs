@@ -53,7 +53,8 @@ impl Demand {
         interval: Duration,
         now: Moment,
     ) {
-        let (mut state, until) = (self.state(), now.after(LIFETIME));
+        let mut state = self.state();
+        let until = now.after(LIFETIME);
         let shortest = &mut state.intervals[server as usize];
         if interval <= shortest.0 || shortest.1 <= now {
             *shortest = (interval, until);

@@ -65,7 +65,8 @@ pub struct Schedule {
 impl Schedule {
     /// Returns the round that is due, if any, and the time until the next call.
     pub fn next(&mut self, demand: &Demand, now: Moment) -> (Option<Scope>, Duration) {
-        let (watched, mut unwatched) = (demand.regions(now), Unwatched::None);
+        let watched = demand.regions(now);
+        let mut unwatched = Unwatched::None;
         if self.next_awake <= now {
             (self.next_awake, self.awake_rounds) =
                 (now.after(AWAKE_INTERVAL), self.awake_rounds + 1);
@@ -89,8 +90,9 @@ impl Schedule {
 
 /// Returns the floor that a message must carry, or 0.
 pub(crate) fn floor_for(message: &RaftMessage, stamps: &StampClock) -> u64 {
-    match grants_vote(message) && !planted::is(Planted::VoteWithoutFloor) {
-        true => stamps.floor(),
-        false => 0,
+    if grants_vote(message) && !planted::is(Planted::VoteWithoutFloor) {
+        stamps.floor()
+    } else {
+        0
     }
 }

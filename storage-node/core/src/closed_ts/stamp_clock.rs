@@ -118,9 +118,10 @@ impl StampClock {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if self.needs_bound() {
             let bound = self.latest_round.load(SeqCst).saturating_add(LEAD_MAX);
-            let durability = match planted::is(Planted::FloorNotSynced) {
-                true => Durability::Buffered,
-                false => Durability::Synced,
+            let durability = if planted::is(Planted::FloorNotSynced) {
+                Durability::Buffered
+            } else {
+                Durability::Synced
             };
             log.set_floor(bound, durability)?;
             self.bound.store(bound, SeqCst);

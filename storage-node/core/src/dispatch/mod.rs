@@ -339,9 +339,10 @@ impl Dispatcher {
 
     /// Returns the reason why the feed must not serve a request, if any.
     pub fn feed_refusal(&self, request: &PollRequest) -> Option<&'static str> {
-        match request.cluster_id == self.cluster.0 {
-            true => self.v1_owner.denies_reading(request.options?.kind()),
-            false => Some("this store belongs to another cluster: check the PD addresses"),
+        if request.cluster_id == self.cluster.0 {
+            self.v1_owner.denies_reading(request.options?.kind())
+        } else {
+            Some("this store belongs to another cluster: check the PD addresses")
         }
     }
 
@@ -387,7 +388,8 @@ impl Dispatcher {
         let is_single_row = matches!(&operation, Operation::Ingest(ingest) if ingest.rows.len() == 1)
             && !planted::is(Planted::IngestLimitTooLow);
         if bytes > self.config.entry_bytes_max && !is_single_row {
-            let (bytes, bytes_max) = (bytes as u64, self.config.entry_bytes_max as u64);
+            let bytes = bytes as u64;
+            let bytes_max = self.config.entry_bytes_max as u64;
             responder.reject(region_error::entry_too_large(
                 context.region_id,
                 bytes,
@@ -643,14 +645,16 @@ fn destroy_range(
 /// worker validates them.
 #[allow(deprecated, reason = "old clients name one key")]
 fn submit_split(mut split: SplitRegionRequest, responder: Responder) -> Next {
-    let keys = match split.split_keys.is_empty() {
-        false => split.split_keys,
-        true => vec![split.split_key],
+    let keys = if split.split_keys.is_empty() {
+        vec![split.split_key]
+    } else {
+        split.split_keys
     };
     let context = split.context.take().unwrap_or_default();
-    let keys = match split.is_raw_kv && context.api_version() != ApiVersion::V2 {
-        true => keys,
-        false => keys.iter().map(|key| codec::encode(key)).collect(),
+    let keys = if split.is_raw_kv && context.api_version() != ApiVersion::V2 {
+        keys
+    } else {
+        keys.iter().map(|key| codec::encode(key)).collect()
     };
     let region = RegionId(context.region_id);
     Next::Send(

@@ -70,10 +70,11 @@ fn known_assertions(mutations: &[Mutation]) -> Result<(), Invalid> {
 }
 
 fn no_file(is_txn_file: bool) -> Result<(), Invalid> {
-    match is_txn_file {
-        true => Err(Invalid(
+    if is_txn_file {
+        Err(Invalid(
             "file-based transactions are not supported: use an ordinary transaction".into(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -66,9 +66,10 @@ impl V1Ownership {
         }
         // The directory may predate the owner record. Existing raw keys then imply the owner.
         Ok(Self::new(
-            match kv.snapshot().has_keys(layout::RAW, b"", b"")? {
-                true => V1Owner::Raw,
-                false => V1Owner::Nobody,
+            if kv.snapshot().has_keys(layout::RAW, b"", b"")? {
+                V1Owner::Raw
+            } else {
+                V1Owner::Nobody
             },
         ))
     }

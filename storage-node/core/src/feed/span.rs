@@ -144,14 +144,19 @@ impl Span {
                 self.uncovered_since.get_or_insert(now);
                 return;
             }
-            (self.views, self.uncovered_since) = (views, None);
+            self.views = views;
+            self.uncovered_since = None;
         }
-        let closed = self.views.iter().map(|view| match kind.is_txn() {
-            true => view.closed_ts().get(),
-            false => view.closed_ts().for_raw_writes(),
+        let closed = self.views.iter().map(|view| {
+            if kind.is_txn() {
+                view.closed_ts().get()
+            } else {
+                view.closed_ts().for_raw_writes()
+            }
         });
         if let Some(closed) = closed.min().filter(|closed| *closed > self.closed) {
-            (self.closed, self.advanced_at) = (closed, now);
+            self.closed = closed;
+            self.advanced_at = now;
         }
     }
 

@@ -110,7 +110,8 @@ impl MvccReader<'_> {
         let range = self.region.range();
         let mut found: Option<Bytes> = None;
         for family in [LOCK, WRITE, DEFAULT] {
-            let (mut seen, mut failure) = (0, None);
+            let mut seen = 0;
+            let mut failure = None;
             let step = &mut |stored_key: &[u8], stored: &[u8]| {
                 seen += 1;
                 if seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
@@ -167,16 +168,18 @@ impl MvccReader<'_> {
         start: &Bytes,
         visit: &mut dyn FnMut(u64, Bytes) -> Result<(), crate::region::layout::RecordError>,
     ) -> Result<(), ReadError> {
-        let (mut seen, mut failure) = (0, None);
+        let mut seen = 0;
+        let mut failure = None;
         let end = versioned(key, 0);
         let step = &mut |stored_key: &[u8], stored: &[u8]| {
             seen += 1;
             let (_, ts) = format::split_ts(stored_key);
             let visited = visit(ts.unwrap_or(0), Bytes::copy_from_slice(stored));
             failure = visited.err().map(|error| corrupt(stored_key, &error));
-            match seen >= RECORDS_MAX || failure.is_some() {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if seen >= RECORDS_MAX || failure.is_some() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         };
         self.snapshot

@@ -169,7 +169,8 @@ pub fn primary_mismatch(key: &Bytes, lock: &LockRecord) -> KeyError {
 /// The request is the victim of a deadlock. `chain` starts with the victim's wait and ends with the
 /// wait for the victim.
 pub fn deadlock(chain: &[WaitForEntry]) -> KeyError {
-    let (first, last) = (chain.first(), chain.last());
+    let first = chain.first();
+    let last = chain.last();
     let key = |wait: Option<&WaitForEntry>| wait.map_or(Bytes::new(), |wait| wait.key.clone());
     KeyError {
         deadlock: Some(Deadlock {

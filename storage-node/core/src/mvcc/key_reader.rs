@@ -77,7 +77,8 @@ impl<'a> KeyReader<'a> {
     /// Returns the newest superseded version with `commit_ts <= ts` that satisfies `wanted`.
     fn older(&self, ts: u64, wanted: impl Fn(&Version) -> bool) -> Result<Option<Version>, Error> {
         let mut found = Ok(None);
-        let (start, end) = (versioned(self.key, ts), versioned(self.key, 0));
+        let start = versioned(self.key, ts);
+        let end = versioned(self.key, 0);
         self.snapshot
             .scan(WRITE, &start, &end, Direction::Forward, &mut |_, stored| {
                 match self.parsed(Version::decode(Bytes::copy_from_slice(stored))) {

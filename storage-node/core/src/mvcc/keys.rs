@@ -45,13 +45,13 @@ pub fn stored(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> 
 
 /// Rejects a key that is too long, or that lacks the prefix of its API.
 pub fn check(context: Option<&Context>, key: &Bytes) -> Result<(), Invalid> {
-    let prefix_len = match is_v1(context) {
-        true => 0,
-        false if key.len() >= V2_PREFIX_LEN && key[0] == V2_MODE => V2_PREFIX_LEN,
-        false => {
-            let reason = "an API V2 transactional key begins with 'x' and a keyspace id of 3 bytes";
-            return Err(Invalid(reason.into()));
-        }
+    let prefix_len = if is_v1(context) {
+        0
+    } else if key.len() >= V2_PREFIX_LEN && key[0] == V2_MODE {
+        V2_PREFIX_LEN
+    } else {
+        let reason = "an API V2 transactional key begins with 'x' and a keyspace id of 3 bytes";
+        return Err(Invalid(reason.into()));
     };
     match key.len() - prefix_len {
         bytes if bytes > KEY_BYTES_MAX => Err(Invalid(format!(
@@ -64,19 +64,23 @@ pub fn check(context: Option<&Context>, key: &Bytes) -> Result<(), Invalid> {
 /// The stored form of a key that is written. Rejects a V1 key inside an API V2 keyspace.
 pub fn writable(context: Option<&Context>, key: &Bytes) -> Result<Bytes, Invalid> {
     let stored = stored(context, key)?;
-    match is_v1(context) && is_in_keyspace(&stored) {
-        true => Err(Invalid(
+    if is_v1(context) && is_in_keyspace(&stored) {
+        Err(Invalid(
             "the key has the prefix of an API V2 keyspace; use API V2".into(),
-        )),
-        false => Ok(stored),
+        ))
+    } else {
+        Ok(stored)
     }
 }
 
 /// The stored form of a range `[start, end)`; empty bounds are open.
 pub fn stored_range(start: &Bytes, end: &Bytes) -> KeyRange {
-    let bound = |bound: &Bytes| match bound.is_empty() {
-        true => Bytes::new(),
-        false => codec::encode(bound),
+    let bound = |bound: &Bytes| {
+        if bound.is_empty() {
+            Bytes::new()
+        } else {
+            codec::encode(bound)
+        }
     };
     KeyRange {
         start: bound(start),
@@ -93,12 +97,13 @@ pub fn is_range_in_keyspaces(range: &KeyRange) -> bool {
 /// everything else for V1. After a manual merge, a region may contain both.
 pub fn accessible_ranges(v2: bool, range: &KeyRange) -> Vec<KeyRange> {
     let keyspaces = codec::keyspaces(V2_MODE);
-    let parts = match v2 {
-        true => vec![keyspaces],
-        false => vec![
+    let parts = if v2 {
+        vec![keyspaces]
+    } else {
+        vec![
             KeyRange::new("", keyspaces.start),
             KeyRange::new(keyspaces.end, ""),
-        ],
+        ]
     };
     let parts = parts.into_iter().map(|part| part.intersect(range));
     parts.filter(|part| !part.is_empty()).collect()

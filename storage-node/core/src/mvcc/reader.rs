@@ -103,9 +103,10 @@ impl<'a> ReadOptions<'a> {
             start_ts: lock.start_ts,
             commit_ts: 0,
         };
-        match self.checks_ts() {
-            true => newer_than_read(key, self.version, uncommitted),
-            false => locked(key, lock),
+        if self.checks_ts() {
+            newer_than_read(key, self.version, uncommitted)
+        } else {
+            locked(key, lock)
         }
     }
 }
@@ -122,7 +123,8 @@ pub(super) enum LockCheck {
 }
 
 pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) -> LockCheck {
-    let (version, context) = (read.version, read.context);
+    let version = read.version;
+    let context = read.context;
     let changes = matches!(lock.kind(), LockKind::Put | LockKind::Delete);
     let latest = version == u64::MAX && lock.primary == key && !lock.async_commit;
     let is_invisible = match context.isolation_level() {
@@ -134,9 +136,10 @@ pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) 
         return LockCheck::Ignore;
     }
     // A lock has no commit timestamp to return.
-    match context.committed_locks.contains(&lock.start_ts) && !read.need_commit_ts {
-        true => LockCheck::ReadThrough,
-        false => LockCheck::Blocked,
+    if context.committed_locks.contains(&lock.start_ts) && !read.need_commit_ts {
+        LockCheck::ReadThrough
+    } else {
+        LockCheck::Blocked
     }
 }
 // ANCHOR_END: sees
@@ -162,9 +165,10 @@ pub fn get_cached(
     {
         return Ok(None);
     }
-    let early = match planted::is(Planted::StateBeforeLock) {
-        true => Some(lookup(WRITE, &key)?),
-        false => None,
+    let early = if planted::is(Planted::StateBeforeLock) {
+        Some(lookup(WRITE, &key)?)
+    } else {
+        None
     };
     if lookup(LOCK, &key)? != Cached::Missing {
         return Ok(None);
@@ -209,12 +213,13 @@ fn response(found: Option<(Bytes, u64)>) -> GetResponse {
 }
 
 pub(super) fn check_in_region(region: &RegionView, key: &[u8]) -> Result<(), ReadError> {
-    match region.range().contains(key) {
-        true => Ok(()),
-        false => Err(ReadError::Region(region_error::key_not_in_region(
+    if region.range().contains(key) {
+        Ok(())
+    } else {
+        Err(ReadError::Region(region_error::key_not_in_region(
             key,
             region.region(),
-        ))),
+        )))
     }
 }
 
@@ -239,9 +244,10 @@ impl MvccReader<'_> {
                 LockCheck::Blocked => return Ok(Err(read.blocked_by(user_key, &lock))),
             }
         }
-        let version = match read.checks_ts() {
-            true => reader.latest()?,
-            false => reader.version_at(read.version)?,
+        let version = if read.checks_ts() {
+            reader.latest()?
+        } else {
+            reader.version_at(read.version)?
         };
         let Some(version) = version else {
             return Ok(Ok(None));
@@ -319,10 +325,11 @@ pub(super) fn pair(key: Bytes, found: KeyResult) -> Option<KvPair> {
 /// Converts a range to stored form. Rejects an empty or reversed one.
 pub fn checked_range(start: &Bytes, end: &Bytes) -> Result<KeyRange, Invalid> {
     let range = keys::stored_range(start, end);
-    match range.is_empty() {
-        true => Err(Invalid(
+    if range.is_empty() {
+        Err(Invalid(
             "the range is empty or reversed: start must be below end".into(),
-        )),
-        false => Ok(range),
+        ))
+    } else {
+        Ok(range)
     }
 }

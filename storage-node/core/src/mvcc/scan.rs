@@ -74,9 +74,10 @@ impl MvccReader<'_> {
     /// `KvScan`: `start <= key < end` ascending. In reverse, `start` is the exclusive upper bound.
     pub fn scan(&self, request: &ScanRequest) -> Result<ScanResponse, ReadError> {
         let read = ReadOptions::new(request.context.as_deref(), request.version, false)?;
-        let (direction, start, end) = match request.reverse {
-            true => (Direction::Backward, &request.end_key, &request.start_key),
-            false => (Direction::Forward, &request.start_key, &request.end_key),
+        let (direction, start, end) = if request.reverse {
+            (Direction::Backward, &request.end_key, &request.start_key)
+        } else {
+            (Direction::Forward, &request.start_key, &request.end_key)
         };
         let range = keys::stored_range(start, end).intersect(self.region.range());
         let mut parts = keys::accessible_ranges(!keys::is_v1(Some(read.context)), &range);
@@ -143,7 +144,8 @@ impl MvccReader<'_> {
         row: Row,
         page: &Page<'_>,
     ) -> Result<KeyResult, ReadError> {
-        let (reader, read) = (KeyReader::new(self.snapshot, key), page.read);
+        let reader = KeyReader::new(self.snapshot, key);
+        let read = page.read;
         Ok(match row {
             Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, lock)?),
             Row::Lock(lock, _) => Err(read.blocked_by(user_key, &lock)),
@@ -152,9 +154,10 @@ impl MvccReader<'_> {
             }
             Row::Version(version) => {
                 let commit_ts = version.commit.commit_ts;
-                let value = match page.request.key_only {
-                    true => Some(Bytes::new()),
-                    false => reader.value(version)?,
+                let value = if page.request.key_only {
+                    Some(Bytes::new())
+                } else {
+                    reader.value(version)?
                 };
                 Ok(value.map(|value| (value, commit_ts)))
             }
@@ -271,12 +274,14 @@ impl MvccReader<'_> {
         direction: Direction,
         mut wants_more: impl FnMut(&[u8], Bytes) -> Result<bool, ReadError>,
     ) -> Result<(), ReadError> {
-        let (mut outcome, mut seen) = (Ok(true), 0);
+        let mut outcome = Ok(true);
+        let mut seen = 0;
         let visit = &mut |key: &[u8], stored: &[u8]| {
             seen += 1;
-            outcome = match seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
-                true => Err(ReadError::Abandoned),
-                false => wants_more(key, Bytes::copy_from_slice(stored)),
+            outcome = if seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
+                Err(ReadError::Abandoned)
+            } else {
+                wants_more(key, Bytes::copy_from_slice(stored))
             };
             match outcome {
                 Ok(true) => ControlFlow::Continue(()),
@@ -312,14 +317,13 @@ impl VersionPicker<'_> {
         version: Version,
         direction: Direction,
     ) -> Option<(Bytes, Version)> {
-        let before = match self.key[..] == *key {
-            true => None,
-            false => {
-                let before = self.end();
-                self.key.clear();
-                self.key.extend_from_slice(key);
-                before
-            }
+        let before = if self.key[..] == *key {
+            None
+        } else {
+            let before = self.end();
+            self.key.clear();
+            self.key.extend_from_slice(key);
+            before
         };
         // `RCCheckTS` must find versions that are too new.
         let counts = version.commit.commit_ts <= self.read.version || self.read.checks_ts();

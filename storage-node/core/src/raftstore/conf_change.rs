@@ -38,9 +38,10 @@ pub fn members(region: &Region) -> Members {
     Members {
         voters: of_roles(&[PeerRole::Voter, PeerRole::IncomingVoter]),
         learners: of_roles(&[PeerRole::Learner]),
-        outgoing: match joint {
-            true => of_roles(&[PeerRole::Voter, PeerRole::DemotingVoter]),
-            false => Vec::new(),
+        outgoing: if joint {
+            of_roles(&[PeerRole::Voter, PeerRole::DemotingVoter])
+        } else {
+            Vec::new()
         },
         demoted: of_roles(&[PeerRole::DemotingVoter]),
     }

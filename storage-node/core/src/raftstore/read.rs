@@ -65,7 +65,8 @@ impl LeaseRead {
     /// Step 1 of a stale read. Returns `None` unless the replica has closed `ts`.
     pub fn begin_stale(view: Arc<RegionView>, ts: u64) -> Option<Self> {
         let is_closed = ts <= view.closed_ts().get() || planted::is(Planted::StaleReadUnchecked);
-        let (clock_ms, fence) = (view.clock_ms(), view.fence());
+        let clock_ms = view.clock_ms();
+        let fence = view.fence();
         (is_closed && !fence.is_raised()).then_some(Self {
             view,
             delegate: None,
@@ -166,7 +167,8 @@ impl ConfirmedRead {
     /// later lease read on the successor would then miss a write that this read returned. The same
     /// holds for a range that has been split off.
     pub fn serve(self, engine: &Arc<dyn Engine>) {
-        let (clock_ms, fence) = (self.view.clock_ms(), self.view.fence());
+        let clock_ms = self.view.clock_ms();
+        let fence = self.view.fence();
         if !self.passes(fence) {
             return self.responder.reject(region_error::fenced(self.view.id()));
         }

@@ -49,7 +49,8 @@ fn span(request: &StoreRequest, response: &StoreResponse) -> Option<Span> {
     let kv =
         |context: &Option<Box<Context>>, key: &Bytes| keys::stored(context.as_deref(), key).ok();
     let span = |pairs: &[KvPair], stored: &dyn Fn(&Bytes) -> Option<Bytes>| {
-        let (first, last) = (stored(&pairs.first()?.key)?, stored(&pairs.last()?.key)?);
+        let first = stored(&pairs.first()?.key)?;
+        let last = stored(&pairs.last()?.key)?;
         // Scans may go backwards.
         let (first, last) = (first.clone().min(last.clone()), first.max(last));
         Some(Span { first, last })

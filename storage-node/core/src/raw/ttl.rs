@@ -79,9 +79,11 @@ pub fn find_expired(kv: &Arc<dyn Engine>, view: &RegionView) -> Result<Option<u6
     drop(estimate);
 
     let applied = records::load_apply_state(&**kv, view.id())?;
-    let (mut found, mut permanent_bytes) = (Expirations::default(), 0);
+    let mut found = Expirations::default();
+    let mut permanent_bytes = 0;
     if applied.is_some_and(|applied| applied.latest_expiry_ms > 0) {
-        let (snapshot, KeyRange { start, end }) = (kv.clone().owned_snapshot(), view.range());
+        let snapshot = kv.clone().owned_snapshot();
+        let KeyRange { start, end } = view.range();
         for family in RAW_FAMILIES {
             snapshot.scan(
                 family,

@@ -58,7 +58,8 @@ pub fn operation(request: StoreRequest, context: &Context) -> Result<Option<Oper
 #[allow(deprecated, reason = "older clients send `ttl` and no `ttls`")]
 fn batch_put(batch: RawBatchPutRequest, context: &Context) -> Result<Option<Operation>, Invalid> {
     let keys = KeySpace::of(context, &batch.cf)?;
-    let (pairs, ttls) = (batch.pairs.len(), batch.ttls.len());
+    let pairs = batch.pairs.len();
+    let ttls = batch.ttls.len();
     if ttls > 1 && ttls != pairs {
         return Err(Invalid(format!(
             "{ttls} TTLs for {pairs} pairs; give none, one, or one per pair"
@@ -130,7 +131,10 @@ fn checked_ttl(ttl_s: u64) -> Result<u64, Invalid> {
 
 /// The point keys of an operation, in stored form: each must lie inside the region.
 pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
-    let (mut mutations, mut rows, mut ingested, mut key) = (&[][..], &[][..], &[][..], None);
+    let mut mutations = &[][..];
+    let mut rows = &[][..];
+    let mut ingested = &[][..];
+    let mut key = None;
     match operation {
         Operation::Write(write) => mutations = &write.mutations,
         Operation::CompareAndSwap(cas) => key = Some(&cas.key),
@@ -165,7 +169,8 @@ pub fn bytes(operation: &Operation) -> usize {
             })
             .sum(),
         Operation::CompareAndSwap(cas) => {
-            let (old, new) = (cas.previous.as_ref(), cas.value.as_ref());
+            let old = cas.previous.as_ref();
+            let new = cas.value.as_ref();
             cas.key.len() + old.map_or(0, Bytes::len) + new.map_or(0, Bytes::len) + OVERHEAD
         }
         Operation::Transact(transact) => {

@@ -24,7 +24,8 @@ pub(super) fn take(
     engines: &Engines,
     log_salvaged: bool,
 ) -> Result<(Vec<Replica>, Vec<Survivor>), StoreError> {
-    let (kv, log) = (&copy_metadata(&*engines.kv)?, &engines.log);
+    let kv = &copy_metadata(&*engines.kv)?;
+    let log = &engines.log;
     let replay = |limit| {
         Replay {
             kv,
@@ -38,7 +39,8 @@ pub(super) fn take(
     if !log_salvaged {
         replay(Limit::Committed)?;
     }
-    let (mut replicas, mut extents) = (Vec::new(), Vec::new());
+    let mut replicas = Vec::new();
+    let mut extents = Vec::new();
     for (region, record) in records::active_regions(&**kv)? {
         let target = record.merging.and_then(|merging| merging.target);
         extents.push(span(&region, target.as_ref().unwrap_or(&region)));
@@ -120,7 +122,8 @@ fn span(one: &Region, other: &Region) -> KeyRange {
 }
 
 fn copy_metadata(kv: &dyn Engine) -> Result<Arc<dyn Engine>, StoreError> {
-    let (mut batch, (start, end)) = (WriteBatch::new(), layout::REGION_KEYS);
+    let mut batch = WriteBatch::new();
+    let (start, end) = layout::REGION_KEYS;
     kv.snapshot()
         .scan(META, start, end, Direction::Forward, &mut |key, value| {
             batch.put(

@@ -161,7 +161,8 @@ impl Participant {
                 inventory: None,
             });
         }
-        let (step, mut next) = (request.step(), self.record.clone());
+        let step = request.step();
+        let mut next = self.record.clone();
         match step {
             Step::Inspect => {}
             Step::Freeze => {
@@ -216,7 +217,8 @@ impl Participant {
             store_id,
             ..
         } = self.identity;
-        let (ballot, is_serving) = (self.record.ballot, self.record.phase() == Phase::Serving);
+        let ballot = self.record.ballot;
+        let is_serving = self.record.phase() == Phase::Serving;
         Some(match request.step() {
             Step::Inspect => return None,
             _ if (request.cluster_id, request.store_id) != (cluster_id, store_id) => {

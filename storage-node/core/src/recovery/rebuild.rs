@@ -26,7 +26,8 @@ pub(super) fn execute(
     store_id: u64,
     record: &mut RecoveryRecord,
 ) -> Result<(), StoreError> {
-    let (Engines { kv, log, .. }, mut plan) = (engines, record.plan.clone().unwrap_or_default());
+    let Engines { kv, log, .. } = engines;
+    let mut plan = record.plan.clone().unwrap_or_default();
     plan.regions.retain(|new| new.store_id() == store_id);
     let retirement = plan
         .retirements
@@ -81,9 +82,11 @@ fn replace_replicas(
         .filter(has_data)
         .map(NewRegion::range)
         .collect();
-    let (mut batch, mut states) = (WriteBatch::new(), BTreeMap::new());
+    let mut batch = WriteBatch::new();
+    let mut states = BTreeMap::new();
     for (region, record) in records::active_regions(kv)? {
-        let (id, range) = (RegionId(region.id), KeyRange::of(&region));
+        let id = RegionId(region.id);
+        let range = KeyRange::of(&region);
         if retired.overlaps(&range) {
             let tombstone = layout::region_record(
                 &region,

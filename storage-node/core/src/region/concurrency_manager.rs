@@ -109,12 +109,12 @@ impl ConcurrencyManager {
 
     /// Raises `max_ts`, and returns the highest timestamp up to `ts` that [is clear](Self::is_clear).
     pub fn clear_up_to(&self, ts: u64) -> u64 {
-        match self.update_max_ts(ts) {
-            true => self
-                .table()
+        if self.update_max_ts(ts) {
+            self.table()
                 .values()
-                .fold(ts, |ts, lock| ts.min(lock.min_commit_ts - 1)),
-            false => ts,
+                .fold(ts, |ts, lock| ts.min(lock.min_commit_ts - 1))
+        } else {
+            ts
         }
     }
 
@@ -154,7 +154,8 @@ impl Drop for MemoryLockGuard {
 
 impl fmt::Debug for ConcurrencyManager {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (max_ts, keys) = (&self.max_ts, self.count.load(Ordering::SeqCst));
+        let max_ts = &self.max_ts;
+        let keys = self.count.load(Ordering::SeqCst);
         write!(
             formatter,
             "ConcurrencyManager(max_ts {max_ts:?}, {keys} locks)"

@@ -180,9 +180,10 @@ impl Latches {
     /// Returns the lock waits to report for deadlock detection.
     pub fn waits(&self, now: Moment) -> Vec<LongWait> {
         let table = self.table();
-        match table.blocked.is_empty() {
-            true => Vec::new(),
-            false => table.blocked.long_waits(now),
+        if table.blocked.is_empty() {
+            Vec::new()
+        } else {
+            table.blocked.long_waits(now)
         }
     }
 
@@ -275,7 +276,8 @@ impl Drop for LatchGuard {
 impl fmt::Debug for Latches {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let table = self.table();
-        let (keys, waiting) = (table.queues.len(), table.waiting.len());
+        let keys = table.queues.len();
+        let waiting = table.waiting.len();
         write!(formatter, "Latches({keys} keys, {waiting} commands wait)")
     }
 }

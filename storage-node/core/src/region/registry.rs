@@ -167,7 +167,8 @@ impl RegionRegistry {
         let floor = self.stamps.floor();
         let (cached, expiry) = &mut *self.safe_ts.lock().unwrap_or_else(PoisonError::into_inner);
         if *expiry <= floor {
-            (*cached, *expiry) = (Vec::new(), floor.saturating_add(ts_delta(SAFE_TS_LIFETIME)));
+            *cached = Vec::new();
+            *expiry = floor.saturating_add(ts_delta(SAFE_TS_LIFETIME));
         }
         if let Some((_, ts)) = cached.iter().find(|(known, _)| *known == range) {
             return *ts;

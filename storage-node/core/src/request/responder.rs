@@ -47,9 +47,10 @@ pub trait Caller: Send {
 
     /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
-        match bytes <= RESPONSE_BYTES_MAX {
-            true => Ok(()),
-            false => Err(ReserveError::TooLarge),
+        if bytes <= RESPONSE_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(ReserveError::TooLarge)
         }
     }
 }

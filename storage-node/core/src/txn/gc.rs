@@ -92,7 +92,8 @@ pub fn resolved_ts(
         return Ok(None);
     }
     let unresolved = oldest.into_values().collect();
-    let (start, end) = (range.start.clone(), range.end.clone());
+    let start = range.start.clone();
+    let end = range.end.clone();
     let range = ResolvedRange { start, end, ts };
     Ok(Some(Resolved { range, unresolved }))
 }
@@ -129,7 +130,8 @@ pub fn due_regions(
     (safe_point, life_ms): (u64, u64),
 ) -> Vec<Arc<RegionView>> {
     let is_due = |view: &Arc<RegionView>| {
-        let (garbage, before) = (view.garbage(), view.safe_point());
+        let garbage = view.garbage();
+        let before = view.safe_point();
         if garbage == 0 || before >= safe_point || !view.is_leader() {
             return false;
         }

@@ -327,7 +327,8 @@ impl TxnCommand {
         }
         let result = result.and_then(|mut result| {
             if let Some(quota) = quota {
-                let (kind, request) = (self.responder.kind(), &self.request);
+                let kind = self.responder.kind();
+                let request = &self.request;
                 growth::limit(quota, kind, request, &mut result, engine, self.arrived)?;
             }
             Ok(result)
@@ -376,9 +377,10 @@ impl TxnCommand {
             return Ok(None);
         }
         if !manager.is_synced(token.term) {
-            return match prewrite::cannot_fall_back(prewrite) {
-                true => Err(region_error::max_ts_not_synced(self.view.id())),
-                false => Ok(None),
+            return if prewrite::cannot_fall_back(prewrite) {
+                Err(region_error::max_ts_not_synced(self.view.id()))
+            } else {
+                Ok(None)
             };
         }
         let keys = prewrite::written_keys(prewrite);
@@ -392,7 +394,8 @@ impl TxnCommand {
         lease: Option<LeaseRead>,
         (result, mut memory_guard): (WriteResult, Option<MemoryLockGuard>),
     ) -> Evaluated {
-        let (frees, locks) = (result.releases_lock(), result.writes_lock());
+        let frees = result.releases_lock();
+        let locks = result.writes_lock();
         let context = describe(&self.request).map(|(_, context)| context);
         unresolved::queue_async_commit_locks(&self.view, context, &result.response);
         self.view.defer_locks(&result.deferred);
@@ -509,7 +512,9 @@ impl TxnCommand {
                 return Evaluated::Done;
             }
         };
-        let (view, scheduler, arrived) = (self.view.clone(), self.scheduler.clone(), self.arrived);
+        let view = self.view.clone();
+        let scheduler = self.scheduler.clone();
+        let arrived = self.arrived;
         let kind = self.responder.kind();
         let placeholder = Responder::new(kind, Box::new(|_| {}));
         let whole = std::mem::replace(&mut self.responder, placeholder);

@@ -112,9 +112,10 @@ impl Normalizer<'_> {
             }
             (_, Out::KvCheckTxnStatus(done)) => self.status(done),
             (In::KvCheckSecondaryLocks(request), Out::KvCheckSecondaryLocks(done)) => {
-                match done.locks.len() >= request.keys.len() {
-                    true => self.secondary_locks(&done.locks),
-                    false => self.ended(done.commit_ts, ""),
+                if done.locks.len() >= request.keys.len() {
+                    self.secondary_locks(&done.locks)
+                } else {
+                    self.ended(done.commit_ts, "")
                 }
             }
             (_, Out::KvScanLock(done)) if done.locks.is_empty() => json!({"kind": "empty"}),

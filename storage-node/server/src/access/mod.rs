@@ -106,11 +106,12 @@ impl Denial {
 
 /// Returns an error while a new store cannot know whether a client is allowed.
 pub fn require_policy(gate: &Gate, principal: &Principal) -> Result<(), Denial> {
-    match principal.is_node() || gate.has_policy() {
-        true => Ok(()),
-        false => Err(Denial::Busy(
+    if principal.is_node() || gate.has_policy() {
+        Ok(())
+    } else {
+        Err(Denial::Busy(
             "the store does not have the access policy yet",
-        )),
+        ))
     }
 }
 
@@ -151,7 +152,8 @@ impl Access {
         request: &mut StoreRequest,
         now: Moment,
     ) -> Result<Terms, Denial> {
-        let (session, mut terms) = (&client.session, Terms::default());
+        let session = &client.session;
+        let mut terms = Terms::default();
         if session.is_checked() {
             let checked = store::authorize(&session.rights, request);
             if checked.is_err() {

@@ -79,10 +79,8 @@ impl Quotas {
     }
 
     pub(super) fn update(&self, quotas: &BTreeMap<u32, Quota>, usage: &[Usage], now: Moment) {
-        let (known, usage) = (
-            self.0.load(),
-            BTreeMap::from_iter(usage.iter().map(|one| (one.keyspace, one))),
-        );
+        let known = self.0.load();
+        let usage = BTreeMap::from_iter(usage.iter().map(|one| (one.keyspace, one)));
         let update = |(&keyspace, quota)| {
             let new = || {
                 Arc::new(Allowance {

@@ -58,11 +58,9 @@ async fn poll(shared: &Arc<Shared>) -> Result<()> {
 }
 
 async fn coordinate(shared: Arc<Shared>, client: Client, job: Job) {
-    let (id, kind, spec) = (
-        job.id,
-        job.kind_name(),
-        job.spec.clone().unwrap_or_default(),
-    );
+    let id = job.id;
+    let kind = job.kind_name();
+    let spec = job.spec.clone().unwrap_or_default();
     let claim = match Claim::take(client, job, shared.store_id).await {
         Ok(claim) => claim,
         // Another store has come first.

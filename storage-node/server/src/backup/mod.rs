@@ -125,17 +125,21 @@ impl Shared {
             .ok_or_else(|| Error::Refused("unknown task: upgrade this store".into()))?;
         // A continuous backup's task mostly waits for changes, so it does not count as running.
         let follows = matches!(&task, Task::Changes(task) if task.follows);
-        let admitted = match follows {
-            true => self.followed.try_acquire().map_err(|_| {
+        let admitted = if follows {
+            self.followed.try_acquire().map_err(|_| {
                 format!("a store follows at most {FOLLOWED_MAX} key ranges: back up fewer keyspaces continuously, or add stores")
-            }),
-            false => self.queue.try_acquire().map_err(|_| "too many backup tasks are waiting".into()),
+            })
+        } else {
+            self.queue
+                .try_acquire()
+                .map_err(|_| "too many backup tasks are waiting".into())
         };
         let _admitted = admitted.map_err(Error::Unavailable)?;
         // An operator's listing or check does not wait for the running jobs.
-        let _running = match follows || matches!(task, Task::List(_) | Task::Prepare(_)) {
-            true => None,
-            false => self.running.acquire().await.ok(),
+        let _running = if follows || matches!(task, Task::List(_) | Task::Prepare(_)) {
+            None
+        } else {
+            self.running.acquire().await.ok()
         };
         let access = match task {
             Task::Prepare(_) => Access::Create,

@@ -133,10 +133,11 @@ impl<P: Stream<Item = Result<Bytes, Status>> + Unpin> Messages<P> {
     }
 
     async fn take(&mut self, length: usize) -> Result<Bytes, Status> {
-        match self.chunk.len() >= length {
-            true => Ok(self.chunk.split_to(length)),
+        if self.chunk.len() >= length {
+            Ok(self.chunk.split_to(length))
+        } else {
             // Boxed, so that the timer does not enlarge every call's future.
-            false => Box::pin(self.join(length)).await,
+            Box::pin(self.join(length)).await
         }
     }
 

@@ -63,7 +63,8 @@ pub async fn serve<C, S: Service>(
 {
     let tasks = TaskTracker::new();
     let begin = |socket: C| {
-        let (service, stop) = (service_for(&socket), stop.child_token());
+        let service = service_for(&socket);
+        let stop = stop.child_token();
         tasks.spawn(async move {
             if let Err(error) = serve_one(socket, &service, &stop, KEEP_ALIVE).await {
                 tracing::debug!(%error, "client connection failed");

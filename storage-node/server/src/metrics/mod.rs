@@ -32,9 +32,10 @@ pub struct Metrics {
 impl Metrics {
     /// Counts a read that needed no other store.
     pub fn count_local_read(&self, read: &LeaseRead) {
-        match read.is_stale() {
-            true => self.watches.stale_reads.inc(),
-            false => self.requests.lease_reads.inc(),
+        if read.is_stale() {
+            self.watches.stale_reads.inc()
+        } else {
+            self.requests.lease_reads.inc()
         }
     }
 

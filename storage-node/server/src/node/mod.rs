@@ -103,9 +103,12 @@ pub async fn run(
         .map_err(|error| NodeError::Serve(error.to_string()))?;
     let advertised = Addresses::of(&config, bound, None).map_err(NodeError::Address)?;
     tls.require_address(&advertised.clients)?;
-    let data = DataDir::open(&config).map_err(|error| match is_full(&error) {
-        true => NodeError::DiskFull(error.to_string()),
-        false => error.into(),
+    let data = DataDir::open(&config).map_err(|error| {
+        if is_full(&error) {
+            NodeError::DiskFull(error.to_string())
+        } else {
+            error.into()
+        }
     })?;
     let listeners = (&listener, status.as_ref().map(|(listener, _)| listener));
     let (record, pd, recovery) = tokio::select! {
@@ -113,11 +116,13 @@ pub async fn run(
         () = leave.cancelled() => return Ok(()),
         () = stop.cancelled() => return Ok(()),
     };
-    let (kv, raft) = (data.rocks.clone(), data.log.engine().clone());
+    let kv = data.rocks.clone();
+    let raft = data.log.engine().clone();
     let node = Node::start(&config, data, record, (Arc::new(pd), tls), recovery.clone())?;
     let failure = node.failure.clone();
     tokio::spawn({
-        let (lifecycle, stopped) = (node.lifecycle.clone(), failure.stop.clone());
+        let lifecycle = node.lifecycle.clone();
+        let stopped = failure.stop.clone();
         let leaving = async move {
             leave.cancelled().await;
             lifecycle.evict_leaders().await;

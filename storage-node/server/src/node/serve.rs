@@ -143,10 +143,8 @@ impl Node {
             .transpose();
         let status = status.map_err(|error| NodeError::Serve(error.to_string()))?;
         let addresses = Addresses::of(config, bound, status).map_err(NodeError::Address)?;
-        let (registry, store_id) = (
-            self.handler.dispatcher.registry.clone(),
-            self.record.store_id,
-        );
+        let registry = self.handler.dispatcher.registry.clone();
+        let store_id = self.record.store_id;
         let started = backup::start(config, self.settings.clone(), store_id, registry);
         let (_backup_threads, backups) =
             started.map_err(|error| NodeError::Serve(error.to_string()))?;
@@ -166,7 +164,8 @@ impl Node {
             let incoming = self.tls.incoming(listener, Protocol::Http);
             tokio::spawn(status::serve(incoming, state, more, stopped));
         }
-        let (address, status) = (&addresses.clients, &addresses.status);
+        let address = &addresses.clients;
+        let status = &addresses.status;
         tracing::info!(store = self.record.store_id, address, status, "serving");
         let dispatcher = self.handler.dispatcher.clone();
         let engines = (self.data.log.clone(), self.data.rocks.clone());

@@ -62,7 +62,8 @@ use yadkv_tls::Tls;
 type Receivers = (Receiver<Message>, Arc<Mailbox>);
 
 fn inboxes(config: &Config) -> (Router, Vec<Receivers>) {
-    let (mut senders, mut receivers) = (Vec::new(), Vec::new());
+    let mut senders = Vec::new();
+    let mut receivers = Vec::new();
     let budget = Mailbox::new(config.incoming_bytes());
     for _ in 0..config.store.workers {
         let (sender, inbox) = channel::bounded(config.store.inbox);
@@ -273,7 +274,8 @@ impl Node {
     }
 
     fn shared(&self, config: &Config) -> Shared {
-        let (store, boot) = (StoreId(self.record.store_id), clock::now());
+        let store = StoreId(self.record.store_id);
+        let boot = clock::now();
         Shared {
             store,
             boot_id: boot.wall_ms,
@@ -313,12 +315,11 @@ impl Node {
             failure: self.failure.clone(),
         };
         self.threads.push(spawn("moves", move || thread.run())?);
-        let (of, registry) = (
-            config.store.apply_threads as u64,
-            &self.handler.dispatcher.registry,
-        );
+        let of = config.store.apply_threads as u64;
+        let registry = &self.handler.dispatcher.registry;
         let applier = |number| {
-            let (kv, log) = (self.data.kv.clone(), self.data.log.clone());
+            let kv = self.data.kv.clone();
+            let log = self.data.log.clone();
             Mutex::new(Applier::new(
                 Shard { number, of },
                 kv,
@@ -393,14 +394,10 @@ impl Node {
     }
 
     fn start_feed(&mut self, thread: FeedThread, scans: &ScanThread) -> Result<(), NodeError> {
-        let (metrics, stop) = (
-            self.handler.metrics.watches.clone(),
-            self.failure.stop.clone(),
-        );
-        let (closed_lag, registry) = (
-            metrics.closed_lag.clone(),
-            Arc::downgrade(&self.handler.dispatcher.registry),
-        );
+        let metrics = self.handler.metrics.watches.clone();
+        let stop = self.failure.stop.clone();
+        let closed_lag = metrics.closed_lag.clone();
+        let registry = Arc::downgrade(&self.handler.dispatcher.registry);
         self.meters.on_scrape(move || {
             let lag = registry.upgrade().and_then(|registry| {
                 Some(ts_elapsed(

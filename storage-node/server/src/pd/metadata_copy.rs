@@ -64,10 +64,8 @@ impl Holder for FileHolder<'_> {
 async fn save(file: &Arc<MetadataFile>, mut unsaved: watch::Receiver<Arc<MetadataCopy>>) {
     let mut warnings = LogThrottle::default();
     while unsaved.changed().await.is_ok() {
-        let (file, copy) = (
-            file.clone(),
-            MetadataCopy::clone(&unsaved.borrow_and_update()),
-        );
+        let file = file.clone();
+        let copy = MetadataCopy::clone(&unsaved.borrow_and_update());
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.save(copy)).await {
             if warnings.warn().is_some() {
                 tracing::warn!(%error, "cannot save the copy of PD's metadata");

@@ -60,7 +60,8 @@ impl Dump {
             mirror(&root.join(name), &scratch.join(name), name == "kv")?;
         }
         let mut options = data_options(config);
-        (options.compactions, options.tolerates_missing_files) = (false, true);
+        options.compactions = false;
+        options.tolerates_missing_files = true;
         let rocks = Arc::new(open_data(scratch, &options)?);
         let identity = records::store_record(&*rocks)?
             .ok_or_else(|| OpenError::NoStore(root.display().to_string()))?;
@@ -121,7 +122,8 @@ impl Dump {
             .max()
             .unwrap_or(0);
         let physical_ms = latest_ms.min(clock::now().wall_ms);
-        let (random, mut pieces) = (|| RandomState::new().hash_one(()), Vec::new());
+        let random = || RandomState::new().hash_one(());
+        let mut pieces = Vec::new();
         // Each part has its region clock, unless the store lacks it.
         let regions = self
             .contents
@@ -145,10 +147,8 @@ impl Dump {
                 file_bytes: Limits::default().file_bytes,
                 random: &random,
             };
-            let (mut writer, all) = (
-                PieceWriter::new(repository, options, "".into()),
-                space.routing_range(),
-            );
+            let mut writer = PieceWriter::new(repository, options, "".into());
+            let all = space.routing_range();
             for (range, clock_ms) in parts.iter().filter(|(range, _)| range.overlaps(&all)) {
                 let mut rest = Some(range.intersect(&all));
                 while let (Some(range), Some(clock_ms)) = (&rest, clock_ms) {
@@ -187,7 +187,8 @@ fn mirror(from: &Path, to: &Path, links: bool) -> Result<(), OpenError> {
         .map_err(io(from))?
     {
         let entry = entry.map_err(io(from))?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         if source.is_dir() {
             mirror(&source, &target, links)?;
         } else if links

@@ -146,7 +146,8 @@ impl Recovery {
     pub async fn serve(&self, principal: &Principal, message: Bytes) -> Result<Bytes, Status> {
         let request = RecoverRequest::decode(message)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (step, gate) = (request.step(), self.gate());
+        let step = request.step();
+        let gate = self.gate();
         let describe = |result: &Result<RecoverResponse, Status>| match result {
             Ok(response) if response.error.is_empty() => "ok".to_owned(),
             Ok(response) => response.error.clone(),
@@ -168,7 +169,8 @@ impl Recovery {
     }
 
     async fn execute(&self, request: RecoverRequest) -> Result<RecoverResponse, Status> {
-        let (turn, recovery) = (self.shared.turn.clone().acquire_owned().await, self.clone());
+        let turn = self.shared.turn.clone().acquire_owned().await;
+        let recovery = self.clone();
         let handled = tokio::task::spawn_blocking(move || (recovery.handle(request), turn).0).await;
         match handled {
             Ok(Ok(Some(response))) => Ok(response),
@@ -182,7 +184,8 @@ impl Recovery {
 
     /// Returns `None` once a restart is due, because the workers may start or stop at any moment.
     fn handle(&self, request: RecoverRequest) -> Result<Option<RecoverResponse>, StoreError> {
-        let (shared, mut participant) = (&self.shared, self.shared.participant.lock());
+        let shared = &self.shared;
+        let mut participant = self.shared.participant.lock();
         if participant.must_restart() {
             return Ok(None);
         }
@@ -204,7 +207,8 @@ impl Recovery {
     }
 
     fn observe(&self) -> Inventory {
-        let (copy, now) = (self.metadata().copy(), clock::now());
+        let copy = self.metadata().copy();
+        let now = clock::now();
         let stores = self.registry.liveness().all(now.moment).into_iter();
         let live = stores.filter(|(_, last)| last.age < store_liveness::TIMEOUT);
         Inventory {

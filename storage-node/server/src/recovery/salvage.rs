@@ -52,7 +52,8 @@ fn restore_owner(directory: &Path, owner: &Metadata) -> Result<(), OpenError> {
 
 fn salvage(config: &Config) -> Result<Option<Vec<Error>>, OpenError> {
     let root = &config.store.data_dir;
-    let (log, copy) = (root.join("raft"), root.join("raft.salvaged"));
+    let log = root.join("raft");
+    let copy = root.join("raft.salvaged");
     let has_log = journal::exists(&log);
     match has_log.then(|| open_journal(&log, config)) {
         Some(Ok(_)) => return Ok(None),

@@ -163,7 +163,8 @@ impl Frames {
     /// Submits a frame's commands. Returns `None` if the sending half has closed.
     async fn submit_frame(&self, frame: BatchCommandsRequest) -> Option<()> {
         let (now, deadline) = (clock::now(), Instant::now() + admission::WAIT_MAX);
-        let (mut waiting, mut caller) = (Vec::new(), self.handler.access.client(&self.principal));
+        let mut waiting = Vec::new();
+        let mut caller = self.handler.access.client(&self.principal);
         for (id, request) in frame.request_ids.into_iter().zip(frame.requests) {
             let slot = match self.completions.clone().try_reserve_owned() {
                 Ok(slot) => slot,
@@ -179,7 +180,8 @@ impl Frames {
             };
             match request.cmd.map_or(Err(None), decode) {
                 Ok(request) => {
-                    let (backlog, client) = (self.backlog.clone(), FromClientGo::of(&request));
+                    let backlog = self.backlog.clone();
+                    let client = FromClientGo::of(&request);
                     let deliver = move |response: StoreResponse, held: Charge| {
                         let cmd = client.adapt(response).ok().and_then(encode);
                         let held = held.on(backlog);

@@ -74,10 +74,8 @@ impl Destroyer {
         &self,
         request: kv::UnsafeDestroyRangeRequest,
     ) -> kv::UnsafeDestroyRangeResponse {
-        let (call, began) = (
-            StoreRequest::from(request.clone()).number(),
-            clock::moment(),
-        );
+        let call = StoreRequest::from(request.clone()).number();
+        let began = clock::moment();
         // The semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let response = kv::UnsafeDestroyRangeResponse {
@@ -103,12 +101,13 @@ impl Destroyer {
     ) -> Result<(), String> {
         let whole = reader::checked_range(&request.start_key, &request.end_key);
         let whole = whole.map_err(|invalid| invalid.to_string())?;
-        let api =
-            match keys::is_v1(request.context.as_deref()) && !keys::is_range_in_keyspaces(&whole) {
-                true => kv::ApiVersion::V1,
-                // Some clients send API V2 keys without setting the version.
-                false => kv::ApiVersion::V2,
-            };
+        let api = if keys::is_v1(request.context.as_deref()) && !keys::is_range_in_keyspaces(&whole)
+        {
+            kv::ApiVersion::V1
+        } else {
+            // Some clients send API V2 keys without setting the version.
+            kv::ApiVersion::V2
+        };
         let mut remaining = keys::accessible_ranges(api == kv::ApiVersion::V2, &whole);
         let mut last_progress = Instant::now();
         while !remaining.is_empty() {
@@ -184,15 +183,14 @@ impl Destroyer {
             end_key: request.end_key.clone(),
             notify_only: false,
         };
-        let response = match StoreId(leader.store_id) == self.handler.dispatcher.store {
-            true => timeout(CALL_TIMEOUT, self.handler.call(delete.into())).await,
-            false => {
-                timeout(
-                    CALL_TIMEOUT,
-                    self.delete_remotely(StoreId(leader.store_id), delete),
-                )
-                .await
-            }
+        let response = if StoreId(leader.store_id) == self.handler.dispatcher.store {
+            timeout(CALL_TIMEOUT, self.handler.call(delete.into())).await
+        } else {
+            timeout(
+                CALL_TIMEOUT,
+                self.delete_remotely(StoreId(leader.store_id), delete),
+            )
+            .await
         };
         let slow = |_| DeleteError::Retry(format!("region {id} timed out"));
         let response: kv::DeleteRangeResponse = response

@@ -48,7 +48,8 @@ pub(crate) async fn run(handler: &RequestHandler) {
 }
 
 async fn purge(handler: &RequestHandler, deleted: &RangeSet, txn: bool) {
-    let (kv, mut views) = (handler.kv.clone(), handler.dispatcher.registry.all());
+    let kv = handler.kv.clone();
+    let mut views = handler.dispatcher.registry.all();
     views.retain(|view| {
         view.leader()
             .is_some_and(|leader| leader.id == view.peer().id)
@@ -89,25 +90,24 @@ fn has_keys(kv: &dyn Engine, family: Family, range: &KeyRange) -> bool {
 
 fn delete(range: &KeyRange, context: Context, txn: bool) -> Option<StoreRequest> {
     let client_key = |boundary| codec::decode(&codec::ceil(boundary)).ok();
-    let (context, start_key, end_key) = (
-        Some(context.into()),
-        client_key(&range.start)?,
-        client_key(&range.end)?,
-    );
-    Some(match txn {
-        true => DeleteRangeRequest {
+    let context = Some(context.into());
+    let start_key = client_key(&range.start)?;
+    let end_key = client_key(&range.end)?;
+    Some(if txn {
+        DeleteRangeRequest {
             context,
             start_key,
             end_key,
             notify_only: false,
         }
-        .into(),
-        false => RawDeleteRangeRequest {
+        .into()
+    } else {
+        RawDeleteRangeRequest {
             context,
             start_key,
             end_key,
             ..Default::default()
         }
-        .into(),
+        .into()
     })
 }

@@ -151,7 +151,8 @@ impl Service {
                 .as_ref()
                 .map_or(0, |context| context.region_id)
         );
-        let (access, request) = (&self.handler.access, StoreRequest::from(request));
+        let access = &self.handler.access;
+        let request = StoreRequest::from(request);
         if let Err(denial) = self.screen(request.clone()) {
             return Ok(Kind::SplitRegion.rejected(denial.into_region_error()));
         }

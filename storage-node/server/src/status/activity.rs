@@ -20,9 +20,12 @@ pub(super) async fn show(
     sessions.sort_by_key(|session| std::cmp::Reverse(session.lag));
     let is_restricted = state.gate.session(&principal).is_restricted();
     let watch = |session: &SessionStatus| {
-        watches::describe(session, |key| match is_restricted {
-            true => "?".into(),
-            false => hex::encode_upper(key),
+        watches::describe(session, |key| {
+            if is_restricted {
+                "?".into()
+            } else {
+                hex::encode_upper(key)
+            }
         })
     };
     let slow = |request: &SlowRequest| {

@@ -61,7 +61,8 @@ impl Probe {
                     // The probe may have timed out.
                     let _ = sender.send(());
                 });
-                let (from, limit) = (RegionId(0), 0);
+                let from = RegionId(0);
+                let limit = 0;
                 Input::Inspect(Inspection { from, limit, reply })
             });
             if try_join_all(responses).await.is_ok() {

@@ -145,7 +145,8 @@ impl Gauges {
             };
             self.update_peers(&sources);
             self.update_queues(&sources);
-            let (activity, rows) = (sources.rocks.stats(), sources.rows.stats());
+            let activity = sources.rocks.stats();
+            let rows = sources.rows.stats();
             self.update_memory(&sources, &activity, rows);
             self.update_disk(&sources);
             self.engine.update(&activity, rows);
@@ -153,7 +154,9 @@ impl Gauges {
     }
 
     fn update_peers(&self, sources: &Sources) {
-        let (mut leaders, mut followers, mut halted) = (0, 0, 0);
+        let mut leaders = 0;
+        let mut followers = 0;
+        let mut halted = 0;
         for view in sources.handler.dispatcher.registry.all() {
             match (view.is_halted(), view.delegate().is_some()) {
                 (true, _) => halted += 1,
@@ -185,7 +188,8 @@ impl Gauges {
     }
 
     fn update_memory(&self, sources: &Sources, activity: &RocksStats, rows: RowCacheStats) {
-        let (config, handler) = (&sources.config, &sources.handler);
+        let config = &sources.config;
+        let handler = &sources.handler;
         let bytes = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let index = sources.log.engine().recent_statistics().memory_bytes;
         let waiting = usize::try_from(handler.metrics.apply.queue_bytes.get()).unwrap_or(0);

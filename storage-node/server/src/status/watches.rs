@@ -71,7 +71,8 @@ fn recorded(kv: &dyn Engine) -> Result<Vec<RecordedRegion>, StoreError> {
         if records::load_apply_state(kv, RegionId(region.id))?
             .is_some_and(|state| state.history.recording)
         {
-            let (start, end) = (escape(&region.start_key), escape(&region.end_key));
+            let start = escape(&region.start_key);
+            let end = escape(&region.end_key);
             found.push(RecordedRegion {
                 region_id: region.id,
                 start,

@@ -53,8 +53,10 @@ pub struct FlushThread {
 impl FlushThread {
     /// Runs until the node stops.
     pub fn run(self) {
-        let (mut waiting, mut files) = (Requests::new(), 0);
-        let (mut forced, mut logged_at_flush) = (Instant::now(), 0);
+        let mut waiting = Requests::new();
+        let mut files = 0;
+        let mut forced = Instant::now();
+        let mut logged_at_flush = 0;
         while self.failure.sleep(POLL_INTERVAL) {
             let mut unchecked = std::mem::take(&mut *self.requests.0.lock());
             if std::mem::replace(&mut files, self.rocks.file_set_version()) != files {

@@ -63,8 +63,10 @@ impl LogSync {
         };
         for thread in 0..SYNCS_MAX {
             let (requests, requested) = sync_channel::<()>(1);
-            let (engine, seconds) = (engine.clone(), seconds.clone());
-            let (notify, failure) = (notify.clone(), failure.clone());
+            let engine = engine.clone();
+            let seconds = seconds.clone();
+            let notify = notify.clone();
+            let failure = failure.clone();
             let builder = std::thread::Builder::new().name("log-sync".into());
             sync.threads.push(builder.spawn(move || {
                 for () in requested {

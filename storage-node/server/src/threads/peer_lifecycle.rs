@@ -37,7 +37,8 @@ pub struct LifecycleThread {
 impl LifecycleThread {
     /// Runs until apply is gone or the node stops.
     pub fn run(self) {
-        let (mut jobs, mut kept) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
+        let mut kept = Vec::new();
         loop {
             match self.tasks.recv_timeout(POLL_INTERVAL) {
                 Ok(task) => self.begin(task, &mut jobs),

@@ -76,7 +76,8 @@ impl ReclaimThread {
     }
 
     fn pass(&self, schedule: &mut Schedule) -> Result<(), StoreError> {
-        let (began, logged) = (Instant::now(), self.metrics.raft.written_bytes.get());
+        let began = Instant::now();
+        let logged = self.metrics.raft.written_bytes.get();
         if logged - schedule.busy.1 >= BYTES_MIN {
             schedule.busy = (began, logged);
         }
@@ -128,7 +129,9 @@ impl ReclaimThread {
     /// Finds the regions with many expired values, and notifies their peers.
     fn expired_ranges(&self, next_region: &mut usize) -> Result<Vec<FamilyRange>, StoreError> {
         let (kv, views): (Arc<dyn Engine>, _) = (self.rocks.clone(), self.registry.all());
-        let (mut ranges, mut bytes, began) = (Vec::new(), 0, Instant::now());
+        let mut ranges = Vec::new();
+        let mut bytes = 0;
+        let began = Instant::now();
         for _ in 0..views.len() {
             if began.elapsed() >= SCAN_TIME_MAX || self.failure.stop.is_cancelled() {
                 break;
@@ -159,7 +162,8 @@ impl ReclaimThread {
     }
 
     fn deleted_ranges(&self) -> Result<Vec<FamilyRange>, StoreError> {
-        let (mut deleted, mut large) = (self.rocks.take_deleted_ranges(), Vec::new());
+        let mut deleted = self.rocks.take_deleted_ranges();
+        let mut large = Vec::new();
         FamilyRange::coalesce(&mut deleted);
         for range in deleted {
             if self
@@ -185,9 +189,10 @@ impl ReclaimThread {
     /// Deletes the recycled segments, and rewrites the others if they are mostly dead.
     fn shrink_log(&self) -> yadkv_engine::Result<()> {
         let log = self.log.recent_statistics();
-        match log.dead_bytes > (log.disk_bytes - log.spare_bytes) / 2 {
-            true => self.log.reclaim(),
-            false => self.log.release_spare_files(),
+        if log.dead_bytes > (log.disk_bytes - log.spare_bytes) / 2 {
+            self.log.reclaim()
+        } else {
+            self.log.release_spare_files()
         }
     }
 }

@@ -223,9 +223,10 @@ async fn late_copies_of_its_writes_lose_no_changed_key() {
     let (target, _) = connect_recorded(&cluster).await;
     for txn in [false, true] {
         for (pairs, is_final) in [(sample(20, 600), false), (sample(10, 8), true)] {
-            match txn {
-                true => put_txn(&source, &pairs).await,
-                false => put_raw(&source, &pairs).await,
+            if txn {
+                put_txn(&source, &pairs).await
+            } else {
+                put_raw(&source, &pairs).await
             }
             let job = migrate(&source, &target, txn, is_final).await;
             assert_eq!(job.error, "");

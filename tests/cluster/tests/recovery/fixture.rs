@@ -48,9 +48,10 @@ pub(crate) fn attempt(
         .chain(more.iter().copied())
         .collect();
     let output = cluster.yadkv(&args);
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).unwrap()),
-        false => Err(String::from_utf8(output.stderr).unwrap()),
+    if output.status.success() {
+        Ok(String::from_utf8(output.stdout).unwrap())
+    } else {
+        Err(String::from_utf8(output.stderr).unwrap())
     }
 }
 

@@ -41,9 +41,10 @@ pub(crate) fn below(folder: &str) -> Vec<String> {
         for entry in std::fs::read_dir(root().join(&folder)).unwrap() {
             let entry = entry.unwrap();
             let path = format!("{folder}/{}", entry.file_name().to_string_lossy());
-            match entry.file_type().unwrap().is_dir() {
-                true => folders.push(path),
-                false => found.push(path),
+            if entry.file_type().unwrap().is_dir() {
+                folders.push(path)
+            } else {
+                found.push(path)
             }
         }
     }

@@ -171,9 +171,10 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
         if !from.starts_with("target/") && !root().join("bin").join(from).exists() {
             found.push(format!("{from}: no such file"));
         }
-        let name = match to.ends_with('/') {
-            true => from.rsplit('/').next().unwrap(),
-            false => "",
+        let name = if to.ends_with('/') {
+            from.rsplit('/').next().unwrap()
+        } else {
+            ""
         };
         installed.push(format!("/{to}{name}"));
     }

@@ -73,9 +73,10 @@ impl Session<'_> {
     fn choose_kill<C: Client>(&mut self) -> Kill {
         let event = Event::KilledHoldingLocks(C::KIND);
         let is_missing = !self.run.state().coverage.has(event);
-        match self.random.chance(if is_missing { 600 } else { 200 }) {
-            true => Kill::HoldingLocks,
-            false => Kill::InCommit,
+        if self.random.chance(if is_missing { 600 } else { 200 }) {
+            Kill::HoldingLocks
+        } else {
+            Kill::InCommit
         }
     }
 

@@ -216,9 +216,10 @@ impl<'a, C: Client> Attempt<'a, C> {
             self.client.commit(values, &self.plan, cancel),
         );
         self.is_killed = self.kill == Some(Kill::InCommit);
-        let result = match self.is_killed {
-            true => timeout(kill_delay, commit).await.ok(),
-            false => Some(commit.await),
+        let result = if self.is_killed {
+            timeout(kill_delay, commit).await.ok()
+        } else {
+            Some(commit.await)
         };
         self.record.outcome = match result {
             None => {

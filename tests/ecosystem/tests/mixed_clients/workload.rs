@@ -111,13 +111,15 @@ impl Plan {
         // Visits to earlier groups meet the expired locks of killed clients.
         let age = random.pick(&[0, 0, 0, 0, 0, 0, 1, 2]);
         let group = Group(current.0.saturating_sub(age));
-        let (operation, locking) = match random.chance(700) {
-            true => (random.pick(&Operation::WRITES), random.pick(&Locking::ALL)),
-            false => (random.pick(&Operation::READS), Locking::Optimistic),
+        let (operation, locking) = if random.chance(700) {
+            (random.pick(&Operation::WRITES), random.pick(&Locking::ALL))
+        } else {
+            (random.pick(&Operation::READS), Locking::Optimistic)
         };
-        let hold = match random.chance(15) {
-            true => random.millis(100, 1500),
-            false => Duration::ZERO,
+        let hold = if random.chance(15) {
+            random.millis(100, 1500)
+        } else {
+            Duration::ZERO
         };
         Self {
             group,

@@ -90,9 +90,10 @@ impl Prometheus {
         let (code, body) = page(&self.address, path).map_err(|error| error.to_string())?;
         let mut response: Value =
             serde_json::from_str(&body).map_err(|error| format!("{code}: {error}: {body}"))?;
-        match response["status"] == "success" {
-            true => Ok(response["data"].take()),
-            false => Err(format!("{code}: {}", response["error"])),
+        if response["status"] == "success" {
+            Ok(response["data"].take())
+        } else {
+            Err(format!("{code}: {}", response["error"]))
         }
     }
 

@@ -206,10 +206,11 @@ async fn check_copy(actor: &Actor, model: &SharedModel, ts: u64) -> Result<(), S
     raw.retain(|_, (_, expiry)| expiry.is_none_or(|ms| ms > physical_ms(ts)));
     expected[1].retain(|_, (_, expiry)| expiry.is_none_or(|ms| ms > physical_ms(ts)));
     let found = [txn, raw];
-    match found == expected {
-        true => Ok(()),
-        false => Err(format!(
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!(
             "the restore at {ts} differs from the model: {found:?} instead of {expected:?}"
-        )),
+        ))
     }
 }

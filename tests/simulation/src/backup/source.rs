@@ -210,15 +210,16 @@ fn raw_keys(model: &SharedModel, backup: &TakenBackup) -> Result<State, String> 
     let is_included = |(key, value): (_, bytes::Bytes)| {
         state.get(&key).and_then(|found| model::parse(found)) >= model::parse(&value)
     };
-    match model::raw_state(backup.raw_step)
+    if model::raw_state(backup.raw_step)
         .into_iter()
         .all(is_included)
     {
-        true => Ok(state),
-        false => Err(format!(
+        Ok(state)
+    } else {
+        Err(format!(
             "backup {} lacks a write from before its job",
             backup.id
-        )),
+        ))
     }
 }
 

@@ -207,11 +207,12 @@ impl Model {
         for list in [&mut raw_rows, &mut published] {
             list.sort_by_key(|(key, _)| *key);
         }
-        match raw_rows == published {
-            true => Ok(()),
-            false => Err(format!(
+        if raw_rows == published {
+            Ok(())
+        } else {
+            Err(format!(
                 "apply publishes {published:?}, but writes {raw_rows:?}"
-            )),
+            ))
         }
     }
 

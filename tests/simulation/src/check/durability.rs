@@ -28,20 +28,20 @@ pub fn check_message(disk: &Memory, envelope: &Envelope) -> Option<String> {
     let log = LogStore::open(Arc::new(disk.durable()), 0).expect(sound);
     let (region, index) = (RegionId(envelope.region_id), Index(message.index));
     let (term, vote) = log.vote(region).expect(sound).unwrap_or_default();
-    let is_there = match votes {
-        true => vote.0 == message.to,
-        false => {
-            log.truncated_index(region).expect(sound) >= Some(index)
-                || log.entries(region, index, index).is_ok()
-        }
+    let is_there = if votes {
+        vote.0 == message.to
+    } else {
+        log.truncated_index(region).expect(sound) >= Some(index)
+            || log.entries(region, index, index).is_ok()
     };
     // A later term has its own vote, and its leader may have truncated the entry.
     if term.0 > message.term || (term.0 == message.term && is_there) {
         return None;
     }
-    let promise = match votes {
-        true => format!("votes for {}", message.to),
-        false => format!("acknowledges index {}", message.index),
+    let promise = if votes {
+        format!("votes for {}", message.to)
+    } else {
+        format!("acknowledges index {}", message.index)
     };
     Some(format!(
         "peer {} of region {region} {promise} in term {} before it is durable",

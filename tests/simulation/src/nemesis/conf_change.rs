@@ -43,9 +43,10 @@ impl World {
             if !self.chance(150) {
                 self.later(at, Action::ConfChange(region, change));
             }
-            at += match self.chance(300) {
-                true => self.millis(1, 30),
-                false => self.millis(30, 1500),
+            at += if self.chance(300) {
+                self.millis(1, 30)
+            } else {
+                self.millis(30, 1500)
             };
         }
         if self.chance(300) {

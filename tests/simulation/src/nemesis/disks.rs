@@ -40,9 +40,12 @@ const ADMIN_RETRY: Duration = Duration::from_secs(1);
 
 impl FileRange {
     fn file(self, name: String) -> CorruptFile {
-        let stored = |key: &str| match self.v2 {
-            true => codec::encode(format!("{PREFIX}{key}").as_bytes()),
-            false => Bytes::copy_from_slice(key.as_bytes()),
+        let stored = |key: &str| {
+            if self.v2 {
+                codec::encode(format!("{PREFIX}{key}").as_bytes())
+            } else {
+                Bytes::copy_from_slice(key.as_bytes())
+            }
         };
         CorruptFile {
             name,

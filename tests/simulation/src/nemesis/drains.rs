@@ -24,9 +24,10 @@ impl World {
         let (Ok(Some(record)), Some(leader)) = (record, self.pd_leader()) else {
             return;
         };
-        let order = match away {
-            true => StoreCommand::Drain,
-            false => StoreCommand::Recommission,
+        let order = if away {
+            StoreCommand::Drain
+        } else {
+            StoreCommand::Recommission
         };
         let order = AdminCommand::Store(StoreId(record.store_id), order);
         self.pds[leader].order(&self.scheduler, order);

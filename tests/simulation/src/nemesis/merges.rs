@@ -200,10 +200,7 @@ impl World {
             .iter()
             .find(|region| region.start_key == boundary)?
             .clone();
-        Some(match left {
-            true => (ends, begins),
-            false => (begins, ends),
-        })
+        Some(if left { (ends, begins) } else { (begins, ends) })
     }
 
     fn any_split_key(&self) -> &'static [u8] {

@@ -186,9 +186,10 @@ impl World {
 
     fn direct_request(&mut self, key: &'static str, operation: DirectOperation, late: bool) {
         let mut leading = self.all_leading(key.as_bytes());
-        let chosen = match late {
-            true => (!leading.is_empty()).then(|| leading.remove(0)),
-            false => leading.pop(),
+        let chosen = if late {
+            (!leading.is_empty()).then(|| leading.remove(0))
+        } else {
+            leading.pop()
         };
         let Some((store, view)) = chosen else { return };
         let context = Context {

@@ -37,9 +37,10 @@ impl World {
         let machine = Machine::Pd(leader);
         self.later(
             alone.saturating_sub(Duration::from_millis(2)),
-            match power {
-                true => Action::PowerLoss(machine, gone),
-                false => Action::Crash(machine, gone),
+            if power {
+                Action::PowerLoss(machine, gone)
+            } else {
+                Action::Crash(machine, gone)
             },
         );
     }

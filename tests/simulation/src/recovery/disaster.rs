@@ -38,9 +38,10 @@ pub(super) fn strike(world: &mut World) -> Result<Disaster, String> {
     let mut random = Random::new(world.scheduler.lock().random.draw());
     let loses_pd = random.chance(400);
     let mut survivors: Vec<usize> = (0..world.stores.len()).collect();
-    let count = match loses_pd && random.chance(500) {
-        true => 0,
-        false => 2 + u64::from(survivors.len() > 3 && random.chance(300)),
+    let count = if loses_pd && random.chance(500) {
+        0
+    } else {
+        2 + u64::from(survivors.len() > 3 && random.chance(300))
     };
     let lost: Vec<usize> = (0..count)
         .map(|_| survivors.remove(random.below(survivors.len() as u64) as usize))

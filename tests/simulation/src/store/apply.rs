@@ -238,12 +238,13 @@ impl Running {
 
     /// Returns whether a thread could take the locks for its next step.
     fn may_apply(&self, number: usize) -> bool {
-        match self.apply[number].wants_all() {
-            true => !self.apply.iter().any(ApplyHost::has_batch),
-            false => !self
+        if self.apply[number].wants_all() {
+            !self.apply.iter().any(ApplyHost::has_batch)
+        } else {
+            !self
                 .apply
                 .iter()
-                .any(|other| other.holds_all || other.wants_all()),
+                .any(|other| other.holds_all || other.wants_all())
         }
     }
 

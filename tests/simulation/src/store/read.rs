@@ -166,9 +166,10 @@ impl StoreHost {
             Some(Job::Evaluate(command)) => {
                 // The server tries the cached path first. That would always succeed here, so
                 // alternate to cover both paths.
-                let evaluated = match id.is_multiple_of(2) {
-                    true => command.evaluate_cached(&*rows),
-                    false => Err(command),
+                let evaluated = if id.is_multiple_of(2) {
+                    command.evaluate_cached(&*rows)
+                } else {
+                    Err(command)
                 };
                 let evaluated = evaluated.unwrap_or_else(|command| command.evaluate(&*rows));
                 self.schedule_job(scheduler, Job::Conclude(Box::new(evaluated)));
@@ -254,9 +255,10 @@ fn next_lookup(
     };
     let response = read.evaluate_with(lookup, request);
     lookups.extend(new.into_inner());
-    match asked.get() > lookups.len() {
-        true => ControlFlow::Continue(()),
-        false => ControlFlow::Break(response),
+    if asked.get() > lookups.len() {
+        ControlFlow::Continue(())
+    } else {
+        ControlFlow::Break(response)
     }
 }
 

@@ -62,9 +62,10 @@ impl PeerLifecycle {
 impl StoreHost {
     pub(super) fn send_later(&mut self, scheduler: &Shared, task: SendTask) {
         let mut scheduler = scheduler.lock();
-        let delay = match scheduler.rngs.machine(self.machine()).chance(100) {
-            true => scheduler.rngs.machine(self.machine()).millis(50, 800),
-            false => scheduler.rngs.machine(self.machine()).millis(1, 20),
+        let delay = if scheduler.rngs.machine(self.machine()).chance(100) {
+            scheduler.rngs.machine(self.machine()).millis(50, 800)
+        } else {
+            scheduler.rngs.machine(self.machine()).millis(1, 20)
         };
         let event = StoreEvent::SendSnapshot(Box::new(task));
         self.later(&mut scheduler, delay, event);
@@ -206,9 +207,10 @@ impl StoreHost {
 
     pub(super) fn step_soon(&mut self, scheduler: &Shared) {
         let mut scheduler = scheduler.lock();
-        let delay = match scheduler.rngs.machine(self.machine()).chance(100) {
-            true => scheduler.rngs.machine(self.machine()).millis(20, 600),
-            false => scheduler.rngs.machine(self.machine()).micros(300, 8000),
+        let delay = if scheduler.rngs.machine(self.machine()).chance(100) {
+            scheduler.rngs.machine(self.machine()).millis(20, 600)
+        } else {
+            scheduler.rngs.machine(self.machine()).micros(300, 8000)
         };
         self.later(&mut scheduler, delay, StoreEvent::LifecycleStep);
     }

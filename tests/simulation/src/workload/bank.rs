@@ -151,15 +151,14 @@ impl ClientTask {
         let crashes = self.random.chance(120);
         let boot_id = self.random.between(0, 60);
         let commit = pin!(transaction.commit());
-        let done = match crashes {
-            false => commit.await,
-            true => {
-                let death = pin!(self.sleep(boot_id));
-                match select(commit, death).await {
-                    Either::Left((done, _)) => done,
-                    Either::Right(_) => return TxnOutcome::Unknown,
-                }
+        let done = if crashes {
+            let death = pin!(self.sleep(boot_id));
+            match select(commit, death).await {
+                Either::Left((done, _)) => done,
+                Either::Right(_) => return TxnOutcome::Unknown,
             }
+        } else {
+            commit.await
         };
         match done {
             Ok(commit) => TxnOutcome::Committed(commit.version()),

@@ -22,9 +22,10 @@ impl ClientTask {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let transaction = client.begin().await.expect("begin sends no request");
-            let names = match self.random.chance(500) {
-                true => NUMBERS,
-                false => [NUMBERS[1], NUMBERS[0]],
+            let names = if self.random.chance(500) {
+                NUMBERS
+            } else {
+                [NUMBERS[1], NUMBERS[0]]
             };
             let done = match count_up(&transaction, names).await {
                 Ok(()) => transaction.commit().await,

@@ -34,9 +34,10 @@ impl ClientTask {
             if self.random.chance(300) {
                 let left = ABANDONED.map(stored);
                 // Some transactions prewrite so slowly that their TTL expires in between.
-                let slow_ms = match self.random.chance(500) {
-                    true => self.random.between(ABANDONED_TTL_MS, 1500),
-                    false => 0,
+                let slow_ms = if self.random.chance(500) {
+                    self.random.between(ABANDONED_TTL_MS, 1500)
+                } else {
+                    0
                 };
                 let locked = self
                     .prewrite_and_abandon(&left, ABANDONED_TTL_MS, slow_ms)
@@ -143,39 +144,35 @@ impl ClientTask {
     async fn resolve_key(&self, key: Bytes, scans: bool) -> Option<()> {
         let header = self.header().await?;
         let now = self.now(&header).await?;
-        let encountered: Vec<LockInfo> = match scans {
-            true => {
-                let request = |context| ScanLockRequest {
-                    context,
-                    max_version: now,
-                    end_key: [&key[..], &[0]].concat().into(),
-                    start_key: key.clone(),
-                    ..Default::default()
-                };
-                let found: ScanLockResponse = self.store(&header, &key, request).await?;
-                found.locks
-            }
-            false => {
-                let request = |context| GetRequest {
-                    context,
-                    key: key.clone(),
-                    version: now,
-                    ..Default::default()
-                };
-                let found: GetResponse = self.store(&header, &key, request).await?;
-                found.error?.locked.map(|lock| *lock).into_iter().collect()
-            }
+        let encountered: Vec<LockInfo> = if scans {
+            let request = |context| ScanLockRequest {
+                context,
+                max_version: now,
+                end_key: [&key[..], &[0]].concat().into(),
+                start_key: key.clone(),
+                ..Default::default()
+            };
+            let found: ScanLockResponse = self.store(&header, &key, request).await?;
+            found.locks
+        } else {
+            let request = |context| GetRequest {
+                context,
+                key: key.clone(),
+                version: now,
+                ..Default::default()
+            };
+            let found: GetResponse = self.store(&header, &key, request).await?;
+            found.error?.locked.map(|lock| *lock).into_iter().collect()
         };
         let is_over = |lock: &LockInfo| {
             (lock.lock_version >> LOGICAL_BITS) + lock.lock_ttl < now >> LOGICAL_BITS
         };
         for lock in encountered.into_iter().filter(is_over) {
-            let commit_version = match scans && lock.use_async_commit {
-                true => self.commit_ts_without_primary(&header, &lock, now).await?,
-                false => {
-                    self.roll_back(&lock.primary_lock, lock.lock_version)
-                        .await?
-                }
+            let commit_version = if scans && lock.use_async_commit {
+                self.commit_ts_without_primary(&header, &lock, now).await?
+            } else {
+                self.roll_back(&lock.primary_lock, lock.lock_version)
+                    .await?
             };
             let request = |context| ResolveLockRequest {
                 context,

@@ -44,9 +44,10 @@ impl ClientTask {
             let pause = self.random.between(10, 300);
             self.sleep(pause).await;
             // A check that hits a fault is abandoned.
-            let _ = match self.random.chance(700) {
-                true => self.check_deletion(&client).await,
-                false => self.check_region_resolve().await,
+            let _ = if self.random.chance(700) {
+                self.check_deletion(&client).await
+            } else {
+                self.check_region_resolve().await
             };
         }
         self.history.lock().working -= 1;

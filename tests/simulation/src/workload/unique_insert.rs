@@ -39,9 +39,10 @@ impl ClientTask {
     }
 
     async fn insert_or_delete(&self, transaction: Transaction, takes: bool) -> TxnOutcome {
-        let written = match takes {
-            true => transaction.insert(KEY, "taken"),
-            false => transaction.delete(KEY),
+        let written = if takes {
+            transaction.insert(KEY, "taken")
+        } else {
+            transaction.delete(KEY)
         };
         let done = match written {
             Ok(()) => transaction.commit().await,

@@ -92,9 +92,10 @@ impl Consumer {
         mirror.rewind(after);
         (mirror.is_ordered, mirror.has_previous) =
             (random.chance(500), self.kind.is_txn() && random.chance(500));
-        let mut watch = match self.kind.is_txn() {
-            true => self.client.transactions().watch(start, end),
-            false => self.client.raw().watch(start, end),
+        let mut watch = if self.kind.is_txn() {
+            self.client.transactions().watch(start, end)
+        } else {
+            self.client.raw().watch(start, end)
         };
         if mirror.is_ordered {
             watch = watch.ordered();

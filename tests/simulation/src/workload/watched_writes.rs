@@ -50,9 +50,10 @@ impl ClientTask {
                 .get_for_update(self.random.pick(&WATCHED_KEYS))
                 .await?;
         }
-        match self.random.chance(400) {
-            true => transaction.delete(key)?,
-            false => transaction.put(key, value.repeat(70))?,
+        if self.random.chance(400) {
+            transaction.delete(key)?
+        } else {
+            transaction.put(key, value.repeat(70))?
         }
         transaction.commit().await.map(drop)
     }

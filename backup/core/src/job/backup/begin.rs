@@ -31,8 +31,10 @@ pub(super) async fn run<'a>(
     tasks: &'a Dispatcher,
     spec: &BackupSpec,
 ) -> Result<Entry<'a>> {
-    let (client, id) = (&claim.client, claim.job().id);
-    let (repository, cluster_id) = (&tasks.repository, client.cluster_id());
+    let client = &claim.client;
+    let id = claim.job().id;
+    let repository = &tasks.repository;
+    let cluster_id = client.cluster_id();
     let mut catalog = open(claim, tasks, spec).await?;
     let now = client.timestamp().await?.version();
     // A keyspace that has data at the timestamp exists by now.
@@ -61,7 +63,11 @@ pub(super) async fn run<'a>(
         catalog = repository.commit(cluster_id, add).await?;
     }
     let backup = find(&catalog, id)?.ok_or_else(removed)?.clone();
-    claim.update(|job| (job.backup_id, job.ts, job.read_ts) = (id, backup.ts, backup.start_ts));
+    claim.update(|job| {
+        job.backup_id = id;
+        job.ts = backup.ts;
+        job.read_ts = backup.start_ts;
+    });
     Entry::load(claim, tasks, catalog, backup).await
 }
 
@@ -139,7 +145,9 @@ async fn prepare(
     catalog: &Manifest,
     now: u64,
 ) -> Result<Backup> {
-    let (client, repository, job) = (&claim.client, &tasks.repository, claim.job());
+    let client = &claim.client;
+    let repository = &tasks.repository;
+    let job = claim.job();
     let mut backup = Backup {
         id: job.id,
         ts: now,
@@ -169,7 +177,8 @@ async fn prepare(
         }
         match found {
             Ok(parent) => {
-                (backup.parent, backup.start_ts) = (parent.id, parent.ts);
+                backup.parent = parent.id;
+                backup.start_ts = parent.ts;
                 backup.clock.extend(parent.clock.last());
                 backup.ts = now
                     .max(parent.ts + 1)
@@ -178,9 +187,14 @@ async fn prepare(
             Err(reason) => claim.warn(format!("this is a full backup, because {reason}")),
         }
     }
-    claim.update(|job| (job.backup_id, job.ts, job.read_ts) = (job.id, backup.ts, backup.start_ts));
+    claim.update(|job| {
+        job.backup_id = job.id;
+        job.ts = backup.ts;
+        job.read_ts = backup.start_ts;
+    });
     if !planted::is(Planted::BarrierOmitted) {
-        let (barrier, ttl) = (job_barrier(claim), tasks.worker.limits.barrier_ttl);
+        let barrier = job_barrier(claim);
+        let ttl = tasks.worker.limits.barrier_ttl;
         let ts = protect(&barrier, &backup, ttl).await?;
         if !barrier.set(ts, ttl).await? {
             return Err(Error::Unavailable(
@@ -268,8 +282,9 @@ async fn last_stamp(
 }
 
 fn find(catalog: &Manifest, id: u64) -> Result<Option<&Backup>> {
-    match catalog.removals.iter().any(|one| one.backup_id == id) {
-        true => Err(removed()),
-        false => Ok(catalog.backups.iter().find(|backup| backup.id == id)),
+    if catalog.removals.iter().any(|one| one.backup_id == id) {
+        Err(removed())
+    } else {
+        Ok(catalog.backups.iter().find(|backup| backup.id == id))
     }
 }

@@ -61,7 +61,8 @@ struct Coordinator<'a> {
 
 /// Returns when the schedule no longer needs the job.
 pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()> {
-    let (claim, runtime) = (entry.claim, entry.claim.client.runtime());
+    let claim = entry.claim;
+    let runtime = entry.claim.client.runtime();
     let interval = entry.tasks.worker.limits.stream_interval;
     let started = positions(&entry, &BTreeSet::new())
         .into_iter()
@@ -160,7 +161,8 @@ fn reached_ts(entry: &Entry<'_>, windows: &Windows) -> Option<u64> {
 /// Returns whether the job's schedule no longer needs it, and PD's time. `reached_ts` is the timestamp up to
 /// which the backup is restorable, or 0 if that is unknown.
 pub(super) async fn is_replaced(claim: &Claim, reached_ts: u64) -> Result<(bool, u64)> {
-    let (own, table) = (claim.job(), claim.client.admin().job_table(true).await?);
+    let own = claim.job();
+    let table = claim.client.admin().job_table(true).await?;
     let mut schedules = table.schedules.iter();
     let is_scheduled = schedules.any(|one| one.name == own.schedule && one.is_continuous());
     let has_successor = table.jobs.iter().any(|job| {
@@ -264,7 +266,8 @@ impl<'a> Coordinator<'a> {
     }
 
     fn start_pruning(&mut self, delay: Duration) {
-        let (claim, tasks) = (self.entry.claim, self.entry.tasks);
+        let claim = self.entry.claim;
+        let tasks = self.entry.tasks;
         let work = async move {
             claim.client.runtime().sleep(delay).await;
             Completion::Prune(match find_damage(claim, tasks).await {
@@ -277,7 +280,8 @@ impl<'a> Coordinator<'a> {
 
     /// Commits the lanes' results and any new keyspaces, and starts what is due. Returns whether the job has ended.
     async fn commit(&mut self) -> Result<bool> {
-        let (client, entry) = (&self.entry.claim.client, &mut self.entry);
+        let client = &self.entry.claim.client;
+        let entry = &mut self.entry;
         // All pending results are older than this reading, so none has the removal of a keyspace that it lists.
         let found = cluster_metadata(client).await?;
         let now = client.timestamp().await?.version();
@@ -326,7 +330,9 @@ impl<'a> Coordinator<'a> {
         }
         let restorable_ms = now_ms.saturating_sub(lag.as_millis() as u64);
         self.entry.claim.update(|job| {
-            (job.rows, job.bytes, job.total_bytes) = (backup.rows, backup.bytes, 0);
+            job.rows = backup.rows;
+            job.bytes = backup.bytes;
+            job.total_bytes = 0;
             job.restorable_ms = job.restorable_ms.max(restorable_ms).max(1);
         });
         self.entry.claim.set_problem(self.problem.as_ref());

@@ -174,10 +174,11 @@ impl Work {
             Step::Divide(regions) => self.divide(client, regions, Step::Changes).await,
             Step::Changes(_) | Step::Follow => self.changes(tasks, metadata).await,
             Step::Rebase => {
-                self.target = match self.space.txn {
+                self.target = if self.space.txn {
                     // A snapshot is stable only once PD has passed its timestamp.
-                    true => self.target.min(client.timestamp().await?.version()),
-                    false => record(client, self.space, self.range.clone()).await?,
+                    self.target.min(client.timestamp().await?.version())
+                } else {
+                    record(client, self.space, self.range.clone()).await?
                 };
                 self.divide(client, 1, |_| Step::Base).await
             }
@@ -253,9 +254,10 @@ impl Work {
             Step::Changes(1) => Step::Rebase,
             _ => Step::Divide(1),
         };
-        match self.position < self.target {
-            true => outcome.next.push(self),
-            false => outcome.kept = (self.step == Step::Follow).then_some(self.place),
+        if self.position < self.target {
+            outcome.next.push(self)
+        } else {
+            outcome.kept = (self.step == Step::Follow).then_some(self.place);
         }
         Ok(outcome)
     }

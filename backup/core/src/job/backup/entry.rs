@@ -41,7 +41,8 @@ impl<'a> Entry<'a> {
         catalog: Manifest,
         backup: Backup,
     ) -> Result<Self> {
-        let (repository, read_at) = (&tasks.repository, claim.client.runtime().now());
+        let repository = &tasks.repository;
+        let read_at = claim.client.runtime().now();
         let index = repository.index(&chain(&catalog.backups, &backup)?).await?;
         Ok(Self {
             claim,
@@ -104,14 +105,17 @@ impl<'a> Entry<'a> {
             }));
             Ok(())
         };
-        let (now, (known, known_at)) = (client.runtime().now(), self.catalog.clone());
-        let catalog = match now.since(known_at) < CATALOG_AGE_MAX {
-            true => self.repository().commit_after(known, replace).await?,
-            false => self.repository().commit(known.cluster_id, replace).await?,
+        let now = client.runtime().now();
+        let (known, known_at) = self.catalog.clone();
+        let catalog = if now.since(known_at) < CATALOG_AGE_MAX {
+            self.repository().commit_after(known, replace).await?
+        } else {
+            self.repository().commit(known.cluster_id, replace).await?
         };
         let windows = timeline::summary(&catalog.backups);
         self.claim.update(|job| job.windows = windows);
-        (self.backup, self.catalog) = (next, (catalog, now));
+        self.backup = next;
+        self.catalog = (catalog, now);
         Ok(())
     }
 }

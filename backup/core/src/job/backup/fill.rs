@@ -38,7 +38,8 @@ struct UncoveredRange {
 
 pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
     let client = &entry.claim.client;
-    let (mut ts, mut moves) = (entry.backup.ts, 0);
+    let mut ts = entry.backup.ts;
+    let mut moves = 0;
     let mut fences = Fences::default();
     loop {
         let mut uncovered = uncovered(entry, ts);
@@ -47,7 +48,8 @@ pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
         };
         if newest > ts {
             let now = client.timestamp().await?.version();
-            (ts, moves) = (now.max(newest), moves + 1);
+            ts = now.max(newest);
+            moves = moves + 1;
             continue;
         }
         if uncovered.iter().any(|one| !one.space.txn) {
@@ -63,7 +65,8 @@ pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
                     reason,
                     "the backup takes a later timestamp"
                 );
-                (ts, moves) = (client.timestamp().await?.version().max(ts + 1), moves + 1);
+                ts = client.timestamp().await?.version().max(ts + 1);
+                moves = moves + 1;
             }
             copied => copied?,
         }
@@ -93,7 +96,9 @@ async fn copy(
     ts: u64,
     is_last: bool,
 ) -> Result<()> {
-    let (claim, tasks, runtime) = (entry.claim, entry.tasks, entry.claim.client.runtime());
+    let claim = entry.claim;
+    let tasks = entry.tasks;
+    let runtime = entry.claim.client.runtime();
     let mut copier = Copier::new(
         tasks,
         entry.backup.metadata.unwrap_or_default(),
@@ -102,9 +107,14 @@ async fn copy(
     for one in uncovered {
         copier.advance(one.space, one.range, (one.position, ts));
     }
-    claim.update(|job| (job.rows, job.bytes) = (entry.backup.rows, entry.backup.bytes));
-    let (earlier_bytes, mut done) = (entry.backup.bytes, 0);
-    let (mut committed_at, mut pending_bytes) = (runtime.now(), 0);
+    claim.update(|job| {
+        job.rows = entry.backup.rows;
+        job.bytes = entry.backup.bytes;
+    });
+    let earlier_bytes = entry.backup.bytes;
+    let mut done = 0;
+    let mut committed_at = runtime.now();
+    let mut pending_bytes = 0;
     let check_interval = tasks.worker.limits.fence_wait / FENCE_CHECKS;
     let mut next_check = runtime.now().after(check_interval);
     loop {
@@ -137,7 +147,8 @@ async fn copy(
         let is_due = runtime.now().since(committed_at) >= tasks.worker.limits.checkpoint_interval;
         if is_due || pending_bytes >= INDEX_BYTES {
             checkpoint(entry, ts).await?;
-            (committed_at, pending_bytes) = (runtime.now(), 0);
+            committed_at = runtime.now();
+            pending_bytes = 0;
         }
     }
     drop(copier);
@@ -178,7 +189,8 @@ fn note_bases(entry: &Entry<'_>, index: &mut Index, ts: u64, is_last: bool) {
         .iter_mut()
         .filter(|base| is_last && base.ts > ts)
     {
-        (base.ts, base.exact) = (ts, false);
+        base.ts = ts;
+        base.exact = false;
         let note = "some raw keys were read after the backup's timestamp, because their region keeps losing its history";
         entry.claim.warn(note.into());
     }

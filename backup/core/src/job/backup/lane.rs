@@ -116,7 +116,8 @@ impl<'a> Lane<'a> {
         positions: Vec<(KeyRange, u64)>,
         metadata: Object,
     ) -> Result<Copier<'a>> {
-        let (worker, kept) = (&self.tasks.worker, self.kept.take());
+        let worker = &self.tasks.worker;
+        let kept = self.kept.take();
         let now = worker.client.timestamp().await?.version();
         let newest = positions.iter().map(|(_, ts)| *ts).fold(now, u64::max);
         let mut copier = Copier::new(self.tasks, metadata, self.tasks.tasks_per_store());

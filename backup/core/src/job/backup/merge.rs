@@ -65,7 +65,8 @@ impl Merge {
                 .or_default()
                 .push(file);
         }
-        let (mut work, mut replaced) = (Vec::new(), self.indexes.clone());
+        let mut work = Vec::new();
+        let mut replaced = self.indexes.clone();
         for (space, files) in spaces {
             if files.len() == 1 || (self.encrypted && tasks.repository.decrypt.is_none()) {
                 index.change_files.extend(files);
@@ -119,18 +120,17 @@ impl Merged {
             next.stored_bytes = next.stored_bytes.saturating_sub(stored_bytes);
         }
         let objects = entry.write_index(&mut next, self.index).await?;
-        let (from, to) = match self.merge.is_second {
-            true => (&mut next.merged, &mut next.indexes),
-            false => (&mut next.recent, &mut next.merged),
+        let (from, to) = if self.merge.is_second {
+            (&mut next.merged, &mut next.indexes)
+        } else {
+            (&mut next.recent, &mut next.merged)
         };
         from.retain(|index| !self.merge.indexes.contains(index));
         to.extend(objects);
-        let (list, id) = (
-            ObjectList {
-                objects: self.replaced,
-            },
-            entry.claim.client.runtime().random(),
-        );
+        let list = ObjectList {
+            objects: self.replaced,
+        };
+        let id = entry.claim.client.runtime().random();
         let list = entry.repository().put_record(next.id, id, &list).await?;
         entry.commit(next, Some(list)).await
     }

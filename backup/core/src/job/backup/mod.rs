@@ -40,19 +40,24 @@ pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) ->
     }
     let mut entry = begin::run(claim, tasks, spec).await?;
     if !entry.backup.complete {
-        let (barrier, ttl) = (job_barrier(claim), tasks.worker.limits.barrier_ttl);
-        match planted::is(Planted::BarrierOmitted) {
-            true => fill::run(&mut entry).await?,
-            false => {
-                let ts = begin::protect(&barrier, &entry.backup, ttl).await?;
-                barrier.hold(ts, ttl, fill::run(&mut entry)).await?;
-            }
+        let barrier = job_barrier(claim);
+        let ttl = tasks.worker.limits.barrier_ttl;
+        if planted::is(Planted::BarrierOmitted) {
+            fill::run(&mut entry).await?
+        } else {
+            let ts = begin::protect(&barrier, &entry.backup, ttl).await?;
+            barrier.hold(ts, ttl, fill::run(&mut entry)).await?;
         }
     }
     let Backup {
         ts, rows, bytes, ..
     } = entry.backup;
-    claim.update(|job| (job.ts, job.rows, job.bytes, job.total_bytes) = (ts, rows, bytes, bytes));
+    claim.update(|job| {
+        job.ts = ts;
+        job.rows = rows;
+        job.bytes = bytes;
+        job.total_bytes = bytes;
+    });
     if spec.continuous {
         return continuous::run(entry, spec).await;
     }

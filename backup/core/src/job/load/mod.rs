@@ -63,7 +63,8 @@ pub(super) async fn precheck(
         let range = target.routing_range(client);
         let overlaps = |other: &Range| range.overlaps(&other.clone().into());
         if let Some(other) = others.iter().find(|job| job.fenced.iter().any(overlaps)) {
-            let (id, kind) = (other.id, other.kind_name());
+            let id = other.id;
+            let kind = other.kind_name();
             return Err(Error::Refused(format!(
                 "{kind} job {id} has fenced {}: wait for it, repeat its exact command to resume it, \
                  or run `yadkv backup cancel {id}`",
@@ -82,7 +83,8 @@ pub(super) async fn precheck(
 
 /// Notes the targets that have keys, and gives the command time to print all notes so far.
 async fn announce_deletions(claim: &Claim, targets: &[Target]) -> Result<()> {
-    let (client, runtime) = (&claim.client, claim.client.runtime());
+    let client = &claim.client;
+    let runtime = claim.client.runtime();
     let mut names = Vec::new();
     for target in targets {
         if may_have_keys(client, target).await {
@@ -221,7 +223,8 @@ async fn raise(claim: &Claim, targets: &[Target]) -> Result<u64> {
             (true, Some(_)) => DataKind::TxnV2Data,
         };
         let KeyRange { start, end } = target.routing_range(&claim.client);
-        let (action, kind) = (FenceAction::Raise.into(), kind.into());
+        let action = FenceAction::Raise.into();
+        let kind = kind.into();
         claim
             .client
             .admin()
@@ -255,7 +258,8 @@ async fn change_all(claim: &Claim, token: u64, action: FenceAction) -> Result<()
 
 /// Returns the first key of a target. `token` is that of its fence, or 0 if it has none.
 async fn first_key(client: &Client, target: &Target, token: u64) -> Result<Option<Bytes>> {
-    let (space, range) = (client.space(target.space), target.range.clone());
+    let space = client.space(target.space);
+    let range = target.range.clone();
     let mut found = None;
     if target.space.txn && token == 0 {
         let snapshot = space.transactions().snapshot(client.timestamp().await?);

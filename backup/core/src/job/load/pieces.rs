@@ -29,7 +29,9 @@ pub(in crate::job) async fn ingest(
     let plan_hash = hash(parts);
     claim.update(|job| {
         if std::mem::replace(&mut job.plan_hash, plan_hash) != plan_hash {
-            (job.pieces_done, job.rows, job.bytes) = (0, 0, 0);
+            job.pieces_done = 0;
+            job.rows = 0;
+            job.bytes = 0;
         }
     });
     let job = claim.job();
@@ -42,9 +44,10 @@ pub(in crate::job) async fn ingest(
     let remaining = interleaved(parts.len()).skip(job.pieces_done as usize);
     let results = stream::iter(remaining).map(|position| async move {
         let part = &parts[position];
-        let store = match tasks.is_local() {
-            true => 0,
-            false => leader_store(claim, part.space, &part.range).await?,
+        let store = if tasks.is_local() {
+            0
+        } else {
+            leader_store(claim, part.space, &part.range).await?
         };
         let age_ms = physical_ms(job.ts).saturating_sub(physical_ms(part.ts()));
         let task = RestoreTask {

@@ -43,11 +43,13 @@ fn split_keys(client: &Client, parts: &[Part], (bytes_max, rows_max): (u64, u64)
     let mut keys = Vec::new();
     for parts in parts.chunk_by(|left, right| left.space == right.space) {
         let space = client.space(parts[0].space);
-        let (mut bytes, mut rows) = (0_u64, 0_u64);
+        let mut bytes = 0_u64;
+        let mut rows = 0_u64;
         for (start, piece) in parts.iter().flat_map(Part::beginnings) {
             if bytes >= bytes_max || rows >= rows_max {
                 keys.push(space.routing_range(&KeyRange::new(start, "")).start);
-                (bytes, rows) = (0, 0);
+                bytes = 0;
+                rows = 0;
             }
             bytes = bytes.saturating_add(piece.bytes);
             rows = rows.saturating_add(piece.rows);
@@ -64,13 +66,15 @@ async fn wait_for_balance(
     count: u32,
     limit: Duration,
 ) -> Result<()> {
-    let (admin, runtime) = (client.admin(), client.runtime());
+    let admin = client.admin();
+    let runtime = client.runtime();
     let stores = admin.stores(false).await?;
     let stores = stores
         .iter()
         .filter(|store| store.state() == StoreState::Up)
         .count();
-    let (started, mut before) = (runtime.now(), Vec::new());
+    let started = runtime.now();
+    let mut before = Vec::new();
     while runtime.now().since(started) < limit {
         let regions = admin.regions(first.clone(), count).await?;
         let regions: Vec<Region> = regions

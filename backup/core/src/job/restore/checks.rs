@@ -76,7 +76,8 @@ async fn read(tasks: &Dispatcher, store: u64, piece: Piece) -> Result<Measured> 
     let id = piece.file.unwrap_or_default().id;
     let response = tasks.run(store, Task::Verify(piece)).await?;
     if response.lacks_identity {
-        let (store, problem) = (response.store_id, identity_required());
+        let store = response.store_id;
+        let problem = identity_required();
         return Err(Error::Refused(format!("store {store}: {problem}")));
     }
     Ok([(id, response.row_bytes_max)].into())
@@ -187,12 +188,13 @@ async fn check_disk_space(client: &Client, pieces: &[&Piece], replace: bool) -> 
             _ => return Ok(()),
         }
     }
-    match needed <= available {
-        true => Ok(()),
-        false => Err(Error::Refused(format!(
+    if needed <= available {
+        Ok(())
+    } else {
+        Err(Error::Refused(format!(
             "the restore needs at least {} MiB on the stores, which have {} MiB free: add disks or stores",
             needed >> 20,
             available >> 20
-        ))),
+        )))
     }
 }

@@ -309,8 +309,10 @@ impl Chooser<'_> {
         let Some(previous) = earlier.max_by_key(|period| period.to) else {
             return Ok(None);
         };
-        let (clock, label) = (&self.inventory.clock, label(key_space, name));
-        let (time, last) = (utc(clock.wall_ms(at)), clock.describe(previous.to));
+        let clock = &self.inventory.clock;
+        let label = label(key_space, name);
+        let time = utc(clock.wall_ms(at));
+        let last = clock.describe(previous.to);
         let starts = periods.iter().map(|period| period.from);
         let next = starts.filter(|from| *from > at).min();
         let backup = &self.inventory.entries[previous.entry].backup;

@@ -199,9 +199,10 @@ impl Plan {
         let rows =
             |state: &State| pieces(state).fold(0, |sum, piece| piece.rows.saturating_add(sum));
         let has_changes = self.states().any(|state| !state.change_files.is_empty());
-        let most = match self.range == KeyRange::default() && !has_changes {
-            true => "",
-            false => "at most ",
+        let most = if self.range == KeyRange::default() && !has_changes {
+            ""
+        } else {
+            "at most "
         };
         let v1 = self.v1.iter().map(|(space, state)| {
             let kind = if space.txn { "transactional" } else { "raw" };
@@ -212,7 +213,8 @@ impl Plan {
         });
         let v2 = self.keyspaces.iter().map(|KeyspacePlan { name, id, states: [raw, txn], .. }| {
             let new = if id.is_none() { "the new " } else { "" };
-            let (raw, txn) = (rows(raw), rows(txn));
+            let raw = rows(raw);
+let txn = rows(txn);
             format!("would restore {most}{raw} raw and {txn} transactional keys into {new}keyspace {name}")
         });
         v1.chain(v2).collect()

@@ -65,7 +65,11 @@ pub(super) async fn record(
         }
         points.clear();
     }
-    claim.update(|job| (job.backup_id, job.read_ts, job.points) = (main_backup, oldest_ts, points));
+    claim.update(|job| {
+        job.backup_id = main_backup;
+        job.read_ts = oldest_ts;
+        job.points = points;
+    });
     Ok(())
 }
 

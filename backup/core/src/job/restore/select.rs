@@ -178,7 +178,8 @@ impl<'a> Search<'a> {
         let mut earlier = BTreeMap::<String, Vec<String>>::new();
         let mut intact_until = u64::MAX;
         for mut wanted in self.wanted.clone() {
-            let (key_space, latest) = (wanted.key_space, wanted.ts);
+            let key_space = wanted.key_space;
+            let latest = wanted.ts;
             let earliest = if may_fall_back { 0 } else { latest };
             let is_allowed = |backup: &Backup| allows(&wanted, backup);
             let Some(found) = self
@@ -195,7 +196,8 @@ impl<'a> Search<'a> {
                 intact_until = intact_until.min(found.ts);
             }
             let inventory = &self.survey.inventory;
-            (wanted.ts, wanted.backup_id) = (found.ts, inventory.entries[found.entry].backup.id);
+            wanted.ts = found.ts;
+            wanted.backup_id = inventory.entries[found.entry].backup.id;
             sources.push(Source {
                 is_deleted: inventory.deleted_ts(key_space).is_some(),
                 wanted,
@@ -217,10 +219,8 @@ impl<'a> Search<'a> {
             if !is_whole || self.first_ts(wanted.key_space) <= intact_until {
                 return Err(self.refusal(&wanted));
             }
-            let (label, problem) = (
-                wanted.label(),
-                self.survey.problem(wanted.key_space, wanted.ts),
-            );
+            let label = wanted.label();
+            let problem = self.survey.problem(wanted.key_space, wanted.ts);
             self.notes.push(format!(
                 "warning: {label} is not restored, because {problem}"
             ));
@@ -248,7 +248,8 @@ impl<'a> Search<'a> {
             ));
         }
         let problem = self.survey.problem(wanted.key_space, wanted.ts);
-        let (label, time) = (wanted.label(), inventory.clock.describe(wanted.ts));
+        let label = wanted.label();
+        let time = inventory.clock.describe(wanted.ts);
         Error::Corrupt(format!(
             "{problem}, so {label} cannot be restored to {time}: `yadkv backup verify` names all damaged objects, \
              and --keyspace and --at select other data"

@@ -148,7 +148,8 @@ impl Shared {
     /// Returns whether the oldest segment has no live data or the segments exceed their space
     /// budget.
     fn must_clean(&self, state: &State) -> bool {
-        let (mut all, mut live) = (0, 0);
+        let mut all = 0;
+        let mut live = 0;
         for segment in &state.segments {
             all += segment.end.load(Ordering::Relaxed);
             live += segment.live.load(Ordering::Relaxed);
@@ -350,7 +351,8 @@ impl Shared {
         };
         if again {
             return self.add_spare(&mut self.state.lock(), |number| {
-                let (old, directory) = (oldest.path(), &self.directory);
+                let old = oldest.path();
+                let directory = &self.directory;
                 let segment = Segment::recycle(old, directory, number, self.direct)?;
                 Ok(Arc::new(segment))
             });

@@ -192,7 +192,8 @@ fn classify_truncated(
     if block.len() == BLOCK || position + HEADER + length > BLOCK {
         return Parsed::Bad("the record is longer than its block");
     }
-    let (kind, rest) = (block[position + HEADER - 1], &block[position + HEADER..]);
+    let kind = block[position + HEADER - 1];
+    let rest = &block[position + HEADER..];
     let is_blank = kind == 0 && rest.iter().all(|byte| *byte == 0);
     if !(FULL..=LAST).contains(&kind) && !is_blank {
         return Parsed::Bad("the record has an unknown type");

@@ -101,9 +101,10 @@ impl IncomingSnapshot {
             }
             self.batch.put(family, pair.key, pair.value);
         }
-        match self.batch.bytes() > STATE_BYTES_MAX {
-            true => Err(format!("more than {STATE_BYTES_MAX} bytes")),
-            false => Ok(false),
+        if self.batch.bytes() > STATE_BYTES_MAX {
+            Err(format!("more than {STATE_BYTES_MAX} bytes"))
+        } else {
+            Ok(false)
         }
     }
 
@@ -171,9 +172,10 @@ impl SnapshotReceiver {
     ) -> Option<What> {
         receiving.last_chunk = now.moment;
         let is_duplicate = chunk.number < receiving.decoder.expected();
-        let finished = match is_duplicate {
-            true => Ok(false),
-            false => receiving.add_chunk(chunk),
+        let finished = if is_duplicate {
+            Ok(false)
+        } else {
+            receiving.add_chunk(chunk)
         };
         match finished {
             Ok(false) => {
@@ -247,7 +249,8 @@ fn check_head<'a>(
 ) -> Result<(&'a SnapshotHead, (Index, Term)), String> {
     let head = head.ok_or("the snapshot header is missing")?;
     if head.format != TRANSFER_FORMAT {
-        let (found, known) = (head.format, TRANSFER_FORMAT);
+        let found = head.format;
+        let known = TRANSFER_FORMAT;
         return Err(format!(
             "format {found}, but this member supports {known}: upgrade it"
         ));
@@ -277,7 +280,8 @@ fn check_membership(
     incarnations: &Incarnations,
     snapshot: CompleteSnapshot,
 ) -> Result<CompleteSnapshot, String> {
-    let (formed, listed) = (snapshot.cluster.member_ids(), group.config.member_ids());
+    let formed = snapshot.cluster.member_ids();
+    let listed = group.config.member_ids();
     let changed = !snapshot.cluster.members().is_empty();
     if changed && !formed.contains(&group.config.member.0) {
         return Err(format!(

@@ -78,9 +78,10 @@ impl OutgoingSnapshot {
     }
 
     fn resend_after(&self) -> Duration {
-        match self.chunk.last {
-            true => RESEND_INTERVAL * 4,
-            false => RESEND_INTERVAL,
+        if self.chunk.last {
+            RESEND_INTERVAL * 4
+        } else {
+            RESEND_INTERVAL
         }
     }
 }
@@ -193,9 +194,10 @@ impl SnapshotSender {
             }
             Some(What::Refused(reason)) => {
                 tracing::warn!(member = from.0, reason, "snapshot was rejected");
-                match self.current.rejected.insert(from) {
-                    true => self.finish(group, from, false),
-                    false => transfer.rejected = true,
+                if self.current.rejected.insert(from) {
+                    self.finish(group, from, false)
+                } else {
+                    transfer.rejected = true;
                 }
             }
             Some(What::Wanted(number)) if number == transfer.chunk.number + 1 => {
@@ -218,9 +220,10 @@ impl SnapshotSender {
 
     fn finish(&mut self, group: &mut Group, to: PeerId, taken: bool) {
         self.current.running.remove(&to);
-        match taken {
-            true => self.stats.sent += 1,
-            false => self.stats.failed += 1,
+        if taken {
+            self.stats.sent += 1;
+        } else {
+            self.stats.failed += 1;
         }
         group.node.report_snapshot(to, taken);
     }

@@ -132,7 +132,8 @@ impl Search {
 
 /// Returns the next worthwhile leader transfer.
 pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
-    let (projected, all) = (view.inputs.projected, view.leaders.by_fullness());
+    let projected = view.inputs.projected;
+    let all = view.leaders.by_fullness();
     let within_limit = |store: StoreId| {
         let is_supported = projected.store(store).knows_leaders();
         is_supported && view.in_flight.allows_transfer(store, view.inputs.config)
@@ -146,7 +147,8 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
         if !is_worthwhile || search.done[LEADERS].contains(from) || !within_limit(*from) {
             continue;
         }
-        let (mut best, mut ratio) = (None, 0.0);
+        let mut best = None;
+        let mut ratio = 0.0;
         for id in search.regions(*from, &projected.store(*from).leaders) {
             let Some(projection) = projected
                 .region(id)
@@ -162,7 +164,8 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
                 let region = view.region(id).filter(|region| region.leader == *from);
                 let fits = |region: &RegionView| filter_transfer(view, region, *to).is_none();
                 if let Some(region) = region.filter(fits) {
-                    (best, ratio) = (Some((region, *to)), score.ratio());
+                    best = Some((region, *to));
+                    ratio = score.ratio();
                 }
             }
             // No other region can have an emptier target.
@@ -205,11 +208,13 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
         if !is_promising || search.done[DATA].contains(from) || !may_give {
             continue;
         }
-        let (mut best, mut ratio) = (None, 0.0);
+        let mut best = None;
+        let mut ratio = 0.0;
         for id in search.regions(*from, &totals.regions) {
             let found = best_target(view, id, *from, &targets, ratio);
             if let Some((score, found)) = found {
-                (best, ratio) = (Some(found), score.ratio());
+                best = Some(found);
+                ratio = score.ratio();
             }
         }
         let Some(ReplicaMove {
@@ -221,7 +226,8 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
             search.done[DATA].insert(*from);
             continue;
         };
-        let (id, region) = (RegionId(region.region.id), region.region);
+        let id = RegionId(region.region.id);
+        let region = region.region;
         let remove = region.peers.iter().find(|peer| peer.store_id == from.0)?;
         let transferee = transferee.map(|transferee| (*from, transferee));
         let steps = replacement(&region, *remove, learner(new_id?, to), transferee);
@@ -262,7 +268,8 @@ fn best_target(
     targets: &[StoreId],
     ratio: f64,
 ) -> Option<(Score, ReplicaMove)> {
-    let (inputs, topology) = (view.inputs, &view.inputs.stores.topology);
+    let inputs = view.inputs;
+    let topology = &view.inputs.stores.topology;
     let projection = inputs.projected.region(id)?;
     let nearly_full = view.store(from)?.is_nearly_full;
     let sender_within_limit = |leader: &StoreId| {
@@ -300,7 +307,8 @@ fn best_target(
             }
             None => score,
         };
-        let (region, to) = (region.clone(), *to);
+        let region = region.clone();
+        let to = *to;
         return score.beats(ratio).then_some((
             score,
             ReplicaMove {
@@ -376,10 +384,8 @@ fn score_leader_move(
     to: StoreId,
 ) -> Option<Score> {
     let projection = view.inputs.projected.region(id)?;
-    let (transferred, follower_load) = (
-        projection.transferable_load(),
-        projection.follower_load as f64,
-    );
+    let transferred = projection.transferable_load();
+    let follower_load = projection.follower_load as f64;
     let all = transferred + follower_load;
     let load = [(from, -all), (transferee, transferred), (to, follower_load)];
     let score = score_data(view, id, from, to)? + view.leaders.score(from, transferee, 1.0, 1.0)?;
@@ -404,7 +410,8 @@ pub(super) fn score_data(
 
 /// Returns the reason why `to` cannot lead the region now, if any.
 pub fn filter_transfer(view: &View<'_>, region: &RegionView, to: StoreId) -> Option<Rejection> {
-    let (inputs, config) = (view.inputs, view.inputs.config);
+    let inputs = view.inputs;
+    let config = view.inputs.config;
     let store = view.store(to)?;
     let mut busy = [region.leader, to].into_iter();
     let busy = busy.find(|store| !view.in_flight.allows_transfer(*store, config));
@@ -430,8 +437,10 @@ pub fn filter_move(
     from: StoreId,
     to: StoreId,
 ) -> Option<Rejection> {
-    let (inputs, config) = (view.inputs, view.inputs.config);
-    let (store, stores) = (view.store(to)?, region.stores());
+    let inputs = view.inputs;
+    let config = view.inputs.config;
+    let store = view.store(to)?;
+    let stores = region.stores();
     let bytes = inputs
         .projected
         .region(RegionId(region.region.id))?

@@ -122,9 +122,10 @@ impl Step {
                 }
                 let votes = reported.peer(to.id).is_some_and(stays_voter);
                 let may = votes && !reported.is_unhealthy(to.id);
-                match may && reported.leader.store_id == from.0 {
-                    true => Progress::Send(Instruction::Transfer(*to)),
-                    false => Progress::Impossible,
+                if may && reported.leader.store_id == from.0 {
+                    Progress::Send(Instruction::Transfer(*to))
+                } else {
+                    Progress::Impossible
                 }
             }
             Self::AddLearner(peer) => {
@@ -156,11 +157,10 @@ impl Step {
                 let outgoing = peers
                     .clone()
                     .find(|peer| peer.role() == PeerRole::DemotingVoter);
-                match peers.clone().any(joint) {
-                    true => {
-                        reported.change_or_transfer(outgoing.map_or(0, |peer| peer.id), Vec::new())
-                    }
-                    false => Progress::Done,
+                if peers.clone().any(joint) {
+                    reported.change_or_transfer(outgoing.map_or(0, |peer| peer.id), Vec::new())
+                } else {
+                    Progress::Done
                 }
             }
             Self::Remove(peer) => match reported.peer(peer.id) {

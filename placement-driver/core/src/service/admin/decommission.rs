@@ -166,14 +166,16 @@ fn check_remaining_stores(
     let others = ctx.cluster.stores().keys().filter(|other| **other != id);
     let up = others.filter(|other| status(other) == Some(StoreStatus::Up));
     let up: Vec<StoreId> = up.copied().collect();
-    let (left, wanted) = (up.len(), ctx.config.schedule.replicas as usize);
+    let left = up.len();
+    let wanted = ctx.config.schedule.replicas as usize;
     if left < wanted {
         return Err(format!(
             "{left} stores would be left and every region has {wanted} replicas: add a \
                  store first"
         ));
     }
-    let (rules, stores) = (ctx.cluster.rules().values(), ctx.cluster.stores());
+    let rules = ctx.cluster.rules().values();
+    let stores = ctx.cluster.stores();
     for rule in Rules::new(rules, stores, &ctx.config.schedule).iter() {
         if let Some(reason) = rule.needs(id, &up) {
             return Err(format!(

@@ -371,13 +371,14 @@ fn check_quorum(ctx: &MembershipContext<'_>, next: &Membership) -> Result<(), St
     let healthy =
         |id: &&PeerId| **id == ctx.replica.config().member || ctx.replica.is_up(**id, ctx.now);
     let healthy = voters.iter().filter(healthy).count();
-    match healthy < majority {
-        true => Err(format!(
+    if healthy < majority {
+        Err(format!(
             "of the {} members that would vote, {majority} must be up and caught up, but \
                  only {healthy} are: start the others first",
             voters.len()
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -39,10 +39,11 @@ fn check_label(StoreLabel { key, value }: &StoreLabel, levels: &[String]) -> Res
         ));
     }
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_./".contains(letter);
-    match key.len().max(value.len()) <= LABEL_BYTES_MAX && value.chars().all(is_allowed) {
-        true => Ok(()),
-        false => Err(format!(
+    if key.len().max(value.len()) <= LABEL_BYTES_MAX && value.chars().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(format!(
             "a label has at most {LABEL_BYTES_MAX} letters, digits and \"-_./\""
-        )),
+        ))
     }
 }

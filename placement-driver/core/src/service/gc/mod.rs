@@ -59,7 +59,8 @@ impl GcService {
     ) {
         let life = ctx.config.gc.life;
         let store = StoreId(request.header.map_or(0, |header| header.sender_id));
-        let (safe_point, is_supported) = (ctx.cluster.safe_point(), all_members_support_gc(ctx));
+        let safe_point = ctx.cluster.safe_point();
+        let is_supported = all_members_support_gc(ctx);
         // Use the oracle rather than the clock. Stores commit nothing below the target, so it must
         // not be ahead of the timestamps.
         let current_ms = tso.current_ms(ctx.now);

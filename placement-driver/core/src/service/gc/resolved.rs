@@ -47,9 +47,10 @@ impl ResolvedRanges {
 
     fn resolve(&mut self, ResolvedRange { start, end, ts }: ResolvedRange) {
         let behind = self.before(Bound::Included(&end)).unwrap_or(0);
-        let upper = match end.is_empty() {
-            true => Bound::Unbounded,
-            false => Bound::Excluded(&end),
+        let upper = if end.is_empty() {
+            Bound::Unbounded
+        } else {
+            Bound::Excluded(&end)
         };
         let inside = self
             .resolved
@@ -59,9 +60,10 @@ impl ResolvedRanges {
             self.resolved.remove(&key);
         }
         if !end.is_empty() {
-            match behind == ts {
-                true => drop(self.resolved.remove(&end)),
-                false => drop(self.resolved.insert(end, behind)),
+            if behind == ts {
+                drop(self.resolved.remove(&end))
+            } else {
+                drop(self.resolved.insert(end, behind))
             }
         }
         if self.before(Bound::Excluded(&start)) != Some(ts) {

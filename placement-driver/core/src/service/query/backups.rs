@@ -121,7 +121,8 @@ fn omitted(ctx: &QueryContext<'_>) -> u32 {
 }
 
 pub(crate) fn overview(ctx: &QueryContext<'_>) -> BackupOverview {
-    let (jobs, taken_ms) = (ctx.cluster.jobs(), ctx.cluster.last_backup_ms());
+    let jobs = ctx.cluster.jobs();
+    let taken_ms = ctx.cluster.last_backup_ms();
     let age = (taken_ms != 0).then(|| Duration::from_millis(ctx.wall_ms.saturating_sub(taken_ms)));
     let is_stalled = |job: &&Job| {
         !job.fenced.is_empty() && matches!(job.state_name(ctx.wall_ms), "failed" | "interrupted")

@@ -39,9 +39,10 @@ fn scoped(ctx: &QueryContext<'_>, scope: Option<KeyspaceScope>, without_barriers
         is_keyspace_level_gc: false,
         txn_safe_point: safe_point,
         gc_safe_point: safe_point,
-        gc_barriers: match without_barriers {
-            true => Vec::new(),
-            false => barriers(ctx),
+        gc_barriers: if without_barriers {
+            Vec::new()
+        } else {
+            barriers(ctx)
         },
     }
 }

@@ -217,7 +217,8 @@ impl Overview {
         }
         for store in &mut self.stores {
             let (regions, leaders, bytes) = counts.remove(&store.store.id).unwrap_or_default();
-            (store.regions, store.leaders) = (regions, leaders);
+            store.regions = regions;
+            store.leaders = leaders;
             if let Some(drain) = &mut store.drain {
                 let gone = (drain.bytes - bytes).max(0.0);
                 drain.rate = gone / drain.since.as_secs_f64().max(1.0);

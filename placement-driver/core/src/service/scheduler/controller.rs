@@ -94,9 +94,10 @@ impl OperatorController {
         let Some(report) = ctx.reports.region(RegionId(region.id)) else {
             return;
         };
-        let policy = match keys.is_empty() {
-            true => CheckPolicy::Approximate,
-            false => CheckPolicy::Usekey,
+        let policy = if keys.is_empty() {
+            CheckPolicy::Approximate
+        } else {
+            CheckPolicy::Usekey
         };
         let instruction = RegionHeartbeatResponse {
             header: header(ctx.cluster_id()),

@@ -76,7 +76,8 @@ impl MergeQueue {
 
     /// Forgets old splits. Returns the split size if merges are allowed now.
     pub(super) fn prepare(&mut self, ctx: &Context<'_>, stores: &Stores) -> Option<RegionSize> {
-        let (pause, now) = (ctx.config.schedule.merge_pause, ctx.now.moment);
+        let pause = ctx.config.schedule.merge_pause;
+        let now = ctx.now.moment;
         if now.since(self.last_pruned) >= pause / 8 {
             self.last_pruned = now;
             self.recent_splits.retain(|_, at| now.since(*at) < pause);
@@ -99,7 +100,8 @@ impl MergeQueue {
                 at.is_some_and(|at| ctx.now.moment.since(*at) < ctx.config.schedule.merge_pause)
             },
             is_start_protected: &|id| {
-                let (region, jobs) = (ctx.cluster.regions().by_id(id), ctx.cluster.jobs());
+                let region = ctx.cluster.regions().by_id(id);
+                let jobs = ctx.cluster.jobs();
                 ctx.cluster.protected_until_ms(id) > ctx.now.wall_ms
                     || region.is_some_and(|region| jobs.is_fenced_boundary(&region.start_key))
             },

@@ -112,7 +112,8 @@ impl Scheduler {
     pub(crate) fn record_split_size(&mut self, request: &ReportResolvedRequest) {
         if request.split_bytes > 0 {
             let store = StoreId(request.header.as_ref().map_or(0, |header| header.sender_id));
-            let (bytes, keys) = (request.split_bytes, request.split_keys);
+            let bytes = request.split_bytes;
+            let keys = request.split_keys;
             self.merges
                 .set_split_size(store, RegionSize { bytes, keys });
         }
@@ -146,7 +147,8 @@ impl Scheduler {
     }
 
     pub(crate) fn explain(&self, ctx: &Context<'_>, id: RegionId) -> Option<Explanation> {
-        let (map, now) = (ctx.cluster.regions(), ctx.now.moment);
+        let map = ctx.cluster.regions();
+        let now = ctx.now.moment;
         let mut explanation = self.with_view(ctx, |view| explain(view, id, now))?;
         explanation.unsplittable_for = self.hot_splits.unsplittable_for(map, id, now);
         Some(explanation)
@@ -188,7 +190,8 @@ impl Scheduler {
 }
 
 fn current_stores(ctx: &Context<'_>) -> Stores {
-    let (stores, rules) = (ctx.cluster.stores(), ctx.cluster.rules().values());
+    let stores = ctx.cluster.stores();
+    let rules = ctx.cluster.rules().values();
     Stores::of(
         stores,
         rules,

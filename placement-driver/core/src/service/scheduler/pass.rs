@@ -160,16 +160,18 @@ impl Scheduler {
             Stage::Select => Stage::Repair(VecDeque::new()),
             Stage::Repair(mut queue) => {
                 self.repair(ctx, stores, &mut queue);
-                match queue.is_empty() {
-                    true => Stage::Merge(self.merges.select()),
-                    false => Stage::Repair(queue),
+                if queue.is_empty() {
+                    Stage::Merge(self.merges.select())
+                } else {
+                    Stage::Repair(queue)
                 }
             }
             Stage::Merge(mut queue) => {
                 self.merge(ctx, stores, &mut queue);
-                match queue.is_empty() {
-                    true => Stage::Totals,
-                    false => Stage::Merge(queue),
+                if queue.is_empty() {
+                    Stage::Totals
+                } else {
+                    Stage::Merge(queue)
                 }
             }
             Stage::Totals => {
@@ -321,9 +323,10 @@ impl Scheduler {
         }
         // A merge has already allocated its ids.
         let uses_id = operator.new_replica_store().is_some() && operator.target().is_none();
-        let started = match uses_id {
-            true => self.controller.start_with_next_id(ctx, operator),
-            false => self.controller.start(ctx, operator),
+        let started = if uses_id {
+            self.controller.start_with_next_id(ctx, operator)
+        } else {
+            self.controller.start(ctx, operator)
         };
         if started {
             self.refresh(ctx);

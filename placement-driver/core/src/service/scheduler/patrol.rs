@@ -107,9 +107,12 @@ impl Patrol {
     /// Selects the regions to check in one pass, most endangered first.
     pub(super) fn select(&mut self, view: &View<'_>) -> VecDeque<RegionId> {
         let some_are_lost = view.inputs.stores.by_id.values().any(StoreView::is_lost);
-        let lost = |id| match some_are_lost {
-            true => lost_replicas(view, id),
-            false => 0,
+        let lost = |id| {
+            if some_are_lost {
+                lost_replicas(view, id)
+            } else {
+                0
+            }
         };
         let queue = rotate_after(&self.to_check, self.check_cursor).take(CHECKS_PER_PASS);
         let mut queue: Vec<_> = queue.map(|id| (Reverse(lost(id)), id)).collect();

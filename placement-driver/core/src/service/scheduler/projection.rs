@@ -127,7 +127,8 @@ fn project(
 ) -> Option<ProjectedRegion> {
     let noted = cluster.leader_hint(id).and_then(|hint| hint.peer);
     let noted = noted.map(|peer| StoreId(peer.store_id));
-    let (report, operator) = (reports.region(id), operators.of(id));
+    let report = reports.region(id);
+    let operator = operators.of(id);
     let region = cluster.regions().by_id(id)?;
     Some(ProjectedRegion::of(region, report, noted, operator))
 }

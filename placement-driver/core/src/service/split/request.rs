@@ -185,22 +185,21 @@ fn respond(ctx: &mut Context<'_>, scheduler: &mut Scheduler, request: SplitReque
     let all = request.keys.len();
     let finished = ((all - left) * 100 / all) as u64;
     let header = header(ctx.cluster_id());
-    let response = match request.scatters {
-        false => PdResponse::SplitRegions(SplitRegionsResponse {
+    let response = if request.scatters {
+        let later = scatter_regions(ctx, scheduler, &regions_id);
+        let scattered = (all - left).saturating_sub(later) * 100 / all;
+        PdResponse::SplitAndScatterRegions(SplitAndScatterRegionsResponse {
+            header,
+            split_finished_percentage: finished,
+            scatter_finished_percentage: scattered as u64,
+            regions_id,
+        })
+    } else {
+        PdResponse::SplitRegions(SplitRegionsResponse {
             header,
             finished_percentage: finished,
             regions_id,
-        }),
-        true => {
-            let later = scatter_regions(ctx, scheduler, &regions_id);
-            let scattered = (all - left).saturating_sub(later) * 100 / all;
-            PdResponse::SplitAndScatterRegions(SplitAndScatterRegionsResponse {
-                header,
-                split_finished_percentage: finished,
-                scatter_finished_percentage: scattered as u64,
-                regions_id,
-            })
-        }
+        })
     };
     (request.reply)(Ok(response));
 }

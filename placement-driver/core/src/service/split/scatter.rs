@@ -39,9 +39,10 @@ pub(crate) fn scatter(
     reply: Reply,
 ) {
     let cluster_id = ctx.cluster_id();
-    let requested = match request.regions_id.is_empty() {
-        true => vec![request.region_id],
-        false => request.regions_id,
+    let requested = if request.regions_id.is_empty() {
+        vec![request.region_id]
+    } else {
+        request.regions_id
     };
     let regions = ctx.cluster.regions();
     let (mut known, mut failed): (Vec<u64>, Vec<u64>) = requested
@@ -126,13 +127,15 @@ fn description(operator: &Operator) -> &str {
 /// ready because they have not reported, have an operator, or have a lagging target.
 fn plan_transfers(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
     let regions: BTreeSet<_> = regions.iter().copied().map(RegionId).collect();
-    let (mut all, mut own) = (view.leaders.clone(), BTreeMap::<StoreId, i64>::new());
+    let mut all = view.leaders.clone();
+    let mut own = BTreeMap::<StoreId, i64>::new();
     let will_lead = |id: &RegionId| view.inputs.projected.region(*id)?.leader;
     for store in regions.iter().filter_map(will_lead) {
         *own.entry(store).or_default() += 1;
     }
     let takes = |store: &StoreId| view.store(*store).is_some_and(StoreView::accepts_leaders);
-    let (mut operators, mut later) = (Vec::new(), 0);
+    let mut operators = Vec::new();
+    let mut later = 0;
     for id in regions {
         let Some(region) = view.region(id).filter(|_| !view.in_flight.has_operator(id)) else {
             later += 1;

@@ -84,20 +84,25 @@ impl Oracle {
             (1..=LOGICAL_MAX).contains(&count),
             "the caller checked the count"
         );
-        let (mut physical, mut logical) = (self.physical, self.logical);
+        let mut physical = self.physical;
+        let mut logical = self.logical;
         let mut anchor = self.anchor;
         if now.wall_ms > physical {
-            (physical, logical) = (now.wall_ms, 0);
+            physical = now.wall_ms;
+            logical = 0;
             anchor = (now.moment, physical);
         } else if logical + count > LOGICAL_MAX {
-            (physical, logical) = (physical + 1, 0);
+            physical = physical + 1;
+            logical = 0;
         }
         let elapsed = now.moment.since(anchor.0) + Duration::from_millis(1);
         let paced = anchor.1 + u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX / 2);
         if physical >= self.bound_ms || physical > paced {
             return Allocation::Wait;
         }
-        (self.physical, self.logical, self.anchor) = (physical, logical + count, anchor);
+        self.physical = physical;
+        self.logical = logical + count;
+        self.anchor = anchor;
         Allocation::Block(Block {
             physical,
             logical: logical + count - 1,
@@ -111,7 +116,9 @@ impl Oracle {
         let reached = now.wall_ms.min(self.bound_ms.saturating_sub(1));
         if self.allocate(1, now) == Allocation::Wait && reached > self.physical {
             // The bound has not been raised recently, but the time below it has still passed.
-            (self.physical, self.logical, self.anchor) = (reached, 0, (now.moment, reached));
+            self.physical = reached;
+            self.logical = 0;
+            self.anchor = (now.moment, reached);
         }
         self.physical.min(self.bound_ms)
     }

@@ -56,10 +56,8 @@ async fn explain(
         Some(name) => Some(http.keyspace_id(&name).await?),
         None => None,
     };
-    let (policy, names) = (
-        http.access().await?.policy.unwrap_or_default(),
-        http.keyspace_names().await?,
-    );
+    let policy = http.access().await?.policy.unwrap_or_default();
+    let names = http.keyspace_names().await?;
     let gate = &http.dispatcher.gate;
     let table = gate.table();
     let acts_as = former_name.filter(|former| {

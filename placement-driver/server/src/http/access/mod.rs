@@ -63,10 +63,8 @@ impl Http {
 }
 
 async fn policy(http: Http) -> HttpResult<Policy> {
-    let (policy, names) = (
-        http.access().await?.policy.unwrap_or_default(),
-        http.keyspace_names().await?,
-    );
+    let policy = http.access().await?.policy.unwrap_or_default();
+    let names = http.keyspace_names().await?;
     let grants = policy.grants.iter();
     let tokens = policy
         .tokens
@@ -84,7 +82,8 @@ async fn policy(http: Http) -> HttpResult<Policy> {
 }
 
 async fn log(http: Http) -> HttpResult<Log> {
-    let (log, names) = (http.access().await?.log, http.keyspace_names().await?);
+    let log = http.access().await?.log;
+    let names = http.keyspace_names().await?;
     let changes = log.iter().map(|change| show::change(change, &names).into());
     Ok(Log {
         changes: changes.collect(),

@@ -51,10 +51,8 @@ impl Configurer {
             name: format!("schedule.{name}"),
             value,
         };
-        let (wanted, live) = (
-            Vec::from_iter(settings.into_iter().map(assign)),
-            self.http.settings,
-        );
+        let wanted = Vec::from_iter(settings.into_iter().map(assign));
+        let live = self.http.settings;
         // A separate task completes the change even if the client disconnects.
         let changed = tokio::spawn(async move { live.change(&wanted).await }).await;
         match changed.unwrap_or_else(|error| Err(ChangeError::Busy(error.to_string()))) {

@@ -9,7 +9,8 @@ use yadkv_proto::pdpb::{DeleteGcBarrierRequest, DeleteGcBarrierResponse};
 
 pub(super) async fn list(http: Http) -> Reply {
     let overview = http.dispatcher.handle.summary().await?;
-    let (gc, now) = (&overview.gc, (overview.wall_ms / 1000) as i64);
+    let gc = &overview.gc;
+    let now = (overview.wall_ms / 1000) as i64;
     let services = gc.barriers.iter().map(|barrier| {
         json!({
             "service_id": barrier.barrier_id,

@@ -107,11 +107,13 @@ pub(super) async fn regions(http: Http, Path(kind): Path<String>, uri: Uri) -> R
 }
 
 fn show_store(kind: Kind, mut replicas: Vec<Replica<'_>>) -> Value {
-    let (all, unit) = (kind.total(&replicas), kind.unit());
+    let all = kind.total(&replicas);
+    let unit = kind.unit();
     replicas.retain(|(entry, _)| kind.is_hot(entry));
     replicas.sort_by(|one, other| kind.traffic(other.0)[0].total_cmp(&kind.traffic(one.0)[0]));
     let show = |replica: &Replica<'_>| {
-        let ((entry, peer), [bytes, count]) = (replica, kind.traffic(replica.0));
+        let (entry, peer) = replica;
+        let [bytes, count] = kind.traffic(replica.0);
         json!({
             "store_id": peer.store_id,
             "stores": Vec::from_iter(entry.region.peers.iter().map(|peer| peer.store_id)),

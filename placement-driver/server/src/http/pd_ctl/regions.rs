@@ -104,10 +104,8 @@ async fn scan(http: Http, uri: Uri) -> Reply {
             parameters.bytes(name)?.unwrap_or_default(),
         )
     };
-    let (range, limit) = (
-        KeyRange::new(bound("key")?, bound("end_key")?),
-        limit(&parameters)?,
-    );
+    let range = KeyRange::new(bound("key")?, bound("end_key")?);
+    let limit = limit(&parameters)?;
     list(&http, &http.dispatcher.handle.regions(&range, limit).await?)
 }
 
@@ -118,7 +116,8 @@ async fn count(http: Http) -> Reply {
 }
 
 async fn in_keyspace(http: Http, Path(id): Path<String>, uri: Uri) -> Reply {
-    let (id, limit) = (parse_id("keyspace", &id)?, limit(&Parameters::of(&uri))?);
+    let id = parse_id("keyspace", &id)?;
+    let limit = limit(&Parameters::of(&uri))?;
     let keyspace = Some(http.keyspace_with_id(id).await?.0);
     let mut regions = Vec::new();
     for txn in [false, true] {
@@ -224,10 +223,8 @@ async fn check(http: Http, Path(problem): Path<String>) -> Reply {
 }
 
 async fn siblings(http: Http, Path(region): Path<String>) -> Reply {
-    let (id, regions) = (
-        parse_id("region", &region)?,
-        http.dispatcher.handle.overview().await?.regions,
-    );
+    let id = parse_id("region", &region)?;
+    let regions = http.dispatcher.handle.overview().await?.regions;
     let at = regions.iter().position(|entry| entry.region.id == id);
     let at = at.ok_or_else(|| not_found(format!("region {id} was not found: list the regions")))?;
     // The position of each neighbour is fixed, so a missing one is null.

@@ -80,8 +80,8 @@ impl Group {
             .filter(|unit| unit.name() == rule.name)
             .unwrap_or_else(|| Self::like(rule, defaults));
         for one in &mut unit.rules {
-            (one.start_key, one.end_key) =
-                (hex::encode(&rule.start_key), hex::encode(&rule.end_key));
+            one.start_key = hex::encode(&rule.start_key);
+            one.end_key = hex::encode(&rule.end_key);
         }
         unit
     }
@@ -157,9 +157,13 @@ impl Group {
             }
             (rule.start_key, rule.end_key) = range;
             match one.role.as_str() {
-                "voter" if rule.replicas == 0 => (rule.replicas, rule.stores) = (one.count, places),
+                "voter" if rule.replicas == 0 => {
+                    rule.replicas = one.count;
+                    rule.stores = places;
+                }
                 "learner" if rule.learners == 0 => {
-                    (rule.learners, rule.learner_stores) = (one.count, places)
+                    rule.learners = one.count;
+                    rule.learner_stores = places;
                 }
                 _ => {
                     return Err(named(

@@ -57,7 +57,8 @@ fn defaults(overview: &Overview) -> Defaults<'_> {
 }
 
 fn groups(overview: &Overview) -> Groups {
-    let (defaults, mut groups) = (defaults(overview), Groups::new());
+    let defaults = defaults(overview);
+    let mut groups = Groups::new();
     add(&mut groups, defaults.rule());
     for unit in overview
         .rules
@@ -148,10 +149,8 @@ async fn one(http: Http, Path((group, id)): Path<(String, String)>) -> Reply {
 }
 
 async fn of_region(http: Http, Path(region): Path<String>) -> Reply {
-    let (id, overview) = (
-        parse_id("region", &region)?,
-        http.dispatcher.handle.overview().await?,
-    );
+    let id = parse_id("region", &region)?;
+    let overview = http.dispatcher.handle.overview().await?;
     let found = overview.regions.iter().find(|entry| entry.region.id == id);
     let name = &found
         .ok_or_else(|| not_found(format!("region {id} was not found: list the regions")))?
@@ -197,7 +196,8 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
 /// Applies an edit of the groups.
 async fn edit(http: &Http, change: impl FnOnce(&mut Groups) -> Result<(), Failure>) -> Reply {
     let overview = http.dispatcher.handle.summary().await?;
-    let (defaults, mut groups) = (defaults(&overview), groups(&overview));
+    let defaults = defaults(&overview);
+    let mut groups = groups(&overview);
     let before = units(&groups, &defaults).map_err(invalid)?;
     change(&mut groups)?;
     let after = units(&groups, &defaults).map_err(invalid)?;
@@ -264,10 +264,8 @@ async fn remove(http: Http, Path((group, id)): Path<(String, String)>) -> Reply 
 async fn batch(http: Http, body: Bytes) -> Reply {
     let steps: Vec<Map<String, Value>> = parse_json(&body, EXAMPLE)?;
     let apply = |groups: &mut Groups, mut step: Map<String, Value>| {
-        let (action, is_prefix) = (
-            step.remove("action"),
-            step.remove("delete_by_id_prefix") == Some(true.into()),
-        );
+        let action = step.remove("action");
+        let is_prefix = step.remove("delete_by_id_prefix") == Some(true.into());
         let rule: GroupRule = convert(step.into())?;
         match action.as_ref().and_then(Value::as_str) {
             Some("add") => add(groups, rule),

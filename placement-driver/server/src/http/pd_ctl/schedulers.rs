@@ -95,10 +95,8 @@ fn no_evictions() -> Failure {
 
 async fn list(http: Http, uri: Uri) -> Reply {
     let parameters = Parameters::of(&uri);
-    let (status, with_times) = (
-        parameters.one::<String>("status")?,
-        parameters.flag("timestamp")?,
-    );
+    let status = parameters.one::<String>("status")?;
+    let with_times = parameters.flag("timestamp")?;
     let overview = http.dispatcher.handle.summary().await?;
     let settings = http.settings.watch().borrow().online().schedule;
     let mut shown = Vec::new();
@@ -106,10 +104,8 @@ async fn list(http: Http, uri: Uri) -> Reply {
         .into_iter()
         .filter(|one| exists(&overview, one.0))
     {
-        let (is_on, pause) = (
-            settings.enables(scheduler),
-            overview.tuning.pause(scheduler, overview.wall_ms),
-        );
+        let is_on = settings.enables(scheduler);
+        let pause = overview.tuning.pause(scheduler, overview.wall_ms);
         let time = |ms| format_time(Duration::from_millis(ms));
         shown.extend(match (status.as_deref(), with_times) {
             (None, false) => is_on.then(|| json!(name)),

@@ -156,7 +156,8 @@ pub(super) async fn set_limit(http: Http, Path(store): Path<String>, body: Bytes
 }
 
 pub(super) async fn set_limits(http: Http, body: Bytes) -> Reply {
-    let (body, mut selected) = (LimitBody::parse(&body)?, Vec::new());
+    let body = LimitBody::parse(&body)?;
+    let mut selected = Vec::new();
     if let Some(labels) = &body.labels {
         let overview = http.dispatcher.handle.summary().await?;
         let has_labels = |store: &&Store| {

@@ -80,12 +80,12 @@ impl Applier {
         let mut stops = Step::Done;
         'caught_up: while replica.applied.index.0 < prepared.index {
             let next = replica.applied.index.next();
-            let entries = match next.0 == prepared.index {
-                true => vec![prepared.clone()],
-                false => self
-                    .log
+            let entries = if next.0 == prepared.index {
+                vec![prepared.clone()]
+            } else {
+                self.log
                     .entries(source, next, Index(prepared.index - 1))
-                    .map_err(|error| ApplyError::Log(error.to_string()))?,
+                    .map_err(|error| ApplyError::Log(error.to_string()))?
             };
             for entry in entries {
                 if work.bytes >= self.bytes_max {

@@ -38,7 +38,8 @@ pub(super) fn apply(
     if replica.merging.is_some() && !is_rollback {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
-    let (region, index) = (replica.applied.region, replica.applied.index.next());
+    let region = replica.applied.region;
+    let index = replica.applied.index.next();
     let is_fenced = |operation| fence::blocks(replica.applied.fence, operation);
     if command.operation.as_ref().is_some_and(is_fenced) {
         return Ok(Err(Rejection::Fenced(region)));

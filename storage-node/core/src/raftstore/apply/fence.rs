@@ -67,7 +67,8 @@ pub(super) fn change(
 }
 
 fn clear(staged: &mut Staged, replica: &mut Replica) {
-    let (fence, range) = (replica.applied.fence, replica.range());
+    let fence = replica.applied.fence;
+    let range = replica.range();
     for (kind, family) in [(DataKind::RawV1Data, RAW), (DataKind::RawV2Data, RAW2)] {
         if fence.covers(kind) {
             staged.delete_range(family, range.start.clone(), range.end.clone());
@@ -134,7 +135,8 @@ fn write_version(
             Content::Short(value)
         }
         Some(value) => {
-            let (key, value) = (versioned(&row.key, start_ts), TxnRecord::Value(value));
+            let key = versioned(&row.key, start_ts);
+            let value = TxnRecord::Value(value);
             put(staged, replica, DEFAULT, key, value.encode().into());
             Content::Long
         }

@@ -195,7 +195,8 @@ pub(super) fn merge(target: &mut Replica, source: &mut Replica) {
 }
 
 fn set_recording(replica: &mut Replica, record: bool) {
-    let (range, state) = (replica.range(), &mut replica.applied.history);
+    let range = replica.range();
+    let state = &mut replica.applied.history;
     if std::mem::replace(&mut state.recording, record) != record {
         for kind in DataKind::RAW {
             replica

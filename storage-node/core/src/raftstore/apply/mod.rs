@@ -389,10 +389,8 @@ impl Applier {
         waiting: Vec<Responder>,
         work: &mut Work,
     ) -> Result<Step, ApplyError> {
-        let (applied, savepoint) = (
-            replica.applied,
-            (work.staged.savepoint(), work.responses.len()),
-        );
+        let applied = replica.applied;
+        let savepoint = (work.staged.savepoint(), work.responses.len());
         let region = applied.region;
         match self.step(replica, entry, waiting, work) {
             Err(
@@ -434,7 +432,8 @@ impl Applier {
         work: &mut Work,
     ) -> Result<Step, ApplyError> {
         let region = replica.applied.region;
-        let (index, term) = (Index(entry.index), Term(entry.term));
+        let index = Index(entry.index);
+        let term = Term(entry.term);
         assert_eq!(
             index,
             replica.applied.index.next(),

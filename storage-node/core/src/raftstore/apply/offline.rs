@@ -57,12 +57,14 @@ impl Replay<'_> {
     /// Applies the logs of the replicas that overlap `ranges`.
     pub(crate) fn within(&self, ranges: &RangeSet) -> Result<Trace, StoreError> {
         // A running store keeps appending, so each log is followed only to its end at first sight.
-        let (mut trace, mut ends, mut sources) =
-            (Trace::default(), BTreeMap::new(), BTreeSet::new());
+        let mut trace = Trace::default();
+        let mut ends = BTreeMap::new();
+        let mut sources = BTreeSet::new();
         loop {
             let mut pending = Vec::new();
             for (region, record) in records::active_regions(&**self.kv)? {
-                let (id, own) = (RegionId(region.id), record.peer.unwrap_or_default().id);
+                let id = RegionId(region.id);
+                let own = record.peer.unwrap_or_default().id;
                 let has_own_log = self.log.owner(id)?.is_none_or(|owner| owner.0 == own);
                 if has_own_log && !record.halted && ranges.overlaps(&KeyRange::of(&region)) {
                     let end = ends
@@ -95,7 +97,8 @@ impl Replay<'_> {
             Limit::Committed => self.log.commit_index(id)?,
             Limit::WholeLog => self.log.last_index(id)?,
         };
-        let (end, mut position) = (end.unwrap_or_default(), self.position(id)?);
+        let end = end.unwrap_or_default();
+        let mut position = self.position(id)?;
         while position.is_some() {
             let entries = self.read(id, position, end)?;
             sources.extend(entries.iter().filter_map(|entry| merge_source(id, entry)));
@@ -150,7 +153,8 @@ impl Replay<'_> {
         entries: Vec<LogEntry>,
         trace: &mut Trace,
     ) -> Result<(), ApplyError> {
-        let (kv, log) = (self.kv.clone(), self.log.clone());
+        let kv = self.kv.clone();
+        let log = self.log.clone();
         let mut applier = Applier::new(Shard::ONLY, kv, log, Arc::default(), BATCH_BYTES);
         let mut work = Work::new(applier.stage(entries.len()), Vec::new());
         work.staged.is_replay = true;

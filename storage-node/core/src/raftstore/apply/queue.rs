@@ -192,9 +192,10 @@ impl ApplyTask {
 
 impl Segment {
     fn enqueue(&mut self, task: &ApplyTask) {
-        match task.responders.is_empty() {
-            true => self.unawaited.push_back(task.region),
-            false => self.awaited.push_back(task.region),
+        if task.responders.is_empty() {
+            self.unawaited.push_back(task.region)
+        } else {
+            self.awaited.push_back(task.region)
         }
     }
 }
@@ -317,11 +318,13 @@ impl ApplyQueue {
         self.served_clients =
             !segment.awaited.is_empty() && (!self.served_clients || segment.unawaited.is_empty());
         let slice = UNAWAITED_BYTES.max(self.memory.own / UNAWAITED_DIVISOR);
-        let (lane, bytes_max) = match self.served_clients {
-            true => (&mut segment.awaited, bytes_max),
-            false => (&mut segment.unawaited, bytes_max.min(slice)),
+        let (lane, bytes_max) = if self.served_clients {
+            (&mut segment.awaited, bytes_max)
+        } else {
+            (&mut segment.unawaited, bytes_max.min(slice))
         };
-        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let mut taken = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max {
             let Some(mut task) = lane
                 .pop_front()

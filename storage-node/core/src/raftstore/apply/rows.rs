@@ -31,7 +31,8 @@ pub(super) fn put_raw(
 ) {
     let value = RawValue::stored(value, expires_ms);
     if let Some(expires_ms) = expires_ms {
-        let (state, bytes) = (&mut replica.applied, (key.len() + value.bytes()) as u64);
+        let state = &mut replica.applied;
+        let bytes = (key.len() + value.bytes()) as u64;
         state.latest_expiry_ms = state.latest_expiry_ms.max(expires_ms);
         replica
             .expirations

@@ -100,12 +100,12 @@ fn validate(region: &Region, parts: &[SplitPart]) -> Result<(), &'static str> {
         }
         start = &part.end_key;
     }
-    match parts.is_empty() {
-        true => Err("there is no split key"),
-        false if !region.end_key.is_empty() && *start >= region.end_key => {
-            Err("a split key is outside the region")
-        }
-        false => Ok(()),
+    if parts.is_empty() {
+        Err("there is no split key")
+    } else if !region.end_key.is_empty() && *start >= region.end_key {
+        Err("a split key is outside the region")
+    } else {
+        Ok(())
     }
 }
 

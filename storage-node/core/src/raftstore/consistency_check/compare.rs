@@ -116,7 +116,8 @@ impl Comparison {
     /// Compares the range digests of the first stage.
     fn compare_ranges(&mut self, replies: BTreeMap<PeerId, DigestReply>, now: Moment) -> Next {
         let region = self.region.clone().unwrap_or_default();
-        let (mut compared, mut unresponsive) = (Vec::new(), Vec::new());
+        let mut compared = Vec::new();
+        let mut unresponsive = Vec::new();
         let mut lists: Vec<(Peer, &[Digest])> = Vec::new();
         for peer in region.peers {
             match replies.get(&PeerId(peer.id)) {

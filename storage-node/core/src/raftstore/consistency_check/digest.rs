@@ -119,7 +119,8 @@ pub fn range_digests(view: &dyn Snapshot, range: &KeyRange, clock_ms: u64) -> Re
 pub fn pair_digests(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result<Vec<Digest>> {
     let Scope { family, range } = scope;
     let family = *family;
-    let (mut digests, mut key_bytes) = (Vec::new(), 0);
+    let mut digests = Vec::new();
+    let mut key_bytes = 0;
     let mut visit = |key: &[u8], value: &[u8]| {
         if is_expired(family, value, clock_ms) {
             return ControlFlow::Continue(());
@@ -128,9 +129,10 @@ pub fn pair_digests(view: &dyn Snapshot, scope: &Scope, clock_ms: u64) -> Result
         digest.add(key, value);
         digests.push(digest.close());
         key_bytes += key.len();
-        match digests.len() as u64 >= 2 * PAIRS_MAX || key_bytes >= KEY_BYTES_MAX {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if digests.len() as u64 >= 2 * PAIRS_MAX || key_bytes >= KEY_BYTES_MAX {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     };
     view.scan(

@@ -66,13 +66,15 @@ impl Peer {
         wanted: Option<&Wanted>,
         now: Moment,
     ) -> Option<Track> {
-        let (state, history) = (&mut self.closing, self.applied.history);
+        let state = &mut self.closing;
+        let history = self.applied.history;
         if wanted.is_none() && !history.recording {
             return None;
         }
         let leadership = (self.node.term(), self.view.version());
         if state.leadership != leadership {
-            (state.leadership, state.proposed) = (leadership, Index(0));
+            state.leadership = leadership;
+            state.proposed = Index(0);
             state.needed_ts = if planted::is(Planted::NewLeaderStopsRecording) {
                 0
             } else {

@@ -53,9 +53,10 @@ impl Peer {
         let waits_for_lagging = self.applied_after(start) < config.lag_entries
             && self.compaction.bytes < config.lag_bytes
             && !self.compaction.forced;
-        let replicated = match waits_for_lagging {
-            true => self.node.replicated_index(),
-            false => self.node.replicated_index_within(config.log_entries),
+        let replicated = if waits_for_lagging {
+            self.node.replicated_index()
+        } else {
+            self.node.replicated_index_within(config.log_entries)
         };
         let Some(replicated) = replicated else {
             return;
@@ -169,9 +170,10 @@ impl Peer {
 
     /// Returns the end of the part of the pending truncation that durable data covers.
     fn truncatable(&self) -> Index {
-        let durable = match planted::is(Planted::LogTruncatedBeforeFlush) {
-            true => self.applied.index,
-            false => self.compaction.durable,
+        let durable = if planted::is(Planted::LogTruncatedBeforeFlush) {
+            self.applied.index
+        } else {
+            self.compaction.durable
         };
         self.compaction
             .wanted
@@ -185,7 +187,8 @@ impl Peer {
 
     /// Deletes the durable part of the pending truncation. Requires [`Self::may_truncate`].
     pub(super) fn truncate_log(&mut self, batch: &mut WriteBatch) {
-        let (index, wanted) = (self.truncatable(), self.compaction.wanted.0);
+        let index = self.truncatable();
+        let wanted = self.compaction.wanted.0;
         let all = wanted - self.node.truncated_index().0;
         self.compaction.pending_bytes = self.compaction.pending_bytes / all * (wanted - index.0);
         self.node.truncate(index, batch);

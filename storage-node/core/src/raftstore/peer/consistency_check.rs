@@ -170,7 +170,8 @@ impl Peer {
         now: Moment,
         effects: &mut Effects,
     ) {
-        let (asked_by, own) = (task.snapshot.asked_by, self.view.peer().id);
+        let asked_by = task.snapshot.asked_by;
+        let own = self.view.peer().id;
         let is_pairs = task.scope.is_some();
         if asked_by.0 == own {
             let from = PeerId(own);
@@ -184,9 +185,10 @@ impl Peer {
         let what = match reply {
             Ok(parts) => {
                 let parts = parts.into_iter().map(Digest::into_message).collect();
-                match is_pairs {
-                    true => What::Pairs(Digests { parts }),
-                    false => What::Whole(Digests { parts }),
+                if is_pairs {
+                    What::Pairs(Digests { parts })
+                } else {
+                    What::Whole(Digests { parts })
                 }
             }
             Err(reason) => What::Failed(reason),
@@ -275,12 +277,11 @@ impl Peer {
         };
         let own = PeerId(self.view.peer().id);
         for peer in peers.iter().map(|peer| PeerId(peer.id)) {
-            match peer == own {
-                true => self.list(own, index, Some(scope.clone()), effects),
-                false => {
-                    let what = What::List(scope.clone().into_message());
-                    self.send_check(peer, index, what, effects);
-                }
+            if peer == own {
+                self.list(own, index, Some(scope.clone()), effects)
+            } else {
+                let what = What::List(scope.clone().into_message());
+                self.send_check(peer, index, what, effects);
             }
         }
     }

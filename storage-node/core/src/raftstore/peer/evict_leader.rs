@@ -136,9 +136,10 @@ impl Peer {
                 return;
             }
         };
-        let interval = match self.eviction.shutting_down {
-            true => SHUTDOWN_RETRY_INTERVAL,
-            false => RETRY_INTERVAL,
+        let interval = if self.eviction.shutting_down {
+            SHUTDOWN_RETRY_INTERVAL
+        } else {
+            RETRY_INTERVAL
         };
         let recently = |last: Moment| now.since(last) < interval;
         if !self.is_leader() || self.eviction.last.is_some_and(recently) {

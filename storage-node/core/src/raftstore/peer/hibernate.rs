@@ -82,7 +82,8 @@ impl Peer {
     ) {
         let activity = (self.node.last_index(), self.view.read_load().totals().0);
         if self.hibernation.activity != activity {
-            (self.hibernation.activity, self.hibernation.since) = (activity, now);
+            self.hibernation.activity = activity;
+            self.hibernation.since = now;
         }
         let quiet = now.since(self.hibernation.since) >= config.hibernate_after;
         let awake_long_enough =

@@ -221,7 +221,8 @@ impl Peer {
         read_ts: u64,
         now: Moment,
     ) -> Result<(), yadkv_consensus::StepError> {
-        let (from, leads) = (PeerId(message.from), is_from_leader(&message));
+        let from = PeerId(message.from);
+        let leads = is_from_leader(&message);
         if let Some(message) = self.hold_read_index(read_ts, message) {
             self.node.step(message, now)?;
         }
@@ -293,16 +294,18 @@ impl Peer {
                 from: Some(*self.view.peer()),
                 to: Some(to),
                 epoch: region.region_epoch,
-                reads_at: match is_read_index(&message) {
-                    true => self.reads.read_ts,
-                    false => 0,
+                reads_at: if is_read_index(&message) {
+                    self.reads.read_ts
+                } else {
+                    0
                 },
                 floor: floor_for(&message, &self.stamps),
                 message: Some(message),
                 region: may_be_missing.then(|| Box::new(region.clone())),
-                merged: match may_be_missing {
-                    true => self.view.merged().to_vec(),
-                    false => Vec::new(),
+                merged: if may_be_missing {
+                    self.view.merged().to_vec()
+                } else {
+                    Vec::new()
                 },
                 ..Envelope::default()
             });

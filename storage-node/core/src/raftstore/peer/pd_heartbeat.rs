@@ -87,9 +87,10 @@ impl Peer {
 
     /// Returns the region size if it is known. An empty region reports 1, because 0 means unknown.
     pub fn known_size(&self) -> Option<u64> {
-        let known = match planted::is(Planted::UnknownSizeTold) {
-            true => Some(self.size.estimate()),
-            false => self.size.known(),
+        let known = if planted::is(Planted::UnknownSizeTold) {
+            Some(self.size.estimate())
+        } else {
+            self.size.known()
         };
         known.map(|size| size.bytes.max(1))
     }

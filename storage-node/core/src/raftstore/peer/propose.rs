@@ -76,7 +76,8 @@ impl Queue {
 
     /// Takes the commands for one entry of `term`. Rejects those evaluated in another term.
     fn pack(&mut self, pack_bytes: usize, term: Term) -> Packed {
-        let (mut packed, mut bytes) = (Packed::default(), 0);
+        let mut packed = Packed::default();
+        let mut bytes = 0;
         while let Some(next) = self.commands.front() {
             if !packed.commands.is_empty() && bytes + next.bytes > pack_bytes {
                 break;

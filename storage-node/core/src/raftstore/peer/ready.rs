@@ -127,7 +127,8 @@ impl Peer {
         if entries.is_empty() {
             return;
         }
-        let (region, leader) = (self.id(), self.leader_hint());
+        let region = self.id();
+        let leader = self.leader_hint();
         let error = || region_error::not_leader(region, leader);
         let times = &mut effects.stats.commit_times;
         let on_commit = |proposed| times.push(now.since(proposed));

@@ -238,7 +238,8 @@ impl Peer {
             .size
             .after_split(self.view.range(), regions.len() as u64);
         self.replace_view(next);
-        let (campaign, index) = (self.is_leader(), done.index);
+        let campaign = self.is_leader();
+        let index = done.index;
         effects
             .split_peers
             .extend(done.created(campaign, self.size.clone()));

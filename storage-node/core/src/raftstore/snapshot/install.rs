@@ -83,7 +83,8 @@ pub fn advance(
     jobs: &mut Vec<LifecycleJob>,
     engines: &Engines,
 ) -> Result<Vec<LifecycleDone>, StoreError> {
-    let (mut data, mut log) = (false, false);
+    let mut data = false;
+    let mut log = false;
     for job in &mut *jobs {
         match job.step(engines)? {
             Some(Wrote::Data) => data = true,
@@ -199,9 +200,10 @@ impl LifecycleJob {
         Some(Self {
             region: id,
             // The old log may be longer, and contradict the snapshot.
-            step: match planted::is(Planted::LogKeptOnResume) {
-                true => Step::Ingest,
-                false => Step::ResetLog,
+            step: if planted::is(Planted::LogKeptOnResume) {
+                Step::Ingest
+            } else {
+                Step::ResetLog
             },
             kind: JobKind::Install(installation, None),
             rejection: None,

@@ -100,7 +100,9 @@ impl Header {
 
     /// Returns a name for the staged file set that is unique among concurrent snapshots.
     pub fn staging_name(&self) -> String {
-        let (peer, term, index) = (self.to.id, self.applied.term, self.applied.index);
+        let peer = self.to.id;
+        let term = self.applied.term;
+        let index = self.applied.index;
         format!("{}-{peer}-{term}-{index}", self.region.id)
     }
 

@@ -39,7 +39,8 @@ pub fn split_keys(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> 
     let candidates: Vec<_> = candidates
         .filter(|(_, across, _)| across * CROSSING <= spans.len())
         .collect();
-    let (mut split_keys, mut last) = (Vec::new(), 0);
+    let mut split_keys = Vec::new();
+    let mut last = 0;
     // Each region gets at least half of an even share.
     let least = spans.len().div_ceil(2 * parts.max(1));
     for part in 1..parts {

@@ -60,7 +60,8 @@ impl SizeCheck {
             )?),
             Self::Approximate(None) => SizeCheckResult::Approximate(approximate(engine, range)?),
             Self::Approximate(Some(parent)) => {
-                let (part, all) = (extent(&**engine, range)?, extent(&**engine, &parent.range)?);
+                let part = extent(&**engine, range)?;
+                let all = extent(&**engine, &parent.range)?;
                 SizeCheckResult::Approximate(parent.share(part, all))
             }
         })
@@ -112,9 +113,10 @@ fn approximate(engine: &Arc<dyn Engine>, range: &KeyRange) -> yadkv_engine::Resu
     let mut amount = Amount::default();
     for family in DATA {
         let estimate = sst_size(&**engine, family, range)?;
-        amount += match PROBE.are_reached(estimate) {
-            true => count_if_few(engine, family, range)?.unwrap_or(estimate),
-            false => estimate,
+        amount += if PROBE.are_reached(estimate) {
+            count_if_few(engine, family, range)?.unwrap_or(estimate)
+        } else {
+            estimate
         };
     }
     Ok(amount)
@@ -129,12 +131,14 @@ fn count_if_few(
     let mut visit = |key: &[u8], value: &[u8]| {
         let bytes = (key.len() + value.len()) as u64;
         found += Amount { bytes, keys: 1 };
-        match PROBE.are_reached(found) {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if PROBE.are_reached(found) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     };
-    let (start, end) = (&range.start, &range.end);
+    let start = &range.start;
+    let end = &range.end;
     // Reads through a held snapshot bypass the cache.
     let view = engine.clone().owned_snapshot();
     view.scan(family, start, end, Direction::Forward, &mut visit)?;

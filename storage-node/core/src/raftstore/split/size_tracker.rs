@@ -224,9 +224,10 @@ impl SizeTracker {
         let has_changed = limits.step(STEPS).are_reached(self.written) || self.limits_changed;
         let over = limits.is_over(self.estimate());
         // Require two of three conditions: over the limit, enough new writes, no exact measurement.
-        let grown = match exact {
-            true => over && has_changed,
-            false => over || has_changed,
+        let grown = if exact {
+            over && has_changed
+        } else {
+            over || has_changed
         };
         let retries_split = self.has_split_keys
             && self
@@ -241,9 +242,10 @@ impl SizeTracker {
         let keys = self.estimate().keys;
         let much = self.deleted.ranges > 0
             || (self.deleted.keys > 0 && self.deleted.keys.saturating_mul(STEPS) >= keys);
-        let interval = match now.since(self.last_deletion) >= DELETION_QUIET_TIME {
-            true => DELETED_INTERVAL,
-            false => DELETING_INTERVAL,
+        let interval = if now.since(self.last_deletion) >= DELETION_QUIET_TIME {
+            DELETED_INTERVAL
+        } else {
+            DELETING_INTERVAL
         };
         let is_due = self.last_scan.is_none_or(|at| now.since(at) >= interval);
         keys > 0 && much && is_due

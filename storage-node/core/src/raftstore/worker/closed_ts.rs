@@ -40,7 +40,9 @@ impl Worker {
             return;
         }
         let watched = &round.scope.watched;
-        let (mut candidates, mut asks, mut tracks) = (Vec::new(), ByStore::new(), 0);
+        let mut candidates = Vec::new();
+        let mut asks = ByStore::new();
+        let mut tracks = 0;
         for position in self.positions_in(&round.scope) {
             let peer = &mut self.peers[position];
             let Some(promise) = peer
@@ -118,7 +120,8 @@ impl Worker {
     }
 
     pub(super) fn on_closing(&mut self, from: StoreId, mut message: Closing, now: Moment) {
-        let (registry, ts) = (&self.shared.registry, message.ts);
+        let registry = &self.shared.registry;
+        let ts = message.ts;
         let view = |region: &ClosingRegion| registry.get(RegionId(region.id));
         match message.step() {
             // A voter publishes its term and then reads the floor, so this does the opposite.

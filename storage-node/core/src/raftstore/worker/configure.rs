@@ -12,7 +12,8 @@ use yadkv_proto::time::Now;
 impl Worker {
     pub(super) fn configure(&mut self, wanted: &Config, now: Now) {
         let config = &mut self.shared.config;
-        let (limits, interval) = (Limits::of(config), config.check_interval);
+        let limits = Limits::of(config);
+        let interval = config.check_interval;
         if !config.update_online(wanted) {
             return;
         }

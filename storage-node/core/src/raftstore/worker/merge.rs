@@ -309,7 +309,8 @@ impl Worker {
     /// a live replica that needs one of them may also need the sources of that one.
     fn still_need(&self, source: MergedSource) -> Vec<Arc<RegionView>> {
         let mut seen = BTreeSet::from([source.region.id]);
-        let (mut sources, mut needed) = (vec![source], Vec::new());
+        let mut sources = vec![source];
+        let mut needed = Vec::new();
         while let Some(source) = sources.pop() {
             for view in self.may_need(&source, &[]) {
                 if !seen.insert(view.region().id) {

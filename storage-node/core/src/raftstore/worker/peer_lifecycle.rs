@@ -73,7 +73,8 @@ impl Worker {
                 return reject("this store has another peer of the region");
             }
             let node = peer.node();
-            let (index, term) = (Index(header.applied.index), Term(header.applied.term));
+            let index = Index(header.applied.index);
+            let term = Term(header.applied.term);
             if node.role() == Role::Leader || header.term < node.term().0 {
                 return reject("the sender is no longer the leader");
             }

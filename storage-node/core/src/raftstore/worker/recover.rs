@@ -44,7 +44,8 @@ impl Worker {
                 continue;
             }
             if let Some(installation) = LifecycleJob::resume(&record) {
-                let (engines, mut jobs) = (self.shared.engines(), vec![installation]);
+                let engines = self.shared.engines();
+                let mut jobs = vec![installation];
                 while !jobs.is_empty() {
                     advance(&mut jobs, &engines)?;
                 }

@@ -42,10 +42,8 @@ impl Worker {
     /// Handles a message from a lost store or to a retired peer, and returns false for any other.
     /// A snapshot needs no such check, because a leader sends one only to a peer that has responded.
     pub(super) fn shuts_out(&mut self, envelope: &Envelope) -> Result<bool, StoreError> {
-        let (from, to) = (
-            envelope.from.unwrap_or_default(),
-            envelope.to.unwrap_or_default(),
-        );
+        let from = envelope.from.unwrap_or_default();
+        let to = envelope.to.unwrap_or_default();
         if self.shut_out.lost_stores.contains(&from.store_id)
             && !planted::is(Planted::LostStoreAccepted)
         {

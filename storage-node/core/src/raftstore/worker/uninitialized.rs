@@ -87,9 +87,10 @@ impl Worker {
         let overlaps = |view: &Arc<RegionView>| {
             !merged.contains(&view.region().id) && view.range().overlaps(&range)
         };
-        match self.shared.registry.all().iter().any(overlaps) {
-            true => Ok(Err("another region has part of the range")),
-            false => Ok(Ok(())),
+        if self.shared.registry.all().iter().any(overlaps) {
+            Ok(Err("another region has part of the range"))
+        } else {
+            Ok(Ok(()))
         }
     }
 

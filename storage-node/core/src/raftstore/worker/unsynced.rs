@@ -68,7 +68,8 @@ impl Worker {
                 .peers
                 .get_mut(&region)
                 .expect("invariant: no input since the round");
-            let (node, number) = (peer.node().instance(), peer.written(ready));
+            let node = peer.node().instance();
+            let number = peer.written(ready);
             self.unsynced.rounds.push(RegionRound {
                 region,
                 node,

@@ -15,7 +15,9 @@ use yadkv_proto::storagepb::{LockKind, LockRecord};
 /// Makes the value of each committed lock the latest version. Returns the number of undecided locks.
 pub(super) fn commit_decided(kv: &dyn Engine, problems: &mut Vec<String>) -> Result<u64, Error> {
     // All decisions come from one snapshot, because a new version hides the one that it replaces.
-    let (snapshot, mut rest, mut undecided) = (kv.snapshot(), Some(KeyRange::default()), 0);
+    let snapshot = kv.snapshot();
+    let mut rest = Some(KeyRange::default());
+    let mut undecided = 0;
     while let Some(range) = rest {
         let mut batch = WriteBatch::new();
         let (skipped, next) = scan::page(&*snapshot, LOCK, &range, |key, stored| {

@@ -52,7 +52,8 @@ pub struct Page {
 
 /// Brings the engines to their latest state. `log_salvaged` says that the log has lost batches.
 pub fn prepare(engines: &Engines, log_salvaged: bool) -> Result<Contents, StoreError> {
-    let (Engines { kv, log, .. }, mut problems) = (engines, Vec::new());
+    let Engines { kv, log, .. } = engines;
+    let mut problems = Vec::new();
     problems.extend(
         finish_installations(engines)
             .err()
@@ -73,10 +74,8 @@ pub fn prepare(engines: &Engines, log_salvaged: bool) -> Result<Contents, StoreE
     );
     let mut regions = Vec::new();
     for (region, _) in records::active_regions(&**kv)? {
-        let (range, state) = (
-            KeyRange::of(&region),
-            records::load_apply_state(&**kv, RegionId(region.id))?,
-        );
+        let range = KeyRange::of(&region);
+        let state = records::load_apply_state(&**kv, RegionId(region.id))?;
         let clock_ms = state.map_or(0, |state| state.clock_ms);
         let first = committed
             .partition_point(|one| !one.range().end.is_empty() && one.range().end <= range.start);

@@ -27,7 +27,9 @@ pub(super) fn page(
     range: &KeyRange,
     mut visit: impl FnMut(&[u8], Bytes) -> Result<usize, Error>,
 ) -> (Option<Skipped>, Option<KeyRange>) {
-    let (mut next, mut bytes, mut skipped) = (range.start.to_vec(), 0, None);
+    let mut next = range.start.to_vec();
+    let mut bytes = 0;
+    let mut skipped = None;
     let scanned = snapshot.scan(
         family,
         &range.start,
@@ -44,9 +46,10 @@ pub(super) fn page(
                     })
                 }
             }
-            match skipped.is_some() || bytes >= PAGE_BYTES {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if skipped.is_some() || bytes >= PAGE_BYTES {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         },
     );
@@ -94,7 +97,8 @@ fn first_key_past(failed: &[u8], is_past: impl Fn(&[u8]) -> bool) -> Option<Vec<
             .map_or(Some(0), |byte| byte.checked_add(1))?;
         Some((length, first_byte_past(&failed[..length], from)?))
     })?;
-    let (mut low, mut byte) = (failed[..length].to_vec(), Some(byte));
+    let mut low = failed[..length].to_vec();
+    let mut byte = Some(byte);
     let mut found = None;
     while low.len() < failed.len() + EXTRA_KEY_BYTES {
         found = byte.map(|byte| extended(&low, byte)).or(found);

@@ -48,9 +48,10 @@ pub fn parse(key: &[u8]) -> Option<(Bytes, u64)> {
 /// Returns the rows that a range of stored keys has in one bucket.
 pub fn bounds(bucket: u64, kind: DataKind, range: &KeyRange) -> KeyRange {
     let bound = |key: &[u8]| [&prefix(bucket, kind as u8)[..], &codec::encode(key)].concat();
-    match range.end.is_empty() {
-        true => KeyRange::new(bound(&range.start), prefix(bucket, kind as u8 + 1).to_vec()),
-        false => KeyRange::new(bound(&range.start), bound(&range.end)),
+    if range.end.is_empty() {
+        KeyRange::new(bound(&range.start), prefix(bucket, kind as u8 + 1).to_vec())
+    } else {
+        KeyRange::new(bound(&range.start), bound(&range.end))
     }
 }
 
@@ -83,7 +84,8 @@ pub fn truncated_ts(snapshot: &dyn Snapshot) -> Result<u64, LoadError> {
 
 /// Deletes the buckets below the GC safe point. Only one thread may call this.
 pub fn truncate(kv: &dyn Engine, safe_point: u64) -> Result<(), LoadError> {
-    let (snapshot, end) = (kv.snapshot(), (safe_point & !BUCKET_MASK).saturating_sub(1));
+    let snapshot = kv.snapshot();
+    let end = (safe_point & !BUCKET_MASK).saturating_sub(1);
     if end <= truncated_ts(&*snapshot)?
         || bucket_after(&*snapshot, 0)?.is_none_or(|first| first > end)
     {

@@ -22,7 +22,9 @@ pub(super) fn evaluate(
 ) -> Result<WriteResult, ReadError> {
     let start_ts = request.start_version;
     check_start_ts(start_ts)?;
-    let (mut locks, mut others, mut commit_ts) = (Vec::new(), Vec::new(), 0);
+    let mut locks = Vec::new();
+    let mut others = Vec::new();
+    let mut commit_ts = 0;
     for user_key in &request.keys {
         let key = keys::stored(request.context.as_deref(), user_key)?;
         let reader = KeyReader::new(snapshot, &key);

@@ -52,7 +52,8 @@ pub(super) fn evaluate(
     check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.primary_key)?;
     let reader = KeyReader::new(snapshot, &key);
-    let (mut rows, mut response) = (Rows::default(), CheckTxnStatusResponse::default());
+    let mut rows = Rows::default();
+    let mut response = CheckTxnStatusResponse::default();
     let mut own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
     if let Some(lock) = &own
         && is_stale(request, lock, &reader)?
@@ -163,7 +164,8 @@ pub(super) fn heartbeat(
     let start_ts = request.start_version;
     check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.primary_lock)?;
-    let (mut rows, mut response) = (Rows::default(), TxnHeartBeatResponse::default());
+    let mut rows = Rows::default();
+    let mut response = TxnHeartBeatResponse::default();
     let lock = KeyReader::new(snapshot, &key).lock()?;
     match lock.filter(|lock| lock.start_ts == start_ts) {
         Some(mut lock) => {

@@ -15,7 +15,8 @@ pub(super) fn evaluate(
     request: &CommitRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let (start_ts, commit_ts) = (request.start_version, request.commit_version);
+    let start_ts = request.start_version;
+    let commit_ts = request.commit_version;
     check_start_ts(start_ts)?;
     if commit_ts <= start_ts {
         return Err(Invalid(format!(
@@ -23,7 +24,8 @@ pub(super) fn evaluate(
         ))
         .into());
     }
-    let (mut rows, mut commit_version) = (Rows::default(), commit_ts);
+    let mut rows = Rows::default();
+    let mut commit_version = commit_ts;
     let rejected = |error| {
         Ok(WriteResult::unchanged(StoreResponse::KvCommit(
             CommitResponse {

@@ -61,7 +61,9 @@ fn scan_family(
     range: &KeyRange,
     classify: &mut Classifier<'_>,
 ) -> Result<Candidates, Error> {
-    let (mut found, mut scanned, mut failure) = (Candidates::default(), 0, None);
+    let mut found = Candidates::default();
+    let mut scanned = 0;
+    let mut failure = None;
     let mut last = Bytes::new();
     let visit = &mut |stored_key: &[u8], stored: &[u8]| {
         let (key, _) = format::split_ts(stored_key);
@@ -109,13 +111,12 @@ fn scan_versions(
         }
         is_superseded = version.commit.commit_ts <= safe_point;
         Ok(
-            match is_superseded && is_obsolete_deletion(&version, safe_point) {
-                true => Some(true),
-                false => {
-                    let is_future_garbage =
-                        format::split_ts(key).1.is_some() || version.content == Content::Deleted;
-                    is_future_garbage.then_some(false)
-                }
+            if is_superseded && is_obsolete_deletion(&version, safe_point) {
+                Some(true)
+            } else {
+                let is_future_garbage =
+                    format::split_ts(key).1.is_some() || version.content == Content::Deleted;
+                is_future_garbage.then_some(false)
             },
         )
     })
@@ -190,7 +191,8 @@ pub(super) fn evaluate(
     request: &SweepRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let (mut rows, mut next) = (Rows::default(), request.next.clone());
+    let mut rows = Rows::default();
+    let mut next = request.next.clone();
     // Long values do not count as garbage rows of their own.
     let mut values = 0;
     for key in &request.keys {
@@ -246,9 +248,10 @@ fn collect_key(
         if is_obsolete_deletion(&version, safe_point) {
             let latest = reader.latest()?;
             let is_newest = latest.is_some_and(|latest| latest.commit == version.commit);
-            let row = match is_newest {
-                true => key.clone(),
-                false => versioned(key, commit_ts),
+            let row = if is_newest {
+                key.clone()
+            } else {
+                versioned(key, commit_ts)
             };
             rows.change(TransactFamily::States, row, None);
         }

@@ -122,11 +122,12 @@ fn unique_keys(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<
     let stored = stored.collect::<Result<Vec<_>, _>>()?;
     let mut sorted: Vec<_> = stored.iter().collect();
     sorted.sort_unstable();
-    match sorted.windows(2).any(|two| two[0] == two[1]) {
-        true => Err(Invalid(
+    if sorted.windows(2).any(|two| two[0] == two[1]) {
+        Err(Invalid(
             "a key appears twice in the request; send only its last mutation".into(),
-        )),
-        false => Ok(stored),
+        ))
+    } else {
+        Ok(stored)
     }
 }
 
@@ -248,9 +249,10 @@ impl Rows {
     /// Inlines a short value in the lock, or writes a long one to its own row.
     fn put_value(&mut self, key: &Bytes, lock: &mut LockRecord, value: &Bytes) {
         if lock.kind() == LockKind::Put {
-            match value.len() <= SHORT_VALUE_MAX {
-                true => lock.value = Some(value.clone()),
-                false => self.put_txn_record(key, lock.start_ts, &TxnRecord::Value(value.clone())),
+            if value.len() <= SHORT_VALUE_MAX {
+                lock.value = Some(value.clone());
+            } else {
+                self.put_txn_record(key, lock.start_ts, &TxnRecord::Value(value.clone()))
             }
         }
     }

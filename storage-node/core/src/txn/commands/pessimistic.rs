@@ -79,7 +79,8 @@ pub(super) fn evaluate(
     request: &PessimisticLockRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let (mut rows, mut response) = (Rows::default(), PessimisticLockResponse::default());
+    let mut rows = Rows::default();
+    let mut response = PessimisticLockResponse::default();
     for mutation in &request.mutations {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
         let granted = match lock(request, mutation, &KeyReader::new(snapshot, &key))? {

@@ -165,10 +165,12 @@ pub(super) fn evaluate(
         _ => None,
     });
     if let Some(commit_ts) = ended {
-        let (one_pc_commit_ts, min_commit_ts) = match request.try_one_pc {
-            true => (commit_ts, 0),
-            false if request.use_async_commit => (0, commit_ts),
-            false => (0, 0),
+        let (one_pc_commit_ts, min_commit_ts) = if request.try_one_pc {
+            (commit_ts, 0)
+        } else if request.use_async_commit {
+            (0, commit_ts)
+        } else {
+            (0, 0)
         };
         return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
             one_pc_commit_ts,
@@ -177,7 +179,8 @@ pub(super) fn evaluate(
         })));
     }
     let mode = commit_mode(request, &steps, earliest_ts)?;
-    let (mut rows, mut latest) = (Rows::default(), None);
+    let mut rows = Rows::default();
+    let mut latest = None;
     for (key, mutation, step) in steps {
         let (kind, held) = match step {
             Step::Write(kind, held) => (kind, held),
@@ -252,8 +255,10 @@ fn steps<'a>(
     request: &'a PrewriteRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<Result<Vec<PlannedMutation<'a>>, Vec<KeyError>>, ReadError> {
-    let (mut steps, mut locks) = (Vec::with_capacity(request.mutations.len()), Vec::new());
-    let (mut failed_check, mut failed_assertion) = (None, None);
+    let mut steps = Vec::with_capacity(request.mutations.len());
+    let mut locks = Vec::new();
+    let mut failed_check = None;
+    let mut failed_assertion = None;
     for (index, mutation) in request.mutations.iter().enumerate() {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
         match check_mutation(request, index, &KeyReader::new(snapshot, &key))? {
@@ -384,7 +389,8 @@ fn check_mutation(
     index: usize,
     reader: &KeyReader<'_>,
 ) -> Result<Result<Step, KeyError>, ReadError> {
-    let (start_ts, mutation) = (request.start_version, &request.mutations[index]);
+    let start_ts = request.start_version;
+    let mutation = &request.mutations[index];
     let lock = reader.lock()?;
     let (own, other) = match lock {
         Some(lock) if lock.start_ts == start_ts => (Some(lock), None),
@@ -400,9 +406,10 @@ fn check_mutation(
         }
         _ => {}
     }
-    let status = match planted::is(Planted::RepeatedPrewriteLocks) {
-        true => TxnStatus::Unknown,
-        false => reader.txn_status(start_ts)?,
+    let status = if planted::is(Planted::RepeatedPrewriteLocks) {
+        TxnStatus::Unknown
+    } else {
+        reader.txn_status(start_ts)?
     };
     match status {
         TxnStatus::Committed(commit_ts) => return Ok(Ok(Step::Committed(commit_ts))),
@@ -411,7 +418,8 @@ fn check_mutation(
                 start_ts,
                 commit_ts: start_ts,
             };
-            let (key, primary) = (&mutation.key, &request.primary_lock);
+            let key = &mutation.key;
+            let primary = &request.primary_lock;
             let reason = Reason::SelfRolledBack;
             return Ok(Err(conflict(key, primary, start_ts, itself, reason)));
         }
@@ -451,9 +459,10 @@ fn check_for_update_ts(
 ) -> Result<(), KeyError> {
     let mut constraints = request.for_update_ts_constraints.iter();
     let constraint = constraints.find(|constraint| constraint.index as usize == index);
-    match constraint.is_some_and(|one| one.expected_for_update_ts != own.for_update_ts) {
-        true => Err(lock_lost(request.start_version)),
-        false => Ok(()),
+    if constraint.is_some_and(|one| one.expected_for_update_ts != own.for_update_ts) {
+        Err(lock_lost(request.start_version))
+    } else {
+        Ok(())
     }
 }
 
@@ -480,7 +489,8 @@ fn check_write_conflict(
         Some(PessimisticAction::SkipPessimisticCheck) => Err(lock_lost(start_ts)),
         _ if last.commit_ts <= start_ts => Ok(()),
         action => {
-            let (key, primary) = (&request.mutations[index].key, &request.primary_lock);
+            let key = &request.mutations[index].key;
+            let primary = &request.primary_lock;
             let reason = action.map_or(Reason::Optimistic, |_| Reason::LazyUniquenessCheck);
             Err(conflict(key, primary, start_ts, last, reason))
         }

@@ -104,7 +104,8 @@ fn page(
     snapshot: &dyn Snapshot,
     wanted: impl Fn(&[u8], &LockRecord) -> bool,
 ) -> Result<Vec<Bytes>, ReadError> {
-    let (mut found, mut failure) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut failure = None;
     let visit = &mut |key: &[u8], stored: &[u8]| {
         let lock = format::decode_lock(Bytes::copy_from_slice(stored));
         match (lock, codec::decode(key)) {
@@ -118,9 +119,10 @@ fn page(
                 failure = Some(corrupt(key, &format::malformed("key", "not memcomparable")))
             }
         }
-        match found.len() >= PAGE || failure.is_some() {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if found.len() >= PAGE || failure.is_some() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     };
     snapshot.scan(LOCK, &range.start, &range.end, Direction::Forward, visit)?;

@@ -59,7 +59,9 @@ pub(super) fn evaluate(
         ))
         .into());
     }
-    let (mut rows, mut deferred, mut proven) = (Rows::default(), Vec::new(), BTreeMap::new());
+    let mut rows = Rows::default();
+    let mut deferred = Vec::new();
+    let mut proven = BTreeMap::new();
     for user_key in &request.keys {
         let key = keys::stored(request.context.as_deref(), user_key)?;
         let reader = KeyReader::new(snapshot, &key);

@@ -21,7 +21,8 @@ pub(super) fn evaluate(
 ) -> Result<WriteResult, ReadError> {
     let start_ts = request.start_version;
     check_start_ts(start_ts)?;
-    let (mut rows, mut error) = (Rows::default(), None);
+    let mut rows = Rows::default();
+    let mut error = None;
     for key in &request.keys {
         let key = keys::stored(request.context.as_deref(), key)?;
         if let Some(commit_ts) = roll_back_key(&mut rows, &key, start_ts, snapshot)? {
@@ -50,7 +51,8 @@ pub(super) fn cleanup(
     let start_ts = request.start_version;
     check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.key)?;
-    let (mut rows, mut response) = (Rows::default(), CleanupResponse::default());
+    let mut rows = Rows::default();
+    let mut response = CleanupResponse::default();
     let own = KeyReader::new(snapshot, &key).lock()?;
     let is_alive = |lock: &LockRecord| {
         request.current_ts != 0 && !has_expired(start_ts, lock.ttl_ms, request.current_ts)

@@ -78,10 +78,11 @@ impl ModelTxn {
         if self.locked < self.keys.len() {
             let name = self.keys[self.locked];
             let errors = self.prewrite(fixture, name);
-            match errors.is_empty() {
-                true => self.locked += 1,
-                false if errors[0].locked.is_some() => {}
-                false => self.aborted = true,
+            if errors.is_empty() {
+                self.locked += 1;
+            } else if errors[0].locked.is_some() {
+            } else {
+                self.aborted = true;
             }
             return;
         }

@@ -172,7 +172,9 @@ mod tests {
         thread::scope(|scope| {
             let start = |feeds: bool| {
                 let (go, gone) = std_mpsc::channel();
-                let (inline, sender, begun) = (&inline, &sender, &begun);
+                let inline = &inline;
+                let sender = &sender;
+                let begun = &begun;
                 scope.spawn(move || {
                     for number in gone {
                         // Start all three threads together.

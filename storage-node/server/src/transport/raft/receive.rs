@@ -104,7 +104,8 @@ impl RaftReceiver {
             return Err("unknown connection preface; upgrade the receiving store".into());
         }
         let mut frames = FramedRead::with_capacity(reader, codec(FRAME_BYTES_MAX), READ_BYTES);
-        let (mut decoded, mut taken) = (Frame::default(), 0);
+        let mut decoded = Frame::default();
+        let mut taken = 0;
         loop {
             let Ok(read) = tokio::time::timeout(IDLE_TIMEOUT, frames.next()).await else {
                 return Err(format!("no frame received for {IDLE_TIMEOUT:?}"));
@@ -139,7 +140,9 @@ impl RaftReceiver {
         frame.clear();
         let merged = frame.merge(bytes);
         merged.map_err(|error| format!("invalid frame: {error}"))?;
-        let (format, theirs, ours) = (frame.format, frame.cluster_id, self.cluster.0);
+        let format = frame.format;
+        let theirs = frame.cluster_id;
+        let ours = self.cluster.0;
         if format != FORMAT {
             return Err(format!(
                 "frame format {format} is not known to this release ({FORMAT}): upgrade it"

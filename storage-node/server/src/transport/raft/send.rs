@@ -106,11 +106,13 @@ impl SendQueue {
 
     /// Takes the messages of one frame. They are visited in place, because envelopes are large.
     fn take_frame(&mut self, mut visit: impl FnMut(&Envelope)) {
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         while bytes < FRAME_BYTES_MAX && count < ENVELOPES_MAX {
             if let Some(envelope) = self.opened.front() {
                 visit(envelope);
-                (bytes, count) = (bytes + entry_bytes(envelope), count + 1);
+                bytes = bytes + entry_bytes(envelope);
+                count = count + 1;
                 self.opened.drain(..1);
             } else if let Ok(bundle) = self.queue.try_recv() {
                 self.opened = bundle.into();

@@ -78,7 +78,8 @@ mod tests {
             cluster_id: 7,
             envelopes: [3, 0, 300].map(of_region).into(),
         };
-        let (mut one, mut all) = (BytesMut::new(), BytesMut::new());
+        let mut one = BytesMut::new();
+        let mut all = BytesMut::new();
         for _ in 0..2 {
             let mut writer = FrameWriter::begin(ClusterId(7), &mut one);
             frame.envelopes.iter().for_each(|one| writer.add(one));

@@ -69,7 +69,8 @@ impl RateLimiter {
         dispatcher: Arc<Dispatcher>,
         stop: CancellationToken,
     ) {
-        let (mut written, mut synced) = (Mean::default(), Mean::default());
+        let mut written = Mean::default();
+        let mut synced = Mean::default();
         let mut times = Times::default();
         let mut seconds = tokio::time::interval(SECOND);
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -93,9 +94,10 @@ impl RateLimiter {
 /// The rate of the next second.
 fn next_rate(rate: u64, limit: u64, slow: bool) -> u64 {
     let limit = limit.max(1);
-    let next = match slow {
-        true => rate.min(limit) / 2,
-        false => rate.saturating_add(limit.div_ceil(RISE)),
+    let next = if slow {
+        rate.min(limit) / 2
+    } else {
+        rate.saturating_add(limit.div_ceil(RISE))
     };
     next.clamp(limit.div_ceil(FLOOR), limit)
 }

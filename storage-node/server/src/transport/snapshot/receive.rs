@@ -92,7 +92,8 @@ impl IncomingSnapshots {
         drop(receiving);
         let installing = self.metrics.regions.snapshot("install");
         // Spawn a task, so that this finishes even if the sender disconnects.
-        let (intake, router) = (self.intake.clone(), self.router.clone());
+        let intake = self.intake.clone();
+        let router = self.router.clone();
         let install = tokio::spawn(async move {
             let set = head.staging_name();
             let (sender, outcome) = oneshot::channel();
@@ -115,7 +116,8 @@ impl IncomingSnapshots {
         mut chunks: Streaming<SnapshotChunk>,
     ) -> Result<(), String> {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
-        let (intake, head) = (self.intake.clone(), head.clone());
+        let intake = self.intake.clone();
+        let head = head.clone();
         let staging = tokio::task::spawn_blocking(move || {
             let staged = stage(&*intake, &head, &mut receiver);
             if staged.is_err() {

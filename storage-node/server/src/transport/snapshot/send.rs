@@ -216,7 +216,9 @@ impl OutgoingSnapshots {
             Err(status) => return Err(connector.explain(&status)),
         }
         let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT);
-        let (this, owned_task, sent) = (self.clone(), task.clone(), sent.clone());
+        let this = self.clone();
+        let owned_task = task.clone();
+        let sent = sent.clone();
         let reading = tokio::task::spawn_blocking(move || this.read(&owned_task, &sender, &sent));
         let end = client.send_snapshot(ReceiverStream::new(chunks)).await;
         let read = reading.await.map_err(|error| error.to_string())?;
@@ -224,9 +226,10 @@ impl OutgoingSnapshots {
         let end = end
             .map_err(|status| connector.explain(&status))?
             .into_inner();
-        match end.refusal.is_empty() {
-            true => Ok(()),
-            false => Err(end.refusal),
+        if end.refusal.is_empty() {
+            Ok(())
+        } else {
+            Err(end.refusal)
         }
     }
 

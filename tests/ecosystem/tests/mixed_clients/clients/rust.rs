@@ -118,9 +118,10 @@ impl Client for RustClient {
     }
 
     async fn scan(&mut self, range: Range<String>, reverse: bool) -> Result<Pairs> {
-        Ok(match reverse {
-            true => pairs(self.txn().scan_reverse(range, SCAN_LIMIT).await?),
-            false => pairs(self.txn().scan(range, SCAN_LIMIT).await?),
+        Ok(if reverse {
+            pairs(self.txn().scan_reverse(range, SCAN_LIMIT).await?)
+        } else {
+            pairs(self.txn().scan(range, SCAN_LIMIT).await?)
         })
     }
 

@@ -85,9 +85,10 @@ pub fn propose(
     let amount = region_size(view, id)
         .filter(|amount| amount.is_below(SOURCE_DIVISOR, constraints.split_size))?;
     let neighbours = view.inputs.map.neighbours(known).filter_map(|other| {
-        let behind = match other.end_key == known.start_key {
-            true => known,
-            false => other,
+        let behind = if other.end_key == known.start_key {
+            known
+        } else {
+            other
         };
         let resolved = view.inputs.stores.rules.at(&behind.start_key).is_some();
         let remains = resolved
@@ -158,7 +159,8 @@ fn mergeable(
 /// Returns the steps that move the source's replicas to the target's stores and then merge. New
 /// peers have no ids yet.
 pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<Vec<Step>, String> {
-    let (id, target) = (source.region.id, into.region.id);
+    let id = source.region.id;
+    let target = into.region.id;
     let stores = |region: &Region| {
         stores_of(region).ok_or_else(|| {
             let id = region.id;
@@ -168,9 +170,11 @@ pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<
             )
         })
     };
-    let (here, there) = (stores(&source.region)?, stores(&into.region)?);
+    let here = stores(&source.region)?;
+    let there = stores(&into.region)?;
     if here.len() != there.len() {
-        let (here, there) = (here.len(), there.len());
+        let here = here.len();
+        let there = there.len();
         return Err(format!(
             "region {id} has {here} replicas, region {target} has {there}: give them the same \
              number first"

@@ -61,9 +61,10 @@ pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> CheckResult 
         Ok(Some((steps, reason))) => {
             let mut operator = Operator::new(id, &region.region, steps, reason);
             operator.bytes = checker.bytes();
-            match view.is_within_rates(&operator) {
-                true => CheckResult::Repair(operator),
-                false => CheckResult::Throttled,
+            if view.is_within_rates(&operator) {
+                CheckResult::Repair(operator)
+            } else {
+                CheckResult::Throttled
             }
         }
         Ok(None) => CheckResult::Healthy,
@@ -209,16 +210,17 @@ impl Checker<'_, '_> {
         let Some(to) = transferees.find_map(|id| self.region.transferee(id)) else {
             return Ok(None);
         };
-        match self
+        if self
             .view
             .in_flight
             .allows_transfer(from, self.view.inputs.config)
         {
-            true => Ok(Some((
+            Ok(Some((
                 vec![Step::TransferLeader { from, to }],
                 format!("rule {}: leader is not on a preferred store", rule.name),
-            ))),
-            false => Err(CheckResult::Throttled),
+            )))
+        } else {
+            Err(CheckResult::Throttled)
         }
     }
 
@@ -304,7 +306,8 @@ impl Checker<'_, '_> {
 
     /// Returns the first target that the store limits allow.
     fn first_available(&self, targets: Vec<(Colocation, StoreId)>) -> Result<StoreId, CheckResult> {
-        let (bytes, config) = (self.bytes(), self.view.inputs.config);
+        let bytes = self.bytes();
+        let config = self.view.inputs.config;
         let in_flight = &self.view.in_flight;
         let within_limit = |store: &StoreId| in_flight.allows_move(*store, bytes, false, config);
         let to = targets
@@ -343,12 +346,13 @@ impl Checker<'_, '_> {
             return Ok(None);
         };
         let config = self.view.inputs.config;
-        match self.view.in_flight.allows_transfer(from, config) {
-            true => Ok(Some((
+        if self.view.in_flight.allows_transfer(from, config) {
+            Ok(Some((
                 vec![Step::TransferLeader { from, to }],
                 format!("store {} {reason}", from.0),
-            ))),
-            false => Err(CheckResult::Throttled),
+            )))
+        } else {
+            Err(CheckResult::Throttled)
         }
     }
 
@@ -397,7 +401,8 @@ impl Checker<'_, '_> {
             ((allowed, colocation), -full, std::cmp::Reverse(peer.id))
         };
         let chosen = others.min_by(|one, other| {
-            let (one, other) = (key(one), key(other));
+            let one = key(one);
+            let other = key(other);
             one.0
                 .cmp(&other.0)
                 .then(one.1.total_cmp(&other.1))
@@ -418,7 +423,8 @@ impl Checker<'_, '_> {
             peers.map(|peer| StoreId(peer.store_id)).collect()
         };
         let now = stores(&mut voters.iter());
-        let (current, shared) = (topology.colocation(&now), topology.closest(&now)?);
+        let current = topology.colocation(&now);
+        let shared = topology.closest(&now)?;
         let fits = |add: &Peer, remove: &Peer| {
             let [add, remove] = [add, remove].map(|peer| StoreId(peer.store_id));
             rule.allows_voter(add) && rule.allows_learner(remove) && remove != self.region.leader
@@ -445,7 +451,8 @@ impl Checker<'_, '_> {
 
     /// Moves a co-located replica to a better isolated store, within the store limits.
     fn improve_isolation(&self, voters: &[Peer]) -> Result<Option<Plan>, CheckResult> {
-        let (topology, stores) = (&self.view.inputs.stores.topology, self.region.stores());
+        let topology = &self.view.inputs.stores.topology;
+        let stores = self.region.stores();
         let current = topology.colocation(&stores);
         let Some(shared) = topology
             .closest(&stores)
@@ -464,7 +471,8 @@ impl Checker<'_, '_> {
         let Some((_, remove, to)) = best else {
             return Ok(None);
         };
-        let (bytes, config) = (self.bytes(), self.view.inputs.config);
+        let bytes = self.bytes();
+        let config = self.view.inputs.config;
         let ends = [to, self.region.leader];
         if !ends.iter().all(|store| {
             self.view
@@ -527,7 +535,8 @@ impl Checker<'_, '_> {
     /// only has to go because its store is being emptied.
     fn must_stay(&self, peer: Peer) -> Option<String> {
         let id = StoreId(peer.store_id);
-        let (rule, store) = (self.view.rule(&self.region.region)?, self.view.store(id)?);
+        let rule = self.view.rule(&self.region.region)?;
+        let store = self.view.store(id)?;
         let is_healthy = store.is_responsive && !self.region.corrupt.contains(&id);
         (store.status.is_draining() && is_healthy && rule.allows_voter(id)).then(|| {
             format!(
@@ -580,9 +589,10 @@ impl Checker<'_, '_> {
                 other => format!("store {} is {}", id.0, other.name()),
             })
             .collect();
-        match reasons.is_empty() {
-            true => "every store has a replica already: add a store".into(),
-            false => format!("{}: add a store", reasons.join(", ")),
+        if reasons.is_empty() {
+            "every store has a replica already: add a store".into()
+        } else {
+            format!("{}: add a store", reasons.join(", "))
         }
     }
 }

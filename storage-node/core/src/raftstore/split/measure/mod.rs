@@ -126,7 +126,8 @@ pub fn measure(
             }
             ControlFlow::Continue(())
         };
-        let (start, end) = (&range.start, &range.end);
+        let start = &range.start;
+        let end = &range.end;
         snapshot.scan(family, start, end, Direction::Forward, &mut visit)?;
     }
     let mut checked = Measurement {
@@ -149,7 +150,8 @@ fn has_split_key(snapshot: &dyn Snapshot, range: &KeyRange) -> yadkv_engine::Res
             found |= split_key::legal_inside(range, key).is_some();
             ControlFlow::Break(())
         };
-        let (start, end) = (&range.start, &range.end);
+        let start = &range.start;
+        let end = &range.end;
         snapshot.scan(family, start, end, Direction::Backward, &mut visit)?;
     }
     Ok(found)
@@ -262,7 +264,8 @@ fn choose(sampler: Sampler, range: &KeyRange, limits: &Limits) -> Vec<Bytes> {
     // The range above the last split key, the size below that key, and the size below the current
     // sample.
     let mut open = range.clone();
-    let (mut below_open, mut below) = (Amount::default(), Amount::default());
+    let mut below_open = Amount::default();
+    let mut below = Amount::default();
     for (number, sample) in samples.iter().enumerate() {
         if limits.are_reached(below - below_open)
             && let Some(boundary) = split_key::legal_inside(&open, &sample.first)

@@ -313,9 +313,12 @@ fn pairs() -> impl Strategy<Value = Vec<(Family, Bytes, usize)>> {
     let value_len = prop_oneof![9 => 0..200_usize, 1 => 200..6000_usize];
     let pair = (any::<bool>(), 0..5000_u64, value_len);
     proptest::collection::vec(pair, 1..600).prop_map(|pairs| {
-        let place = |(encoded, number, value_len)| match encoded {
-            true => (RAW2, codec::encode(&user(number)), value_len),
-            false => (RAW, user(number), value_len),
+        let place = |(encoded, number, value_len)| {
+            if encoded {
+                (RAW2, codec::encode(&user(number)), value_len)
+            } else {
+                (RAW, user(number), value_len)
+            }
         };
         pairs.into_iter().map(place).collect()
     })
