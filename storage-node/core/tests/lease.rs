@@ -32,6 +32,9 @@ fn lease_survives_a_membership_change() {
     let worker = &cluster.stores[&leader].running.as_ref().unwrap().worker;
     let view = worker.peer(RegionId(1)).unwrap().view();
     assert_eq!(view.region().peers.len(), 4);
-    let delegate = view.delegate().expect("it need not wait for a renewal");
+    let delegate = view
+        .lease()
+        .delegate()
+        .expect("it need not wait for a renewal");
     assert!(delegate.covers(cluster.now.moment));
 }

@@ -73,14 +73,14 @@ pub async fn granted(store: &LocalStore) {
 /// Saves the log sequences as they change. It returns only an error.
 pub async fn save_sequences(store: &LocalStore, log: &LogStore) -> StoreError {
     loop {
-        let registry = store.dispatcher.registry.clone();
-        if !registry.sequences().has_changed() || !store.is_cleared() {
+        let store_state = store.dispatcher.store_state.clone();
+        if !store_state.sequences.has_changed() || !store.is_cleared() {
             store.pd.sleep(RENEWAL_INTERVAL).await;
             continue;
         }
         let log = log.clone();
         if let Some(Err(error)) = store
-            .run_blocking(move || registry.sequences().save(&log))
+            .run_blocking(move || store_state.sequences.save(&log))
             .await
         {
             return error.into();
@@ -93,7 +93,7 @@ impl Renewal<'_> {
     /// Runs until the store must stop.
     pub async fn run(self) -> RegisterError {
         let pd = &self.store.pd;
-        let clearance = self.store.dispatcher.registry.clearance();
+        let clearance = &self.store.dispatcher.store_state.clearance;
         if self.is_new {
             clearance.grant(pd.now());
         }
@@ -144,8 +144,8 @@ impl Renewal<'_> {
         };
         self.store
             .dispatcher
-            .registry
-            .liveness()
+            .store_state
+            .liveness
             .set_pd_contact(state);
     }
 
@@ -178,7 +178,7 @@ impl Renewal<'_> {
     async fn round(&self, stores: &mut Vec<Store>) -> Result<Round, RegisterError> {
         let dispatcher = &self.store.dispatcher;
         let own = dispatcher.store.0;
-        let registry = &dispatcher.registry;
+        let store_state = &dispatcher.store_state;
         let witnesses = self.choose_witnesses(stores);
         let ask = |one| witness::ask(self.store, one, Vec::new());
         let (listed, testimonies) = join(
@@ -186,7 +186,7 @@ impl Renewal<'_> {
             join_all(witnesses.iter().map(ask)),
         )
         .await;
-        let origin = registry.clearance().origin().cloned().unwrap_or_default();
+        let origin = store_state.clearance.origin().cloned().unwrap_or_default();
         let may_be_lost = !planted::is(Planted::LostStoreAccepted);
         let mut is_vouched_for = false;
         let mut is_undecided = false;
@@ -210,7 +210,7 @@ impl Renewal<'_> {
             if response.declared_lost && may_be_lost {
                 return Err(StoreError::DeclaredLost.into());
             }
-            registry.check_own_sequence(response.yours);
+            store_state.check_own_sequence(response.yours);
             is_vouched_for |= response.serves;
             // This store has not been frozen with the others, so the recovery may be about to declare it lost.
             is_undecided |= response.frozen_for > origin.ballot;
@@ -236,7 +236,7 @@ impl Renewal<'_> {
             Err(CallError::Refused(_)) => is_vouched_for = true,
             Err(_) => {}
         }
-        if registry.clearance().is_outdated() {
+        if store_state.clearance.is_outdated() {
             return Err(RegisterError::Outdated);
         }
         Ok(if is_undecided {
@@ -251,7 +251,7 @@ impl Renewal<'_> {
     /// Returns the stores to ask. This store's own entry is the first if it has another address.
     fn choose_witnesses(&self, stores: &[Store]) -> Vec<Store> {
         let own = self.store.dispatcher.store.0;
-        let views = self.store.dispatcher.registry.all();
+        let views = self.store.dispatcher.store_state.regions.all();
         let peers = views.iter().flat_map(|view| &view.region().peers);
         let neighbours = BTreeSet::from_iter(peers.map(|peer| peer.store_id));
         let mut witnesses = stores.to_vec();

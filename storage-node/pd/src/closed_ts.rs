@@ -30,7 +30,7 @@ impl Rounds<'_> {
         let mut schedule = Schedule::default();
         loop {
             let now = pd.now();
-            let (scope, pause) = schedule.next(self.store.dispatcher.registry.demand(), now);
+            let (scope, pause) = schedule.next(&self.store.dispatcher.store_state.demand, now);
             if let Some(scope) = scope {
                 self.start_round(scope).await?;
             }
@@ -47,7 +47,7 @@ impl Rounds<'_> {
 
     async fn start_round(&self, scope: Scope) -> yadkv_engine::Result<()> {
         let dispatcher = &self.store.dispatcher;
-        let stamps = dispatcher.registry.stamps();
+        let stamps = &dispatcher.store_state.stamps;
         let asked = self.store.pd.now();
         if stamps.floor() == 0
             && dispatcher.entry_level.load(Ordering::Relaxed) < round::ENTRY_LEVEL
@@ -76,7 +76,7 @@ impl Rounds<'_> {
     }
 
     async fn persist_floor(&self) -> yadkv_engine::Result<()> {
-        let stamps = self.store.dispatcher.registry.stamps().clone();
+        let stamps = self.store.dispatcher.store_state.stamps.clone();
         let log = self.log.clone();
         if stamps.needs_bound()
             && let Some(written) = self

@@ -19,7 +19,7 @@ pub async fn run(store: &LocalStore) {
     loop {
         pd.sleep_until(next).await;
         next = pd.now().after(INTERVAL);
-        let waits = deadlock::wait_for_entries(&dispatcher.registry, pd.now());
+        let waits = deadlock::wait_for_entries(&dispatcher.store_state.regions, pd.now());
         if waits.is_empty() && !has_reported {
             continue;
         }
@@ -31,7 +31,9 @@ pub async fn run(store: &LocalStore) {
         match pd.call(request).await {
             Ok(ReportWaitsResponse { cycles }) => {
                 let cycles = cycles.iter();
-                cycles.for_each(|cycle| deadlock::abort_victim(&dispatcher.registry, &cycle.waits));
+                cycles.for_each(|cycle| {
+                    deadlock::abort_victim(&dispatcher.store_state.regions, &cycle.waits)
+                });
             }
             Err(error) => tracing::debug!(reason = reason(&error), "cannot report lock waits"),
         }

@@ -70,7 +70,7 @@ async fn report(
             0 => Vec::new(),
             target => scan_locks(store, target, lock_resolver).await,
         };
-        let garbage = gc::garbage_rows(&store.dispatcher.registry);
+        let garbage = gc::garbage_rows(&store.dispatcher.store_state.regions);
         let limits = store.host.split_limits();
         let mut parts = ranges.chunks(RANGES_MAX);
         let mut part = parts.next().unwrap_or_default();
@@ -93,7 +93,7 @@ async fn report(
                 target = response.target;
                 store
                     .dispatcher
-                    .registry
+                    .store_state
                     .set_lock_floor(response.lock_floor);
                 let interval = Duration::from_millis(response.again_ms);
                 *gc_state.0.lock() = response;
@@ -136,7 +136,7 @@ async fn scan_locks(
     lock_resolver: LockResolver<'_>,
 ) -> Vec<ResolvedRange> {
     let kv = store.kv.clone();
-    let views = store.dispatcher.registry.all();
+    let views = store.dispatcher.store_state.regions.all();
     let scan = store.run_blocking(move || {
         let mut ranges = Vec::new();
         let mut unresolved = Vec::new();
@@ -187,10 +187,11 @@ async fn collect_garbage(store: &LocalStore, gc_state: &GcState, mut updates: Re
         };
         let dispatcher = store.dispatcher.clone();
         let kv = store.kv.clone();
-        let due = store.run_blocking(move || gc::due_regions(&dispatcher.registry, &*kv, gc_state));
+        let due = store
+            .run_blocking(move || gc::due_regions(&dispatcher.store_state.regions, &*kv, gc_state));
         let mut pace = GcRate(RATE_MIN);
         for view in due.await.unwrap_or_default() {
-            pace.keep_up_with(gc::garbage_rows(&store.dispatcher.registry));
+            pace.keep_up_with(gc::garbage_rows(&store.dispatcher.store_state.regions));
             let mut deleted = 0;
             let mut batch = Some(gc::first_batch(&view, gc_state.0));
             while let Some(request) = batch {

@@ -59,13 +59,16 @@ impl LocalStore {
         let evidence = header.evidence.get_or_insert_default();
         // A store that was declared lost must not confirm the PD that was lost with it.
         evidence.is_unsure = !self.is_cleared();
-        evidence.sequence = Some(self.dispatcher.registry.sequences().own());
+        evidence.sequence = Some(self.dispatcher.store_state.sequences.own());
         Some(header)
     }
 
     /// Returns whether the store may serve.
     pub fn is_cleared(&self) -> bool {
-        self.dispatcher.registry.clearance().is_valid(self.pd.now())
+        self.dispatcher
+            .store_state
+            .clearance
+            .is_valid(self.pd.now())
     }
 
     /// Fetches a timestamp, and updates the dispatcher's estimate of PD's time.

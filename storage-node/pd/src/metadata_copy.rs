@@ -65,7 +65,10 @@ pub async fn run(store: &LocalStore, holder: &impl Holder) {
             };
             if let Some(mut response) = response {
                 // The store may have begun to serve while PD was unreachable.
-                store.dispatcher.registry.check_own_sequence(response.yours);
+                store
+                    .dispatcher
+                    .store_state
+                    .check_own_sequence(response.yours);
                 let usage = std::mem::take(&mut response.usage);
                 if let Some(next) = copy.refreshed(response, holder.wall_ms()) {
                     pd.require_state(store.dispatcher.cluster, &next);

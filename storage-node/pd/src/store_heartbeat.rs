@@ -74,11 +74,11 @@ pub async fn run(store: &LocalStore, mut monitor: impl Monitor) -> RegisterError
 fn stats(store: &LocalStore, measured: StoreStats) -> StoreStats {
     let dispatcher = &store.dispatcher;
     // The corruption watch stops the node on this error.
-    let corruption = corruption::report(&*store.kv, &dispatcher.registry).unwrap_or_default();
+    let corruption = corruption::report(&*store.kv, &dispatcher.store_state).unwrap_or_default();
     StoreStats {
         damaged_regions_id: corruption.regions.iter().map(|region| region.0).collect(),
         store_id: dispatcher.store.0,
-        region_count: u32::try_from(dispatcher.registry.all().len()).unwrap_or(u32::MAX),
+        region_count: u32::try_from(dispatcher.store_state.regions.all().len()).unwrap_or(u32::MAX),
         is_busy: measured.is_busy
             || dispatcher.log_full.load(Ordering::Relaxed)
             || dispatcher.disk_stalls.is_stalled(store.pd.now())

@@ -30,7 +30,10 @@ pub(crate) async fn stores(store: &LocalStore) -> Result<Vec<Store>, CallError> 
     let response = GetAllStoresResponse::try_from(response)
         .map_err(|other| CallError::Lost(format!("unexpected response {}", other.name())))?;
     check(response.header.as_ref())?;
-    store.dispatcher.registry.check_own_sequence(response.yours);
+    store
+        .dispatcher
+        .store_state
+        .check_own_sequence(response.yours);
     Ok(response.stores)
 }
 
@@ -39,7 +42,7 @@ pub(crate) async fn ask(store: &LocalStore, witness: &Store, regions: Vec<u64>) 
     let request = WitnessRequest {
         cluster_id: dispatcher.cluster.0,
         store_id: dispatcher.store.0,
-        yours: dispatcher.registry.sequences().of(StoreId(witness.id)),
+        yours: dispatcher.store_state.sequences.of(StoreId(witness.id)),
         regions,
     };
     let response = store

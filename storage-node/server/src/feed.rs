@@ -106,10 +106,10 @@ pub fn new(
     let handle = FeedHandle(sender.clone());
     let waker = FeedHandle(sender);
     dispatcher
-        .registry
-        .changes()
+        .store_state
+        .changes
         .on_change(move || waker.wake());
-    let feed = Feed::new(dispatcher.registry.clone(), kv.clone(), limits);
+    let feed = Feed::new(dispatcher.store_state.clone(), kv.clone(), limits);
     (
         handle.clone(),
         FeedThread {

@@ -72,9 +72,9 @@ impl Lifecycle {
         if !self.state.registered.load(Ordering::Relaxed) {
             return Err("not registered with the placement driver yet".into());
         }
-        let registry = &self.dispatcher.registry;
+        let store_state = &self.dispatcher.store_state;
         let now = clock::moment();
-        if !registry.clearance().is_valid(now) {
+        if !store_state.clearance.is_valid(now) {
             return Err(
                 "asking PD and the other stores whether this one may serve after its pause".into(),
             );
@@ -82,11 +82,11 @@ impl Lifecycle {
         if self.is_disk_stalled() {
             return Err("the disk is stalled".into());
         }
-        let views = registry.all();
+        let views = store_state.regions.all();
         if !views.is_empty() && views.iter().all(|view| view.leader().is_none()) {
             return Err(format!("{0} of {0} replicas know no leader", views.len()));
         }
-        match registry.catch_up().pending(now) {
+        match store_state.catch_up.pending(now) {
             0 => Ok(()),
             pending => Err(format!(
                 "{pending} replicas have not caught up since the start"
@@ -101,7 +101,7 @@ impl Lifecycle {
         self.state.changed.notify_one();
         let began = Instant::now();
         let count_leaders = || {
-            let views = self.dispatcher.registry.all();
+            let views = self.dispatcher.store_state.regions.all();
             views
                 .iter()
                 .filter(|view| view.can_transfer_leader())

@@ -37,7 +37,7 @@ pub async fn poll_queues(
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        for view in dispatcher.registry.contended() {
+        for view in dispatcher.store_state.regions.contended() {
             match unresolved::take_due(&view, clock::moment(), &*kv) {
                 Ok(locks) => locks.into_iter().for_each(|lock| {
                     // The next request that encounters a dropped lock queues it again.

@@ -268,7 +268,7 @@ impl World {
         for region in self.regions() {
             let store = self.leader(region);
             let host = store.and_then(|store| self.stores[store].runs());
-            let view = host.and_then(|running| running.registry.get(RegionId(region)));
+            let view = host.and_then(|running| running.store_state.regions.get(RegionId(region)));
             if let (Some(store), Some(view)) = (store, view) {
                 led.entry(store).or_default().push(range(view.region()));
             }

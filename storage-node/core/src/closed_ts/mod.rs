@@ -8,7 +8,7 @@
 //! | [`stamp_clock`] | the store's floor, and the stamps of its commands |
 //! | [`demand`] | the watched regions, which get more frequent rounds |
 //!
-//! Region views and the registry hold this state, so the folder lies below [`crate::region`]. The
+//! Region views and the store state hold this state, so the folder lies below [`crate::region`]. The
 //! steps that need a Raft peer are hooks named `closed_ts` in [`crate::raftstore::peer`] and
 //! [`crate::raftstore::worker`].
 

@@ -23,7 +23,7 @@ use crate::raftstore::read::{ConfirmedRead, LeaseRead, ReadPolicy, policy};
 use crate::raftstore::task::{CheckTask, ReadTask, SplitTask, WriteTask};
 use crate::raw::write;
 use crate::recovery::witness;
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use crate::region::view::RegionView;
 use crate::request::region_error;
 use crate::request::responder::{Kind, Outcome, PreparedResponse, Reply, Responder};
@@ -60,7 +60,7 @@ const SLOW_SCORE_HEALTHY: i32 = 1;
 pub struct Dispatcher {
     pub cluster: ClusterId,
     pub store: StoreId,
-    pub registry: Arc<RegionRegistry>,
+    pub store_state: Arc<StoreState>,
     /// The settings at startup. The dispatcher reads none that can change online.
     pub config: Config,
     /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is
@@ -149,7 +149,7 @@ impl Dispatcher {
         let Some((kind, context)) = describe(&request) else {
             reply.respond(match &request {
                 StoreRequest::Witness(asked) => StoreResponse::Witness(witness::respond(
-                    &self.registry,
+                    &self.store_state,
                     self.cluster,
                     self.store,
                     asked,
@@ -165,7 +165,7 @@ impl Dispatcher {
         }
         let mut lookup = None;
         if let Some(sender) = reply.tenant()
-            && let Some(view) = self.registry.get(RegionId(context.region_id))
+            && let Some(view) = self.store_state.regions.get(RegionId(context.region_id))
         {
             if !sender.rights.sees_region(view.range()) {
                 reply.respond(tenant::foreign_region(kind, view.id()));
@@ -248,7 +248,7 @@ impl Dispatcher {
             return None;
         }
         let region = RegionId(prewrite.context.as_deref()?.region_id);
-        let view = self.registry.get(region)?;
+        let view = self.store_state.regions.get(region)?;
         let term = view.eval_token()?.term;
         let version = view.version();
         (!view.concurrency_manager().is_synced(term)).then_some(Leadership {
@@ -272,8 +272,8 @@ impl Dispatcher {
     }
 
     fn view_if_leading(&self, leadership: &Leadership) -> Option<Arc<RegionView>> {
-        let view = self.registry.get(leadership.region)?;
-        (view.version() == leadership.version && view.leads(leadership.term)).then_some(view)
+        let view = self.store_state.regions.get(leadership.region)?;
+        (view.version() == leadership.version && view.raft().leads(leadership.term)).then_some(view)
     }
 
     /// Rejects a request that was not admitted. A request without a region needs no admission and
@@ -297,7 +297,7 @@ impl Dispatcher {
         let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
         let decided = policy(
-            self.registry.get(region),
+            self.store_state.regions.get(region),
             self.store,
             (responder.kind(), context),
             context
@@ -330,8 +330,8 @@ impl Dispatcher {
             | Kind::RawBatchScan
             | Kind::RawGetKeyTtl
             | Kind::RawChecksum => self
-                .registry
-                .stamps()
+                .store_state
+                .stamps
                 .issued_within(self.config.stale_max, now),
             _ => None,
         }
@@ -429,7 +429,7 @@ impl Dispatcher {
         arrived: Moment,
     ) -> Next {
         let context = request.context.take().unwrap_or_default();
-        let Some(view) = self.registry.get(RegionId(context.region_id)) else {
+        let Some(view) = self.store_state.regions.get(RegionId(context.region_id)) else {
             responder.reject(region_error::region_not_found(context.region_id));
             return Next::Done;
         };
@@ -485,7 +485,7 @@ impl Dispatcher {
             ));
             return Next::Done;
         }
-        let Some(view) = self.registry.get(region) else {
+        let Some(view) = self.store_state.regions.get(region) else {
             responder.reject(region_error::region_not_found(region.0));
             return Next::Done;
         };
@@ -504,7 +504,7 @@ impl Dispatcher {
             return self.read_index(task, arrived);
         }
         let command = TxnCommand::new(request, responder, now.moment, view, self.scheduler.clone())
-            .with_lock_floor(self.registry.lock_floor());
+            .with_lock_floor(self.store_state.lock_floor());
         match self.scheduler.try_evaluate(Box::new(command)) {
             Ok(Some((region, input))) => Next::Send(region, input),
             Ok(None) => Next::Done,
@@ -526,7 +526,7 @@ impl Dispatcher {
         let command = TxnCommand::new(request, responder, now, view, self.scheduler.clone());
         Box::new(
             command
-                .with_lock_floor(self.registry.lock_floor())
+                .with_lock_floor(self.store_state.lock_floor())
                 .confirmed(),
         )
     }
@@ -534,7 +534,7 @@ impl Dispatcher {
     /// Returns the error for a write to a full disk. Clients retry `DiskFull` on the same store, so
     /// only the leader returns it.
     fn disk_full_error(&self, region: RegionId) -> errorpb::Error {
-        let Some(view) = self.registry.get(region) else {
+        let Some(view) = self.store_state.regions.get(region) else {
             return region_error::region_not_found(region.0);
         };
         match view.leader() {
@@ -581,7 +581,7 @@ impl Dispatcher {
                 let range = request.key_range.clone().unwrap_or_default();
                 let range = keys::stored_range(&range.start_key, &range.end_key);
                 StoreResponse::GetStoreSafeTs(StoreSafeTsResponse {
-                    safe_ts: self.registry.safe_ts(range),
+                    safe_ts: self.store_state.safe_ts(range),
                 })
             }
             // The server passes polls to the feed itself.

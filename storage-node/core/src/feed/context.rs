@@ -3,7 +3,7 @@
 use super::locks::LockTables;
 use super::pacer::Pacer;
 use super::queue::Meter;
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ pub struct Counts {
 }
 
 pub(super) struct Context {
-    pub(super) registry: Arc<RegionRegistry>,
+    pub(super) store_state: Arc<StoreState>,
     pub(super) limits: Limits,
     pub(super) counts: Counts,
     pub(super) items: Meter,
@@ -67,9 +67,9 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(registry: Arc<RegionRegistry>, limits: Limits) -> Self {
+    pub(super) fn new(store_state: Arc<StoreState>, limits: Limits) -> Self {
         Self {
-            registry,
+            store_state,
             limits,
             counts: Counts::default(),
             items: Meter::default(),

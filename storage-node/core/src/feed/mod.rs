@@ -35,7 +35,7 @@ pub use session::SessionStatus;
 
 use crate::planted::{self, Planted};
 use crate::region::changes::{Effect, KeyChange};
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use context::Context;
 use index::RangeIndex;
 use session::{Session, Subscriber};
@@ -70,9 +70,9 @@ pub struct Feed {
 }
 
 impl Feed {
-    pub fn new(registry: Arc<RegionRegistry>, kv: Arc<dyn Engine>, limits: Limits) -> Self {
+    pub fn new(store_state: Arc<StoreState>, kv: Arc<dyn Engine>, limits: Limits) -> Self {
         Self {
-            context: Context::new(registry, limits),
+            context: Context::new(store_state, limits),
             kv,
             sessions: BTreeMap::new(),
             of_tenants: BTreeMap::new(),
@@ -102,7 +102,7 @@ impl Feed {
             return poller.refuse(reason.into());
         }
         if opens {
-            self.context.registry.changes().set_active(true);
+            self.context.store_state.changes.set_active(true);
             if let Some(name) = &tenant {
                 self.of_tenants.entry(name.clone()).or_default().insert(id);
             }
@@ -214,7 +214,7 @@ impl Feed {
     }
 
     pub fn status(&self, now: Moment) -> impl Iterator<Item = SessionStatus> {
-        let present = self.context.registry.stamps().stamp(now);
+        let present = self.context.store_state.stamps.stamp(now);
         self.sessions
             .values()
             .map(move |session| session.status(present))
@@ -227,7 +227,7 @@ impl Feed {
         for id in &due {
             match self.sessions.get_mut(id) {
                 Some(session) if !session.is_abandoned(now, &self.context) => {
-                    session.load_closed(&self.context.registry, now)
+                    session.load_closed(&self.context.store_state, now)
                 }
                 _ => self.remove(*id),
             }
@@ -245,7 +245,7 @@ impl Feed {
 
     fn distribute(&mut self, now: Moment) {
         let mut matches = Vec::new();
-        for change in self.context.registry.changes().take() {
+        for change in self.context.store_state.changes.take() {
             self.context.locks.on_change(&change, now);
             if matches!(change.effect, Effect::Lock(_)) {
                 continue;
@@ -324,7 +324,7 @@ impl Feed {
         if self.sessions.is_empty() {
             self.index = None;
             self.context.locks.clear();
-            self.context.registry.changes().set_active(false);
+            self.context.store_state.changes.set_active(false);
         }
     }
 }

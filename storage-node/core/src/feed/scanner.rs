@@ -188,7 +188,7 @@ impl Scanner {
 
     fn begin(&mut self, turn: &mut Turn, context: &mut Context, now: Moment) -> Option<Current> {
         // A scan must not begin while apply could write a change without publishing it.
-        while context.registry.changes().is_complete() {
+        while context.store_state.changes.is_complete() {
             let next_snapshot = || self.snapshots.pop_first().map(|(_, id)| id);
             let id = self.catch_ups.pop_front().or_else(next_snapshot)?;
             if let Some(span) = self.prepare(id, turn, context) {

@@ -10,7 +10,7 @@ use super::span::{Check, Delay, Span};
 use super::update::{Update, UpdateKind};
 use crate::closed_ts::demand::{self, Server};
 use crate::planted::{self, Planted};
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use crate::request::tenant::conceal_region;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -140,7 +140,12 @@ impl Session {
             if self.spans.contains_key(&wanted.span) {
                 continue;
             }
-            match Span::new(wanted, self.options.kind(), &context.registry, now) {
+            match Span::new(
+                wanted,
+                self.options.kind(),
+                &context.store_state.regions,
+                now,
+            ) {
                 Ok(span) => {
                     self.scanner.add(wanted.span, &span);
                     self.spans.insert(wanted.span, span);
@@ -280,12 +285,12 @@ impl Session {
     }
 
     /// The first half of a periodic check.
-    pub(super) fn load_closed(&mut self, registry: &RegionRegistry, now: Moment) {
+    pub(super) fn load_closed(&mut self, store_state: &StoreState, now: Moment) {
         for span in self.spans.values_mut() {
-            span.load_closed(self.options.kind(), registry, now);
+            span.load_closed(self.options.kind(), &store_state.regions, now);
         }
         let views = self.spans.values().flat_map(|span| &span.views);
-        registry.demand().renew(
+        store_state.demand.renew(
             Server::Local,
             views.map(|view| (view.id(), self.options.record)),
             self.interval,

@@ -101,7 +101,7 @@ impl Span {
         let view = registry
             .get(RegionId(wanted.region_id))
             .ok_or_else(|| region_error::region_not_found(wanted.region_id))?;
-        if !view.is_leader() {
+        if !view.raft().is_leader() {
             return Err(region_error::not_leader(view.id(), view.leader()));
         }
         if !rounded(kind, view.range()).covers(&range) {
@@ -164,7 +164,7 @@ impl Span {
     pub(super) fn has_moved(&self, now: Moment) -> bool {
         self.uncovered_since
             .is_some_and(|since| now.since(since) >= UNCOVERED_TIMEOUT)
-            || (self.is_stalled(now) && !self.views.iter().all(|view| view.is_leader()))
+            || (self.is_stalled(now) && !self.views.iter().all(|view| view.raft().is_leader()))
     }
 
     fn is_stalled(&self, now: Moment) -> bool {

@@ -15,7 +15,7 @@
 use crate::planted::{self, Planted};
 use crate::region::layout::{HISTORY, META};
 use crate::region::records::{StoreError, load_apply_state, load_regions};
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use std::collections::BTreeSet;
 use yadkv_engine::{CorruptFile, Engine, Error};
 use yadkv_proto::id::RegionId;
@@ -68,13 +68,13 @@ pub fn find(kv: &dyn Engine) -> Result<Corruption, StoreError> {
 
 /// Returns the replicas that PD must replace: those from [`find`], those that have halted, and those
 /// that a recovery has retired.
-pub fn report(kv: &dyn Engine, registry: &RegionRegistry) -> Result<Corruption, StoreError> {
+pub fn report(kv: &dyn Engine, store_state: &StoreState) -> Result<Corruption, StoreError> {
     let mut corruption = find(kv)?;
-    let halted = registry.halted();
+    let halted = store_state.regions.halted();
     corruption
         .regions
         .extend(halted.iter().map(|view| view.id()));
-    corruption.regions.extend(registry.take_retired());
+    corruption.regions.extend(store_state.take_retired());
     Ok(corruption)
 }
 

@@ -45,7 +45,7 @@ pub fn lock_info(key: &Bytes, lock: &LockRecord) -> LockInfo {
 /// The error for a timestamp below the GC safe point. Clients match on the text before the colon.
 pub fn below_safe_point(region: &RegionView, start_ts: u64, safe_point: u64) -> String {
     const MATCHED: &str = "GC life time is shorter than transaction duration";
-    if region.restored_ts() >= safe_point {
+    if region.applied().restored_ts() >= safe_point {
         format!(
             "{MATCHED}: a restore or import has replaced the keys at {safe_point}, after start_ts \
              {start_ts}; retry with a later timestamp, which a stale read has once its age has passed"

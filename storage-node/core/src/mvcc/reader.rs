@@ -56,7 +56,7 @@ pub fn safe_point_error(region: &RegionView, request: &StoreRequest) -> Option<S
         StoreRequest::KvScan(scan) => scan.version,
         _ => return None,
     };
-    let safe_point = region.safe_point();
+    let safe_point = region.applied().safe_point();
     (ts < safe_point).then(|| errors::below_safe_point(region, ts, safe_point))
 }
 

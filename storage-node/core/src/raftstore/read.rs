@@ -51,10 +51,10 @@ impl LeaseRead {
     // ANCHOR: begin
     /// Step 1. Returns `None` if no delegate is published; the read then needs ReadIndex.
     pub fn begin(view: Arc<RegionView>) -> Option<Self> {
-        let delegate = view.delegate()?;
-        let clock_ms = view.clock_ms();
+        let delegate = view.lease().delegate()?;
+        let clock_ms = view.applied().clock_ms();
         Some(Self {
-            fence: view.fence(),
+            fence: view.applied().fence(),
             view,
             delegate: Some(delegate),
             clock_ms,
@@ -65,8 +65,8 @@ impl LeaseRead {
     /// Step 1 of a stale read. Returns `None` unless the replica has closed `ts`.
     pub fn begin_stale(view: Arc<RegionView>, ts: u64) -> Option<Self> {
         let is_closed = ts <= view.closed_ts().get() || planted::is(Planted::StaleReadUnchecked);
-        let clock_ms = view.clock_ms();
-        let fence = view.fence();
+        let clock_ms = view.applied().clock_ms();
+        let fence = view.applied().fence();
         (is_closed && !fence.is_raised()).then_some(Self {
             view,
             delegate: None,
@@ -133,13 +133,14 @@ impl LeaseRead {
         let is_valid = match &self.delegate {
             Some(own) => {
                 self.view
+                    .lease()
                     .delegate()
                     .is_some_and(|current| Arc::ptr_eq(&current, own))
                     && own.covers(now)
             }
             None => self.view.successors().is_none(),
         };
-        is_valid && !self.view.is_closed() && self.view.fence() == self.fence
+        is_valid && !self.view.lifecycle().is_stopped() && self.view.applied().fence() == self.fence
     }
     // ANCHOR_END: confirm
 }
@@ -167,8 +168,8 @@ impl ConfirmedRead {
     /// later lease read on the successor would then miss a write that this read returned. The same
     /// holds for a range that has been split off.
     pub fn serve(self, engine: &Arc<dyn Engine>) {
-        let clock_ms = self.view.clock_ms();
-        let fence = self.view.fence();
+        let clock_ms = self.view.applied().clock_ms();
+        let fence = self.view.applied().fence();
         if !self.passes(fence) {
             return self.responder.reject(region_error::fenced(self.view.id()));
         }
@@ -186,10 +187,10 @@ impl ConfirmedRead {
             ),
             request => evaluate(&**engine, &self.view, clock_ms, &self.responder, request),
         };
-        if self.view.fence() != fence {
+        if self.view.applied().fence() != fence {
             return self.responder.reject(region_error::fenced(self.view.id()));
         }
-        if self.view.is_closed() {
+        if self.view.lifecycle().is_stopped() {
             let rejected = region_error::region_not_found(self.view.id().0);
             return self.responder.reject(rejected);
         }
@@ -197,7 +198,10 @@ impl ConfirmedRead {
             let rejected = region_error::epoch_not_match(successors.clone());
             return self.responder.reject(rejected);
         }
-        if self.leader_term.is_some_and(|term| !self.view.leads(term)) {
+        if self
+            .leader_term
+            .is_some_and(|term| !self.view.raft().leads(term))
+        {
             let rejected = region_error::not_leader(self.view.id(), self.view.leader());
             return self.responder.reject(rejected);
         }
@@ -324,7 +328,7 @@ pub fn policy(
         if let Some(read) = stale_ts.and_then(|ts| LeaseRead::begin_stale(view.clone(), ts)) {
             return Ok(ReadPolicy::Lease(read));
         }
-        if !view.is_leader() {
+        if !view.raft().is_leader() {
             return Err(region_error::data_is_not_ready(
                 context.region_id,
                 view.peer().id,

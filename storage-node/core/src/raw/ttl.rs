@@ -45,7 +45,10 @@ impl ExpiryFilter {
                 .and_then(|record| record.region)
             {
                 // Readers learn the clock only after the write that advances it.
-                clocks.push((KeyRange::of(&region), applied.clock_ms.min(view.clock_ms())));
+                clocks.push((
+                    KeyRange::of(&region),
+                    applied.clock_ms.min(view.applied().clock_ms()),
+                ));
             }
         }
         clocks.sort_by(|left, right| left.0.start.cmp(&right.0.start));
@@ -68,7 +71,7 @@ impl ExpiryFilter {
 ///
 /// This scans the region if its estimate says so, or if it has TTLs but no estimate yet.
 pub fn find_expired(kv: &Arc<dyn Engine>, view: &RegionView) -> Result<Option<u64>, StoreError> {
-    let clock_ms = view.clock_ms();
+    let clock_ms = view.applied().clock_ms();
     let mut estimate = view.expirations();
     let expected = reclaimable(&estimate, clock_ms);
     if estimate.permanent_bytes.is_some() && expected.is_none() {

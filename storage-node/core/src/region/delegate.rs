@@ -4,6 +4,8 @@
 //! A peer publishes it only after applying an entry of its term, and withdraws it before giving up
 //! the lease.
 
+use arc_swap::ArcSwapOption;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_proto::id::Term;
 use yadkv_proto::time::Moment;
@@ -39,5 +41,35 @@ impl ReadDelegate {
 
     pub fn lease_until(&self) -> Moment {
         Moment(self.lease_until.load(Ordering::SeqCst))
+    }
+}
+
+/// Holds the current delegate of a view, if it has one.
+#[derive(Debug, Default)]
+pub struct DelegateSlot {
+    delegate: ArcSwapOption<ReadDelegate>,
+}
+
+impl DelegateSlot {
+    pub fn delegate(&self) -> Option<Arc<ReadDelegate>> {
+        self.delegate.load_full()
+    }
+
+    /// Publishes a delegate for `term`, or extends its lease.
+    pub fn publish(&self, term: Term, until: Moment) {
+        match &*self.delegate.load() {
+            Some(delegate) if delegate.term == term => delegate.extend(until),
+            _ => self
+                .delegate
+                .store(Some(Arc::new(ReadDelegate::new(term, until)))),
+        }
+    }
+
+    /// Withdraws the read delegate.
+    pub fn withdraw(&self) {
+        // An `ArcSwap` store scans every thread's slots, and a follower calls this in every round.
+        if self.delegate.load().is_some() {
+            self.delegate.store(None);
+        }
     }
 }

@@ -52,7 +52,7 @@ pub fn resolved_ts(
     target: u64,
 ) -> Result<Option<Resolved>, Error> {
     let target = target.min(view.closed_ts().get());
-    if target == 0 || !view.is_leader() {
+    if target == 0 || !view.raft().is_leader() {
         return Ok(None);
     }
     let mut ts = target;
@@ -117,8 +117,8 @@ pub fn coalesce(mut ranges: Vec<ResolvedRange>) -> Vec<ResolvedRange> {
 /// point.
 pub fn garbage_rows(registry: &RegionRegistry) -> u64 {
     let led = registry.all().into_iter();
-    led.filter(|view| view.delegate().is_some())
-        .map(|view| view.garbage())
+    led.filter(|view| view.lease().delegate().is_some())
+        .map(|view| view.applied().garbage())
         .sum()
 }
 
@@ -130,9 +130,9 @@ pub fn due_regions(
     (safe_point, life_ms): (u64, u64),
 ) -> Vec<Arc<RegionView>> {
     let is_due = |view: &Arc<RegionView>| {
-        let garbage = view.garbage();
-        let before = view.safe_point();
-        if garbage == 0 || before >= safe_point || !view.is_leader() {
+        let garbage = view.applied().garbage();
+        let before = view.applied().safe_point();
+        if garbage == 0 || before >= safe_point || !view.raft().is_leader() {
             return false;
         }
         let waited_ms = (safe_point >> LOGICAL_BITS) - (before >> LOGICAL_BITS);
@@ -146,7 +146,7 @@ pub fn due_regions(
     };
     let mut due = registry.all();
     due.retain(is_due);
-    due.sort_by_key(|view| std::cmp::Reverse(view.garbage()));
+    due.sort_by_key(|view| std::cmp::Reverse(view.applied().garbage()));
     due
 }
 
@@ -162,7 +162,7 @@ pub fn first_batch(view: &RegionView, safe_point: u64) -> SweepRequest {
     SweepRequest {
         context: Some(Box::new(context)),
         safe_point,
-        before: view.garbage(),
+        before: view.applied().garbage(),
         ..SweepRequest::default()
     }
 }

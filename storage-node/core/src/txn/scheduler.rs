@@ -299,7 +299,7 @@ impl TxnCommand {
         // A fence that is raised after this check invalidates the token.
         let data =
             describe(&self.request).and_then(|(kind, context)| fence::needed_by(kind, context));
-        if data.is_some_and(|data| self.view.fence().covers(data)) {
+        if data.is_some_and(|data| self.view.applied().fence().covers(data)) {
             self.responder.reject(region_error::fenced(self.view.id()));
             return Ok(Evaluated::Done);
         }
@@ -334,7 +334,7 @@ impl TxnCommand {
             Ok(result)
         });
         // Load the safe point after reading the engine: GC raises it before it deletes anything.
-        let safe_point = self.view.safe_point();
+        let safe_point = self.view.applied().safe_point();
         let lock_floor = safe_point.max(self.lock_floor);
         Ok(match result {
             Ok(result)

@@ -36,7 +36,7 @@ use yadkv_storage_core::raftstore::snapshot::send::{SendTask, SnapshotSender};
 use yadkv_storage_core::raftstore::task::SplitIdRequest;
 use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::layout;
-use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::txn::scheduler::{CommandQueue, Scheduler};
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
@@ -188,7 +188,7 @@ impl Cluster {
         let store = self.stores.get_mut(&id).unwrap();
         store.kv.restart();
         store.raft.restart();
-        let registry = Arc::new(RegionRegistry::default());
+        let store_state = Arc::new(StoreState::default());
         let kv: Arc<dyn Engine> = Arc::new(store.kv.clone());
         let log = LogStore::open(Arc::new(store.raft.clone()), 1 << 20).unwrap();
         let shared = Shared {
@@ -199,7 +199,7 @@ impl Cluster {
             kv: kv.clone(),
             intake: Arc::new(store.kv.clone()),
             log,
-            registry: registry.clone(),
+            store_state: store_state.clone(),
         };
         install::discard_orphans(&shared.engines()).unwrap();
         replay::restore_splits(&kv, &shared.log).unwrap();
@@ -209,7 +209,7 @@ impl Cluster {
             Shard::ONLY,
             kv,
             engines.log.clone(),
-            registry.clone(),
+            store_state.clone(),
             self.config.apply_bytes,
         );
         let commands = Arc::new(CommandQueue::default());
@@ -219,7 +219,7 @@ impl Cluster {
         let dispatcher = Dispatcher {
             cluster: ClusterId(1),
             store: StoreId(id),
-            registry,
+            store_state,
             config: self.config.clone(),
             log_full: false.into(),
             disk_stalls: StallDetector::new(1),
@@ -628,7 +628,7 @@ impl Cluster {
                 .get(&peer.store_id)
                 .and_then(|store| store.running.as_ref());
             let replica = running.and_then(|running| running.worker.peer(RegionId(region.id)));
-            replica.is_some_and(|replica| !replica.view().is_corrupt())
+            replica.is_some_and(|replica| !replica.view().lifecycle().is_corrupt())
         };
         region.peers.iter().any(has_data)
             && has_quorum(region, |peer| peer.store_id == asking || has_data(peer))

@@ -143,7 +143,8 @@ impl Cluster {
             .as_ref()
             .unwrap()
             .dispatcher
-            .registry
+            .store_state
+            .regions
             .contended();
         let left = views
             .iter()

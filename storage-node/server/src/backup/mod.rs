@@ -20,7 +20,7 @@ use yadkv_backup_storage::{Access, Connection};
 use yadkv_client::{Client, Options};
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{TaskRequest, TaskResponse};
-use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::store_state::StoreState;
 
 /// The threads' niceness. A lower priority could starve them until their leases expire.
 const NICENESS: i32 = 10;
@@ -59,7 +59,7 @@ pub fn start(
     config: &Config,
     settings: Settings,
     store_id: u64,
-    registry: Arc<RegionRegistry>,
+    store_state: Arc<StoreState>,
 ) -> std::io::Result<(BackupThreads, Backups)> {
     let runtime = Builder::new_multi_thread()
         .worker_threads(config.backup.tasks)
@@ -88,7 +88,8 @@ pub fn start(
     runtime.spawn(async move {
         loop {
             tokio::time::sleep(SNAPSHOT_IDLE).await;
-            registry
+            store_state
+                .regions
                 .all()
                 .iter()
                 .for_each(|view| view.export_snapshots().expire());

@@ -149,10 +149,10 @@ pub async fn run(
         () = recovery.restart_requested() => Err(NodeError::Frozen),
     };
     failure.stop.cancel();
-    let registry = node.handler.dispatcher.registry.clone();
+    let store_state = node.handler.dispatcher.store_state.clone();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;
     if matches!(served, Err(NodeError::Register(RegisterError::Outdated))) {
-        mark_outdated(&*kv, registry.sequences())?;
+        mark_outdated(&*kv, store_state.sequences)?;
         return Err(NodeError::Frozen);
     }
     match failure.reason() {

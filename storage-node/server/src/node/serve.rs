@@ -143,9 +143,9 @@ impl Node {
             .transpose();
         let status = status.map_err(|error| NodeError::Serve(error.to_string()))?;
         let addresses = Addresses::of(config, bound, status).map_err(NodeError::Address)?;
-        let registry = self.handler.dispatcher.registry.clone();
+        let store_state = self.handler.dispatcher.store_state.clone();
         let store_id = self.record.store_id;
-        let started = backup::start(config, self.settings.clone(), store_id, registry);
+        let started = backup::start(config, self.settings.clone(), store_id, store_state);
         let (_backup_threads, backups) =
             started.map_err(|error| NodeError::Serve(error.to_string()))?;
         let service = self.service(config, backups).await;

@@ -53,7 +53,7 @@ use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 use yadkv_storage_node_pd::{Pd, lookups, region_heartbeat, splits};
 use yadkv_tls::Tls;
@@ -83,13 +83,13 @@ fn dispatcher(
     record: &StoreRecord,
     reads: Sender<read_pool::ReadJob>,
 ) -> Result<Dispatcher, StoreError> {
-    let registry = RegionRegistry::default();
-    registry.clearance().require();
-    registry.catch_up().begin();
+    let store_state = StoreState::default();
+    store_state.clearance.require();
+    store_state.catch_up.begin();
     Ok(Dispatcher {
         cluster: ClusterId(record.cluster_id),
         store: StoreId(record.store_id),
-        registry: Arc::new(registry),
+        store_state: Arc::new(store_state),
         config: config.core(),
         log_full: AtomicBool::new(false),
         disk_stalls: StallDetector::new(config.store.workers),
@@ -155,7 +155,7 @@ impl Node {
             feed,
             lifecycle: Lifecycle::new(handler.dispatcher.clone(), router.clone()),
             stores: Arc::new(StoreAddresses::new(pd.clone(), &record)),
-            recovery: recovery.with_registry(handler.dispatcher.registry.clone()),
+            recovery: recovery.with_store_state(handler.dispatcher.store_state.clone()),
             record,
             data,
             pd,
@@ -284,7 +284,7 @@ impl Node {
             kv: self.data.kv.clone(),
             intake: self.data.intake.clone(),
             log: self.data.log.clone(),
-            registry: self.handler.dispatcher.registry.clone(),
+            store_state: self.handler.dispatcher.store_state.clone(),
         }
     }
 
@@ -316,7 +316,7 @@ impl Node {
         };
         self.threads.push(spawn("moves", move || thread.run())?);
         let of = config.store.apply_threads as u64;
-        let registry = &self.handler.dispatcher.registry;
+        let store_state = &self.handler.dispatcher.store_state;
         let applier = |number| {
             let kv = self.data.kv.clone();
             let log = self.data.log.clone();
@@ -324,7 +324,7 @@ impl Node {
                 Shard { number, of },
                 kv,
                 log,
-                registry.clone(),
+                store_state.clone(),
                 bytes_max,
             ))
         };
@@ -364,7 +364,7 @@ impl Node {
             requests: flush_requests,
             rocks: self.data.rocks.clone(),
             log: self.data.log.engine().clone(),
-            registry: self.handler.dispatcher.registry.clone(),
+            store_state: self.handler.dispatcher.store_state.clone(),
             settings: self.settings.watch(),
             metrics: self.handler.metrics.clone(),
             router: self.router.clone(),
@@ -374,7 +374,7 @@ impl Node {
         let thread = ReclaimThread {
             rocks: self.data.rocks.clone(),
             log: self.data.log.engine().clone(),
-            registry: self.handler.dispatcher.registry.clone(),
+            store_state: self.handler.dispatcher.store_state.clone(),
             router: self.router.clone(),
             metrics: self.handler.metrics.clone(),
             failure: self.failure.clone(),
@@ -397,12 +397,12 @@ impl Node {
         let metrics = self.handler.metrics.watches.clone();
         let stop = self.failure.stop.clone();
         let closed_lag = metrics.closed_lag.clone();
-        let registry = Arc::downgrade(&self.handler.dispatcher.registry);
+        let store_state = Arc::downgrade(&self.handler.dispatcher.store_state);
         self.meters.on_scrape(move || {
-            let lag = registry.upgrade().and_then(|registry| {
+            let lag = store_state.upgrade().and_then(|store_state| {
                 Some(ts_elapsed(
-                    registry.lowest_closed_ts(&KeyRange::default())?,
-                    registry.stamps().stamp(clock::moment()),
+                    store_state.regions.lowest_closed_ts(&KeyRange::default())?,
+                    store_state.stamps.stamp(clock::moment()),
                 ))
             });
             closed_lag.set(gauge_value(lag.unwrap_or_default().as_secs()));

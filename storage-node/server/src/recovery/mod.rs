@@ -25,8 +25,8 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::dispatch::v1_owner;
 use yadkv_storage_core::recovery::Participant;
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_storage_core::region::registry::RegionRegistry;
 use yadkv_storage_core::region::store_liveness;
+use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_util::host_and_port;
 
 /// Serves a recovery's coordinator. Cheap to clone.
@@ -34,7 +34,7 @@ use yadkv_util::host_and_port;
 pub struct Recovery {
     shared: Arc<Shared>,
     /// Empty while the store is frozen.
-    registry: Arc<RegionRegistry>,
+    store_state: Arc<StoreState>,
 }
 
 struct Shared {
@@ -77,14 +77,17 @@ impl Recovery {
         };
         Ok(Self {
             shared: Arc::new(shared),
-            registry: Arc::default(),
+            store_state: Arc::default(),
         })
     }
 
     /// Lets inventories name the stores from which the workers hear.
     #[must_use]
-    pub fn with_registry(self, registry: Arc<RegionRegistry>) -> Self {
-        Self { registry, ..self }
+    pub fn with_store_state(self, store_state: Arc<StoreState>) -> Self {
+        Self {
+            store_state,
+            ..self
+        }
     }
 
     pub fn is_frozen(&self) -> bool {
@@ -209,7 +212,7 @@ impl Recovery {
     fn observe(&self) -> Inventory {
         let copy = self.metadata().copy();
         let now = clock::now();
-        let stores = self.registry.liveness().all(now.moment).into_iter();
+        let stores = self.store_state.liveness.all(now.moment).into_iter();
         let live = stores.filter(|(_, last)| last.age < store_liveness::TIMEOUT);
         Inventory {
             metadata: copy.metadata.clone(),

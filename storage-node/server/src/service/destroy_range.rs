@@ -173,7 +173,12 @@ impl Destroyer {
         replica: Replica,
     ) -> Result<(), DeleteError> {
         let id = replica.region.id;
-        let view = self.handler.dispatcher.registry.get(RegionId(id));
+        let view = self
+            .handler
+            .dispatcher
+            .store_state
+            .regions
+            .get(RegionId(id));
         let leader = view
             .and_then(|view| view.leader())
             .ok_or_else(|| DeleteError::Retry(format!("region {id} has no leader")))?;

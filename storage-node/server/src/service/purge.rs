@@ -49,7 +49,7 @@ pub(crate) async fn run(handler: &RequestHandler) {
 
 async fn purge(handler: &RequestHandler, deleted: &RangeSet, txn: bool) {
     let kv = handler.kv.clone();
-    let mut views = handler.dispatcher.registry.all();
+    let mut views = handler.dispatcher.store_state.regions.all();
     views.retain(|view| {
         view.leader()
             .is_some_and(|leader| leader.id == view.peer().id)

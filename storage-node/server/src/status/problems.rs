@@ -27,17 +27,22 @@ pub(super) async fn show(
 
 fn collect(dispatcher: &Dispatcher, kv: &dyn Engine) -> yadkv_engine::Result<Problems> {
     let now = clock::moment();
-    let registry = &dispatcher.registry;
-    let views = registry.all();
+    let store_state = &dispatcher.store_state;
+    let views = store_state.regions.all();
     let peers = views.iter().flat_map(|view| &view.region().peers);
     let mut silent_stores = BTreeSet::from_iter(peers.map(|peer| peer.store_id));
     // A store that has never been heard from may run a release without heartbeats.
     silent_stores.retain(|id| {
-        let heartbeat = registry.liveness().get(StoreId(*id), now);
+        let heartbeat = store_state.liveness.get(StoreId(*id), now);
         *id != dispatcher.store.0 && heartbeat.is_some_and(|last| last.age >= TIMEOUT)
     });
-    let descriptor = |id| registry.get(id).map(|view| view.region().clone());
-    let differing = registry.differences().lasting(descriptor);
+    let descriptor = |id| {
+        store_state
+            .regions
+            .get(id)
+            .map(|view| view.region().clone())
+    };
+    let differing = store_state.differences.lasting(descriptor);
     Ok(Problems {
         is_unconfirmed: false,
         corrupt_files: kv
@@ -47,7 +52,7 @@ fn collect(dispatcher: &Dispatcher, kv: &dyn Engine) -> yadkv_engine::Result<Pro
             .collect(),
         differing_regions: differing.iter().map(|region| region.0).collect(),
         silent_stores: silent_stores.into_iter().collect(),
-        lacks_pd: registry.liveness().pd_contact() == PdContact::Lost,
+        lacks_pd: store_state.liveness.pd_contact() == PdContact::Lost,
         is_disk_full: dispatcher.log_full.load(Ordering::Relaxed),
         is_disk_stalled: dispatcher.disk_stalls.is_stalled(now),
     })

@@ -157,8 +157,11 @@ impl Gauges {
         let mut leaders = 0;
         let mut followers = 0;
         let mut halted = 0;
-        for view in sources.handler.dispatcher.registry.all() {
-            match (view.is_halted(), view.delegate().is_some()) {
+        for view in sources.handler.dispatcher.store_state.regions.all() {
+            match (
+                view.lifecycle().is_halted(),
+                view.lease().delegate().is_some(),
+            ) {
                 (true, _) => halted += 1,
                 (false, true) => leaders += 1,
                 (false, false) => followers += 1,

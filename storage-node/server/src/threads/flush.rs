@@ -18,7 +18,7 @@ use yadkv_engine::rocks::Rocks;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::message::{FlushRequest, Input};
 use yadkv_storage_core::region::records::durable_index;
-use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::store_state::StoreState;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time between forced flushes. Logs that a lagging store keeps large would otherwise
@@ -43,7 +43,7 @@ pub struct FlushThread {
     pub requests: FlushRequests,
     pub rocks: Arc<Rocks>,
     pub log: Arc<dyn LogEngine>,
-    pub registry: Arc<RegionRegistry>,
+    pub store_state: Arc<StoreState>,
     pub settings: watch::Receiver<Config>,
     pub metrics: Metrics,
     pub router: Router,
@@ -97,7 +97,7 @@ impl FlushThread {
             let found = durable_index(&*self.rocks, *region);
             let found = found.ok().flatten().filter(|found| *found >= request.index);
             durable.extend(found.map(|found| (*region, found)));
-            found.is_none() && self.registry.get(*region).is_some()
+            found.is_none() && self.store_state.regions.get(*region).is_some()
         });
         if !durable.is_empty() {
             self.router.broadcast(|| Input::Durable(durable.clone()));

@@ -17,7 +17,7 @@ use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raw::ttl::{self, ExpiryFilter};
 use yadkv_storage_core::region::layout::RAW_FAMILIES;
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::store_state::StoreState;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which automatic compactions get new region clocks.
@@ -39,7 +39,7 @@ const COMPACT_AFTER: Duration = Duration::from_secs(150);
 pub struct ReclaimThread {
     pub rocks: Arc<Rocks>,
     pub log: Arc<dyn LogEngine>,
-    pub registry: Arc<RegionRegistry>,
+    pub store_state: Arc<StoreState>,
     pub router: Router,
     pub metrics: Metrics,
     pub failure: Failure,
@@ -128,7 +128,8 @@ impl ReclaimThread {
 
     /// Finds the regions with many expired values, and notifies their peers.
     fn expired_ranges(&self, next_region: &mut usize) -> Result<Vec<FamilyRange>, StoreError> {
-        let (kv, views): (Arc<dyn Engine>, _) = (self.rocks.clone(), self.registry.all());
+        let (kv, views): (Arc<dyn Engine>, _) =
+            (self.rocks.clone(), self.store_state.regions.all());
         let mut ranges = Vec::new();
         let mut bytes = 0;
         let began = Instant::now();
@@ -179,7 +180,7 @@ impl ReclaimThread {
     }
 
     fn load_filter(&self) -> Result<(), StoreError> {
-        let clocks = ExpiryFilter::load(&*self.rocks, &self.registry)?;
+        let clocks = ExpiryFilter::load(&*self.rocks, &self.store_state)?;
         let filter: CompactionFilter = Arc::new(move |key, stored| clocks.drops(key, stored));
         self.rocks
             .set_compaction_filter(&filter, || self.failure.sleep(SNAPSHOT_POLL));

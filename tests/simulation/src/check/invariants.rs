@@ -156,7 +156,7 @@ impl Invariants {
         let mut scheduler = scheduler.lock();
         let now = scheduler.moment(Machine::Store(store));
         let lease = |view: Arc<RegionView>| {
-            let until = view.delegate()?.lease_until();
+            let until = view.lease().delegate()?.lease_until();
             (now < until).then_some((view, until))
         };
         let own: Vec<_> = directory.all().into_iter().filter_map(lease).collect();

@@ -98,7 +98,11 @@ impl World {
     /// Returns the leader's store, its region descriptor and its peer id.
     fn led(&self, region: u64) -> Option<(usize, Region, u64)> {
         let store = self.leader(region)?;
-        let view = self.stores[store].runs()?.registry.get(RegionId(region))?;
+        let view = self.stores[store]
+            .runs()?
+            .store_state
+            .regions
+            .get(RegionId(region))?;
         Some((store, view.region().clone(), view.peer().id))
     }
 

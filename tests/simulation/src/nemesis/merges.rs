@@ -188,8 +188,8 @@ impl World {
     /// left region if `left` is set.
     fn sides(&self, boundary: &[u8], left: bool) -> Option<(Region, Region)> {
         let led = self.regions().into_iter().filter_map(|region| {
-            let directory = &self.stores[self.leader(region)?].runs()?.registry;
-            Some(directory.get(RegionId(region))?.region().clone())
+            let directory = &self.stores[self.leader(region)?].runs()?.store_state;
+            Some(directory.regions.get(RegionId(region))?.region().clone())
         });
         let led: Vec<Region> = led.collect();
         let ends = led

@@ -216,8 +216,8 @@ impl World {
     fn all_leading(&self, key: &[u8]) -> Vec<(usize, Arc<RegionView>)> {
         let led = self.regions().into_iter().filter_map(|region| {
             let store = self.leader(region)?;
-            let directory = &self.stores[store].runs()?.registry;
-            let view = directory.get(RegionId(region))?;
+            let directory = &self.stores[store].runs()?.store_state;
+            let view = directory.regions.get(RegionId(region))?;
             view.range().contains(key).then_some((store, view))
         });
         let mut led: Vec<_> = led.collect();
@@ -232,7 +232,7 @@ impl World {
         let Some(running) = self.stores[from].runs() else {
             return;
         };
-        let Some(view) = running.registry.get(RegionId(region)) else {
+        let Some(view) = running.store_state.regions.get(RegionId(region)) else {
             return;
         };
         let store = self.stores[to].runs().map(|running| running.store.0);
@@ -479,5 +479,5 @@ pub(crate) const SPLIT_KEYS: [&[u8]; 11] = [
 fn has_replicas(world: &World, store: usize) -> bool {
     world.stores[store]
         .runs()
-        .is_some_and(|running| !running.registry.all().is_empty())
+        .is_some_and(|running| !running.store_state.regions.all().is_empty())
 }

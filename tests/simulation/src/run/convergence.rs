@@ -155,10 +155,14 @@ fn membership_problems(
 /// Describes a store's view of a region.
 fn shown(world: &World, region: u64, store: usize) -> String {
     let running = world.stores[store].runs();
-    let view = running.and_then(|running| running.registry.get(RegionId(region)));
+    let view = running.and_then(|running| running.store_state.regions.get(RegionId(region)));
     view.map_or(format!("store{store}"), |view| {
         let epoch = view.region().region_epoch.unwrap_or_default();
-        let halted = if view.is_halted() { ", halted" } else { "" };
+        let halted = if view.lifecycle().is_halted() {
+            ", halted"
+        } else {
+            ""
+        };
         let (range, version) = (range(view.region()), epoch.version);
         format!(
             "store{store} knows {range} v{version} c{}{halted}",

@@ -122,7 +122,8 @@ pub fn merge_on_one_store(seed: u64) -> Result<(), String> {
     let view = |world: &World, key: &'static str| {
         world.stores[1]
             .runs()?
-            .registry
+            .store_state
+            .regions
             .overlapping(&KeyRange::prefix(key))
             .pop()
     };

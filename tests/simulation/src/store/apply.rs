@@ -38,7 +38,7 @@ impl ApplyHost {
                 Shard { number, of },
                 parts.kv.clone(),
                 parts.log.clone(),
-                parts.registry.clone(),
+                parts.store_state.clone(),
                 parts.config.apply_bytes,
             ),
             queue: budget.sibling(),
@@ -132,7 +132,7 @@ impl StoreHost {
         running.check_entries(scheduler, invariants, &tasks);
         // The model needs the changes even if no client watches this store.
         if invariants.changes.is_some() {
-            running.registry.changes().set_active(true);
+            running.store_state.changes.set_active(true);
         }
         let mut threads: Vec<_> = running.apply.iter_mut().collect();
         let own = threads.remove(number);
@@ -149,7 +149,9 @@ impl StoreHost {
                     scheduler.lock().violated(violation);
                 }
                 if let Some(model) = &invariants.changes
-                    && let Err(violation) = model.lock().applying(&prepared, &running.registry)
+                    && let Err(violation) = model
+                        .lock()
+                        .applying(&prepared, &running.store_state.regions)
                 {
                     scheduler.lock().violated(violation);
                 }

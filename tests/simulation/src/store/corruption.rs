@@ -38,7 +38,7 @@ impl StoreHost {
             }
         };
         let last = std::mem::replace(&mut running.corruption, found.clone());
-        let halts = !running.registry.halted().is_empty();
+        let halts = !running.store_state.regions.halted().is_empty();
         if !found.files.is_empty() || found != last || halts {
             self.trace_corruption(scheduler, &found, &last);
             self.broadcast(scheduler, || Input::Corrupt(found.regions.clone()));

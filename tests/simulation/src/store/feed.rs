@@ -42,7 +42,7 @@ pub(super) struct FeedHost {
 impl FeedHost {
     pub(super) fn new(parts: &worker::Shared) -> Self {
         Self {
-            feed: Feed::new(parts.registry.clone(), parts.kv.clone(), LIMITS),
+            feed: Feed::new(parts.store_state.clone(), parts.kv.clone(), LIMITS),
             kv: parts.kv.clone(),
             jobs: VecDeque::new(),
             due: None,
@@ -58,7 +58,7 @@ impl StoreHost {
     /// Reports the replicas' closed timestamps to the model.
     pub(super) fn note_closed(&self, invariants: &Invariants) {
         if let Some((model, running)) = invariants.changes.as_ref().zip(self.runs()) {
-            model.lock().note_closed(&running.registry);
+            model.lock().note_closed(&running.store_state.regions);
         }
     }
 
@@ -81,7 +81,7 @@ impl StoreHost {
     pub(super) fn on_changes(&mut self, scheduler: &Shared) {
         match self.running() {
             Some(running) if running.feed.feed.next_step().is_none() => {
-                drop(running.registry.changes().take())
+                drop(running.store_state.changes.take())
             }
             _ => self.wake_feed(scheduler, self.thread_delay(scheduler)),
         }

@@ -21,7 +21,7 @@ pub(super) async fn watch(host: &ProcessHost, store: &LocalStore) {
     loop {
         sleep(&host.scheduler, host.machine, Duration::from_millis(100)).await;
         let now = host.scheduler.lock().moment(host.machine);
-        let waits = deadlock::wait_for_entries(&store.dispatcher.registry, now);
+        let waits = deadlock::wait_for_entries(&store.dispatcher.store_state.regions, now);
         if waits.is_empty() {
             unlocked_waits.clear();
         } else {
@@ -44,7 +44,10 @@ fn check(
         return BTreeMap::new();
     }
     drop(scheduler);
-    let (snapshot, views) = (store.kv.snapshot(), store.dispatcher.registry.all());
+    let (snapshot, views) = (
+        store.kv.snapshot(),
+        store.dispatcher.store_state.regions.all(),
+    );
     let is_free = |key: &Bytes| {
         let key = codec::encode(key);
         // The command that unlocked the key may still hold its latch.

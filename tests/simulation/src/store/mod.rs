@@ -61,7 +61,7 @@ use yadkv_storage_core::raftstore::worker::{Shared as Parts, Worker};
 use yadkv_storage_core::recovery::Participant;
 use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::records::{self, StoreError};
-use yadkv_storage_core::region::registry::RegionRegistry;
+use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::txn::scheduler::CommandQueue;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
@@ -127,7 +127,7 @@ pub struct Running {
     /// Worker threads.
     pub workers: Vec<WorkerHost>,
     /// The region state that is shared with readers.
-    pub registry: Arc<RegionRegistry>,
+    pub store_state: Arc<StoreState>,
     dispatcher: Arc<Dispatcher>,
     /// Transaction commands that are waiting for evaluation.
     commands: Arc<CommandQueue>,
@@ -301,7 +301,7 @@ impl StoreHost {
                 scheduler,
                 self.number,
                 peers(&running.workers),
-                &running.registry,
+                &running.store_state.regions,
             );
         }
     }
@@ -326,11 +326,11 @@ impl StoreHost {
         let Some(process) = &mut self.process else {
             return;
         };
-        let directory = Arc::new(RegionRegistry::default());
+        let directory = Arc::new(StoreState::default());
         let mut boot_id = process.boot_id;
         if self.metadata.is_some() {
-            directory.clearance().require();
-            directory.catch_up().begin();
+            directory.clearance.require();
+            directory.catch_up.begin();
             // A directory may move to another machine.
             boot_id += (self.number as u64) << 32;
         }
@@ -353,7 +353,7 @@ impl StoreHost {
             kv,
             intake: rows.clone(),
             log,
-            registry: directory.clone(),
+            store_state: directory.clone(),
         };
         match Participant::open(parts.engines(), record)
             .map(|opened| process.participant.insert(opened).is_frozen())
@@ -402,7 +402,7 @@ impl StoreHost {
         process.running = Some(Running {
             store,
             workers,
-            registry: directory,
+            store_state: directory,
             dispatcher,
             commands,
             rows,
@@ -568,7 +568,7 @@ fn dispatcher(parts: &Parts, cluster: ClusterId, commands: Arc<CommandQueue>) ->
     Arc::new(Dispatcher {
         cluster,
         store: parts.store,
-        registry: parts.registry.clone(),
+        store_state: parts.store_state.clone(),
         config: parts.config.clone(),
         log_full: false.into(),
         // Disk stall detection is unused, because a stall is modelled as a pause of the whole

@@ -215,7 +215,7 @@ impl Tasks {
 
     /// Starts closing rounds at their time, or once another store has begun.
     async fn close_timestamps(&self, gc_state: &GcState) {
-        let stamps = self.store.dispatcher.registry.stamps();
+        let stamps = &self.store.dispatcher.store_state.stamps;
         while stamps.floor() == 0 && self.host.scheduler.lock().now < self.closes_from {
             self.sleep(RETRY).await;
         }
@@ -239,7 +239,7 @@ impl Tasks {
             self.sleep(RESOLVE_INTERVAL).await;
             let mut left = std::mem::take(&mut *abandoned.lock());
             // Include the locks that clients have encountered but cannot resolve.
-            for view in self.store.dispatcher.registry.contended() {
+            for view in self.store.dispatcher.store_state.regions.contended() {
                 let now = scheduler.lock().moment(*machine);
                 // Other checks report read errors.
                 left.extend(unresolved::take_due(&view, now, &*self.store.kv).unwrap_or_default());

@@ -181,7 +181,7 @@ impl StoreHost {
                 }
             }
             Some(Job::Early(request, reply)) => {
-                let view = running.registry.get(region_of(&request));
+                let view = running.store_state.regions.get(region_of(&request));
                 let response = view
                     .and_then(|view| read_unchecked(view, &(rows as Arc<dyn Engine>), &request));
                 self.schedule_job(scheduler, Job::Decide(request, reply, response));

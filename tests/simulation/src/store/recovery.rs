@@ -74,7 +74,7 @@ impl StoreHost {
                     Either::Right((error, _)) => error.into(),
                 };
             if matches!(refusal, RegisterError::Outdated) {
-                mark_outdated(&*store.kv, store.dispatcher.registry.sequences())
+                mark_outdated(&*store.kv, &store.dispatcher.store_state.sequences)
                     .expect("no engine error is injected");
             }
             *last_refusal.lock() = Some(refusal.to_string());

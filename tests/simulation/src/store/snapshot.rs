@@ -180,7 +180,10 @@ impl StoreHost {
         let first = chunks.next().and_then(|chunk| chunk.head);
         let StoreId(store) = running.store;
         let head = Header::check(first.unwrap_or_default(), cluster, StoreId(store))?;
-        head.check_conflicts(&running.registry, scheduler.lock().moment(machine))?;
+        head.check_conflicts(
+            &running.store_state.regions,
+            scheduler.lock().moment(machine),
+        )?;
         let (transfer, set) = (transit.transfer, head.staging_name());
         let arriving = running.lifecycle.arriving.clone();
         if !arriving.lock().insert(transfer.region) {

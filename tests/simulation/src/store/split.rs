@@ -17,7 +17,10 @@ impl StoreHost {
     /// Submits a manual split with the current epoch and ignores the response.
     pub(super) fn request_split(&mut self, scheduler: &Shared, region: u64, key: Bytes) {
         let region = RegionId(region);
-        let Some(view) = self.runs().and_then(|running| running.registry.get(region)) else {
+        let Some(view) = self
+            .runs()
+            .and_then(|running| running.store_state.regions.get(region))
+        else {
             return;
         };
         let context = Context {

@@ -164,7 +164,7 @@ impl Scan {
         let gone = state
             .opened()
             .into_iter()
-            .filter(|opened| opened.view.is_closed());
+            .filter(|opened| opened.view.lifecycle().is_stopped());
         let gone: Vec<u64> = gone.map(|opened| opened.span).collect();
         for span in gone {
             state.remove(span);

@@ -41,7 +41,7 @@ use super::shard::Shard;
 use crate::planted::{self, Planted};
 use crate::region::changes::{Collector, KeyChange};
 use crate::region::layout::{self, FORMAT};
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use crate::region::view::RegionView;
 use crate::request::region_error;
 use crate::request::responder::{Outcome, Responder};
@@ -67,7 +67,7 @@ pub struct Applier {
     shard: Shard,
     engine: Arc<dyn Engine>,
     log: LogStore,
-    registry: Arc<RegionRegistry>,
+    store_state: Arc<StoreState>,
     /// A task takes its replica out and puts it back, leaving the slot in place.
     replicas: IndexMap<RegionId, Option<Box<Replica>>, FxBuildHasher>,
     /// Regions that are applying a snapshot or being destroyed.
@@ -151,14 +151,14 @@ impl Applier {
         shard: Shard,
         engine: Arc<dyn Engine>,
         log: LogStore,
-        registry: Arc<RegionRegistry>,
+        store_state: Arc<StoreState>,
         bytes_max: usize,
     ) -> Self {
         Self {
             shard,
             engine,
             log,
-            registry,
+            store_state,
             replicas: IndexMap::default(),
             suspended: BTreeSet::new(),
             caught_up: BTreeMap::new(),
@@ -180,7 +180,7 @@ impl Applier {
         self.replicas.swap_remove(&region);
         self.caught_up.remove(&region);
         self.parked.forget(region);
-        self.registry.remove(region);
+        self.store_state.regions.remove(region);
     }
 
     /// Ends a region's suspension. Returns whether parked tasks are ready for [`Applier::prepare`].
@@ -230,7 +230,7 @@ impl Applier {
         Staged::new(
             self.engine.clone(),
             changes,
-            self.registry.changes().collector(),
+            self.store_state.changes.collector(),
         )
     }
 
@@ -260,19 +260,20 @@ impl Applier {
                 let record = replica.applied.record();
                 work.staged.put_meta(layout::applied_key(region), record);
             }
-            let Some(view) = self.registry.get(region) else {
+            let Some(view) = self.store_state.regions.get(region) else {
                 // The replica has been unregistered and will not return.
                 self.owner(region, &mut work).replicas.swap_remove(&region);
                 continue;
             };
             if is_removed {
-                view.close();
+                view.stop();
             }
             // Publish the safe point before the deletions are written. Readers check it after
             // reading.
             let applied = &replica.applied;
-            view.set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
-            view.set_fence(replica.applied.fence);
+            view.applied()
+                .set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
+            view.applied().set_fence(replica.applied.fence);
             if let Some(check) = replica.check.take() {
                 checks.push((progress.len(), replica.region.clone(), check));
             }
@@ -296,7 +297,7 @@ impl Applier {
 
     fn apply_task(&mut self, task: ApplyTask, work: &mut Work) -> Result<(), ApplyError> {
         let region = task.region;
-        if !self.registry.contains(region) {
+        if !self.store_state.regions.contains(region) {
             return Err(ApplyError::Unknown(region));
         }
         if work.bytes >= self.bytes_max {
@@ -407,8 +408,8 @@ impl Applier {
                 replica.halted = true;
                 let key = layout::region_key(region);
                 work.staged.put_meta(key, replica.record());
-                if let Some(view) = self.registry.get(region) {
-                    view.halt();
+                if let Some(view) = self.store_state.regions.get(region) {
+                    view.lifecycle().halt();
                 }
                 Ok(Step::Halted)
             }
@@ -537,7 +538,7 @@ impl ApplyBatch {
             progress.check = Some(Box::new(CheckSnapshot::new(region, at, asked_by, view)));
         }
         for (view, progress) in all {
-            view.advance_clock(progress.applied.clock_ms);
+            view.applied().advance_clock(progress.applied.clock_ms);
             done.push(progress);
         }
         self.collector.publish();

@@ -3,13 +3,13 @@
 //! A heartbeat does not show a follower how far behind it is, because its commit index never exceeds the follower's
 //! log. The replica therefore asks once with ReadIndex, and waits until it has applied the result.
 
-use super::Peer;
+use super::peer_core::PeerCore;
 use yadkv_consensus::{ReadReady, ReadToken};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) enum CatchUpTarget {
+pub(crate) enum CatchUpTarget {
     #[default]
     Unknown,
     Requested(ReadToken),
@@ -27,25 +27,23 @@ impl CatchUpTarget {
             *self = Self::Unknown;
         }
     }
-}
 
-impl Peer {
     /// Returns whether the replica has applied all that was committed at the first call. It may need a round.
-    pub fn has_caught_up(&mut self, now: Moment) -> bool {
+    pub(crate) fn has_caught_up(&mut self, core: &mut PeerCore, now: Moment) -> bool {
         // Only a replica that has applied the leader's whole log hibernates.
-        if self.is_hibernating() {
+        if core.is_hibernating() {
             return true;
         }
-        match self.catch_up {
+        match *self {
             CatchUpTarget::Unknown => {
                 // This fails until the leader has committed in its term, and the next call repeats it.
-                if let Ok(token) = self.node.read_index(now) {
-                    self.catch_up = CatchUpTarget::Requested(token);
+                if let Ok(token) = core.node.read_index(now) {
+                    *self = CatchUpTarget::Requested(token);
                 }
                 false
             }
             CatchUpTarget::Requested(_) => false,
-            CatchUpTarget::Known(index) => self.applied.index >= index,
+            CatchUpTarget::Known(index) => core.applied.index >= index,
         }
     }
 }

@@ -9,17 +9,16 @@
 //! Entries for a lagging peer are kept until the log reaches [`Config::lag_entries`] or
 //! [`Config::lag_bytes`], or the store forces compaction. That peer then needs a snapshot.
 
-use super::Peer;
+use super::peer_core::PeerCore;
 use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::{Effects, FlushRequest};
-use prost::Message;
 use std::time::Duration;
 use yadkv_engine::WriteBatch;
 use yadkv_proto::id::Index;
 use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::yadkvpb::TruncateLog;
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{Command, TruncateLog};
 
 /// A log below both of these is neither compacted by age nor keeps its region awake.
 const ENTRIES_MIN: u64 = 64;
@@ -29,8 +28,14 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// The time after which a flush is requested again.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Copy)]
+struct PendingFlush {
+    since: Moment,
+    is_urgent: bool,
+}
+
 #[derive(Default)]
-pub(super) struct LogCompaction {
+pub(crate) struct LogCompaction {
     /// Bytes of the entries after `wanted` that were applied since the replica was started.
     bytes: u64,
     /// The same for the entries up to `wanted` that are still in the log.
@@ -41,107 +46,106 @@ pub(super) struct LogCompaction {
     proposed: Moment,
     /// The index to truncate to once it is durable.
     wanted: Index,
-    /// The time of the pending flush request, and whether it was urgent.
-    flush_requested: Option<(Moment, bool)>,
+    flush_requested: Option<PendingFlush>,
     /// A lower bound on the durable applied index.
     durable: Index,
 }
 
-impl Peer {
-    pub(super) fn propose_truncation(&mut self, now: Now, config: &Config) {
-        let start = self.compacted_index();
-        let waits_for_lagging = self.applied_after(start) < config.lag_entries
-            && self.compaction.bytes < config.lag_bytes
-            && !self.compaction.forced;
+impl LogCompaction {
+    pub(super) fn propose_truncation(&mut self, core: &mut PeerCore, now: Now, config: &Config) {
+        let start = self.compacted_index(core);
+        let waits_for_lagging = core.applied_after(start) < config.lag_entries
+            && self.bytes < config.lag_bytes
+            && !self.forced;
         let replicated = if waits_for_lagging {
-            self.node.replicated_index()
+            core.node.replicated_index()
         } else {
-            self.node.replicated_index_within(config.log_entries)
+            core.node.replicated_index_within(config.log_entries)
         };
         let Some(replicated) = replicated else {
             return;
         };
-        let end = replicated.min(self.applied.index);
+        let end = replicated.min(core.applied.index);
         let entries = end.0.saturating_sub(start.0);
-        let old = now.moment.since(self.compaction.proposed) >= AGE_MAX;
-        let bytes = self.log_bytes_up_to(end);
+        let old = now.moment.since(self.proposed) >= AGE_MAX;
+        let bytes = self.log_bytes_up_to(core, end);
         let due = entries >= config.log_entries
             || bytes >= config.log_bytes
             || (old && (entries >= ENTRIES_MIN || bytes >= BYTES_MIN))
             // The previous `TruncateLog` entry always remains.
-            || (self.compaction.forced && entries > 1);
-        if !due || entries == 0 || self.holds_writes() {
+            || (self.forced && entries > 1);
+        if !due || entries == 0 {
             return;
         }
-        let command = Command {
-            version: self.view.version(),
-            operation: Some(Operation::TruncateLog(TruncateLog { index: end.0 })),
-        };
-        let entry = self.entry(vec![command], now);
+        let operation = Operation::TruncateLog(TruncateLog { index: end.0 });
         // A later tick retries on failure.
-        let proposed = self.node.propose(entry.encode_to_vec().into(), now.moment);
+        let proposed = core.propose_command(operation, now);
         if proposed.is_ok() {
-            self.compaction.proposed = now.moment;
-            self.compaction.forced = false;
+            self.proposed = now.moment;
+            self.forced = false;
         }
     }
 
     /// Returns the index before the first entry that no `TruncateLog` covers.
-    fn compacted_index(&self) -> Index {
-        self.node.truncated_index().max(self.compaction.wanted)
-    }
-
-    /// Returns the number of applied entries after `index`.
-    fn applied_after(&self, index: Index) -> u64 {
-        self.applied.index.0.saturating_sub(index.0)
+    fn compacted_index(&self, core: &PeerCore) -> Index {
+        core.node.truncated_index().max(self.wanted)
     }
 
     /// Estimates the size of the entries from [`Self::compacted_index`] up to `index`.
-    fn log_bytes_up_to(&self, index: Index) -> u64 {
-        let start = self.compacted_index();
-        let all = self.applied_after(start);
+    fn log_bytes_up_to(&self, core: &PeerCore, index: Index) -> u64 {
+        let start = self.compacted_index(core);
+        let all = core.applied_after(start);
         let entries = index.0.saturating_sub(start.0).min(all);
-        self.compaction.bytes * entries / all.max(1)
+        self.bytes * entries / all.max(1)
     }
 
     /// Forces compaction regardless of the local byte count, which a restart resets.
-    pub fn force_log_compaction(&mut self) {
-        self.compaction.forced = true;
+    pub(crate) fn force(&mut self) {
+        self.forced = true;
     }
 
     /// Records the applied bytes and any applied `TruncateLog` index.
-    pub(super) fn truncation_applied(&mut self, index: Option<Index>, bytes: u64) {
-        self.compaction.bytes += bytes;
+    pub(super) fn on_applied(&mut self, core: &PeerCore, index: Option<Index>, bytes: u64) {
+        self.bytes += bytes;
         if let Some(index) = index {
-            let covered = self.log_bytes_up_to(index);
-            self.compaction.bytes -= covered;
-            self.compaction.pending_bytes += covered;
-            self.compaction.wanted = self.compaction.wanted.max(index);
+            let covered = self.log_bytes_up_to(core, index);
+            self.bytes -= covered;
+            self.pending_bytes += covered;
+            self.wanted = self.wanted.max(index);
         }
     }
 
-    fn waits_for_flush(&self) -> bool {
-        self.compaction.wanted > self.compaction.durable.max(self.node.truncated_index())
+    fn waits_for_flush(&self, core: &PeerCore) -> bool {
+        self.wanted > self.durable.max(core.node.truncated_index())
     }
 
     /// Asks to be notified of the flush that a truncation waits for.
-    pub(super) fn request_flush(&mut self, now: Moment, config: &Config, effects: &mut Effects) {
+    pub(super) fn request_flush(
+        &mut self,
+        core: &PeerCore,
+        now: Moment,
+        config: &Config,
+        effects: &mut Effects,
+    ) {
         let LogCompaction {
             bytes,
             pending_bytes,
             wanted,
             flush_requested,
             ..
-        } = self.compaction;
-        let entries = self.applied_after(self.node.truncated_index());
+        } = *self;
+        let entries = core.applied_after(core.node.truncated_index());
         let is_urgent = entries >= config.lag_entries || bytes + pending_bytes >= config.lag_bytes;
-        let is_requested = flush_requested.is_some_and(|(since, was_urgent)| {
-            now.since(since) < FLUSH_TIMEOUT && was_urgent == is_urgent
+        let is_requested = flush_requested.is_some_and(|pending| {
+            now.since(pending.since) < FLUSH_TIMEOUT && pending.is_urgent == is_urgent
         });
-        if self.waits_for_flush() && !is_requested {
-            self.compaction.flush_requested = Some((now, is_urgent));
+        if self.waits_for_flush(core) && !is_requested {
+            self.flush_requested = Some(PendingFlush {
+                since: now,
+                is_urgent,
+            });
             effects.flush.push(FlushRequest {
-                region: self.id(),
+                region: core.id(),
                 index: wanted,
                 is_urgent,
             });
@@ -149,48 +153,45 @@ impl Peer {
     }
 
     /// Returns whether log compaction needs no further tick.
-    pub(super) fn is_log_idle(&self) -> bool {
+    pub(super) fn is_idle(&self, core: &PeerCore) -> bool {
         // A follower's byte count may exceed that of a restarted leader, which would not compact.
-        let is_small = !self.is_leader() || self.compaction.bytes < BYTES_MIN;
-        self.applied_after(self.compacted_index()) < ENTRIES_MIN
+        let is_small = !core.is_leader() || self.bytes < BYTES_MIN;
+        core.applied_after(self.compacted_index(core)) < ENTRIES_MIN
             && is_small
-            && (!self.waits_for_flush() || self.compaction.flush_requested.is_some())
+            && (!self.waits_for_flush(core) || self.flush_requested.is_some())
     }
 
     /// Returns whether this is a leader with more than one applied entry in its log.
-    pub fn has_log_to_compact(&self) -> bool {
-        self.is_leader() && self.applied_after(self.compacted_index()) > 1
+    pub(crate) fn has_log_to_compact(&self, core: &PeerCore) -> bool {
+        core.is_leader() && core.applied_after(self.compacted_index(core)) > 1
     }
 
     /// The data engine holds everything up to `index` durably.
-    pub fn on_durable(&mut self, index: Index) {
-        self.compaction.flush_requested = None;
-        self.compaction.durable = self.compaction.durable.max(index);
+    pub(crate) fn on_durable(&mut self, index: Index) {
+        self.flush_requested = None;
+        self.durable = self.durable.max(index);
     }
 
     /// Returns the end of the part of the pending truncation that durable data covers.
-    fn truncatable(&self) -> Index {
+    fn truncatable(&self, core: &PeerCore) -> Index {
         let durable = if planted::is(Planted::LogTruncatedBeforeFlush) {
-            self.applied.index
+            core.applied.index
         } else {
-            self.compaction.durable
+            self.durable
         };
-        self.compaction
-            .wanted
-            .min(durable)
-            .min(self.node.applied_index())
+        self.wanted.min(durable).min(core.node.applied_index())
     }
 
-    pub(super) fn may_truncate(&self) -> bool {
-        self.truncatable() > self.node.truncated_index()
+    pub(super) fn may_truncate(&self, core: &PeerCore) -> bool {
+        self.truncatable(core) > core.node.truncated_index()
     }
 
     /// Deletes the durable part of the pending truncation. Requires [`Self::may_truncate`].
-    pub(super) fn truncate_log(&mut self, batch: &mut WriteBatch) {
-        let index = self.truncatable();
-        let wanted = self.compaction.wanted.0;
-        let all = wanted - self.node.truncated_index().0;
-        self.compaction.pending_bytes = self.compaction.pending_bytes / all * (wanted - index.0);
-        self.node.truncate(index, batch);
+    pub(super) fn truncate_log(&mut self, core: &mut PeerCore, batch: &mut WriteBatch) {
+        let index = self.truncatable(core);
+        let wanted = self.wanted.0;
+        let all = wanted - core.node.truncated_index().0;
+        self.pending_bytes = self.pending_bytes / all * (wanted - index.0);
+        core.node.truncate(index, batch);
     }
 }

@@ -6,11 +6,11 @@
 //!
 //! If no other voter is up to date, the peer stays the leader and rejects what it cannot serve.
 
-use super::Peer;
-use super::stale::UNRESPONSIVE_AFTER;
+use super::contacts::Contacts;
+use super::peer_core::PeerCore;
 use std::time::Duration;
-use yadkv_proto::id::{PeerId, StoreId};
-use yadkv_proto::metapb::{self, PeerRole};
+use yadkv_proto::id::PeerId;
+use yadkv_proto::metapb;
 use yadkv_proto::time::Moment;
 
 /// Minimum time between transfers, so that leadership does not bounce between two unhealthy stores.
@@ -20,7 +20,7 @@ const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reasons to evict this peer's leadership.
 #[derive(Debug, Default)]
-pub(super) struct LeaderEviction {
+pub(crate) struct LeaderEviction {
     corrupt: bool,
     neighbour_halted: bool,
     disk_unhealthy: bool,
@@ -32,50 +32,32 @@ pub(super) struct LeaderEviction {
     transfers: usize,
 }
 
-impl Peer {
-    pub fn set_corrupt(&mut self, corrupt: bool) {
-        self.eviction.corrupt = corrupt;
-        self.view.set_corrupt(corrupt);
+impl LeaderEviction {
+    pub(crate) fn set_corrupt(&mut self, core: &PeerCore, corrupt: bool) {
+        self.corrupt = corrupt;
+        core.view.lifecycle().set_corrupt(corrupt);
     }
 
-    pub fn set_neighbour_halted(&mut self, halted: bool) {
-        self.eviction.neighbour_halted = halted;
+    pub(crate) fn set_neighbour_halted(&mut self, halted: bool) {
+        self.neighbour_halted = halted;
     }
 
     /// Records whether the disk is nearly full or stalled.
-    pub fn set_disk_unhealthy(&mut self, disk_unhealthy: bool) {
-        self.eviction.disk_unhealthy = disk_unhealthy;
+    pub(crate) fn set_disk_unhealthy(&mut self, disk_unhealthy: bool) {
+        self.disk_unhealthy = disk_unhealthy;
     }
 
-    pub fn set_shutting_down(&mut self, shutting_down: bool) {
-        self.eviction.shutting_down = shutting_down;
+    pub(crate) fn set_shutting_down(&mut self, shutting_down: bool) {
+        self.shutting_down = shutting_down;
     }
 
     /// Records whether this store does not reach PD, although that of another voter does.
-    pub fn set_lacks_pd(&mut self, lacks_pd: bool) {
-        self.eviction.lacks_pd = lacks_pd;
-    }
-
-    /// Returns whether this peer leads, and an up-to-date voter is on a store that reaches PD. In an outage of PD
-    /// there is none, and the leaders stay.
-    pub fn can_hand_over_for_pd(&self, now: Moment) -> bool {
-        let mut peers = self.view.region().peers.iter();
-        self.is_leader()
-            && peers.any(|peer| self.is_successor(peer, now) && self.reaches_pd(peer, now))
-    }
-
-    fn reaches_pd(&self, peer: &metapb::Peer, now: Moment) -> bool {
-        self.liveness.reaches_pd(StoreId(peer.store_id), now)
-    }
-
-    /// Returns whether another voter, which is not being demoted, could take over now.
-    fn is_successor(&self, peer: &metapb::Peer, now: Moment) -> bool {
-        let stays = matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
-        stays && peer.id != self.view.peer().id && self.can_become_leader(PeerId(peer.id), now)
+    pub(crate) fn set_lacks_pd(&mut self, lacks_pd: bool) {
+        self.lacks_pd = lacks_pd;
     }
 
     /// Returns whether this peer is the leader and should not be.
-    pub fn should_evict_leader(&self) -> bool {
+    pub(crate) fn should_evict_leader(&self, core: &PeerCore) -> bool {
         let LeaderEviction {
             corrupt,
             neighbour_halted,
@@ -83,40 +65,50 @@ impl Peer {
             shutting_down,
             lacks_pd,
             ..
-        } = self.eviction;
+        } = *self;
         let reason = corrupt
             || neighbour_halted
             || disk_unhealthy
             || shutting_down
             || lacks_pd
-            || self.view.is_halted();
-        reason && self.is_leader()
-    }
-
-    /// Returns whether a peer is up to date and responsive. In an idle region, even a dead peer is
-    /// up to date.
-    pub(super) fn can_become_leader(&self, peer: PeerId, now: Moment) -> bool {
-        self.node.is_caught_up(peer) && self.since_last_message(peer, now) < UNRESPONSIVE_AFTER
+            || core.view.lifecycle().is_halted();
+        reason && core.is_leader()
     }
 
     /// Picks a transfer target, if possible on a store that reaches PD.
-    pub(super) fn transfer_target(&self, now: Moment) -> Option<metapb::Peer> {
-        let mut peers = self.view.region().peers.clone();
-        peers.retain(|peer| self.is_successor(peer, now));
-        if peers.iter().any(|peer| self.reaches_pd(peer, now)) {
-            peers.retain(|peer| self.reaches_pd(peer, now));
+    pub(super) fn transfer_target(
+        &self,
+        core: &PeerCore,
+        contacts: &Contacts,
+        now: Moment,
+    ) -> Option<metapb::Peer> {
+        let mut peers = core.view.region().peers.clone();
+        peers.retain(|peer| contacts.is_successor(core, peer, now));
+        if peers.iter().any(|peer| core.reaches_pd(peer, now)) {
+            peers.retain(|peer| core.reaches_pd(peer, now));
         }
         // Two unhealthy peers would otherwise keep choosing each other, and never the healthy third.
-        let first = self.eviction.transfers.checked_rem(peers.len())?;
+        let first = self.transfers.checked_rem(peers.len())?;
         peers.rotate_left(first);
-        let with_age = |peer: metapb::Peer| (peer, self.since_last_message(PeerId(peer.id), now));
-        self.node.choose_transferee(peers.into_iter().map(with_age))
+        let with_age = |peer: metapb::Peer| {
+            (
+                peer,
+                contacts.since_last_message(core, PeerId(peer.id), now),
+            )
+        };
+        core.node.choose_transferee(peers.into_iter().map(with_age))
     }
 
-    pub(super) fn evict_leader_if_due(&mut self, now: Moment) {
-        let reason = match &self.eviction {
+    /// Returns the peer to which leadership must be transferred now.
+    pub(super) fn due_transfer(
+        &mut self,
+        core: &PeerCore,
+        contacts: &Contacts,
+        now: Moment,
+    ) -> Option<metapb::Peer> {
+        let reason = match &*self {
             LeaderEviction { corrupt: true, .. } => "corrupt data",
-            _ if self.view.is_halted() => "corrupt data in a merge source",
+            _ if core.view.lifecycle().is_halted() => "corrupt data in a merge source",
             LeaderEviction {
                 neighbour_halted: true,
                 ..
@@ -131,29 +123,28 @@ impl Peer {
             } => "store is shutting down",
             LeaderEviction { lacks_pd: true, .. } => "the store does not reach PD",
             _ => {
-                self.eviction.last = None;
-                self.eviction.transfers = 0;
-                return;
+                self.last = None;
+                self.transfers = 0;
+                return None;
             }
         };
-        let interval = if self.eviction.shutting_down {
+        let interval = if self.shutting_down {
             SHUTDOWN_RETRY_INTERVAL
         } else {
             RETRY_INTERVAL
         };
         let recently = |last: Moment| now.since(last) < interval;
-        if !self.is_leader() || self.eviction.last.is_some_and(recently) {
-            return;
+        if !core.is_leader() || self.last.is_some_and(recently) {
+            return None;
         }
-        if let Some(target) = self.transfer_target(now) {
-            tracing::info!(
-                region = self.id().0,
-                to = target.id,
-                "{reason}: transferring leadership"
-            );
-            self.eviction.last = Some(now);
-            self.eviction.transfers += 1;
-            self.transfer_leader(&target, now);
-        }
+        let target = self.transfer_target(core, contacts, now)?;
+        tracing::info!(
+            region = core.id().0,
+            to = target.id,
+            "{reason}: transferring leadership"
+        );
+        self.last = Some(now);
+        self.transfers += 1;
+        Some(target)
     }
 }

@@ -13,18 +13,18 @@
 //! A hibernating leader has no lease, so the first read needs ReadIndex. Pending TTLs prevent
 //! hibernation, because the region clock must advance.
 
-use super::Peer;
+use super::contacts::Contacts;
+use super::peer_core::{LeaderStore, PeerCore};
 use super::read_index::is_replica_read;
 use crate::config::Config;
 use crate::planted::{self, Planted};
-use crate::raftstore::inspect::PendingRequests;
 use crate::raftstore::message::{Effects, Input};
 use crate::region::store_liveness::{LastHeartbeat, TIMEOUT, URGENT_TIMEOUT};
 use std::time::Duration;
 use yadkv_consensus::config::LEASE;
 use yadkv_proto::id::{Index, PeerId, StoreId};
 use yadkv_proto::metapb::{self, PeerRole};
-use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{Envelope, Rest};
 
 /// Minimum time awake, so that a region woken for its lease can use it.
@@ -54,297 +54,311 @@ struct Announcement {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Hibernation {
-    /// The leader's store and boot id, while this peer hibernates.
-    leader_store: Option<(StoreId, u64)>,
+pub(crate) struct Hibernation {
     /// The leader's recent announcement.
     announcement: Option<Announcement>,
-    /// The time of the last announcement, and whether this peer has probed since.
-    announced: (Moment, bool),
+    /// The time of the last announcement.
+    announced_at: Moment,
+    /// True if this peer has probed its leader since.
+    has_probed: bool,
     /// The last log index and the read count at the last activity.
-    activity: (Index, u64),
+    last_index: Index,
+    reads: u64,
     /// The time of that activity.
     since: Moment,
-    woke: Moment,
 }
 
-impl Peer {
-    pub fn is_hibernating(&self) -> bool {
-        self.hibernation.leader_store.is_some()
-    }
-
-    /// Hibernates the leader of an idle region.
-    pub(super) fn hibernate_if_idle(
+impl Hibernation {
+    /// Records any activity, and returns whether this is a leader that has had none for long enough.
+    pub(super) fn leader_may_hibernate(
         &mut self,
+        core: &PeerCore,
         now: Moment,
         config: &Config,
-        effects: &mut Effects,
-    ) {
-        let activity = (self.node.last_index(), self.view.read_load().totals().0);
-        if self.hibernation.activity != activity {
-            self.hibernation.activity = activity;
-            self.hibernation.since = now;
+    ) -> bool {
+        let last_index = core.node.last_index();
+        let (reads, _) = core.view.read_load().totals();
+        if self.last_index != last_index || self.reads != reads {
+            self.last_index = last_index;
+            self.reads = reads;
+            self.since = now;
         }
-        let quiet = now.since(self.hibernation.since) >= config.hibernate_after;
-        let awake_long_enough =
-            now.since(self.hibernation.woke) >= AWAKE_MIN.min(config.hibernate_after);
-        if !quiet || !awake_long_enough || !self.is_leader() {
-            return;
-        }
-        if !self.has_live_quorum(now) || !self.is_idle() || !self.is_size_current(config) {
-            return;
-        }
-        // A hibernating leader would report the change only with its next periodic heartbeat.
-        if self.has_fence_changed() {
-            return;
-        }
-        let Some(others) = self.peers_to_hibernate(now) else {
-            return;
-        };
-        let messages = others
-            .into_iter()
-            .map(|to| self.hibernate_message(to, false));
-        effects.send.extend(messages);
-        self.hibernation.leader_store = Some((StoreId(self.view.peer().store_id), 0));
-    }
-
-    fn hibernate_message(&self, to: metapb::Peer, asks: bool) -> Envelope {
-        let region = self.view.region();
-        Envelope {
-            region_id: region.id,
-            from: Some(*self.view.peer()),
-            to: Some(to),
-            epoch: region.region_epoch,
-            rest: Some(Rest {
-                term: self.node.term().0,
-                index: self.node.last_index().0,
-                asks,
-            }),
-            ..Envelope::default()
-        }
-    }
-
-    /// Returns the other peers on live stores, or `None` if one lags or cannot hibernate.
-    fn peers_to_hibernate(&self, now: Moment) -> Option<Vec<metapb::Peer>> {
-        let own = self.view.peer().id;
-        let others = self.view.region().peers.iter();
-        let mut peers = Vec::new();
-        for peer in others.filter(|peer| peer.id != own) {
-            let id = PeerId(peer.id);
-            match self.liveness.is_alive(StoreId(peer.store_id), now) {
-                true if self.node.has_whole_log(id) => peers.push(*peer),
-                true => return None,
-                false if self.since_last_message(id, now) < LEGACY_PEER_WINDOW => return None,
-                false if planted::is(Planted::RestsWithAllOnly) => return None,
-                false => {}
-            }
-        }
-        Some(peers)
-    }
-
-    /// Returns whether nothing pending needs ticks.
-    fn is_idle(&self) -> bool {
-        let expires = self.applied.latest_expiry_ms > self.applied.clock_ms;
-        self.node.is_idle()
-            && self.applied.index == self.node.last_index()
-            && self.applied.term == self.node.term()
-            && self.pending_requests() == PendingRequests::default()
-            && self.snapshots_in_flight.is_empty()
-            && self.gone_since().is_none()
-            && !self.reads.has_held_requests()
-            && self.is_log_idle()
-            && (!expires || planted::is(Planted::RestsWhileValuesExpire))
-            && !self.size.is_checking()
-            && !self.is_comparing()
-            && !self.is_splitting()
-            && !self.holds_writes()
-            && !self.should_evict_leader()
-            && self.view.latches().is_idle()
+        let quiet = now.since(self.since) >= config.hibernate_after;
+        let awake_long_enough = now.since(core.woke) >= AWAKE_MIN.min(config.hibernate_after);
+        // A leader without a quorum must keep ticking, because only ticks make it step down.
+        quiet && awake_long_enough && core.is_leader() && has_live_quorum(core, now)
     }
 
     /// Handles an announcement on a follower, or an objection or probe on the leader. Returns
     /// whether this peer must wake.
-    pub fn on_hibernate_message(
+    pub(crate) fn on_message(
         &mut self,
+        core: &mut PeerCore,
         from: metapb::Peer,
         message: Rest,
         now: Moment,
         effects: &mut Effects,
     ) -> bool {
-        if self.is_leader() {
-            let agrees = self.is_at(message);
-            if message.asks && agrees && self.is_hibernating() {
-                effects.send.push(self.hibernate_message(from, false));
+        if core.is_leader() {
+            let is_current = is_at(core, message);
+            if !message.asks {
+                // A follower objects to an announcement. If the log or the term has moved on, that is moot.
+                return is_current;
+            }
+            if is_current && core.is_hibernating() {
+                // A follower probes, and nothing has changed. A new announcement lets both hibernate on.
+                effects.send.push(hibernate_message(core, from, false));
                 return false;
             }
-            return message.asks || agrees;
+            // The follower has missed something, which only Raft messages can repair.
+            return true;
         }
-        let leads = self.node.leader() == Some(PeerId(from.id));
-        let heartbeat = self.liveness.get(StoreId(from.store_id), now);
+        let leads = core.node.leader() == Some(PeerId(from.id));
+        let heartbeat = core.liveness.get(StoreId(from.store_id), now);
         if let Some(heartbeat) = heartbeat.filter(|heartbeat| heartbeat.age < TIMEOUT)
             && leads
-            && self.is_at(message)
+            && is_at(core, message)
         {
-            self.node.reset_election_timer();
-            self.hibernation.announced = (now, false);
-            self.hibernation.announcement = Some(Announcement {
+            core.node.reset_election_timer();
+            self.announced_at = now;
+            self.has_probed = false;
+            self.announcement = Some(Announcement {
                 leader: from,
                 boot_id: heartbeat.boot_id,
                 message,
                 since: now,
-                hibernated: self.is_hibernating(),
+                hibernated: core.is_hibernating(),
             });
         }
         false
     }
 
-    /// Returns whether the message matches the local term and last index.
-    fn is_at(&self, message: Rest) -> bool {
-        (message.term, message.index) == (self.node.term().0, self.node.last_index().0)
+    pub(super) fn has_announcement(&self) -> bool {
+        self.announcement.is_some()
     }
 
     /// Follows the leader into hibernation once this peer is idle.
-    pub(super) fn hibernate_if_announced(&mut self, now: Moment, effects: &mut Effects) {
-        let Some(announcement) = self.hibernation.announcement else {
+    pub(super) fn follow_announcement(
+        &mut self,
+        core: &mut PeerCore,
+        is_idle: bool,
+        now: Moment,
+        effects: &mut Effects,
+    ) {
+        let Some(announcement) = self.announcement else {
             return;
         };
         let late = now.since(announcement.since) >= IDLE_TIMEOUT;
-        let heartbeat = self
+        let heartbeat = core
             .liveness
             .get(StoreId(announcement.leader.store_id), now);
-        let same = heartbeat.is_some_and(|heartbeat| heartbeat.boot_id == announcement.boot_id);
-        if !same || !self.is_at(announcement.message) || late && announcement.hibernated {
-            self.hibernation.announcement = None;
-        } else if self.is_idle() {
-            let hibernated = true;
-            self.hibernation.announcement = Some(Announcement {
-                hibernated,
+        let is_same_process =
+            heartbeat.is_some_and(|heartbeat| heartbeat.boot_id == announcement.boot_id);
+        // A restarted store has forgotten that it leads, and a new entry or term means that the region is awake.
+        let is_obsolete = !is_same_process || !is_at(core, announcement.message);
+        // An announcement outlives its first use only to absorb the heartbeats that were still in flight.
+        // Whatever wakes this peer later has a reason.
+        let is_used_up = late && announcement.hibernated;
+        if is_obsolete || is_used_up {
+            self.announcement = None;
+        } else if is_idle {
+            self.announcement = Some(Announcement {
+                hibernated: true,
                 ..announcement
             });
-            self.hibernation.leader_store =
-                Some((StoreId(announcement.leader.store_id), announcement.boot_id));
+            core.hibernating_under = Some(LeaderStore {
+                store: StoreId(announcement.leader.store_id),
+                boot_id: announcement.boot_id,
+            });
         } else if late {
-            self.hibernation.announcement = None;
+            // This peer still needs ticks, and would start an election without heartbeats. It objects first.
+            self.announcement = None;
             effects
                 .send
-                .push(self.hibernate_message(announcement.leader, false));
+                .push(hibernate_message(core, announcement.leader, false));
         }
-    }
-
-    /// Wakes the peer and returns whether it was hibernating.
-    pub fn wake(&mut self, now: Moment) -> bool {
-        if !self.is_hibernating() {
-            return false;
-        }
-        let gone = self.has_lost_leader(URGENT_TIMEOUT, now);
-        self.hibernation.leader_store = None;
-        self.hibernation.woke = now;
-        self.node.wake(gone, now);
-        let members = self.view.region().peers.iter();
-        let alive = members.filter(|peer| self.liveness.is_alive(StoreId(peer.store_id), now));
-        let alive: Vec<_> = alive.map(|peer| PeerId(peer.id)).collect();
-        self.reset_contacts(&alive, now);
-        true
-    }
-
-    /// Returns whether the store of a hibernating follower's leader has timed out or restarted.
-    pub fn has_lost_leader(&self, timeout: Duration, now: Moment) -> bool {
-        let Some((store, boot_id)) = self.hibernation.leader_store.filter(|_| !self.is_leader())
-        else {
-            return false;
-        };
-        let heartbeat = self.liveness.get(store, now);
-        let has_restarted = |heartbeat: LastHeartbeat| {
-            heartbeat.boot_id != boot_id && !planted::is(Planted::RestartUnnoticed)
-        };
-        heartbeat.is_none_or(|heartbeat| heartbeat.age >= timeout || has_restarted(heartbeat))
-    }
-
-    /// Returns whether store liveness requires a wake-up: a follower has lost its leader, a leader
-    /// has lost its quorum, or a peer that lacks entries has returned.
-    pub fn must_wake(&self, now: Moment) -> bool {
-        if !self.is_leader() {
-            return self.has_lost_leader(TIMEOUT, now);
-        }
-        // A store that has missed a split has no peer which could wake this one.
-        let has_returned = |peer: &metapb::Peer| {
-            peer.id != self.view.peer().id
-                && self.liveness.is_alive(StoreId(peer.store_id), now)
-                && !self.node.has_whole_log(PeerId(peer.id))
-        };
-        self.is_hibernating()
-            && (!self.has_live_quorum(now)
-                || self.view.region().peers.iter().any(has_returned)
-                || planted::is(Planted::SilenceWakesAll))
-    }
-
-    /// Returns whether a quorum of voters is on live stores.
-    fn has_live_quorum(&self, now: Moment) -> bool {
-        let own = self.view.peer().id;
-        let peers = self.view.region().peers.iter();
-        let voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
-        let alive = |peer: &&metapb::Peer| {
-            peer.id == own || self.liveness.is_alive(StoreId(peer.store_id), now)
-        };
-        2 * voters.clone().filter(alive).count() > voters.count()
-            || planted::is(Planted::RestsCutOff)
-    }
-
-    /// Returns whether a request must wake this peer. A follower can redirect without waking,
-    /// unless it is a replica read or the leader is gone.
-    pub fn must_wake_for(&self, input: &Input, now: Moment) -> bool {
-        let any_replica = match input {
-            Input::Read(task) => is_replica_read(task),
-            _ => false,
-        };
-        self.is_leader() || any_replica || self.has_lost_leader(URGENT_TIMEOUT, now)
-    }
-
-    /// Returns the time of the next periodic task during hibernation.
-    pub fn next_hibernated_tick(&self, config: &Config) -> Moment {
-        let asks = (!self.is_leader()).then(|| self.probe_deadline(config));
-        let due = self.next_check().into_iter().chain(asks);
-        due.fold(self.next_pd_heartbeat(config), Moment::min)
     }
 
     /// Returns the time at which a follower probes its leader or, after that, gives up on the
     /// reply.
-    fn probe_deadline(&self, config: &Config) -> Moment {
-        let (announced_at, probed) = self.hibernation.announced;
-        let timeout = if probed {
+    pub(super) fn probe_deadline(&self, config: &Config) -> Moment {
+        let timeout = if self.has_probed {
             PROBE_TIMEOUT
         } else {
             Duration::ZERO
         };
-        let probe_at = announced_at.after(config.hibernate_after.saturating_mul(PROBE_AFTER));
+        let probe_at = self
+            .announced_at
+            .after(config.hibernate_after.saturating_mul(PROBE_AFTER));
         probe_at.after(timeout)
     }
 
-    /// Runs the periodic tasks of a hibernating peer. Returns whether it must wake.
-    pub fn hibernated_tick(&mut self, now: Now, config: &Config, effects: &mut Effects) -> bool {
-        self.expire_check_snapshot(now.moment);
-        if !self.is_leader() && self.probe_deadline(config) <= now.moment {
-            match self.leader_hint().filter(|_| !self.hibernation.announced.1) {
-                Some(leader) => effects.send.push(self.hibernate_message(leader, true)),
-                None => return true,
+    /// Probes the leader if it is time to. Returns true if this follower must wake instead, because it knows
+    /// no leader or the probe has not been answered.
+    pub(super) fn probe_if_due(
+        &mut self,
+        core: &PeerCore,
+        now: Moment,
+        config: &Config,
+        effects: &mut Effects,
+    ) -> bool {
+        if core.is_leader() || now < self.probe_deadline(config) {
+            return false;
+        }
+        let Some(leader) = core.leader_hint().filter(|_| !self.has_probed) else {
+            return true;
+        };
+        effects.send.push(hibernate_message(core, leader, true));
+        self.has_probed = true;
+        false
+    }
+}
+
+/// Hibernates an idle leader and tells its followers, unless one of them lags.
+pub(super) fn announce(
+    core: &mut PeerCore,
+    contacts: &Contacts,
+    now: Moment,
+    effects: &mut Effects,
+) {
+    assert_eq!(
+        core.applied.index,
+        core.node.last_index(),
+        "a leader hibernates only after applying its whole log"
+    );
+    let Some(others) = peers_to_hibernate(core, contacts, now) else {
+        return;
+    };
+    let messages = others
+        .into_iter()
+        .map(|to| hibernate_message(core, to, false));
+    effects.send.extend(messages);
+    core.hibernating_under = Some(LeaderStore {
+        store: StoreId(core.view.peer().store_id),
+        boot_id: 0,
+    });
+}
+
+fn hibernate_message(core: &PeerCore, to: metapb::Peer, asks: bool) -> Envelope {
+    let region = core.view.region();
+    Envelope {
+        region_id: region.id,
+        from: Some(*core.view.peer()),
+        to: Some(to),
+        epoch: region.region_epoch,
+        rest: Some(Rest {
+            term: core.node.term().0,
+            index: core.node.last_index().0,
+            asks,
+        }),
+        ..Envelope::default()
+    }
+}
+
+/// Returns the other peers on live stores, or `None` if one lags or cannot hibernate.
+fn peers_to_hibernate(
+    core: &PeerCore,
+    contacts: &Contacts,
+    now: Moment,
+) -> Option<Vec<metapb::Peer>> {
+    let own = core.view.peer().id;
+    let others = core.view.region().peers.iter();
+    let mut peers = Vec::new();
+    for peer in others.filter(|peer| peer.id != own) {
+        let id = PeerId(peer.id);
+        if core.liveness.is_alive(StoreId(peer.store_id), now) {
+            // Without ticks, the leader would never send the missing entries again.
+            if !core.node.has_whole_log(id) {
+                return None;
             }
-            self.hibernation.announced.1 = true;
-        }
-        self.heartbeat_pd_if_due(now, config, effects);
-        self.next_check().is_some_and(|due| due <= now.moment)
-    }
-
-    /// An injected bug: renews the lease from store liveness alone.
-    pub fn renew_lease_by_liveness(&self, now: Moment) {
-        if self.is_leader() && !self.must_wake(now) {
-            self.view.publish_lease(self.node.term(), now.after(LEASE));
+            peers.push(*peer);
+        } else if contacts.since_last_message(core, id, now) < LEGACY_PEER_WINDOW
+            || planted::is(Planted::RestsWithAllOnly)
+        {
+            return None;
         }
     }
+    Some(peers)
+}
 
-    /// Returns whether store liveness stands in for a peer's messages, during and shortly after
-    /// hibernation.
-    pub(super) fn is_covered_by_liveness(&self, peer: &metapb::Peer, now: Moment) -> bool {
-        let hibernated = self.is_hibernating() || now.since(self.hibernation.woke) < TIMEOUT;
-        hibernated && self.liveness.is_alive(StoreId(peer.store_id), now)
+/// Returns whether the message matches the local term and last index.
+fn is_at(core: &PeerCore, message: Rest) -> bool {
+    message.term == core.node.term().0 && message.index == core.node.last_index().0
+}
+
+/// Wakes the peer and returns whether it was hibernating.
+pub(crate) fn wake(core: &mut PeerCore, contacts: &mut Contacts, now: Moment) -> bool {
+    if !core.is_hibernating() {
+        return false;
+    }
+    let gone = has_lost_leader(core, URGENT_TIMEOUT, now);
+    core.hibernating_under = None;
+    core.woke = now;
+    core.node.wake(gone, now);
+    let members = core.view.region().peers.iter();
+    let alive = members.filter(|peer| core.liveness.is_alive(StoreId(peer.store_id), now));
+    let alive: Vec<_> = alive.map(|peer| PeerId(peer.id)).collect();
+    contacts.reset_contacts(&alive, now);
+    true
+}
+
+/// Returns whether the store of a hibernating follower's leader has timed out or restarted.
+fn has_lost_leader(core: &PeerCore, timeout: Duration, now: Moment) -> bool {
+    let Some(LeaderStore { store, boot_id }) = core.hibernating_under.filter(|_| !core.is_leader())
+    else {
+        return false;
+    };
+    let heartbeat = core.liveness.get(store, now);
+    let has_restarted = |heartbeat: LastHeartbeat| {
+        heartbeat.boot_id != boot_id && !planted::is(Planted::RestartUnnoticed)
+    };
+    heartbeat.is_none_or(|heartbeat| heartbeat.age >= timeout || has_restarted(heartbeat))
+}
+
+/// Returns whether store liveness requires a wake-up: a follower has lost its leader, a leader
+/// has lost its quorum, or a peer that lacks entries has returned.
+pub(crate) fn must_wake(core: &PeerCore, now: Moment) -> bool {
+    if !core.is_leader() {
+        return has_lost_leader(core, TIMEOUT, now);
+    }
+    // A store that has missed a split has no peer which could wake this one.
+    let has_returned = |peer: &metapb::Peer| {
+        peer.id != core.view.peer().id
+            && core.liveness.is_alive(StoreId(peer.store_id), now)
+            && !core.node.has_whole_log(PeerId(peer.id))
+    };
+    core.is_hibernating()
+        && (!has_live_quorum(core, now)
+            || core.view.region().peers.iter().any(has_returned)
+            || planted::is(Planted::SilenceWakesAll))
+}
+
+/// Returns whether a quorum of voters is on live stores.
+fn has_live_quorum(core: &PeerCore, now: Moment) -> bool {
+    let own = core.view.peer().id;
+    let peers = core.view.region().peers.iter();
+    let voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
+    let alive = |peer: &&metapb::Peer| {
+        peer.id == own || core.liveness.is_alive(StoreId(peer.store_id), now)
+    };
+    2 * voters.clone().filter(alive).count() > voters.count() || planted::is(Planted::RestsCutOff)
+}
+
+/// Returns whether a request must wake this peer. A follower can redirect without waking,
+/// unless it is a replica read or the leader is gone.
+pub(crate) fn must_wake_for(core: &PeerCore, input: &Input, now: Moment) -> bool {
+    let any_replica = match input {
+        Input::Read(task) => is_replica_read(task),
+        _ => false,
+    };
+    core.is_leader() || any_replica || has_lost_leader(core, URGENT_TIMEOUT, now)
+}
+
+/// An injected bug: renews the lease from store liveness alone.
+pub(crate) fn renew_lease_by_liveness(core: &PeerCore, now: Moment) {
+    if core.is_leader() && !must_wake(core, now) {
+        core.view
+            .lease()
+            .publish(core.node.term(), now.after(LEASE));
     }
 }

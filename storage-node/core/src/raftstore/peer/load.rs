@@ -4,13 +4,14 @@
 //! leader samples requests until the sample is full or [`SAMPLING_TIMEOUT`] passes. If it finds no
 //! useful split key, the region stays whole, which PD observes.
 
-use super::Peer;
-use crate::raftstore::message::{Effects, LoadSplitTask};
+use super::peer_core::PeerCore;
+use crate::raftstore::message::LoadSplitTask;
 use crate::raftstore::split::load_split;
 use crate::raftstore::task::WriteTask;
 use crate::raw::write;
 use crate::region::load::{ReadLoad, SAMPLE_INTERVAL, Span};
 use crate::region::view::RegionView;
+use bytes::Bytes;
 use std::time::Duration;
 use yadkv_proto::id::Term;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
@@ -28,7 +29,7 @@ const SAMPLING_TIMEOUT: Duration = Duration::from_secs(20);
 const CHILD_KEYS_MIN: u64 = 64;
 
 #[derive(Default)]
-pub(super) struct Load {
+pub(crate) struct Load {
     writes: u64,
     written_bytes: u64,
     reported: Option<Reported>,
@@ -70,21 +71,23 @@ impl Load {
             written_bytes: self.written_bytes,
         }
     }
-}
 
-impl Peer {
     /// Adds the load since the previous report to a heartbeat.
-    pub(super) fn add_load_to_heartbeat(&mut self, report: &mut RegionHeartbeatRequest) {
-        let clock = self.clock();
+    pub(super) fn add_to_heartbeat(
+        &mut self,
+        core: &PeerCore,
+        report: &mut RegionHeartbeatRequest,
+    ) {
+        let clock = core.last_tick;
         let current = Reported {
             at: clock.moment,
-            counts: self.load.counts(self.view.read_load()),
-            term: self.node.term(),
-            version: self.view.version(),
+            counts: self.counts(core.view.read_load()),
+            term: core.node.term(),
+            version: core.view.version(),
         };
-        let before = self.load.reported.as_ref();
+        let before = self.reported.as_ref();
         let same = |reported: &&Reported| {
-            (reported.term, reported.version) == (current.term, current.version)
+            reported.term == current.term && reported.version == current.version
         };
         if let Some(reported) = before.filter(same) {
             let since = current.at.since(reported.at);
@@ -93,55 +96,58 @@ impl Peer {
             }
             let counts = current.counts - reported.counts;
             counts.tell(report, since, clock.wall_ms);
-            self.load.rate = counts.work().leads() / since.as_secs_f64();
+            self.rate = counts.work().leads() / since.as_secs_f64();
         }
-        self.load.reported = Some(current);
+        self.reported = Some(current);
     }
 
     /// Returns whether the load differs by more than half from the last report.
-    pub(super) fn has_load_changed(&self) -> bool {
-        let now = self.last_tick();
-        let reported = self.load.reported.as_ref();
+    pub(super) fn has_changed(&self, core: &PeerCore) -> bool {
+        let now = core.last_tick.moment;
+        let reported = self.reported.as_ref();
         let Some(reported) = reported.filter(|reported| now.since(reported.at) >= CHANGE_INTERVAL)
         else {
             return false;
         };
-        let counts = self.load.counts(self.view.read_load()) - reported.counts;
+        let counts = self.counts(core.view.read_load()) - reported.counts;
         let rate = counts.work().leads() / now.since(reported.at).as_secs_f64();
-        let before = self.load.rate;
+        let before = self.rate;
         rate.max(before) >= CHANGE_RATE_MIN && (rate - before).abs() > before / 2.0
     }
 
     /// Starts sampling for a load-based split.
-    pub fn start_load_split(&mut self, task: LoadSplitTask, now: Moment) {
-        let is_same = self.view.region().region_epoch == Some(task.epoch);
-        if self.is_leader() && is_same && self.load.sampling_since.is_none() {
-            self.view.read_load().start_sampling();
-            self.load.sampling_since = Some(now);
+    pub(crate) fn start_sampling(&mut self, core: &PeerCore, task: LoadSplitTask, now: Moment) {
+        let is_same = core.view.region().region_epoch == Some(task.epoch);
+        if core.is_leader() && is_same && self.sampling_since.is_none() {
+            core.view.read_load().start_sampling();
+            self.sampling_since = Some(now);
         }
     }
 
-    /// Splits the region once sampling has finished.
-    pub(super) fn finish_load_split(&mut self, now: Moment, effects: &mut Effects) {
-        let Some(since) = self.load.sampling_since else {
-            return;
+    /// Returns the split keys once sampling has finished, for a region with about `keys` keys.
+    pub(super) fn finish_sampling(
+        &mut self,
+        core: &PeerCore,
+        keys: u64,
+        now: Moment,
+    ) -> Vec<Bytes> {
+        let Some(since) = self.sampling_since else {
+            return Vec::new();
         };
-        if !self.view.read_load().is_sample_full() && now.since(since) < SAMPLING_TIMEOUT {
-            return;
+        if !core.view.read_load().is_sample_full() && now.since(since) < SAMPLING_TIMEOUT {
+            return Vec::new();
         }
-        self.load.sampling_since = None;
-        let spans = self.view.read_load().finish_sampling();
-        let parts = self.size().estimate().keys / CHILD_KEYS_MIN;
+        self.sampling_since = None;
+        let spans = core.view.read_load().finish_sampling();
+        let parts = keys / CHILD_KEYS_MIN;
         let parts = load_split::PARTS_MAX.min(parts as usize);
-        let split_keys = load_split::split_keys(self.view.range(), &spans, parts);
+        let split_keys = load_split::split_keys(core.view.range(), &spans, parts);
         tracing::info!(
-            region = self.id().0,
+            region = core.id().0,
             requests = spans.len(),
             split_keys = split_keys.len(),
             "sampled hot region for a load-based split"
         );
-        if !split_keys.is_empty() {
-            self.request_auto_split(split_keys, now, effects);
-        }
+        split_keys
     }
 }

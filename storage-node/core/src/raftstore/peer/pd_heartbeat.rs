@@ -36,8 +36,6 @@ pub(super) struct Heartbeats {
     is_fenced: bool,
     /// The time of the last change-triggered heartbeat.
     changed: Moment,
-    /// The last tick.
-    clock: Now,
 }
 
 impl Heartbeats {
@@ -49,10 +47,6 @@ impl Heartbeats {
             size: None,
             is_fenced: false,
             changed: now,
-            clock: Now {
-                moment: now,
-                wall_ms: 0,
-            },
         }
     }
 }
@@ -67,12 +61,12 @@ impl Peer {
         let down = self.down_peers();
         self.heartbeats.down = down.iter().map(id_of).collect();
         self.heartbeats.size = self.known_size();
-        self.heartbeats.is_fenced = self.applied.fence.is_raised();
+        self.heartbeats.is_fenced = self.core.applied.fence.is_raised();
         let size = self.size.estimate();
         let mut report = RegionHeartbeatRequest {
-            region: Some(self.view.region().clone()),
-            leader: Some(*self.view.peer()),
-            term: self.node.term().0,
+            region: Some(self.core.view.region().clone()),
+            leader: Some(*self.core.view.peer()),
+            term: self.core.node.term().0,
             down_peers: down,
             pending_peers: self.heartbeats.pending.clone(),
             approximate_size: size.bytes,
@@ -81,7 +75,7 @@ impl Peer {
             is_fenced: self.heartbeats.is_fenced,
             ..Default::default()
         };
-        self.add_load_to_heartbeat(&mut report);
+        self.load.add_to_heartbeat(&self.core, &mut report);
         effects.heartbeats.push(report);
     }
 
@@ -105,29 +99,29 @@ impl Peer {
 
     /// Returns whether PD has yet to learn that the fence was raised or lifted.
     pub(super) fn has_fence_changed(&self) -> bool {
-        self.heartbeats.is_fenced != self.applied.fence.is_raised()
+        self.heartbeats.is_fenced != self.core.applied.fence.is_raised()
     }
 
     /// Peers that do not keep up with this leader.
     fn pending_peers(&self) -> Vec<metapb::Peer> {
-        let own = self.view.peer().id;
-        let peers = self.view.region().peers.iter();
+        let own = self.core.view.peer().id;
+        let peers = self.core.view.region().peers.iter();
         peers
-            .filter(|peer| peer.id != own && !self.node.is_caught_up(PeerId(peer.id)))
+            .filter(|peer| peer.id != own && !self.core.node.is_caught_up(PeerId(peer.id)))
             .copied()
             .collect()
     }
 
     /// Returns the unresponsive peers, except those that may be busy with a snapshot.
     pub(super) fn down_peers(&self) -> Vec<PeerStats> {
-        let own = self.view.peer().id;
-        let peers = self.view.region().peers.iter();
+        let own = self.core.view.peer().id;
+        let peers = self.core.view.region().peers.iter();
         let unresponsive = peers.filter_map(|peer| {
             let id = PeerId(peer.id);
-            let elapsed = self.since_last_message(id, self.last_tick());
-            let down = elapsed >= DOWN_AFTER
-                && peer.id != own
-                && !self.snapshots_in_flight.contains_key(&id);
+            let elapsed =
+                self.contacts
+                    .since_last_message(&self.core, id, self.core.last_tick.moment);
+            let down = elapsed >= DOWN_AFTER && peer.id != own && !self.snapshots.is_sending_to(id);
             down.then_some(PeerStats {
                 peer: Some(*peer),
                 down_seconds: elapsed.as_secs(),
@@ -145,23 +139,13 @@ impl Peer {
                 .ne(self.heartbeats.down.iter().copied())
     }
 
-    /// Returns the time of the last tick, which is precise enough for timeouts of many ticks.
-    pub(super) fn last_tick(&self) -> Moment {
-        self.heartbeats.clock.moment
-    }
-
-    /// Returns both clocks at the last tick. The wall clock is 0 before the first one.
-    pub(super) fn clock(&self) -> Now {
-        self.heartbeats.clock
-    }
-
     /// Returns the time of the next periodic heartbeat.
     pub(super) fn next_pd_heartbeat(&self, config: &Config) -> Moment {
         self.heartbeats.last.after(config.region_heartbeat)
     }
 
     pub(super) fn heartbeat_pd_if_due(&mut self, now: Now, config: &Config, effects: &mut Effects) {
-        self.heartbeats.clock = now;
+        self.core.last_tick = now;
         let may_report = now.moment.since(self.heartbeats.changed) >= CHANGE_INTERVAL;
         if now.moment.since(self.heartbeats.last) >= config.region_heartbeat {
             self.heartbeats.last = now.moment;
@@ -170,7 +154,7 @@ impl Peer {
             && may_report
             && (self.has_size_changed()
                 || self.has_changed_peers()
-                || self.has_load_changed()
+                || self.load.has_changed(&self.core)
                 || self.has_fence_changed())
         {
             self.heartbeats.changed = now.moment;

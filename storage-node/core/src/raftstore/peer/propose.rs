@@ -14,22 +14,22 @@
 //!
 //! See section 5.3 of the Raft paper, and section 6.3 of the thesis for retried writes.
 
-use super::Peer;
+use super::load::Load;
+use super::peer_core::PeerCore;
 use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::raftstore::apply::queue::Callers;
 use crate::raftstore::task::WriteTask;
 use crate::raw::write;
-use crate::region::layout::FORMAT;
 use crate::request::region_error;
 use crate::request::responder::Responder;
 use prost::Message;
 use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_consensus::{Proposal, ProposeError};
-use yadkv_proto::id::{Index, StoreId, Term};
+use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::{Moment, Now};
-use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
+use yadkv_proto::yadkvpb::{Command, LogEntry};
 
 /// Shortest time between two clock entries of a region.
 const CLOCK_ENTRY_INTERVAL_MS: u64 = 1000;
@@ -205,23 +205,32 @@ impl Proposed {
     }
 }
 
-impl Peer {
-    /// Validates and queues a write.
-    pub fn write(&mut self, task: WriteTask, store: StoreId, config: &Config) {
-        match self.check_context(&task.context, store) {
-            // Do not park an evaluated command: its retry must be evaluated again.
-            Err(error) if task.token.is_some() => return task.responder.reject(error),
-            Err(error) => return self.reject_or_park_write(task, error, config),
-            Ok(()) => {}
-        }
+/// The writes of a peer that are not yet committed.
+#[derive(Default)]
+pub(super) struct Writes {
+    pub(super) queue: Queue,
+    pub(super) proposals: Proposals,
+    /// The time of the last entry that only advances the region clock.
+    clock_proposed: Moment,
+}
+
+impl Writes {
+    /// Queues a write whose context is valid.
+    pub(super) fn enqueue(
+        &mut self,
+        core: &PeerCore,
+        load: &mut Load,
+        task: WriteTask,
+        config: &Config,
+    ) {
         let kept = planted::is(Planted::VerdictKeptOverTerms);
-        if task.token.is_some() && task.token != self.view.eval_token() && !kept {
+        if task.token.is_some() && task.token != core.view.eval_token() && !kept {
             return task.responder.reject(region_error::stale_command());
         }
         let outside =
-            write::point_keys(&task.operation).find(|key| !self.view.range().contains(key));
+            write::point_keys(&task.operation).find(|key| !core.view.range().contains(key));
         if let Some(key) = outside {
-            let error = region_error::key_not_in_region(key, self.view.region());
+            let error = region_error::key_not_in_region(key, core.view.region());
             return task.responder.reject(error);
         }
         // A command can be a little larger than the smallest queue, and would then never fit.
@@ -230,9 +239,9 @@ impl Peer {
                 .responder
                 .reject(region_error::busy("the region's write queue is full"));
         }
-        self.load.record_write(&task, &self.view);
+        load.record_write(&task, &core.view);
         let command = Command {
-            version: self.view.version(),
+            version: core.view.version(),
             operation: Some(task.operation),
         };
         self.queue.bytes += task.bytes;
@@ -244,32 +253,19 @@ impl Peer {
         });
     }
 
-    /// Builds an entry, which must be proposed before the worker handles its next input.
-    pub(super) fn entry(&self, commands: Vec<Command>, now: Now) -> RegionEntry {
-        RegionEntry {
-            format: FORMAT,
-            now_ms: now.wall_ms,
-            ts: self.stamps.stamp(now.moment),
-            commands,
-        }
-    }
-
     /// Proposes queued commands until Raft pushes back.
-    pub(super) fn propose_queued(&mut self, now: Now, config: &Config) {
-        if !self.is_leader() {
-            return self.reject_queued();
-        }
-        while !self.queue.is_empty() && self.may_propose(config) {
-            let mut packed = self.queue.pack(config.pack_bytes, self.node.term());
+    pub(super) fn propose(&mut self, core: &mut PeerCore, now: Now, config: &Config) {
+        while !self.queue.is_empty() {
+            let mut packed = self.queue.pack(config.pack_bytes, core.node.term());
             if packed.commands.is_empty() {
                 continue;
             }
-            let entry = self.entry(std::mem::take(&mut packed.commands), now);
+            let entry = core.entry(std::mem::take(&mut packed.commands), now);
             let data = entry.encode_to_vec().into();
-            match self.node.propose(data, now.moment) {
+            match core.node.propose(data, now.moment) {
                 Ok(proposal) => {
-                    self.stats.proposals += 1;
-                    self.stats.commands += packed.responders.len() as u64;
+                    core.stats.proposals += 1;
+                    core.stats.commands += packed.responders.len() as u64;
                     self.proposals.push(proposal, now.moment, packed.responders);
                 }
                 Err(
@@ -282,14 +278,14 @@ impl Peer {
                     return self.queue.put_back(packed);
                 }
                 Err(ProposeError::TooLarge { bytes, max }) => {
-                    let error = region_error::entry_too_large(self.id().0, bytes, max);
+                    let error = region_error::entry_too_large(core.id().0, bytes, max);
                     packed
                         .responders
                         .into_iter()
                         .for_each(|responder| responder.reject(error.clone()));
                 }
                 Err(ProposeError::NotLeader { .. } | ProposeError::Corrupt) => {
-                    let error = self.not_leader();
+                    let error = core.not_leader();
                     packed
                         .responders
                         .into_iter()
@@ -299,15 +295,10 @@ impl Peer {
         }
     }
 
-    /// Returns false while apply is far behind, or during a split or merge.
-    pub(super) fn may_propose(&self, config: &Config) -> bool {
-        self.unapplied_bytes < config.unapplied_bytes_max && !self.holds_writes()
-    }
-
     /// Rejects the queued writes. They are not in the log, so clients can safely retry on the new
     /// leader.
-    pub(super) fn reject_queued(&mut self) {
-        let error = self.not_leader();
+    pub(super) fn reject_queued(&mut self, core: &PeerCore) {
+        let error = core.not_leader();
         for responder in self.take_queued() {
             responder.reject(error.clone());
         }
@@ -322,22 +313,22 @@ impl Peer {
 
     /// Proposes an empty entry to advance the region clock while TTLs are pending and there are no
     /// writes.
-    pub(super) fn propose_clock(&mut self, now: Now) {
-        let due = self.applied.latest_expiry_ms > self.applied.clock_ms
+    pub(super) fn propose_clock(&mut self, core: &mut PeerCore, now: Now) {
+        let due = core.applied.latest_expiry_ms > core.applied.clock_ms
             && now.wall_ms
-                >= self
+                >= core
                     .applied
                     .clock_ms
                     .saturating_add(CLOCK_ENTRY_INTERVAL_MS)
             && now.moment.since(self.clock_proposed).as_millis()
                 >= u128::from(CLOCK_ENTRY_INTERVAL_MS);
-        if !due || !self.is_leader() || self.prepared_merge().is_some() {
+        if !due || !core.is_leader() {
             return;
         }
         self.clock_proposed = now.moment;
-        let entry = self.entry(Vec::new(), now);
+        let entry = core.entry(Vec::new(), now);
         // A later tick retries on failure.
-        let _ = self.node.propose(entry.encode_to_vec().into(), now.moment);
+        let _ = core.node.propose(entry.encode_to_vec().into(), now.moment);
     }
 }
 

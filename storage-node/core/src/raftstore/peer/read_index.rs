@@ -10,18 +10,17 @@
 //!
 //! At most `parked_max` reads wait, each for up to [`READ_WAIT`].
 
-use super::Peer;
+use super::peer_core::PeerCore;
 use crate::config::Config;
 use crate::mvcc::reader::read_ts;
 use crate::raftstore::message::Effects;
 use crate::raftstore::read::ConfirmedRead;
 use crate::raftstore::task::ReadTask;
-use crate::request::describe;
-use crate::request::region_error;
+use crate::request::{describe, region_error};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use yadkv_consensus::{ReadReady, ReadToken};
-use yadkv_proto::id::{Index, StoreId};
+use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
 
@@ -59,38 +58,28 @@ impl PendingReads {
         let confirmed: usize = self.confirmed.iter().map(|(_, tasks)| tasks.len()).sum();
         self.fresh.len() + requested + confirmed
     }
-}
 
-impl Peer {
-    /// Validates and queues a read.
-    pub fn read(&mut self, task: ReadTask, store: StoreId, config: &Config) {
-        let checked = match describe(&task.request) {
-            Some((_, context)) => self.check_context(context, store),
-            None => return task.responder.reject(region_error::region_not_found(0)),
-        };
-        match checked {
-            Err(error) => self.reject_or_park_read(task, error, config),
-            Ok(()) if self.reads.len() >= config.parked_max => {
-                task.responder.reject(region_error::busy(
-                    "the region has too many unconfirmed reads",
-                ));
-            }
-            Ok(()) => self.reads.fresh.push(task),
+    /// Queues a read whose context is valid.
+    pub(super) fn push(&mut self, task: ReadTask, config: &Config) {
+        if self.len() >= config.parked_max {
+            let error = region_error::busy("the region has too many unconfirmed reads");
+            return task.responder.reject(error);
         }
+        self.fresh.push(task);
     }
 
     /// Asks for one index that covers all reads that came in.
-    pub(super) fn register_reads(&mut self, now: Moment) {
-        if self.reads.fresh.is_empty() {
+    pub(super) fn register(&mut self, core: &mut PeerCore, now: Moment) {
+        if self.fresh.is_empty() {
             return;
         }
         // This fails without a leader, or before it has committed in its term. The reads then wait
         // for a later round.
-        if let Ok(token) = self.node.read_index(now) {
-            let tasks = std::mem::take(&mut self.reads.fresh);
+        if let Ok(token) = core.node.read_index(now) {
+            let tasks = std::mem::take(&mut self.fresh);
             let latest = tasks.iter().filter_map(|task| read_ts(&task.request));
-            self.reads.read_ts = latest.max().unwrap_or(0).max(self.reads.read_ts);
-            self.reads.requested.insert(token, tasks);
+            self.read_ts = latest.max().unwrap_or(0).max(self.read_ts);
+            self.requested.insert(token, tasks);
         }
     }
 
@@ -99,104 +88,94 @@ impl Peer {
     /// it.
     pub(super) fn hold_read_index(
         &mut self,
+        core: &PeerCore,
         read_ts: u64,
         message: RaftMessage,
     ) -> Option<RaftMessage> {
-        if read_ts == 0 || self.view.concurrency_manager().is_clear(read_ts) {
+        if read_ts == 0 || core.view.concurrency_manager().is_clear(read_ts) {
             return Some(message);
         }
-        if self.reads.held.len() < HELD_MAX {
-            self.reads.held.push_back((read_ts, message));
+        if self.held.len() < HELD_MAX {
+            self.held.push_back((read_ts, message));
         }
         None
     }
 
     /// Returns whether the oldest held request is unblocked.
-    pub(super) fn can_release_read_index(&self) -> bool {
-        let first = self.reads.held.front();
-        first.is_some_and(|(read_ts, _)| self.view.concurrency_manager().is_clear(*read_ts))
+    pub(super) fn can_release_read_index(&self, core: &PeerCore) -> bool {
+        let first = self.held.front();
+        first.is_some_and(|(read_ts, _)| core.view.concurrency_manager().is_clear(*read_ts))
     }
 
     /// Steps the held requests that are unblocked.
-    pub(super) fn release_read_index(&mut self, now: Moment) {
-        while self.can_release_read_index()
-            && let Some((_, message)) = self.reads.held.pop_front()
+    pub(super) fn release_read_index(&mut self, core: &mut PeerCore, now: Moment) {
+        while self.can_release_read_index(core)
+            && let Some((_, message)) = self.held.pop_front()
         {
             // The follower resends a request from another term.
-            let _ = self.node.step(message, now);
+            let _ = core.node.step(message, now);
         }
     }
 
     /// Processes the completed and lost ReadIndex requests.
-    pub(super) fn confirm_reads(
+    pub(super) fn confirm(
         &mut self,
+        core: &PeerCore,
         ready: Vec<ReadReady>,
         lost: Vec<ReadToken>,
         effects: &mut Effects,
     ) {
         for token in lost {
-            let mut tasks = self.reads.requested.remove(&token).unwrap_or_default();
-            self.reads.fresh.append(&mut tasks);
+            let mut tasks = self.requested.remove(&token).unwrap_or_default();
+            self.fresh.append(&mut tasks);
         }
         for read in ready {
-            if let Some(tasks) = self.reads.requested.remove(&read.token) {
-                self.reads.confirmed.push((read.index, tasks));
+            if let Some(tasks) = self.requested.remove(&read.token) {
+                self.confirmed.push((read.index, tasks));
             }
         }
-        self.serve_confirmed(effects);
+        self.serve_confirmed(core, effects);
     }
 
     /// Hands out the reads whose index is applied.
-    pub(super) fn serve_confirmed(&mut self, effects: &mut Effects) {
-        if self.reads.confirmed.is_empty() {
+    pub(super) fn serve_confirmed(&mut self, core: &PeerCore, effects: &mut Effects) {
+        if self.confirmed.is_empty() {
             return;
         }
-        let applied = self.applied.index;
-        let (served, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.reads.confirmed)
+        let applied = core.applied.index;
+        let (served, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.confirmed)
             .into_iter()
             .partition(|(index, _)| *index <= applied);
-        self.reads.confirmed = waiting;
+        self.confirmed = waiting;
         for task in served.into_iter().flat_map(|(_, tasks)| tasks) {
-            if self.has_changed_since(&task) {
-                let error = region_error::epoch_not_match(self.view.current_regions());
+            if has_changed_since(core, &task) {
+                let error = region_error::epoch_not_match(core.view.current_regions());
                 task.responder.reject(error);
                 continue;
             }
             effects.reads.push(ConfirmedRead {
-                view: self.view.clone(),
-                leader_term: (!is_replica_read(&task)).then(|| self.node.term()),
+                view: core.view.clone(),
+                leader_term: (!is_replica_read(&task)).then(|| core.node.term()),
                 request: task.request,
                 responder: task.responder,
             });
         }
     }
 
-    /// Returns whether the epoch version has changed since the read was validated. A scan could
-    /// then be truncated.
-    fn has_changed_since(&self, task: &ReadTask) -> bool {
-        let epoch = describe(&task.request).and_then(|(_, context)| context.region_epoch);
-        epoch.map_or(0, |epoch| epoch.version) != self.view.version()
-    }
-
-    /// Resubmits all reads except replica reads after the leader steps down.
-    pub(super) fn resubmit_leader_reads(&mut self, store: StoreId, config: &Config) {
+    /// Removes the reads that only a leader may serve.
+    pub(super) fn take_leader_reads(&mut self) -> Vec<ReadTask> {
         let mut returned = Vec::new();
         let mut take = |tasks: &mut Vec<ReadTask>| {
             returned.extend(tasks.extract_if(.., |task| !is_replica_read(task)));
         };
-        take(&mut self.reads.fresh);
-        self.reads.requested.values_mut().for_each(&mut take);
-        self.reads
-            .confirmed
-            .iter_mut()
-            .for_each(|(_, tasks)| take(tasks));
-        for task in returned {
-            self.read(task, store, config);
-        }
+        take(&mut self.fresh);
+        self.requested.values_mut().for_each(&mut take);
+        self.confirmed.iter_mut().for_each(|(_, tasks)| take(tasks));
+        returned
     }
 
-    pub(super) fn reject_reads(&mut self, error: &yadkv_proto::errorpb::Error) {
-        let reads = std::mem::take(&mut self.reads);
+    pub(super) fn reject_all(&mut self, error: &yadkv_proto::errorpb::Error) {
+        let reads = std::mem::take(self);
         let confirmed = reads.confirmed.into_iter().map(|(_, tasks)| tasks);
         let waiting = reads.requested.into_values().chain(confirmed).flatten();
         for task in reads.fresh.into_iter().chain(waiting) {
@@ -204,26 +183,31 @@ impl Peer {
         }
     }
 
-    pub(super) fn expire_reads(&mut self, now: Moment, config: &Config) {
-        let id = self.id();
+    pub(super) fn expire(&mut self, core: &PeerCore, now: Moment, config: &Config) {
+        let id = core.id();
         let expire = |tasks: &mut Vec<ReadTask>, wait: Duration| {
             for task in tasks.extract_if(.., |task| now.since(task.arrived) >= wait) {
                 task.responder
                     .reject(region_error::read_index_not_ready(id));
             }
         };
-        expire(&mut self.reads.fresh, config.park);
-        self.reads
-            .requested
+        expire(&mut self.fresh, config.park);
+        self.requested
             .values_mut()
             .for_each(|tasks| expire(tasks, READ_WAIT));
-        self.reads
-            .confirmed
+        self.confirmed
             .iter_mut()
             .for_each(|(_, tasks)| expire(tasks, READ_WAIT));
-        self.reads.requested.retain(|_, tasks| !tasks.is_empty());
-        self.reads.confirmed.retain(|(_, tasks)| !tasks.is_empty());
+        self.requested.retain(|_, tasks| !tasks.is_empty());
+        self.confirmed.retain(|(_, tasks)| !tasks.is_empty());
     }
+}
+
+/// Returns whether the epoch version has changed since the read was validated. A scan could
+/// then be truncated.
+fn has_changed_since(core: &PeerCore, task: &ReadTask) -> bool {
+    let epoch = describe(&task.request).and_then(|(_, context)| context.region_epoch);
+    epoch.map_or(0, |epoch| epoch.version) != core.view.version()
 }
 
 pub(super) fn is_replica_read(task: &ReadTask) -> bool {

@@ -116,7 +116,7 @@ impl Header {
         let replaced = self.merged.iter().chain([&self.region.id]);
         let views = replaced.filter_map(|id| registry.get(RegionId(*id)));
         views
-            .filter(|view| !range.covers(view.range()) && !view.is_superseded(now))
+            .filter(|view| !range.covers(view.range()) && !view.lifecycle().is_superseded(now))
             .collect()
     }
 

@@ -15,12 +15,12 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 impl Worker {
     pub(super) fn track_catch_up(&mut self, now: Moment) {
-        let table = self.shared.registry.catch_up();
+        let table = &self.shared.store_state.catch_up;
         for (region, before) in table.select(|region| self.shard.owns(region)) {
             let lag = match (self.peers.get_mut(&region), before) {
                 (Some(peer), _) if peer.node().leader().is_some() => {
                     self.touched.push(region);
-                    (!peer.has_caught_up(now)).then_some(Lag::Behind)
+                    (!peer.catch_up.has_caught_up(&mut peer.core, now)).then_some(Lag::Behind)
                 }
                 (Some(_), Lag::Leaderless(_)) => Some(before),
                 (Some(_), _) => Some(Lag::Leaderless(now)),
@@ -41,7 +41,7 @@ impl Worker {
         envelope: &Envelope,
         now: Moment,
     ) -> Result<(), StoreError> {
-        let table = self.shared.registry.catch_up();
+        let table = &self.shared.store_state.catch_up;
         let region = RegionId(envelope.region_id);
         let to = envelope.to.unwrap_or_default();
         if table.is_starting()

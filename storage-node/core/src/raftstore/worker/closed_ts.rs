@@ -36,7 +36,7 @@ impl Worker {
         self.closing
             .retain(|_, open| !open.has_timed_out(now.moment));
         self.forward_demand(round, now.moment);
-        if !self.shared.registry.stamps().join_round(round.ts) {
+        if !self.shared.store_state.stamps.join_round(round.ts) {
             return;
         }
         let watched = &round.scope.watched;
@@ -66,12 +66,15 @@ impl Worker {
                 other_peers(view),
                 &mut asks,
             ));
-            if let Some(track) = peer.on_demand(round, watched.get(&region), now.moment)
+            if let Some(track) =
+                peer.recording
+                    .on_demand(&peer.core, round, watched.get(&region), now.moment)
                 && tracks < TRACKS_MAX
             {
                 tracks += 1;
                 self.wake(region, now);
-                self.peers[position].propose_track(track, now);
+                let peer = &mut self.peers[position];
+                peer.recording.propose_track(&mut peer.core, track, now);
                 self.touched.push(region);
             }
         }
@@ -120,15 +123,16 @@ impl Worker {
     }
 
     pub(super) fn on_closing(&mut self, from: StoreId, mut message: Closing, now: Moment) {
-        let registry = &self.shared.registry;
+        let store_state = &self.shared.store_state;
         let ts = message.ts;
-        let view = |region: &ClosingRegion| registry.get(RegionId(region.id));
+        let view = |region: &ClosingRegion| store_state.regions.get(RegionId(region.id));
         match message.step() {
             // A voter publishes its term and then reads the floor, so this does the opposite.
-            ClosingStep::Ask if registry.stamps().join_round(ts) => {
+            ClosingStep::Ask if store_state.stamps.join_round(ts) => {
                 message.regions.retain(|region| {
-                    view(region)
-                        .is_some_and(|view| view.term().0 == region.term && !view.is_closed())
+                    view(region).is_some_and(|view| {
+                        view.raft().term().0 == region.term && !view.lifecycle().is_stopped()
+                    })
                 });
                 self.send_closing(
                     ClosingStep::Confirm,
@@ -160,7 +164,7 @@ impl Worker {
                     .regions
                     .iter()
                     .map(|region| (RegionId(region.id), region.record));
-                registry.demand().renew(
+                store_state.demand.renew(
                     Server::Follower,
                     regions,
                     Duration::from_millis(message.interval_ms.into()),
@@ -207,8 +211,8 @@ impl Worker {
         };
         let interval_ms = self
             .shared
-            .registry
-            .demand()
+            .store_state
+            .demand
             .interval(Server::Local, now)
             .as_millis() as u32;
         for (store, regions) in messages

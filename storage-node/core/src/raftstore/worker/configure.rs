@@ -21,10 +21,10 @@ impl Worker {
         let checks = interval != config.check_interval;
         for peer in self.peers.values_mut() {
             if sizes {
-                peer.limits_changed();
+                peer.size.on_limits_changed();
             }
             if checks {
-                peer.check_interval_changed();
+                peer.checks.on_interval_changed();
             }
         }
         if sizes || checks {

@@ -8,6 +8,7 @@ use super::Worker;
 use crate::health::disk_space::DiskSpace;
 use crate::planted::{self, Planted};
 use crate::raftstore::peer::Peer;
+use crate::raftstore::peer::hibernate;
 use crate::region::records::StoreError;
 use crate::region::store_liveness::{LastHeartbeat, PdContact, TIMEOUT};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -59,7 +60,7 @@ impl Worker {
 
     pub(super) fn wake(&mut self, region: RegionId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&region)
-            && peer.wake(now.moment)
+            && hibernate::wake(&mut peer.core, &mut peer.contacts, now.moment)
         {
             self.hibernation.wake(region);
             self.touched.push(region);
@@ -83,9 +84,12 @@ impl Worker {
         if disk_unhealthy || self.shutting_down {
             self.wake_all(Peer::is_leader, now);
         }
-        let lacks_pd = self.shared.registry.liveness().pd_contact() == PdContact::Lost;
+        let lacks_pd = self.shared.store_state.liveness.pd_contact() == PdContact::Lost;
         if lacks_pd {
-            self.wake_all(|peer| peer.can_hand_over_for_pd(now.moment), now);
+            self.wake_all(
+                |peer| peer.contacts.can_hand_over_for_pd(&peer.core, now.moment),
+                now,
+            );
         }
         self.watch_stores(now);
         self.track_catch_up(now.moment);
@@ -99,9 +103,11 @@ impl Worker {
             if let Some(reason) = peer.node().corruption() {
                 return Err(StoreError::Region { region, reason });
             }
-            peer.set_disk_unhealthy(disk_unhealthy);
-            peer.set_shutting_down(self.shutting_down);
-            peer.set_lacks_pd(lacks_pd && peer.can_hand_over_for_pd(now.moment));
+            peer.eviction.set_disk_unhealthy(disk_unhealthy);
+            peer.eviction.set_shutting_down(self.shutting_down);
+            peer.eviction.set_lacks_pd(
+                lacks_pd && peer.contacts.can_hand_over_for_pd(&peer.core, now.moment),
+            );
             peer.tick(now, &self.shared.config, &mut self.effects);
             if peer.wants_round(&self.shared.config) {
                 self.touched.push(region);
@@ -115,7 +121,7 @@ impl Worker {
         self.expire_lock_waits(now.moment);
         if planted::is(Planted::BeatsRenewLeases) {
             let hibernating = self.peers.values().filter(|peer| peer.is_hibernating());
-            hibernating.for_each(|peer| peer.renew_lease_by_liveness(now.moment));
+            hibernating.for_each(|peer| hibernate::renew_lease_by_liveness(&peer.core, now.moment));
         }
         Ok(())
     }
@@ -127,7 +133,7 @@ impl Worker {
             planted::is(Planted::WaitOutlivesHibernation)
                 && !self.hibernation.awake.contains(&region)
         };
-        for view in self.shared.registry.contended() {
+        for view in self.shared.store_state.regions.contended() {
             if self.shard.owns(view.id()) && !is_skipped(view.id()) {
                 view.latches().expire(now);
             }
@@ -171,7 +177,7 @@ impl Worker {
     fn watch_stores(&mut self, now: Now) {
         let mut has_changed = false;
         for (store, LastHeartbeat { boot_id, age }) in
-            self.shared.registry.liveness().all(now.moment)
+            self.shared.store_state.liveness.all(now.moment)
         {
             let is_alive = age < TIMEOUT;
             let before = self.hibernation.stores.insert(store, (boot_id, is_alive));
@@ -181,7 +187,8 @@ impl Worker {
         }
         if has_changed {
             let hibernating = self.peers();
-            let hibernating = hibernating.filter(|peer| peer.must_wake(now.moment));
+            let hibernating =
+                hibernating.filter(|peer| hibernate::must_wake(&peer.core, now.moment));
             self.hibernation.waking = hibernating.map(Peer::id).collect();
         }
         let budget = WAKE_MIN.max(self.peers.len() / WAKE_TICKS);
@@ -190,7 +197,7 @@ impl Worker {
                 break;
             };
             let peer = self.peers.get(&region);
-            if peer.is_some_and(|peer| peer.must_wake(now.moment)) {
+            if peer.is_some_and(|peer| hibernate::must_wake(&peer.core, now.moment)) {
                 self.hibernation.woken += 1;
                 self.wake(region, now);
             }

@@ -26,12 +26,12 @@ impl Worker {
         if self.shard.number != 0 || self.disk_stalled {
             return;
         }
-        let registry = &self.shared.registry;
+        let store_state = &self.shared.store_state;
         let own = self.shared.store;
         let is_due = self.beats.ticks % HEARTBEAT_TICKS == 1;
         // A new store must not stay silent for long after it has got its first replicas.
         if self.beats.ticks % NEIGHBOUR_TICKS == 1 || (is_due && self.beats.neighbours.is_empty()) {
-            let views = registry.all();
+            let views = store_state.regions.all();
             let peers = views.iter().flat_map(|view| &view.region().peers);
             let stores = peers.map(|peer| StoreId(peer.store_id));
             self.beats.neighbours = stores.filter(|store| *store != own).collect();
@@ -46,9 +46,9 @@ impl Worker {
         for store in &self.beats.neighbours {
             let beat = Beat {
                 boot_id: self.shared.boot_id,
-                own: Some(registry.sequences().own()),
-                yours: registry.sequences().of(*store),
-                reaches_pd: registry.liveness().pd_contact() == PdContact::Steady,
+                own: Some(store_state.sequences.own()),
+                yours: store_state.sequences.of(*store),
+                reaches_pd: store_state.liveness.pd_contact() == PdContact::Steady,
             };
             self.effects.send.push(Envelope {
                 from: Some(at(own)),
@@ -58,20 +58,20 @@ impl Worker {
             });
         }
         // This store counts towards its own regions' quorums.
-        registry
-            .liveness()
+        store_state
+            .liveness
             .record_heartbeat(own, self.shared.boot_id, now);
     }
 
     pub(super) fn on_beat(&self, from: StoreId, beat: &Beat, now: Moment) {
-        let registry = &self.shared.registry;
-        registry
-            .liveness()
+        let store_state = &self.shared.store_state;
+        store_state
+            .liveness
             .record_heartbeat(from, beat.boot_id, now);
-        registry.liveness().set_reaches_pd(from, beat.reaches_pd);
-        registry.check_own_sequence(beat.yours);
+        store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
+        store_state.check_own_sequence(beat.yours);
         if let Some(sequence) = beat.own.filter(|sequence| sequence.store_id == from.0) {
-            registry.sequences().observe(sequence);
+            store_state.sequences.observe(sequence);
         }
     }
 }

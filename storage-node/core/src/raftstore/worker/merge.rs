@@ -64,7 +64,7 @@ impl Worker {
                     expected: target.region_epoch.unwrap_or_default(),
                     source: peer.view().region().clone(),
                     commit: Index(pending.commit),
-                    size: peer.size().clone(),
+                    size: peer.size.clone(),
                 });
                 if planted::is(Planted::RollbackWithoutProof) {
                     self.roll_back_merge(region, now);
@@ -73,11 +73,12 @@ impl Worker {
             Target::Merged(target) => {
                 // The target may have split since, and this store may lack the part with the source's keys.
                 if target.range().covers(peer.view().range())
-                    || peer.view().is_superseded(now.moment)
+                    || peer.view().lifecycle().is_superseded(now.moment)
                 {
                     self.destroy(region, now);
                 } else if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.suspect_stale(now.moment, &mut self.effects);
+                    peer.contacts
+                        .suspect_stale(&peer.core, now.moment, &mut self.effects);
                 }
             }
             Target::Changed => self.roll_back_merge(region, now),
@@ -87,20 +88,26 @@ impl Worker {
 
     fn roll_back_merge(&mut self, region: RegionId, now: Now) {
         if let Some(peer) = self.peers.get_mut(&region) {
-            peer.request_merge_rollback(now, &mut self.effects);
+            peer.merge
+                .request_rollback(&mut peer.core, now, &mut self.effects);
             self.touched.push(region);
         }
     }
 
     fn target_of(&self, source: RegionId, target: &Region) -> Target {
         let id = RegionId(target.id);
-        let registry = &self.shared.registry;
+        let store_state = &self.shared.store_state;
         let successor = || {
-            let views = registry.all();
+            let views = store_state.regions.all();
             views.into_iter().find(|view| view.has_merged(id))
         };
         let has_peer = |view: &Arc<RegionView>| view.released().is_none();
-        let Some(view) = registry.get(id).filter(has_peer).or_else(successor) else {
+        let Some(view) = store_state
+            .regions
+            .get(id)
+            .filter(has_peer)
+            .or_else(successor)
+        else {
             return Target::Unknown;
         };
         let same = view.id() == id;
@@ -132,12 +139,15 @@ impl Worker {
             return Ok(());
         };
         let source = MergedSource::new(peer);
-        if peer.has_unapplied() || self.has_unopened_neighbour(&source.region)? {
+        if peer.core.has_unapplied() || self.has_unopened_neighbour(&source.region)? {
             // A replica that is about to open may need the source. The snapshot will be retried.
             return Ok(());
         }
         let needed = self.may_need(&source, &replaced);
-        if needed.iter().any(|view| view.gone_since().is_none()) {
+        if needed
+            .iter()
+            .any(|view| view.lifecycle().gone_since().is_none())
+        {
             let lookup = RegionLookup::of(peer.view(), now.moment);
             self.effects.lookups.push(lookup);
             return Ok(());
@@ -169,7 +179,9 @@ impl Worker {
         now: Now,
     ) -> Result<Option<Vec<RegionId>>, StoreError> {
         let ids = merged.iter().map(|id| RegionId(*id));
-        let all: Vec<_> = ids.filter_map(|id| self.shared.registry.get(id)).collect();
+        let all: Vec<_> = ids
+            .filter_map(|id| self.shared.store_state.regions.get(id))
+            .collect();
         let replaced = all.iter().map(|view| view.id()).chain([region]);
         let replaced: Arc<[RegionId]> = replaced.collect();
         let mut free = true;
@@ -194,7 +206,7 @@ impl Worker {
 
     /// Unregisters released sources that a snapshot has replaced.
     pub(super) fn forget_replaced(&mut self) -> Result<(), StoreError> {
-        for view in self.shared.registry.all() {
+        for view in self.shared.store_state.regions.all() {
             if view.released().is_some() && self.active_record(view.id())?.is_none() {
                 self.effects.forget.push(view.id());
             }
@@ -230,10 +242,10 @@ impl Worker {
     ) -> Result<(), StoreError> {
         let own = match self.peers.get_mut(&region) {
             Some(peer) => {
-                peer.mark_gone(now.moment);
+                peer.contacts.mark_gone(&peer.core, now.moment);
                 peer.view().clone()
             }
-            None => match self.shared.registry.get(region) {
+            None => match self.shared.store_state.regions.get(region) {
                 Some(view) => view,
                 None => return Ok(()),
             },
@@ -258,11 +270,11 @@ impl Worker {
         let lookups = all.iter().map(|view| RegionLookup::of(view, now.moment));
         self.effects.lookups.extend(lookups);
         let peer = self.peers.get(&region);
-        let pending = peer.is_some_and(|peer| peer.has_unapplied());
+        let pending = peer.is_some_and(|peer| peer.core.has_unapplied());
         if !all.is_empty() || pending || self.has_unopened_neighbour(own.region())? {
             return Ok(());
         }
-        if !own.is_superseded(now.moment) {
+        if !own.lifecycle().is_superseded(now.moment) {
             return Ok(());
         }
         match peer {
@@ -278,7 +290,7 @@ impl Worker {
             return;
         }
         self.released_lookup_at = now;
-        let mut views = self.shared.registry.all();
+        let mut views = self.shared.store_state.regions.all();
         views.retain(|view| self.shard.owns(view.id()) && view.released().is_some());
         let lookups = views.iter().map(|view| RegionLookup::of(view, now));
         self.effects.lookups.extend(lookups);
@@ -294,11 +306,11 @@ impl Worker {
         let may_absorb = |view: &Arc<RegionView>| {
             let pending = match view.released() {
                 Some(released) => released.replaced.contains(&id),
-                None => view.confirmed_at() < source.since,
+                None => view.lifecycle().confirmed_at() < source.since,
             };
-            pending && !view.is_halted() && !view.has_merged(id)
+            pending && !view.lifecycle().is_halted() && !view.has_merged(id)
         };
-        let mut all = self.shared.registry.all();
+        let mut all = self.shared.store_state.regions.all();
         all.retain(|view| {
             source.is_adjacent(view.region()) && may_absorb(view) && !replaced.contains(&view.id())
         });
@@ -316,7 +328,11 @@ impl Worker {
                 if !seen.insert(view.region().id) {
                     continue;
                 }
-                match view.gone_since().filter(|_| view.released().is_none()) {
+                match view
+                    .lifecycle()
+                    .gone_since()
+                    .filter(|_| view.released().is_none())
+                {
                     Some(since) => sources.push(MergedSource {
                         region: view.region().clone(),
                         target: None,
@@ -338,7 +354,12 @@ impl Worker {
             other.is_some_and(|other| {
                 record.state() != PeerState::Tombstone
                     && are_neighbours(other, region)
-                    && self.shared.registry.get(RegionId(other.id)).is_none()
+                    && self
+                        .shared
+                        .store_state
+                        .regions
+                        .get(RegionId(other.id))
+                        .is_none()
             })
         }))
     }
@@ -360,7 +381,7 @@ impl MergedSource {
             target: peer
                 .prepared_merge()
                 .and_then(|pending| pending.target.clone()),
-            since: peer.gone_since().unwrap_or(Moment(u64::MAX)),
+            since: peer.contacts.gone_since().unwrap_or(Moment(u64::MAX)),
         }
     }
 

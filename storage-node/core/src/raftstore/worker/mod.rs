@@ -34,6 +34,7 @@ use super::apply::SplitPeer;
 use super::inspect::PendingRequests;
 use super::message::{Effects, Input, Round};
 use super::peer::Peer;
+use super::peer::hibernate::{must_wake_for, wake};
 use super::shard::Shard;
 use super::snapshot::install::Engines;
 use super::split::size_check::SizeCheckResult;
@@ -41,7 +42,7 @@ use super::task::AllocatedSplit;
 use crate::config::Config;
 use crate::health::disk_space::DiskSpace;
 use crate::region::records::StoreError;
-use crate::region::registry::RegionRegistry;
+use crate::region::store_state::StoreState;
 use crate::request::describe;
 use crate::request::region_error;
 use bytes::Bytes;
@@ -67,7 +68,7 @@ pub struct Shared {
     /// The data engine's SST ingestion interface.
     pub intake: Arc<dyn Ingest>,
     pub log: LogStore,
-    pub registry: Arc<RegionRegistry>,
+    pub store_state: Arc<StoreState>,
 }
 
 impl Shared {
@@ -109,7 +110,7 @@ pub struct Worker {
 impl Worker {
     /// Recovers the regions of this shard from the engines.
     pub fn open(shared: Shared, shard: Shard, now: Now) -> Result<Self, StoreError> {
-        shared.registry.stamps().restore(&shared.log)?;
+        shared.store_state.stamps.restore(&shared.log)?;
         let mut worker = Self {
             shut_out: shut_out::ShutOut::load(&shared)?,
             closing: closed_ts::OpenRounds::default(),
@@ -164,7 +165,7 @@ impl Worker {
     /// Handles one input. Its effects are emitted by the next [`Worker::round`].
     pub fn handle(&mut self, input: Input, now: Now) -> Result<(), StoreError> {
         self.unsynced.assert_written();
-        let is_cleared = || self.shared.registry.clearance().is_valid(now.moment);
+        let is_cleared = || self.shared.store_state.clearance.is_valid(now.moment);
         match input {
             // Both let the only voter of a region confirm its leadership.
             Input::Tick | Input::Close(_) if !is_cleared() => {}
@@ -182,13 +183,19 @@ impl Worker {
             Input::Digested(task, reply) => {
                 if let Some(peer) = self.peers.get_mut(&RegionId(task.snapshot.region.id)) {
                     self.touched.push(peer.id());
-                    peer.on_digested(&task, reply, now.moment, &mut self.effects);
+                    peer.checks.on_digested(
+                        &peer.core,
+                        &task,
+                        reply,
+                        now.moment,
+                        &mut self.effects,
+                    );
                 }
             }
             Input::SplitIds(task) => self.on_split_ids(task, now),
             Input::SplitReported(region, version) => {
                 if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.on_split_reported(version);
+                    peer.splitting.on_reported(version);
                 }
             }
             Input::Bootstrap(regions) => self.bootstrap(regions, now)?,
@@ -223,8 +230,8 @@ impl Worker {
             Input::CompactLogs => {
                 self.peers
                     .values_mut()
-                    .for_each(|peer| peer.force_log_compaction());
-                self.wake_all(Peer::has_log_to_compact, now);
+                    .for_each(|peer| peer.compaction.force());
+                self.wake_all(|peer| peer.compaction.has_log_to_compact(&peer.core), now);
             }
             Input::Unreachable(store) => self
                 .peers
@@ -244,14 +251,16 @@ impl Worker {
             Input::CheckConsistency(task) => task.context.region_id,
             _ => return,
         };
-        if !self.shared.registry.clearance().is_valid(now.moment) {
+        if !self.shared.store_state.clearance.is_valid(now.moment) {
             // The client tries the other replicas, and then asks PD.
             return input.reject(region_error::not_leader(RegionId(region), None));
         }
         let Some(peer) = self.peers.get_mut(&RegionId(region)) else {
             return input.reject(region_error::region_not_found(region));
         };
-        if peer.must_wake_for(&input, now.moment) && peer.wake(now.moment) {
+        if must_wake_for(&peer.core, &input, now.moment)
+            && wake(&mut peer.core, &mut peer.contacts, now.moment)
+        {
             self.hibernation.wake(peer.id());
         }
         self.touched.push(peer.id());
@@ -266,7 +275,7 @@ impl Worker {
 
     fn on_corruption(&mut self, regions: &BTreeSet<RegionId>, now: Now) {
         // This includes intact replicas that a merge has halted.
-        let halted = self.shared.registry.halted();
+        let halted = self.shared.store_state.regions.halted();
         for (region, peer) in &mut self.peers {
             let own = peer.view().range();
             let adjoins = |one: &Bytes, next: &Bytes| one == next && !one.is_empty();
@@ -274,10 +283,11 @@ impl Worker {
                 let other = view.range();
                 adjoins(&own.end, &other.start) || adjoins(&other.end, &own.start)
             });
-            peer.set_corrupt(regions.contains(region));
-            peer.set_neighbour_halted(neighbour_halted);
+            peer.eviction
+                .set_corrupt(&peer.core, regions.contains(region));
+            peer.eviction.set_neighbour_halted(neighbour_halted);
         }
-        self.wake_all(Peer::should_evict_leader, now);
+        self.wake_all(|peer| peer.eviction.should_evict_leader(&peer.core), now);
     }
 
     fn on_size_checked(
@@ -311,13 +321,16 @@ impl Worker {
         self.touched.push(region);
         match input {
             Input::ChangePeers(_, task) => peer.change_peers(&task, now),
-            Input::LoadSplit(_, task) => peer.start_load_split(task, now.moment),
-            Input::Expired(_) => peer.values_expired(),
+            Input::LoadSplit(_, task) => peer.load.start_sampling(&peer.core, task, now.moment),
+            Input::Expired(_) => peer.size.on_values_expired(),
             Input::Merge(_, task) => peer.merge(task, now),
             Input::CommitMerge(request) => {
                 peer.commit_merge(*request, &self.shared.log, now, &self.shared.config);
             }
-            Input::SnapshotSent { to, arrived, .. } => peer.snapshot_sent(to, arrived),
+            Input::SnapshotSent { to, arrived, .. } => {
+                peer.snapshots
+                    .on_sent(&mut peer.core, &mut peer.contacts, to, arrived)
+            }
             Input::TransferLeader { to, .. } => peer.transfer_leader(&to, now.moment),
             _ => {}
         }
@@ -345,7 +358,7 @@ impl Worker {
         if peer.is_removed() {
             self.destroy(region, now);
         } else if changed {
-            self.shared.registry.publish(peer.view().clone());
+            self.shared.store_state.regions.publish(peer.view().clone());
             self.check_merge(region, now);
         }
     }
@@ -354,7 +367,7 @@ impl Worker {
         for (region, index) in indexes {
             if let Some(peer) = self.peers.get_mut(&region) {
                 self.touched.push(region);
-                peer.on_durable(index);
+                peer.compaction.on_durable(index);
             }
         }
     }
@@ -385,7 +398,7 @@ impl Worker {
             peer.is_some_and(|peer| peer.round(now, *store, config, &mut round))
         });
         for check in &round.effects.checks {
-            let differences = self.shared.registry.differences();
+            let differences = &self.shared.store_state.differences;
             match &check.difference {
                 Some(difference) => differences.record(check.region, difference.groups.clone()),
                 None if check.unresponsive.is_empty() => differences.clear(check.region),
@@ -393,7 +406,7 @@ impl Worker {
             }
         }
         if round.must_sync {
-            self.shared.registry.sequences().on_log_written();
+            self.shared.store_state.sequences.on_log_written();
         }
         round
     }

@@ -85,7 +85,7 @@ impl Worker {
             // A replica that exists on disk may have voted or acknowledged entries.
             return reject("the replica is not open yet");
         }
-        let endangered = header.endangered_replicas(&self.shared.registry, now.moment);
+        let endangered = header.endangered_replicas(&self.shared.store_state.regions, now.moment);
         if !endangered.is_empty() {
             let lookups = endangered
                 .iter()
@@ -146,9 +146,9 @@ impl Worker {
 
     /// Records the result of a lookup, unless the replica has changed since.
     pub(super) fn on_superseded(&self, lookup: &RegionLookup) {
-        let view = self.shared.registry.get(lookup.region);
+        let view = self.shared.store_state.regions.get(lookup.region);
         if let Some(view) = view.filter(|view| *view.range() == lookup.range) {
-            view.set_superseded(lookup.asked);
+            view.lifecycle().set_superseded(lookup.asked);
         }
     }
 
@@ -158,15 +158,15 @@ impl Worker {
         let Some(peer) = self.peers.get(&id) else {
             return;
         };
-        if peer.is_removed_by(region) {
-            if peer.view().is_superseded(now.moment) {
+        if peer.core.is_removed_by(region) {
+            if peer.view().lifecycle().is_superseded(now.moment) {
                 self.destroy(id, now);
             }
             return;
         }
         let version = region.region_epoch.unwrap_or_default().version;
         if version == peer.view().version() {
-            peer.view().confirm(asked);
+            peer.view().lifecycle().confirm(asked);
         }
     }
 }

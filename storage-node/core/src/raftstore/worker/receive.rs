@@ -16,6 +16,7 @@
 use super::Worker;
 use crate::health::disk_space::DiskSpace;
 use crate::planted::{self, Planted};
+use crate::raftstore::peer::hibernate;
 use crate::region::records::StoreError;
 use yadkv_consensus::{StepError, is_from_leader, is_heartbeat, is_vote_request};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
@@ -35,7 +36,7 @@ impl Worker {
             self.on_beat(StoreId(from.store_id), beat, now.moment);
             return Ok(());
         }
-        if !self.shared.registry.clearance().is_valid(now.moment) {
+        if !self.shared.store_state.clearance.is_valid(now.moment) {
             *self
                 .dropped
                 .entry("the store is not cleared to serve")
@@ -51,7 +52,7 @@ impl Worker {
             return Ok(());
         }
         if envelope.floor != 0 {
-            self.shared.registry.stamps().raise_floor(envelope.floor);
+            self.shared.store_state.stamps.raise_floor(envelope.floor);
         }
         let region = RegionId(envelope.region_id);
         let dropped = if self.in_transition.contains(&region) {
@@ -91,24 +92,33 @@ impl Worker {
         if to.id != own.id {
             let from_leader = envelope.message.as_ref().is_some_and(is_from_leader);
             if to.id > own.id && sender_conf_ver > local_conf_ver && from_leader {
-                peer.suspect_stale(now.moment, &mut self.effects);
+                peer.contacts
+                    .suspect_stale(&peer.core, now.moment, &mut self.effects);
             }
             return Err("not addressed to this peer");
         }
         if envelope.gone {
             if sender_conf_ver > local_conf_ver {
-                peer.suspect_stale(now.moment, &mut self.effects);
+                peer.contacts
+                    .suspect_stale(&peer.core, now.moment, &mut self.effects);
             }
             return Ok(());
         }
         if envelope.merge_failed != 0 {
-            peer.merge_failed(envelope.merge_failed, now);
+            peer.merge
+                .on_failed(&mut peer.core, envelope.merge_failed, now);
             self.touched.push(region);
             return Ok(());
         }
         if let Some(message) = envelope.check {
             self.touched.push(region);
-            peer.on_check_message(PeerId(from.id), *message, now.moment, &mut self.effects);
+            peer.checks.on_message(
+                &peer.core,
+                PeerId(from.id),
+                *message,
+                now.moment,
+                &mut self.effects,
+            );
             return Ok(());
         }
         let members = &peer.view().region().peers;
@@ -121,7 +131,13 @@ impl Worker {
         }
         if let Some(rest) = envelope.rest {
             self.touched.push(region);
-            if peer.on_hibernate_message(from, rest, now.moment, &mut self.effects) {
+            if peer.hibernation.on_message(
+                &mut peer.core,
+                from,
+                rest,
+                now.moment,
+                &mut self.effects,
+            ) {
                 self.wake(region, now);
             }
             return Ok(());
@@ -138,11 +154,12 @@ impl Worker {
             {
                 return Err("sender is no member");
             }
-            peer.remember_newer_peer(from);
+            peer.contacts.remember_newer_peer(from);
         }
         if is_from_leader(&message) {
             let version = envelope.epoch.unwrap_or_default().version;
-            peer.on_leader_version(version, now.moment, &mut self.effects);
+            peer.contacts
+                .on_leader_version(&peer.core, version, now.moment, &mut self.effects);
         }
         self.step(region, (message, envelope.reads_at), now)
     }
@@ -159,12 +176,14 @@ impl Worker {
         }
         let peer = self.peers.get_mut(&region).ok_or("unknown region")?;
         // Late heartbeat responses must not wake a hibernating leader.
-        if !(peer.is_leader() && is_heartbeat(&message)) && peer.wake(now.moment) {
+        if !(peer.is_leader() && is_heartbeat(&message))
+            && hibernate::wake(&mut peer.core, &mut peer.contacts, now.moment)
+        {
             self.hibernation.wake(region);
         }
         self.touched.push(region);
         peer.step(message, reads_at, now.moment).map_err(|error| {
-            let clearance = self.shared.registry.clearance();
+            let clearance = &self.shared.store_state.clearance;
             if matches!(error, StepError::LostLog { .. })
                 && !planted::is(Planted::OutdatedStoreServes)
             {

@@ -12,6 +12,7 @@ use crate::planted::{self, Planted};
 use crate::raftstore::conf_change;
 use crate::raftstore::peer;
 use crate::raftstore::snapshot::install::{self, LifecycleJob, advance};
+use crate::raftstore::split::size_tracker::SizeTracker;
 use crate::region::catch_up::Lag;
 use crate::region::fence::Fence;
 use crate::region::history::HistoryState;
@@ -92,8 +93,8 @@ impl Worker {
             && !planted::is(Planted::SnapshotKeepsSpans)
         {
             self.shared
-                .registry
-                .changes()
+                .store_state
+                .changes
                 .interrupt(&KeyRange::of(region));
         }
         self.start(&record, applied, Start::Restart, now)
@@ -165,7 +166,7 @@ impl Worker {
             let chosen = peers.cycle().nth(id.0 as usize % count).copied();
             self.start(&record, applied, Start::Bootstrap, now)?;
             if let Some(peer) = self.peers.get_mut(&id) {
-                peer.init_empty_size();
+                peer.size = SizeTracker::empty();
                 if chosen == Some(own) {
                     peer.campaign(now.moment);
                 }
@@ -200,27 +201,29 @@ impl Worker {
         let own = own_peer(&region, self.shared.store)
             .ok_or_else(|| inconsistent(id, "the descriptor has no peer on this store"))?;
         let node = open_node(&self.shared, &region, own.id, applied, start, now)?;
-        let contended = self.shared.registry.contended_set().clone();
+        let contended = self.shared.store_state.regions.contended_set().clone();
         // A learner counts in no quorum, and a new store keeps getting learners for hours.
         if own.role() != PeerRole::Learner {
-            self.shared.registry.catch_up().add(id, Lag::Behind);
+            self.shared.store_state.catch_up.add(id, Lag::Behind);
         }
         let view =
             RegionView::new(region, own, applied.clock_ms, contended).with_merged(&record.merged);
-        view.set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
-        view.set_fence(applied.fence);
+        view.applied()
+            .set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
+        view.applied().set_fence(applied.fence);
         if record.halted {
-            view.halt();
+            view.lifecycle().halt();
         }
         let view = Arc::new(view);
-        self.shared.registry.publish(view.clone());
+        self.shared.store_state.regions.publish(view.clone());
         let merging = record.merging.clone();
         let peer = peer::Peer::new(
             view,
             node,
             applied,
             merging,
-            (&self.shared.registry, now.moment),
+            &self.shared.store_state,
+            now.moment,
         );
         self.peers.insert_sorted(id, Box::new(peer));
         self.hibernation.wake(id);

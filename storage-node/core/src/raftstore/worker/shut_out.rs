@@ -19,12 +19,12 @@ impl ShutOut {
     /// Also publishes what the rest of the store needs from the recovery record.
     pub(super) fn load(shared: &Shared) -> Result<Self, StoreError> {
         let record = records::recovery_record(&*shared.kv)?;
-        shared.registry.clearance().set_origin(Origin {
+        shared.store_state.clearance.set_origin(Origin {
             boot_id: shared.boot_id,
             ballot: record.ballot,
             lost_stores: record.lost_stores.iter().copied().map(StoreId).collect(),
         });
-        let sequences = shared.registry.sequences();
+        let sequences = &shared.store_state.sequences;
         sequences.restore(
             shared.log.sequences()?,
             shared.store,
@@ -64,7 +64,7 @@ impl Worker {
         let is_retired =
             self.shut_out.retired_peers.contains(&to.id) && !self.peers.contains_key(&region);
         if is_retired && envelope.message.as_ref().is_some_and(is_from_leader) {
-            self.shared.registry.report_retired(region);
+            self.shared.store_state.report_retired(region);
         }
         Ok(is_retired)
     }

@@ -100,7 +100,7 @@ impl Worker {
             if let Some(peer) = self.peers.get_mut(&id) {
                 // A restarted peer has applied entries since the split.
                 if first {
-                    peer.init_size(size);
+                    peer.size = size;
                 }
                 if campaign {
                     peer.campaign(now.moment);

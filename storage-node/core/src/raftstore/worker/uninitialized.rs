@@ -57,7 +57,7 @@ impl Worker {
             from: Some(to),
             to: Some(from),
             epoch: envelope.epoch,
-            floor: floor_for(&response, self.shared.registry.stamps()),
+            floor: floor_for(&response, &self.shared.store_state.stamps),
             message: Some(response),
             ..Envelope::default()
         });
@@ -87,7 +87,7 @@ impl Worker {
         let overlaps = |view: &Arc<RegionView>| {
             !merged.contains(&view.region().id) && view.range().overlaps(&range)
         };
-        if self.shared.registry.all().iter().any(overlaps) {
+        if self.shared.store_state.regions.all().iter().any(overlaps) {
             Ok(Err("another region has part of the range"))
         } else {
             Ok(Ok(()))
@@ -121,7 +121,7 @@ impl Worker {
             .map_err(|error| inconsistent(id, error))?;
         if !batch.is_empty() {
             log.engine().write(batch, Durability::Synced)?;
-            self.shared.registry.sequences().on_log_written();
+            self.shared.store_state.sequences.on_log_written();
             tracing::info!(
                 region = id.0,
                 candidate = request.from,

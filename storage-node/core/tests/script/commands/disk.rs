@@ -75,7 +75,7 @@ impl Script {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let store = &self.cluster.stores[&store];
         let found = match &store.running {
-            Some(running) => corruption::report(&store.kv, &running.dispatcher.registry)?,
+            Some(running) => corruption::report(&store.kv, &running.dispatcher.store_state)?,
             None => corruption::find(&store.kv)?,
         };
         let regions: Vec<_> = found.regions.iter().map(|region| region.0).collect();
