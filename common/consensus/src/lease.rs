@@ -43,7 +43,13 @@ struct LeaderTerm {
     /// True if a `MsgTimeoutNow` of this term exists.
     revoked: bool,
     /// The index and time of uncommitted proposals, ascending in both.
-    proposals: VecDeque<(Index, Moment)>,
+    proposals: VecDeque<Proposed>,
+}
+
+#[derive(Debug)]
+struct Proposed {
+    index: Index,
+    at: Moment,
 }
 
 impl Lease {
@@ -62,7 +68,10 @@ impl Lease {
             confirmed: false,
             since: None,
             revoked: false,
-            proposals: VecDeque::from([(first, now)]),
+            proposals: VecDeque::from([Proposed {
+                index: first,
+                at: now,
+            }]),
         });
     }
 
@@ -76,12 +85,14 @@ impl Lease {
         let Some(leader) = &mut self.leader else {
             return;
         };
+        // An earlier entry with the same time gives the same lease, and sooner. Leaving a proposal out can
+        // only shorten the lease.
         let tracked = leader
             .proposals
             .back()
-            .is_some_and(|proposal| proposal.1 == now);
+            .is_some_and(|proposal| proposal.at == now);
         if !tracked && leader.proposals.len() < PROPOSALS_MAX {
-            leader.proposals.push_back((index, now));
+            leader.proposals.push_back(Proposed { index, at: now });
         }
     }
 
@@ -91,9 +102,11 @@ impl Lease {
             return;
         };
         leader.confirmed |= leader.first <= commit;
-        while let Some((_, at)) = leader
+        // A quorum has processed the entry at some time after it was proposed. Counting from the commit
+        // instead would add the delay of their responses, during which their vote suppression runs out.
+        while let Some(Proposed { at, .. }) = leader
             .proposals
-            .pop_front_if(|proposal| proposal.0 <= commit)
+            .pop_front_if(|proposal| proposal.index <= commit)
         {
             leader.since = leader.since.max(Some(at));
         }

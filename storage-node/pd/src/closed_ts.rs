@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_consensus::LogStore;
 use yadkv_storage_core::closed_ts::round::{self, ClosingRound, Schedule, Scope};
+use yadkv_storage_core::closed_ts::stamp_clock::TsoSample;
 use yadkv_storage_core::raftstore::message::Input;
 
 /// The interval at which the floor follows the rounds of other stores, even without PD.
@@ -58,11 +59,12 @@ impl Rounds<'_> {
         let Ok(ts) = self.store.timestamp().await else {
             return Ok(());
         };
-        stamps.observe(
+        let sample = TsoSample {
             ts,
-            (asked, self.store.pd.now()),
-            dispatcher.config.stale_max,
-        );
+            asked,
+            received: self.store.pd.now(),
+        };
+        stamps.observe(sample, dispatcher.config.stale_max);
         if !stamps.join_round(ts) {
             self.persist_floor().await?;
         }

@@ -181,19 +181,23 @@ impl GcRate {
 
 async fn collect_garbage(store: &LocalStore, gc_state: &GcState, mut updates: Receiver<()>) {
     while updates.next().await.is_some() {
-        let gc_state = {
-            let latest = gc_state.0.lock();
-            (latest.safe_point, latest.life_ms)
-        };
+        let latest = gc_state.0.lock().clone();
+        let safe_point = latest.safe_point;
         let dispatcher = store.dispatcher.clone();
         let kv = store.kv.clone();
-        let due = store
-            .run_blocking(move || gc::due_regions(&dispatcher.store_state.regions, &*kv, gc_state));
+        let due = store.run_blocking(move || {
+            gc::due_regions(
+                &dispatcher.store_state.regions,
+                &*kv,
+                safe_point,
+                latest.life_ms,
+            )
+        });
         let mut pace = GcRate(RATE_MIN);
         for view in due.await.unwrap_or_default() {
             pace.keep_up_with(gc::garbage_rows(&store.dispatcher.store_state.regions));
             let mut deleted = 0;
-            let mut batch = Some(gc::first_batch(&view, gc_state.0));
+            let mut batch = Some(gc::first_batch(&view, safe_point));
             while let Some(request) = batch {
                 let began = store.pd.now();
                 let Some(done) = store.host.sweep(request.clone()).await else {

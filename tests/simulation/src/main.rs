@@ -120,10 +120,12 @@ fn main() -> ExitCode {
     };
     let fine = fine.and_then(|()| {
         let plan = arguments.plan()?;
-        Ok(match plan == Plan::of(plan.seed) {
-            _ if arguments.shrink => find_least(&arguments),
-            true => many(&arguments),
-            false => one(&plan, arguments.trace),
+        Ok(if arguments.shrink {
+            find_least(&arguments)
+        } else if plan == Plan::of(plan.seed) {
+            many(&arguments)
+        } else {
+            one(&plan, arguments.trace)
         })
     });
     match fine {

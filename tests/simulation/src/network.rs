@@ -96,11 +96,14 @@ impl Network {
     /// Returns an extra delay for a transaction command, during which its client may retry or give
     /// up.
     pub fn late(&self, random: &mut Random) -> Duration {
-        match self.straggle > 0 && random.chance(self.straggle) {
-            // Half of them arrive before, or soon after, GC removes their transaction's records.
-            true if random.chance(500) => random.millis(300, 8000),
-            true => random.millis(300, 60_000),
-            false => Duration::ZERO,
+        if self.straggle == 0 || !random.chance(self.straggle) {
+            return Duration::ZERO;
+        }
+        // Half of them arrive before, or soon after, GC removes their transaction's records.
+        if random.chance(500) {
+            random.millis(300, 8000)
+        } else {
+            random.millis(300, 60_000)
         }
     }
 

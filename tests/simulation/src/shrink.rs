@@ -38,10 +38,10 @@ pub fn signature(failure: &str) -> String {
     let description = if place == "panic" { rest } else { place };
     let mut violation = String::new();
     for letter in description.chars() {
-        match letter.is_ascii_digit() {
-            true if violation.ends_with('#') => {}
-            true => violation.push('#'),
-            false => violation.push(letter),
+        if !letter.is_ascii_digit() {
+            violation.push(letter);
+        } else if !violation.ends_with('#') {
+            violation.push('#');
         }
     }
     violation

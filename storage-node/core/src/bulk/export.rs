@@ -156,8 +156,8 @@ impl<'a> Page<'a> {
                 place: format!("raw key {stored:02x?}"),
                 reason: "no memcomparable encoding".into(),
             })?;
-            let value = (value, layout::is_live(expires_ms, cutoff_ms));
-            Ok(self.add(key, value, expires_ms.unwrap_or(0)))
+            let is_live = layout::is_live(expires_ms, cutoff_ms);
+            Ok(self.add(key, value, is_live, expires_ms.unwrap_or(0)))
         })
     }
 
@@ -174,20 +174,16 @@ impl<'a> Page<'a> {
                 let version = Version::decode(Bytes::copy_from_slice(version))
                     .map_err(|error| corrupt(stored, &error))?;
                 let value = KeyReader::new(snapshot, stored).value(version)?;
-                let value = (value.as_deref().unwrap_or_default(), value.is_some());
-                Ok(self.add(&client_key(stored)?, value, 0))
+                let is_live = value.is_some();
+                let value = value.as_deref().unwrap_or_default();
+                Ok(self.add(&client_key(stored)?, value, is_live, 0))
             })?;
         }
         Ok(())
     }
 
     /// Adds a row unless it is expired or deleted, or ends a full page before it.
-    fn add(
-        &mut self,
-        key: &[u8],
-        (value, is_live): (&[u8], bool),
-        expires_ms: u64,
-    ) -> ControlFlow<()> {
+    fn add(&mut self, key: &[u8], value: &[u8], is_live: bool, expires_ms: u64) -> ControlFlow<()> {
         if self.budget == 0 {
             self.next = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());

@@ -26,12 +26,13 @@ pub fn ingest(request: IngestRequest, context: &Context) -> Result<Operation, In
     }
     let mut rows = request.rows;
     for row in &mut rows {
-        row.key = match request.txn {
-            true if row.expires_ms != 0 => {
-                return Err(Invalid("transactional keys cannot expire".into()));
-            }
-            true => keys::writable(Some(context), &row.key)?,
-            false => raw.stored(&row.key)?,
+        if request.txn && row.expires_ms != 0 {
+            return Err(Invalid("transactional keys cannot expire".into()));
+        }
+        row.key = if request.txn {
+            keys::writable(Some(context), &row.key)?
+        } else {
+            raw.stored(&row.key)?
         };
     }
     Ok(Operation::Ingest(Ingest {

@@ -36,8 +36,20 @@ pub struct Demand(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     regions: BTreeMap<RegionId, Wanted>,
-    /// The shortest interval of each kind of [`Server`], and the time at which it lapses.
-    intervals: [(Duration, Moment); 2],
+    /// The shortest interval of each kind of [`Server`].
+    intervals: [Shortest; 2],
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Shortest {
+    interval: Duration,
+    until: Moment,
+}
+
+/// A watch's interest in one region.
+pub struct Interest {
+    pub region: RegionId,
+    pub needs_history: bool,
 }
 
 impl Demand {
@@ -45,27 +57,28 @@ impl Demand {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Renews the demand for regions, each with whether it must record its history.
+    /// Renews the demand for regions.
     pub fn renew(
         &self,
         server: Server,
-        regions: impl Iterator<Item = (RegionId, bool)>,
+        regions: impl Iterator<Item = Interest>,
         interval: Duration,
         now: Moment,
     ) {
         let mut state = self.state();
         let until = now.after(LIFETIME);
         let shortest = &mut state.intervals[server as usize];
-        if interval <= shortest.0 || shortest.1 <= now {
-            *shortest = (interval, until);
+        // A watch with a longer interval must not keep alive the short one of a watch that has ended.
+        if interval <= shortest.interval || shortest.until <= now {
+            *shortest = Shortest { interval, until };
         }
-        for (region, record) in regions {
-            let wanted = state.regions.entry(region).or_default();
+        for interest in regions {
+            let wanted = state.regions.entry(interest.region).or_default();
             match server {
                 Server::Local => wanted.local = until,
                 Server::Follower => wanted.follower = until,
             }
-            if record {
+            if interest.needs_history {
                 wanted.history = until;
             }
         }
@@ -73,9 +86,11 @@ impl Demand {
 
     /// Returns the time between rounds that one kind of server needs.
     pub fn interval(&self, server: Server, now: Moment) -> Duration {
-        match self.state().intervals[server as usize] {
-            (interval, until) if now < until => interval.clamp(INTERVAL_MIN, INTERVAL),
-            _ => INTERVAL,
+        let shortest = self.state().intervals[server as usize];
+        if now < shortest.until {
+            shortest.interval.clamp(INTERVAL_MIN, INTERVAL)
+        } else {
+            INTERVAL
         }
     }
 

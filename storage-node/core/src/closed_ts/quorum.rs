@@ -40,6 +40,8 @@ impl<View> Candidate<View> {
             asks.entry(StoreId(peer.store_id)).or_default().push(ask);
             voters += 1;
         }
+        // The leader counts for itself, so half of the voters complete a majority. There is only one majority
+        // to count, because a region in a joint state closes nothing.
         let missing = if planted::is(Planted::ClosedWithoutQuorum) {
             0
         } else {
@@ -66,6 +68,7 @@ pub(crate) struct OpenRound<View> {
 impl<View> OpenRound<View> {
     /// The candidates must be sorted by region id.
     pub(crate) fn new(candidates: Vec<Candidate<View>>, now: Moment) -> Self {
+        debug_assert!(candidates.is_sorted_by_key(|one| one.id));
         Self {
             began: now,
             candidates,

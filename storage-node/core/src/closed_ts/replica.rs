@@ -8,6 +8,17 @@
 //!
 //! Leaders publish [`Promise`]s in [rounds](crate::closed_ts::round). A promise concerns one key
 //! range, so a split or merge starts again at 0.
+//!
+//! A follower that lags gets the promises of several rounds before it can use one:
+//!
+//! ```text
+//! event                     pending                    closed
+//! has applied index 4                                  100
+//! told 110 at index 6       110 at 6                   100
+//! told 120 at index 8       110 at 6, 120 at 8         100
+//! told 130 at index 9       110 at 6, 130 at 9         100
+//! applies up to index 8     130 at 9                   110
+//! ```
 
 use crate::planted::{self, Planted};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -69,6 +80,8 @@ impl ClosedTs {
                 one.index <= pending.applied || planted::is(Planted::ClosedBeforeApplied)
             };
             if let Some(due) = slot.take_if(is_due) {
+                // Messages can be reordered, and an in-memory lock can lower the result of a later round.
+                // What was closed stays closed.
                 self.closed.fetch_max(due.ts, Ordering::SeqCst);
             }
         }

@@ -10,6 +10,16 @@
 //! confirming store. That vote carries the floor, and follows the issue of T, so the new leader also
 //! syncs `max_ts` above T. Later splits, merges and membership changes have stamps above T, which
 //! the resulting regions inherit.
+//!
+//! For example, store 3 has missed a round and then wins an election:
+//!
+//! ```text
+//! store 1, leader   asks for 100, last index 7 ─────▶ closes 100 at index 7, and dies
+//! store 2             raises its floor to 100, confirms ──────────▶ votes, with floor 100
+//! store 3           is cut off, with floor 90 ──────────────────────▶ leads, and stamps 101
+//! ```
+//!
+//! Without the floor in the vote, store 3 could stamp a write 91, after a watch has delivered checkpoint 100.
 
 use crate::closed_ts::demand::{Demand, Server, Wanted};
 use crate::closed_ts::stamp_clock::StampClock;
@@ -68,8 +78,8 @@ impl Schedule {
         let watched = demand.regions(now);
         let mut unwatched = Unwatched::None;
         if self.next_awake <= now {
-            (self.next_awake, self.awake_rounds) =
-                (now.after(AWAKE_INTERVAL), self.awake_rounds + 1);
+            self.next_awake = now.after(AWAKE_INTERVAL);
+            self.awake_rounds += 1;
             unwatched = match self.awake_rounds % HIBERNATING_PERIOD {
                 0 => Unwatched::All,
                 _ => Unwatched::Awake,

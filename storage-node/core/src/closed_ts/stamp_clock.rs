@@ -6,6 +6,19 @@
 //!
 //! The floor must survive a restart. The store therefore keeps a durable bound ahead of it, and
 //! takes part in a round only below that bound.
+//!
+//! This example counts timestamps in seconds. Stamps are above the larger of the first two columns:
+//!
+//! | event | `floor` | `restored` | `latest_round` | `bound` |
+//! |---|---|---|---|---|
+//! | PD issues 100, and the store syncs a bound | 100 | 0 | 100 | 103 |
+//! | it confirms another store's round for 101 | 101 | 0 | 101 | 103 |
+//! | it is asked for 104, and does not confirm | 104 | 0 | 104 | 103 |
+//! | it crashes and restarts | 0 | 103 | 0 | 103 |
+//! | PD issues 105, and the store syncs a bound | 105 | 0 | 105 | 108 |
+//!
+//! After the restart the store has forgotten that it confirmed 101, but knows that it confirmed nothing
+//! above 103.
 
 use crate::planted::{self, Planted};
 use arc_swap::ArcSwap;
@@ -34,8 +47,16 @@ pub struct StampClock {
     writing: Mutex<()>,
     /// PD's time less the monotonic clock, or 0.
     offset: AtomicU64,
-    /// Recent timestamps, oldest first, each with the time at which it was requested.
-    samples: ArcSwap<Vec<(Moment, u64)>>,
+    /// Recent timestamps, oldest first.
+    samples: ArcSwap<Vec<TsoSample>>,
+}
+
+/// A timestamp that PD has issued between two local times.
+#[derive(Clone, Copy, Debug)]
+pub struct TsoSample {
+    pub ts: u64,
+    pub asked: Moment,
+    pub received: Moment,
 }
 
 fn as_ts(moment: Moment) -> u64 {
@@ -53,6 +74,8 @@ impl StampClock {
 
     /// Returns the floor, which is 0 until every store of the cluster understands stamps.
     pub fn floor(&self) -> u64 {
+        // `observe` raises the floor before it clears `restored`. Loading in the opposite order sees at least
+        // one of them.
         self.restored.load(SeqCst).max(self.floor.load(SeqCst))
     }
 
@@ -77,23 +100,31 @@ impl StampClock {
         ts <= self.bound.load(SeqCst)
     }
 
-    /// Records a timestamp that PD has issued between two local times.
-    pub fn observe(&self, ts: u64, (asked, received): (Moment, Moment), stale_max: Duration) {
+    /// Records a fresh timestamp from PD.
+    pub fn observe(&self, sample: TsoSample, stale_max: Duration) {
+        let TsoSample {
+            ts,
+            asked,
+            received,
+        } = sample;
         self.join_round(ts);
+        // PD has issued this timestamp after all that the previous process can have confirmed, so it replaces
+        // the restored bound.
         self.restored.store(0, SeqCst);
+        // Counting from the response makes the estimate lag PD rather than lead it.
         self.offset
             .store(ts.saturating_sub(as_ts(received)), SeqCst);
         let samples = self.samples.load();
         if samples
             .last()
-            .is_none_or(|(at, _)| asked.since(*at) >= stale_max / SAMPLES)
+            .is_none_or(|old| asked.since(old.asked) >= stale_max / SAMPLES)
         {
             let recent = samples
                 .iter()
                 .copied()
-                .filter(|(at, _)| asked.since(*at) <= stale_max);
+                .filter(|old| asked.since(old.asked) <= stale_max);
             self.samples
-                .store(recent.chain([(asked, ts)]).collect::<Vec<_>>().into());
+                .store(recent.chain([sample]).collect::<Vec<_>>().into());
         }
     }
 
@@ -103,8 +134,8 @@ impl StampClock {
         let samples = self.samples.load();
         samples
             .iter()
-            .find(|(asked, _)| now.since(*asked) <= age)
-            .map(|(_, ts)| *ts)
+            .find(|sample| now.since(sample.asked) <= age)
+            .map(|sample| sample.ts)
     }
 
     /// Returns whether the rounds are approaching the bound.
@@ -118,11 +149,16 @@ impl StampClock {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if self.needs_bound() {
             let bound = self.latest_round.load(SeqCst).saturating_add(LEAD_MAX);
+            assert!(
+                bound > self.bound.load(SeqCst),
+                "the durable bound only rises"
+            );
             let durability = if planted::is(Planted::FloorNotSynced) {
                 Durability::Buffered
             } else {
                 Durability::Synced
             };
+            // The bound is published only once it is durable, because it permits confirmations.
             log.set_floor(bound, durability)?;
             self.bound.store(bound, SeqCst);
         }

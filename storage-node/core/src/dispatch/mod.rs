@@ -299,7 +299,8 @@ impl Dispatcher {
         let decided = policy(
             self.store_state.regions.get(region),
             self.store,
-            (responder.kind(), context),
+            responder.kind(),
+            context,
             context
                 .stale_read
                 .then(|| self.stale_ts(&request, responder.kind(), now.moment))

@@ -61,7 +61,8 @@ pub(super) fn commit(
         None,
     );
     if let Some(previous) = previous.filter(|_| wants_previous) {
-        (item.previous_ts, item.previous) = (previous.commit.commit_ts, value(previous)?);
+        item.previous_ts = previous.commit.commit_ts;
+        item.previous = value(previous)?;
     }
     Ok(Some(item))
 }

@@ -14,6 +14,15 @@
 //! Sessions share the encoded changes and the lock tables, whose memory counts once.
 //!
 //! One thread drives the [`Feed`], and other threads run its scans.
+//!
+//! A span with cursor 10 gets each change once, although the scan and the live changes overlap:
+//!
+//! ```text
+//! apply       a@12         b@15            c@17               d@19
+//! session           holds back from here: b@15, c@17          sends d@19
+//! scan                          snapshot: sends a@12, b@15
+//! at its end                                     drops b@15, sends c@17
+//! ```
 
 mod context;
 mod index;
@@ -102,6 +111,7 @@ impl Feed {
             return poller.refuse(reason.into());
         }
         if opens {
+            // Scans wait until the apply batches that began before this have ended.
             self.context.store_state.changes.set_active(true);
             if let Some(name) = &tenant {
                 self.of_tenants.entry(name.clone()).or_default().insert(id);
@@ -109,6 +119,8 @@ impl Feed {
             self.sessions
                 .insert(id, Box::new(Session::new(&request, tenant, now)));
         }
+        // A response is not kept once it is sent. If one was lost, the session would continue after a hole,
+        // so the client must start again from what it has.
         let Some(session) = self
             .sessions
             .get_mut(&id)

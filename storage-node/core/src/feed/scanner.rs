@@ -199,6 +199,7 @@ impl Scanner {
                     has_sent_events: false,
                     paused: Some(Box::new(Paused::new(self.options, span))),
                     bytes: 0,
+                    // Holding begins before the scan takes its snapshot, so no change falls between the two.
                     held: Some(Vec::new()),
                     held_bytes: 0,
                 });

@@ -190,6 +190,7 @@ impl Session {
         } else if self.spans.get(&id).is_some_and(|span| span.live.is_some())
             && !planted::is(Planted::OverflowDropsSilently)
         {
+            // The change does not fit. If the span stayed, its next checkpoint would claim to cover it.
             context.counts.overflows += 1;
             self.end(id, context);
         }
@@ -201,6 +202,8 @@ impl Session {
         let Some(span) = self.spans.get(&id) else {
             return;
         };
+        // Stamps follow the log, which commit timestamps do not, so only the stamp tells whether the scan's
+        // snapshot had this change.
         let Some(live) = span.live.filter(|live| update.stamp > live.scanned_stamp) else {
             return;
         };
@@ -267,6 +270,7 @@ impl Session {
                     span.delay = Some(delay);
                     self.scanner.postpone(id);
                 }
+                // The span can go live only if every change since its snapshot has been held.
                 Outcome::Live(live) if held.is_some() => span.live = Some(live),
                 Outcome::Live(_) | Outcome::Moved => self.end(id, context),
                 Outcome::TooOld { ts, reason } => {
@@ -292,7 +296,10 @@ impl Session {
         let views = self.spans.values().flat_map(|span| &span.views);
         store_state.demand.renew(
             Server::Local,
-            views.map(|view| (view.id(), self.options.record)),
+            views.map(|view| demand::Interest {
+                region: view.id(),
+                needs_history: self.options.record,
+            }),
             self.interval,
             now,
         );

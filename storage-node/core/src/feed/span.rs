@@ -140,6 +140,8 @@ impl Span {
                 .iter()
                 .map(|view| rounded(kind, view.range()))
                 .collect();
+            // The new regions appear one by one. The minimum over some of them would say nothing of the other
+            // keys.
             if !covered.gaps(&self.range).is_empty() {
                 self.uncovered_since.get_or_insert(now);
                 return;
@@ -148,6 +150,7 @@ impl Span {
             self.uncovered_since = None;
         }
         let closed = self.views.iter().map(|view| {
+            // A transaction can commit below the last stamp, and a raw write cannot.
             if kind.is_txn() {
                 view.closed_ts().get()
             } else {
@@ -174,6 +177,7 @@ impl Span {
     /// Advances the resolved timestamp. The span and the tables must have got all changes that were
     /// published before [`Self::load_closed`].
     pub(super) fn resolve(&mut self, tables: &mut LockTables, now: Moment) -> Check {
+        // The scan has yet to send changes below the closed timestamp.
         if self.live.is_none() {
             return Check::Unchanged;
         }
@@ -189,6 +193,10 @@ impl Span {
             }
             Reading::Gone => return Check::MustRescan,
         };
+        assert!(
+            holdback.resolved <= self.closed,
+            "a checkpoint never passes the closed timestamp"
+        );
         let blocker = holdback.report_overdue(&self.views);
         self.delay = if self.is_stalled(now) {
             Some(Delay::NotClosed)

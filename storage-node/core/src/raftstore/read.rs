@@ -131,6 +131,7 @@ impl LeaseRead {
     /// Step 3; `now` must have been read after step 2.
     pub fn confirm(&self, now: Moment) -> bool {
         let is_valid = match &self.delegate {
+            // A newer delegate proves nothing, because another peer may have led between the two.
             Some(own) => {
                 self.view
                     .lease()
@@ -138,8 +139,11 @@ impl LeaseRead {
                     .is_some_and(|current| Arc::ptr_eq(&current, own))
                     && own.covers(now)
             }
+            // The closed timestamp belongs to the old key range.
             None => self.view.successors().is_none(),
         };
+        // A replica is stopped or fenced before its data is deleted, so a read that saw the deletion fails
+        // here.
         is_valid && !self.view.lifecycle().is_stopped() && self.view.applied().fence() == self.fence
     }
     // ANCHOR_END: confirm
@@ -318,7 +322,8 @@ pub enum ReadPolicy {
 pub fn policy(
     view: Option<Arc<RegionView>>,
     store: StoreId,
-    (kind, context): (Kind, &Context),
+    kind: Kind,
+    context: &Context,
     stale_ts: Option<u64>,
 ) -> Result<ReadPolicy, yadkv_proto::errorpb::Error> {
     check_store(store, context)?;

@@ -61,6 +61,7 @@ fn gaps(range: &KeyRange) -> Vec<KeyChange> {
     let gap = |kind| KeyChange {
         kind,
         key: range.start.clone(),
+        // No span may take this gap for something that its scan has covered.
         stamp: u64::MAX,
         effect: Effect::Gap {
             end: range.end.clone(),
@@ -74,9 +75,15 @@ pub struct ChangeQueue {
     is_active: AtomicBool,
     /// The number of apply batches in progress that collect nothing.
     silent_batches: AtomicUsize,
-    /// The changes, and their size.
-    queued: Mutex<(Vec<KeyChange>, usize)>,
+
+    queued: Mutex<Queued>,
     notify: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+#[derive(Default)]
+struct Queued {
+    changes: Vec<KeyChange>,
+    bytes: usize,
 }
 
 /// The changes of one apply batch.
@@ -87,7 +94,7 @@ pub struct Collector {
 }
 
 impl ChangeQueue {
-    fn queued(&self) -> MutexGuard<'_, (Vec<KeyChange>, usize)> {
+    fn queued(&self) -> MutexGuard<'_, Queued> {
         self.queued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -128,12 +135,16 @@ impl ChangeQueue {
     fn push(&self, mut changes: Vec<KeyChange>) {
         let bytes: usize = changes.iter().map(KeyChange::bytes).sum();
         let mut queued = self.queued();
-        let was_empty = queued.0.is_empty();
-        if queued.1 > BYTES_MAX {
-            *queued = (gaps(&KeyRange::default()), 0);
+        let was_empty = queued.changes.is_empty();
+        if queued.bytes > BYTES_MAX {
+            // The gap ends every live span, and their clients then get the dropped changes from the history.
+            *queued = Queued {
+                changes: gaps(&KeyRange::default()),
+                bytes: 0,
+            };
         }
-        queued.0.append(&mut changes);
-        queued.1 += bytes;
+        queued.changes.append(&mut changes);
+        queued.bytes += bytes;
         drop(queued);
         if let Some(notify) = self.notify.get().filter(|_| was_empty) {
             notify();
@@ -142,7 +153,7 @@ impl ChangeQueue {
 
     /// Removes all changes, in the order in which they were applied.
     pub fn take(&self) -> Vec<KeyChange> {
-        std::mem::take(&mut *self.queued()).0
+        std::mem::take(&mut *self.queued()).changes
     }
 }
 
@@ -165,7 +176,7 @@ impl Drop for Collector {
 
 impl fmt::Debug for ChangeQueue {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "ChangeQueue({})", self.queued().0.len())
+        write!(formatter, "ChangeQueue({})", self.queued().changes.len())
     }
 }
 

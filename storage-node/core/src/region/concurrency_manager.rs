@@ -63,6 +63,7 @@ impl ConcurrencyManager {
     /// range.
     pub fn sync(&self, term: Term, ts: u64) {
         self.max_ts.fetch_max(ts, Ordering::SeqCst);
+        // The term comes second, because it permits the use of `max_ts`.
         self.synced_term.fetch_max(term.0, Ordering::SeqCst);
     }
 
@@ -122,6 +123,8 @@ impl ConcurrencyManager {
     /// Locks `keys` in memory and raises the lock's `min_commit_ts` above `max_ts` and `start_ts`.
     pub fn lock_keys(self: &Arc<Self>, keys: Vec<Bytes>, mut lock: LockRecord) -> MemoryLockGuard {
         let mut table = self.table();
+        // The count rises before `max_ts` is loaded. A reader that comes too late for that load therefore
+        // takes the mutex, and finds the locks.
         self.count.fetch_add(keys.len(), Ordering::SeqCst);
         let seen = self.max_ts.load(Ordering::SeqCst).max(lock.start_ts);
         lock.min_commit_ts = seen.saturating_add(1).max(lock.min_commit_ts);

@@ -8,6 +8,16 @@
 //! queue ([`LatchGuard::wait`]). The next waiter is woken when a command releases the lock, or when
 //! a woken command does not take it. All waiters are woken when the peer loses leadership or its
 //! key range changes, so that they can be redirected.
+//!
+//! ```text
+//!                       queue of a    queue of b
+//! 1 asks for a          1                           1 runs
+//! 2 asks for a and b    1 2           2             2 waits
+//! 3 asks for b          1 2           2 3           3 waits, although 2 does not run yet
+//! 1 is applied          2             2 3           2 runs
+//! ```
+//!
+//! All queues have their commands in the same order, so the oldest command always heads all of its own.
 
 use super::lock_wait::{LockWaitEntry, LockWaitQueue, LongWait, WaitFor};
 use crate::planted::{self, Planted};
@@ -58,12 +68,19 @@ pub struct LatchGuard {
     latches: Arc<Latches>,
     command: u64,
     keys: Vec<Bytes>,
-    /// If set, dropping the guard wakes the next lock waiter of each key.
+    /// What dropping the guard does now.
+    pub on_release: LockHandover,
+    /// Replaces `on_release` if the command is applied. A command that fails has changed no lock.
+    pub on_applied: LockHandover,
+}
+
+/// What a command's end means for the commands that wait for locks on its keys.
+#[derive(Clone, Copy, Default)]
+pub struct LockHandover {
+    /// True if the next waiter of each key must be woken.
     pub wakes_waiters: bool,
     /// The `start_ts` of the transaction that has locked the keys.
-    holder: Option<u64>,
-    /// The values that `wakes_waiters` and `holder` take if the command is applied.
-    pub on_applied: (bool, Option<u64>),
+    pub holder: Option<u64>,
 }
 
 /// The result of [`Latches::acquire`].
@@ -86,6 +103,7 @@ impl Latches {
         mut keys: Vec<Bytes>,
         command: T,
     ) -> Acquisition<T> {
+        // With a repeated key, the command would wait behind itself.
         keys.sort_unstable();
         keys.dedup();
         let mut table = self.table();
@@ -108,9 +126,8 @@ impl Latches {
                 latches: self.clone(),
                 command: number,
                 keys,
-                wakes_waiters: false,
-                holder: None,
-                on_applied: (false, None),
+                on_release: LockHandover::default(),
+                on_applied: LockHandover::default(),
             };
             return Acquisition::Granted(command, guard);
         }
@@ -200,7 +217,8 @@ impl LatchGuard {
     /// Enters the lock wait queue and then releases the latches, so that no wake-up is missed.
     /// Returns the entry if the queue is full.
     pub fn wait(mut self, blocked: LockWaitEntry) -> Option<LockWaitEntry> {
-        self.wakes_waiters = false;
+        // The lock is still held, so the next waiter would only queue again.
+        self.on_release.wakes_waiters = false;
         let mut table = self.latches.table();
         let rejected = table.blocked.push(blocked);
         drop(table);
@@ -211,7 +229,7 @@ impl LatchGuard {
 impl WriteGuard for Option<LatchGuard> {
     fn on_applied(&mut self) {
         if let Some(guard) = self {
-            (guard.wakes_waiters, guard.holder) = guard.on_applied;
+            guard.on_release = guard.on_applied;
         }
     }
 }
@@ -221,7 +239,7 @@ impl Drop for LatchGuard {
         let mut first = Vec::new();
         let mut table = self.latches.table();
         let mut next = Vec::new();
-        let wakes = self.wakes_waiters && !planted::is(Planted::WaiterNotWoken);
+        let wakes = self.on_release.wakes_waiters && !planted::is(Planted::WaiterNotWoken);
         if wakes && !table.blocked.is_empty() {
             next.extend(
                 self.keys
@@ -229,7 +247,8 @@ impl Drop for LatchGuard {
                     .filter_map(|key| table.blocked.pop_oldest(key)),
             );
         }
-        if let Some(holder) = self.holder {
+        // The deadlock detector needs edges to the transaction that holds the lock now.
+        if let Some(holder) = self.on_release.holder {
             next.extend(table.blocked.set_holder(&self.keys, holder));
         }
         for key in &self.keys {
@@ -237,7 +256,7 @@ impl Drop for LatchGuard {
                 continue;
             };
             let own = queue.pop_front();
-            debug_assert_eq!(own, Some(self.command), "latches are held in front");
+            assert_eq!(own, Some(self.command), "latches are held in front");
             let behind = queue.front().copied();
             if behind.is_none() {
                 table.queues.remove(key);
@@ -257,15 +276,15 @@ impl Drop for LatchGuard {
                 }
             }
         }
+        // A woken command may be rejected at once, and dropping its guard locks the table again.
         drop(table);
         for (command, Waiting { keys, waiter, .. }) in first {
             let guard = LatchGuard {
                 latches: self.latches.clone(),
                 command,
                 keys,
-                wakes_waiters: false,
-                holder: None,
-                on_applied: (false, None),
+                on_release: LockHandover::default(),
+                on_applied: LockHandover::default(),
             };
             waiter.wake(guard);
         }
@@ -423,7 +442,7 @@ mod tests {
                 panic!("the latch is free");
             };
             // The command locks the key if it is applied.
-            (guard.wakes_waiters, guard.on_applied) = (true, (false, Some(5)));
+            (guard.on_release.wakes_waiters, guard.on_applied) = (true, (false, Some(5)));
             let mut held = Some(guard);
             if takes_effect {
                 held.on_applied();

@@ -88,6 +88,7 @@ pub fn resolved_ts(
     if let Some(error) = failure {
         return Err(error);
     }
+    // A replica that was deleted or replaced during the scan may have hidden locks.
     if !view.is_current() {
         return Ok(None);
     }
@@ -127,7 +128,8 @@ pub fn garbage_rows(registry: &RegionRegistry) -> u64 {
 pub fn due_regions(
     registry: &RegionRegistry,
     engine: &dyn Engine,
-    (safe_point, life_ms): (u64, u64),
+    safe_point: u64,
+    life_ms: u64,
 ) -> Vec<Arc<RegionView>> {
     let is_due = |view: &Arc<RegionView>| {
         let garbage = view.applied().garbage();

@@ -12,6 +12,14 @@
 //!
 //! The token must be taken before the engine is read. The latches are held until the outcome is
 //! known, or until this store can no longer learn it.
+//!
+//! ```text
+//! prewrite k, start 10    latch ── finds no lock ── proposes ── applied, releases
+//! prewrite k, start 11        queues for the latch ──────────────────────▶ finds the lock of 10
+//! ```
+//!
+//! The engine shows the first lock only once it is applied. If the latch were released at the proposal,
+//! both transactions would find the key free, and both would commit.
 
 use super::blocked::{Blocked, blocked};
 use super::commands::{self, WriteResult, gc, prewrite, region_locks};
@@ -26,6 +34,7 @@ use crate::raftstore::task::{ReadTask, WriteTask};
 use crate::raw::write;
 use crate::region::concurrency_manager::MemoryLockGuard;
 use crate::region::fence;
+use crate::region::latch::LockHandover;
 use crate::region::latch::{Acquisition, LatchGuard, LatchWaiter};
 use crate::region::lock_wait::{self, LockWaitEntry};
 use crate::region::view::{EvalToken, RegionView};
@@ -178,6 +187,8 @@ impl TxnCommand {
 
     /// Rejects the command with `ServerIsBusy`.
     pub fn reject_busy(self) {
+        // Only one waiter is woken per release. If it vanished, the others would wait for a lock that is
+        // free.
         if self.was_woken && self.latches.is_none() {
             let keys = commands::latch_keys(&self.request).unwrap_or_default();
             self.view.latches().defer_wake_up(keys);
@@ -192,6 +203,7 @@ impl TxnCommand {
             return self.ask_worker();
         };
         if self.latches.is_none() {
+            // GC learns its keys from a scan without latches, and reads them again once it holds those.
             if let StoreRequest::Sweep(sweep) = &mut self.request {
                 match gc::find(sweep.clone(), self.view.range(), &*engine.snapshot()) {
                     Ok(found) => *sweep = found,
@@ -251,7 +263,10 @@ impl TxnCommand {
             _ => false,
         };
         let is_new = self.latches.is_none() && !self.was_woken;
-        let (Some(token), true) = (self.view.eval_token(), is_small && is_new) else {
+        if !is_small || !is_new {
+            return Err(self);
+        }
+        let Some(token) = self.view.eval_token() else {
             return Err(self);
         };
         let Ok(keys) = commands::latch_keys(&self.request) else {
@@ -278,7 +293,7 @@ impl TxnCommand {
     /// Stores the latches. A command that was woken from a lock wait passes the wake-up on if it
     /// fails.
     fn hold(&mut self, mut guard: LatchGuard) {
-        guard.wakes_waiters = self.was_woken;
+        guard.on_release.wakes_waiters = self.was_woken;
         self.latches = Some(guard);
     }
 
@@ -303,6 +318,7 @@ impl TxnCommand {
             self.responder.reject(region_error::fenced(self.view.id()));
             return Ok(Evaluated::Done);
         }
+        // The command may turn out to be a read, whose delegate must be loaded before the engine is read.
         let lease = LeaseRead::begin(self.view.clone());
         let memory_guard = match self.lock_in_memory(token) {
             Ok(memory_guard) => memory_guard,
@@ -311,13 +327,13 @@ impl TxnCommand {
                 return Ok(Evaluated::Done);
             }
         };
-        let time = memory_guard
+        let min_commit_ts = memory_guard
             .as_ref()
             .map(|memory_guard| memory_guard.commit_ts);
         let range = self.view.range();
         let result = match &cache {
-            Some(cache) => commands::evaluate(&self.request, cache, range, time),
-            None => commands::evaluate(&self.request, &*engine.snapshot(), range, time),
+            Some(cache) => commands::evaluate(&self.request, cache, range, min_commit_ts),
+            None => commands::evaluate(&self.request, &*engine.snapshot(), range, min_commit_ts),
         };
         let quota = self.responder.caller().and_then(Caller::growth_limit);
         // The quota of a closed keyspace reads more rows, which this thread may not wait for.
@@ -353,7 +369,7 @@ impl TxnCommand {
                 self.responder.reject(unknown);
                 Evaluated::Done
             }
-            Ok(result) => self.finish(token, lease, (result, memory_guard)),
+            Ok(result) => self.finish(token, lease, result, memory_guard),
             Err(error) => {
                 let response = error_response(self.responder.kind(), error);
                 self.responder.respond(response);
@@ -376,6 +392,8 @@ impl TxnCommand {
         if !prewrite::needs_min_commit_ts(prewrite) {
             return Ok(None);
         }
+        // An earlier leader may have served reads above `max_ts`. Only 2PC, whose commit timestamp comes from
+        // PD, is sure to commit above them.
         if !manager.is_synced(token.term) {
             return if prewrite::cannot_fall_back(prewrite) {
                 Err(region_error::max_ts_not_synced(self.view.id()))
@@ -392,8 +410,13 @@ impl TxnCommand {
         mut self: Box<Self>,
         token: EvalToken,
         lease: Option<LeaseRead>,
-        (result, mut memory_guard): (WriteResult, Option<MemoryLockGuard>),
+        result: WriteResult,
+        mut memory_guard: Option<MemoryLockGuard>,
     ) -> Evaluated {
+        assert!(
+            result.rows.is_empty() || self.latches.is_some(),
+            "rows are computed under their latches"
+        );
         let frees = result.releases_lock();
         let locks = result.writes_lock();
         let context = describe(&self.request).map(|(_, context)| context);
@@ -417,11 +440,15 @@ impl TxnCommand {
                 _ => None,
             };
             // A woken command that does not lock the key wakes the next waiter.
-            latches.on_applied = (frees || (self.was_woken && !locks), holder);
+            latches.on_applied = LockHandover {
+                wakes_waiters: frees || (self.was_woken && !locks),
+                holder,
+            };
         }
         if planted::is(Planted::LatchFreedEarly) {
             self.latches = None;
         }
+        // The guards travel with the responder, so every way in which the proposal can end releases them.
         let guards = Guards {
             memory_locks: memory_guard,
             latches: self.latches,
@@ -504,7 +531,7 @@ impl TxnCommand {
         ) {
             Ok(Some(page)) => page,
             Ok(None) => {
-                return self.finish(token, lease, (WriteResult::unchanged(clean), None));
+                return self.finish(token, lease, WriteResult::unchanged(clean), None);
             }
             Err(error) => {
                 let response = error_response(self.responder.kind(), error);
@@ -639,6 +666,7 @@ impl Evaluated {
             Self::Send(region, input) => return Some((region, input)),
             Self::ReadOnly(unchanged) => *unchanged,
         };
+        // A deposed leader could report a lock or a conflict that no longer exists, or miss a commit.
         let confirmed = lease.is_some_and(|lease| lease.confirm(now));
         if confirmed || planted::is(Planted::VerdictUnconfirmed) {
             write.responder.respond(response);

@@ -193,10 +193,8 @@ async fn admit(
         let mut members = recovery.take_pd_addresses();
         members.retain(|address| !config.store.pd.contains(address));
         config.store.pd.splice(..0, members);
-        (pd, recovery) = (
-            connect(config)?,
-            Recovery::open(config, data, record, &gate)?,
-        );
+        pd = connect(config)?;
+        recovery = Recovery::open(config, data, record, &gate)?;
     }
     pd.require_generation(ClusterId(record.cluster_id), recovery.generation());
     pd.require_state(ClusterId(record.cluster_id), &recovery.metadata().copy());

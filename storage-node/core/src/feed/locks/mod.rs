@@ -2,6 +2,9 @@
 //!
 //! The store reads a region's locks once into a table, and then follows their changes. Scanning them for
 //! each checkpoint would have to skip the tombstones of all recent transactions.
+//!
+//! With 100 closed, a lock with `start_ts` 80 can still commit at 81, so the span resolves only 80. If a
+//! reader pushes the lock's `min_commit_ts` to 95, it resolves 94. Once the lock is gone, it resolves 100.
 
 mod tables;
 

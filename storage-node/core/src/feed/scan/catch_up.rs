@@ -228,6 +228,10 @@ impl CatchUp {
                     continue;
                 }
             }
+            debug_assert!(
+                member.sent_ts <= entry.ts,
+                "changes are sent in timestamp order"
+            );
             member.sent_ts = entry.ts;
             member.sent_key = Some(entry.key);
             if self.members.len() == 1
@@ -245,6 +249,7 @@ impl CatchUp {
     fn announce(&mut self, next_ts: u64, page: &mut Page) {
         // A client that sorts takes a whole transaction at once, however slow its consumer is.
         let sends_progress = self.options.resumes_at_keys && !self.options.ordered;
+        // Some changes at `next_ts` may have been sent, but a cursor there would skip the others.
         let complete = if planted::is(Planted::CatchUpResolvesEarly) {
             next_ts
         } else {

@@ -76,6 +76,7 @@ impl Unopened {
     ) -> Result<Opened, Outcome> {
         let start = self.start;
         let kind = options.kind();
+        // The snapshot has everything up to a closed timestamp only if that was loaded first.
         let closed = self.view.closed_ts().get();
         let snapshot = kv.clone().owned_snapshot();
         let (applied, mut marks) = self.load_region(&*snapshot, options)?;
@@ -163,6 +164,7 @@ impl Unopened {
             .region
             .as_ref()
             .is_some_and(|region| KeyRange::of(region).covers(self.view.range()));
+        // The view may be older than the snapshot. Only the stored record says whose keys these are.
         if !layout::is_active(&record) || record.halted || !has_range {
             return Err(Outcome::Moved);
         }

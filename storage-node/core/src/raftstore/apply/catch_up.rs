@@ -23,6 +23,8 @@ impl Applier {
             version,
             conf_ver: merge.conf_ver,
         };
+        // Every replica of the target decides alike, and the source rolls back when it sees the changed
+        // epoch.
         if replica.region.region_epoch != Some(epoch) || replica.merging.is_some() {
             return Ok(Step::Done);
         }
@@ -74,12 +76,15 @@ impl Applier {
             taken => taken?,
         };
         work.touched.push(source);
+        // On an error the caller undoes the staged rows, and the state in memory must go back with them.
         let before = replica.clone();
         // A region that is being merged away needs no consistency check.
         replica.check = None;
         let mut stops = Step::Done;
         'caught_up: while replica.applied.index.0 < prepared.index {
             let next = replica.applied.index.next();
+            // The local log is sure to have only the entries before `PrepareMerge`, so that one comes with
+            // the command.
             let entries = if next.0 == prepared.index {
                 vec![prepared.clone()]
             } else {

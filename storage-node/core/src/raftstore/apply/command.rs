@@ -5,6 +5,7 @@
 
 use super::error::{ApplyError, Rejection};
 use super::history;
+use super::replica::PendingCheck;
 use super::replica::Replica;
 use super::rows::{self, delete};
 use super::staged::Staged;
@@ -29,11 +30,15 @@ pub(super) fn apply(
     command: Command,
 ) -> Result<Result<Outcome, Rejection>, ApplyError> {
     // ANCHOR: version
+    // The leader has checked the epoch, but a split can lie between that check and this entry. The keys may
+    // now belong to a region whose log knows nothing of this write.
     let checked = !planted::is(Planted::EpochUncheckedAtApply);
     if checked && command.version != replica.version() {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
     // ANCHOR_END: version
+    // The target takes the source's data as of `PrepareMerge`. Only some replicas get to apply later entries,
+    // so those must change nothing.
     let is_rollback = matches!(command.operation, Some(Operation::RollbackMerge(_)));
     if replica.merging.is_some() && !is_rollback {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
@@ -44,6 +49,7 @@ pub(super) fn apply(
     if command.operation.as_ref().is_some_and(is_fenced) {
         return Ok(Err(Rejection::Fenced(region)));
     }
+    // Skipping a command that other replicas understand would let them diverge, so the store stops.
     let unknown = |what: &str| ApplyError::Entry {
         region,
         index,
@@ -89,12 +95,17 @@ pub(super) fn apply(
             Ok(fence::ingest(staged, replica, ingest).map(|()| Outcome::Done))
         }
         Some(Operation::TruncateLog(truncate)) => {
+            // Whatever the entry says, an unapplied part of the log must stay.
             let index = Index(truncate.index).min(replica.applied.index);
             replica.truncate = replica.truncate.max(Some(index));
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::Check(check)) => {
-            replica.check = Some((index, PeerId(check.asked_by)));
+            replica.check = Some(Box::new(PendingCheck {
+                region: replica.region.clone(),
+                index,
+                asked_by: PeerId(check.asked_by),
+            }));
             Ok(Ok(Outcome::Done))
         }
         Some(change) => change_region(staged, replica, change),
@@ -153,6 +164,7 @@ fn mutate(
     family: Family,
     Mutation { key, value, ttl_s }: Mutation,
 ) {
+    // The region clock gives every replica, and every replay, the same expiry time.
     let clock_ms = replica.applied.clock_ms;
     let expires_ms = (ttl_s != 0 && value.is_some())
         .then(|| clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
@@ -171,6 +183,7 @@ fn mutate(
 }
 
 fn delete_range(staged: &mut Staged, replica: &mut Replica, family: Family, range: &KeyRange) {
+    // The engine also has the keys of other regions, which only their own logs may change.
     let range = range.intersect(&replica.range());
     if !range.is_empty() {
         staged.delete_range(family, range.start.clone(), range.end.clone());
@@ -182,6 +195,7 @@ fn delete_range(staged: &mut Staged, replica: &mut Replica, family: Family, rang
 /// Writes the rows that the leader has evaluated. Returns `None` for an unknown column family.
 fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> Option<()> {
     let state = &mut replica.applied;
+    // The safe point rises in the batch that deletes the versions, so no restart can separate the two.
     state.safe_point = state.safe_point.max(transact.safe_point);
     state.garbage = state.garbage.saturating_sub(transact.swept);
     if let Some(SweepEnd { before, kept }) = transact.end {
@@ -239,10 +253,12 @@ fn compare_and_swap(
     family: Family,
     cas: CompareAndSwap,
 ) -> Result<Outcome, ApplyError> {
+    // An earlier command of this batch may have written the key, and the engine does not have that yet.
     let current = staged
         .get(family, &cas.key)?
         .map(RawValue::decode)
         .transpose()?;
+    // Each replica deletes expired values at its own time, so one that is still stored must count as absent.
     let previous = current
         .filter(|value| value.is_live(replica.applied.clock_ms))
         .map(|value| value.value);

@@ -43,10 +43,13 @@ pub(super) fn change(
     replica: &mut Replica,
     change: &yadkvpb::Fence,
 ) -> Result<(), Rejection> {
+    // A fence covers a whole region. One that also has keys outside the restored range must not be blocked or
+    // cleared.
     if !KeyRange::new(change.start.clone(), change.end.clone()).covers(&replica.range()) {
         return Ok(());
     }
     let fence = &mut replica.applied.fence;
+    // A delayed command of an earlier attempt could otherwise clear what a later one has restored.
     if change.token < fence.token {
         return Err(Rejection::Fenced(replica.applied.region));
     }
@@ -92,6 +95,7 @@ pub(super) fn ingest(
     ingest: Ingest,
 ) -> Result<(), Rejection> {
     let kind = ingest.kind();
+    // A batch that arrives after the fence has been lifted would overwrite what clients have written since.
     let checked = !planted::is(Planted::IngestIgnoresFence);
     if checked && !replica.applied.fence.admits(ingest.token, kind) {
         return Err(Rejection::Fenced(replica.applied.region));

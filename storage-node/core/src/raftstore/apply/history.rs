@@ -68,6 +68,7 @@ pub(super) fn keep_last_writes(staged: &mut Staged, since: Savepoint) {
         .filter(|changes| changes.len() > since.changes + 1)
     {
         let mut written = changes.split_off(since.changes);
+        // The sort is stable and `dedup_by` keeps the first of equal keys, which is then the last write.
         written.reverse();
         written.sort_by(|left, right| left.key.cmp(&right.key));
         written.dedup_by(|left, right| left.key == right.key);
@@ -147,6 +148,8 @@ pub(super) fn transact(staged: &mut Staged, replica: &mut Replica, rows: &[Trans
             (TransactFamily::States, Some(version))
                 if row.commits || planted::is(Planted::MovedVersionIsChange) =>
             {
+                // A commit moves the previous version to its timestamped key in the row just before the new
+                // one.
                 let moved = rows[..position].last().filter(|moved| {
                     moved.family == row.family && !moved.commits && moved.key.starts_with(key)
                 });
@@ -197,6 +200,7 @@ pub(super) fn merge(target: &mut Replica, source: &mut Replica) {
 fn set_recording(replica: &mut Replica, record: bool) {
     let range = replica.range();
     let state = &mut replica.applied.history;
+    // The history is complete only from here on. A cursor from before the last change must be refused.
     if std::mem::replace(&mut state.recording, record) != record {
         for kind in DataKind::RAW {
             replica

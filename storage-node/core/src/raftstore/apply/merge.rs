@@ -73,6 +73,7 @@ pub(super) fn prepare(
     if let Some(reason) = merge_obstacle(&replica.region, &target) {
         return Ok(Err(Rejection::Invalid(reason.into())));
     }
+    // Writes and membership changes that are still in flight fail their epoch checks from here on.
     epoch.version += 1;
     epoch.conf_ver += 1;
     replica.region.region_epoch = Some(epoch);
@@ -93,6 +94,7 @@ pub(super) fn rollback(
     rollback: &RollbackMerge,
 ) -> Result<Result<(), Rejection>, ApplyError> {
     let prepared = replica.merging.as_ref().map(|merging| merging.commit);
+    // A delayed rollback of an earlier attempt must not release a source whose target can still commit.
     if prepared != Some(rollback.commit) {
         return Ok(Err(Rejection::Invalid("no such merge is prepared".into())));
     }
@@ -123,9 +125,13 @@ pub(super) fn commit(
 ) -> Result<(), Rejection> {
     let merging = source.merging.clone().unwrap_or_default();
     let expected = merging.target.unwrap_or_default();
-    if (expected.id, expected.region_epoch) != (replica.region.id, replica.region.region_epoch) {
+    if expected.id != replica.region.id || expected.region_epoch != replica.region.region_epoch {
         return Err(Rejection::EpochChanged(replica.region.clone()));
     }
+    debug_assert!(
+        source.applied.index.0 >= merging.commit,
+        "the source has all its writes"
+    );
     history::merge(replica, source);
     let joined = join(&replica.region, &source.region);
     replica.region = joined.clone();
@@ -137,13 +143,17 @@ pub(super) fn commit(
     *clock_ms = source.applied.clock_ms.max(*clock_ms);
     let expiry_ms = &mut replica.applied.latest_expiry_ms;
     *expiry_ms = source.applied.latest_expiry_ms.max(*expiry_ms);
+    // GC has deleted versions up to either safe point, so reads below the later one must fail.
     let safe_point = &mut replica.applied.safe_point;
     *safe_point = source.applied.safe_point.max(*safe_point);
     let restored_ts = &mut replica.applied.restored_ts;
     *restored_ts = source.applied.restored_ts.max(*restored_ts);
     replica.applied.garbage += source.applied.garbage;
+    // A restore that has been superseded in either region must stay so.
     let token = &mut replica.applied.fence.token;
     *token = source.applied.fence.token.max(*token);
+    // The tombstone and the wider descriptor are in one batch, so the keys have one owner after any crash. No
+    // row moves.
     source.absorbed = true;
     source.changes.push(Change::Absorbed(source.region.clone()));
     let record = layout::region_record(&source.region, source.peer, PeerState::Tombstone);
@@ -170,6 +180,7 @@ fn join(target: &Region, source: &Region) -> Region {
     }
     let version = |region: &Region| region.region_epoch.map_or(0, |epoch| epoch.version);
     let epoch = joined.region_epoch.get_or_insert_default();
+    // PD and clients decide between overlapping descriptors by version, so it must exceed both.
     epoch.version = version(target).max(version(source)) + 1;
     joined
 }

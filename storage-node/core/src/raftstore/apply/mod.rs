@@ -16,6 +16,15 @@
 //! An undecodable entry is corrupt or comes from a later release, and stops the node. An entry that
 //! needs corrupt data or a missing merge source halts only its replica, which is then replaced
 //! ([`crate::health::corruption`]).
+//!
+//! A power loss therefore takes the data and the applied index back together:
+//!
+//! ```text
+//! log, synced         7: put a = 1     8: swap a from 1 to 2     9: put b = 5
+//! data, flushed       a = 1, applied 7
+//! data, in memory                      a = 2, applied 8          b = 5, applied 9
+//! after a restart     a = 1, applied 7; entries 8 and 9 run again, with the same results
+//! ```
 
 mod catch_up;
 mod command;
@@ -50,6 +59,7 @@ use indexmap::IndexMap;
 use parked::{Parked, Until};
 use prost::Message;
 use queue::{ApplyTask, size};
+use replica::PendingCheck;
 use replica::Replica;
 use rustc_hash::FxBuildHasher;
 use staged::Staged;
@@ -57,8 +67,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_consensus::{CONF_CHANGE_ENTRY, LogStore};
 use yadkv_engine::{Engine, WriteBatch};
-use yadkv_proto::id::{Index, PeerId, RegionId, Term};
-use yadkv_proto::metapb::Region;
+use yadkv_proto::id::{Index, RegionId, Term};
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
@@ -89,16 +98,25 @@ pub struct ApplyBatch {
     pub remaining: Vec<ApplyTask>,
     /// Number of entries in it.
     pub entries: u64,
-    progress: Vec<(Arc<RegionView>, Progress)>,
-    /// Consistency checks that need a snapshot after the write: the position in `progress`, the
-    /// descriptor, the entry's index and the comparing peer.
-    checks: Vec<(usize, Region, (Index, PeerId))>,
+    regions: Vec<AppliedRegion>,
     engine: Arc<dyn Engine>,
-    responses: Responses,
+    responses: Vec<Response>,
     collector: Collector,
 }
 
-type Responses = Vec<(Responder, Result<Outcome, Rejection>)>;
+/// One region's part in a batch.
+struct AppliedRegion {
+    view: Arc<RegionView>,
+    progress: Progress,
+    /// A consistency check that needs a snapshot after the write.
+    check: Option<Box<PendingCheck>>,
+}
+
+/// A command's outcome, which its client may learn once the batch is written.
+struct Response {
+    responder: Responder,
+    outcome: Result<Outcome, Rejection>,
+}
 
 /// The batch under construction.
 struct Work<'a> {
@@ -107,7 +125,7 @@ struct Work<'a> {
     staged: Staged,
     /// May contain duplicates.
     touched: Vec<RegionId>,
-    responses: Responses,
+    responses: Vec<Response>,
     entries: u64,
     /// The total size of the applied entries.
     bytes: usize,
@@ -210,13 +228,18 @@ impl Applier {
         tasks: Vec<ApplyTask>,
         others: Vec<&mut Self>,
     ) -> Result<ApplyBatch, ApplyError> {
+        assert!(
+            others.is_empty() || others.len() as u64 + 1 == self.shard.of,
+            "the driver holds one shard or all of them"
+        );
         self.needs_all_shards = false;
         // Expect one write per entry, plus each region's apply state.
         let changes = tasks.iter().map(|task| task.entries.len() + 1).sum();
         let callers = tasks.iter().flat_map(|task| &task.responders);
         let mut work = Work::new(self.stage(changes), others);
         work.responses
-            .reserve(callers.map(|(_, callers)| callers.len()).sum());
+            .reserve(callers.map(|callers| callers.responders.len()).sum());
+        // Parked tasks have their regions' older entries.
         for task in self.parked.take_ready().into_iter().chain(tasks) {
             if let Some(task) = self.parked.join(task) {
                 self.apply_task(task, &mut work)?;
@@ -248,8 +271,8 @@ impl Applier {
         work.remaining.extend(work.partial.take());
         work.touched.sort_unstable();
         work.touched.dedup();
-        let mut progress = Vec::with_capacity(work.touched.len());
-        let mut checks = Vec::new();
+        let mut regions = Vec::with_capacity(work.touched.len());
+
         for region in std::mem::take(&mut work.touched) {
             let slot = self.owner(region, &mut work).replicas.get_mut(&region);
             let Some(mut replica) = slot.and_then(Option::take) else {
@@ -257,6 +280,8 @@ impl Applier {
             };
             let is_removed = replica.is_removed();
             if !is_removed {
+                // The index is in the same batch as the data, so no crash can apply an entry twice or skip
+                // it.
                 let record = replica.applied.record();
                 work.staged.put_meta(layout::applied_key(region), record);
             }
@@ -266,6 +291,8 @@ impl Applier {
                 continue;
             };
             if is_removed {
+                // This batch deletes the data or gives it to another region. Reads must fail rather than find
+                // nothing.
                 view.stop();
             }
             // Publish the safe point before the deletions are written. Readers check it after
@@ -274,10 +301,11 @@ impl Applier {
             view.applied()
                 .set_gc_state(applied.safe_point, applied.restored_ts, applied.garbage);
             view.applied().set_fence(replica.applied.fence);
-            if let Some(check) = replica.check.take() {
-                checks.push((progress.len(), replica.region.clone(), check));
-            }
-            progress.push((view, replica.take_progress()));
+            regions.push(AppliedRegion {
+                view,
+                progress: replica.take_progress(),
+                check: replica.check.take(),
+            });
             self.owner(region, &mut work)
                 .replicas
                 .insert(region, Some(replica));
@@ -288,8 +316,7 @@ impl Applier {
             collector,
             remaining: work.remaining,
             entries: work.entries,
-            progress,
-            checks,
+            regions,
             engine: self.engine.clone(),
             responses: work.responses,
         }
@@ -344,6 +371,7 @@ impl Applier {
                 continue;
             };
             let index = Index(entry.index);
+            // A merge target has already applied this entry on behalf of its source.
             if self
                 .caught_up
                 .get(&task.region)
@@ -391,7 +419,8 @@ impl Applier {
         work: &mut Work,
     ) -> Result<Step, ApplyError> {
         let applied = replica.applied;
-        let savepoint = (work.staged.savepoint(), work.responses.len());
+        let savepoint = work.staged.savepoint();
+        let responses = work.responses.len();
         let region = applied.region;
         match self.step(replica, entry, waiting, work) {
             Err(
@@ -401,8 +430,8 @@ impl Applier {
                 tracing::error!(region = region.0, %error, "replica halted: cannot apply further entries");
                 // Undo the partly applied entry.
                 replica.applied = applied;
-                work.staged.rollback_to(savepoint.0);
-                work.responses.truncate(savepoint.1);
+                work.staged.rollback_to(savepoint);
+                work.responses.truncate(responses);
                 // Any reaction to the halt is written after this batch, so it cannot be durable
                 // without the flag.
                 replica.halted = true;
@@ -463,6 +492,7 @@ impl Applier {
             replica.applied.clock_ms = clock_ms;
             for command in packed.commands {
                 let is_conf_change = matches!(command.operation, Some(Operation::ChangePeers(_)));
+                // Raft allows one membership change at a time, and recognises it by the entry type alone.
                 if is_conf_change != changes_members {
                     let reason = "the entry type does not match its commands".into();
                     return Err(ApplyError::Entry {
@@ -474,16 +504,18 @@ impl Applier {
                 history::stamp(replica, packed.ts);
                 let outcome = command::apply(&mut work.staged, replica, command)?;
                 if let Some(responder) = responders.next() {
-                    work.responses.push((responder, outcome));
+                    work.responses.push(Response { responder, outcome });
                 }
             }
         }
+        // A merge may have brought the later clock of its source.
         replica.applied.clock_ms = clock_ms.max(replica.applied.clock_ms);
         replica.applied.index = index;
         replica.applied.term = term;
         replica.consumed += size(entry) as u64;
         work.bytes += size(entry);
         work.entries += 1;
+        // All replicas must hash the data at the same index, so no later entry may join this batch.
         match replica.check {
             Some(_) if !planted::is(Planted::CheckNotPaused) => Ok(Step::Pause),
             _ => Ok(Step::Done),
@@ -529,20 +561,31 @@ impl ApplyBatch {
     /// Advances the region clocks, responds to clients and returns the progress. Call this after
     /// writing the batch.
     pub fn finish(self) -> Vec<Progress> {
-        let mut done = Vec::with_capacity(self.progress.len());
-        let mut all = self.progress;
-        for (number, region, (index, asked_by)) in self.checks {
-            let progress = &mut all[number].1;
-            let at = (index, progress.applied.clock_ms);
-            let view = self.engine.clone().owned_snapshot();
-            progress.check = Some(Box::new(CheckSnapshot::new(region, at, asked_by, view)));
-        }
-        for (view, progress) in all {
+        let mut done = Vec::with_capacity(self.regions.len());
+        for AppliedRegion {
+            view,
+            mut progress,
+            check,
+        } in self.regions
+        {
+            if let Some(check) = check {
+                let snapshot = self.engine.clone().owned_snapshot();
+                progress.check = Some(Box::new(CheckSnapshot::new(
+                    check.region,
+                    check.index,
+                    progress.applied.clock_ms,
+                    check.asked_by,
+                    snapshot,
+                )));
+            }
+            // A client that has seen a value expire must not find it again with its next read, so the clock
+            // advances before any response.
             view.applied().advance_clock(progress.applied.clock_ms);
             done.push(progress);
         }
+        // The progress lets the closed timestamp pass these changes, so the feed must have them first.
         self.collector.publish();
-        for (responder, outcome) in self.responses {
+        for Response { responder, outcome } in self.responses {
             match outcome {
                 Ok(outcome) => responder.done(outcome),
                 Err(Rejection::EpochChanged(region)) => {

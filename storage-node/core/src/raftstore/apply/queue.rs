@@ -34,7 +34,13 @@ const UNAWAITED_DIVISOR: usize = 8;
 
 /// The responders of each entry, in log order. A deque is cheaper to concatenate than a tree, and
 /// most tasks have one entry.
-pub type Callers = VecDeque<(Index, Vec<Responder>)>;
+pub type Callers = VecDeque<EntryCallers>;
+
+#[derive(Debug)]
+pub struct EntryCallers {
+    pub index: Index,
+    pub responders: Vec<Responder>,
+}
 
 /// Committed entries of one region, in order.
 #[derive(Debug)]
@@ -140,13 +146,18 @@ impl ApplyTask {
     /// Takes the responders of an entry. Those of earlier entries may remain if a merge applied
     /// them.
     pub(super) fn take_callers(&mut self, index: Index) -> Vec<Responder> {
-        let found = self.responders.binary_search_by_key(&index, |one| one.0);
+        let found = self
+            .responders
+            .binary_search_by_key(&index, |one| one.index);
         let taken = found.ok().and_then(|at| self.responders.remove(at));
-        taken.map(|(_, callers)| callers).unwrap_or_default()
+        taken.map(|callers| callers.responders).unwrap_or_default()
     }
 
     /// Appends the next task. Its entries are evicted if earlier ones have been.
     pub(super) fn join(&mut self, mut later: Self) {
+        assert_eq!(self.region, later.region);
+        debug_assert!(self.last < later.last, "tasks join in log order");
+        // The entries in memory must stay a prefix, because apply reads from the log only after them.
         if self.is_in_memory() {
             self.entries.append(&mut later.entries);
         }
@@ -248,6 +259,7 @@ impl ApplyQueue {
             let full = !self.memory.fits(bytes);
             let segment = self.open();
             let waiting = segment.tasks.get_mut(&task.region);
+            // Nothing is lost: these entries are in the log, which is truncated only below the applied index.
             if full
                 || waiting
                     .as_ref()
@@ -276,12 +288,15 @@ impl ApplyQueue {
             if !self.memory.fits(task.bytes()) {
                 task.evict_entries();
             }
+            // These tasks were submitted before any barrier that is still queued.
             let segment = self
                 .segments
                 .front_mut()
                 .expect("invariant: one was pushed if there was none");
             match segment.tasks.swap_remove(&task.region) {
                 Some(later) => {
+                    // Newer entries of the region arrived meanwhile. They go behind the requeued ones, and
+                    // their place in a lane is reused.
                     self.memory.release(later.bytes());
                     task.join(later);
                 }
@@ -346,6 +361,10 @@ impl ApplyQueue {
             }
             return Some(Next::Apply(taken));
         }
+        assert!(
+            segment.tasks.is_empty(),
+            "a barrier runs after all earlier tasks"
+        );
         let barrier = self.segments.pop_front()?.barrier?;
         Some(Next::Barrier(barrier))
     }
@@ -477,7 +496,10 @@ mod tests {
         assert_eq!(spans(&mut queue), [(1, 1, slice)]);
         assert_eq!(spans(&mut queue), [(2, 1, 2), (1, slice + 1, 2 * slice)]);
         let mut awaited = task(1, 3 * slice..5 * slice);
-        awaited.responders.push_back((Index(4 * slice), Vec::new()));
+        awaited.responders.push_back(EntryCallers {
+            index: Index(4 * slice),
+            responders: Vec::new(),
+        });
         queue.add([awaited]);
         let whole = (1, 2 * slice + 1, 5 * slice - 1);
         assert_eq!(spans(&mut queue), [whole], "it now has a client");
@@ -553,7 +575,7 @@ mod tests {
                 let first = given[region as usize] + 1;
                 let mut task = task(region, first..first + count);
                 if batch % 2 == 0 {
-                    task.responders.push_back((Index(first), Vec::new()));
+                    task.responders.push_back(EntryCallers { index: Index(first), responders: Vec::new() });
                 }
                 queue.add([task]);
                 given[region as usize] += count;

@@ -171,9 +171,16 @@ pub(super) struct Replica {
     pub(super) consumed: u64,
     pub(super) changes: Vec<Change>,
     pub(super) truncate: Option<Index>,
-    /// The index of a consistency check and the comparing peer. It is the region's last entry in
-    /// the batch.
-    pub(super) check: Option<(Index, PeerId)>,
+    /// A consistency check, which is the region's last entry in the batch.
+    pub(super) check: Option<Box<PendingCheck>>,
+}
+
+#[derive(Clone)]
+pub(super) struct PendingCheck {
+    pub(super) region: Region,
+    pub(super) index: Index,
+    /// The peer that compares the digests.
+    pub(super) asked_by: PeerId,
 }
 
 impl Replica {

@@ -35,6 +35,7 @@ pub(super) fn apply(
     split: &Split,
 ) -> Result<Result<Vec<Region>, Rejection>, ApplyError> {
     let epoch = replica.region.region_epoch.unwrap_or_default();
+    // PD has allocated the new peer ids for the members at the time of the request.
     if epoch.conf_ver != split.conf_ver {
         return Ok(Err(Rejection::EpochChanged(replica.region.clone())));
     }
@@ -46,9 +47,15 @@ pub(super) fn apply(
         version: epoch.version + split.parts.len() as u64,
     };
     let (parts, region) = split_descriptor(&replica.region, &split.parts, epoch);
+    assert!(
+        parts[0].start_key == replica.region.start_key
+            && parts[parts.len() - 1].end_key == region.start_key,
+        "the new regions tile the old range"
+    );
     let mut created = Vec::new();
     for part in &parts {
         let id = RegionId(part.id);
+        // Starting again over a tombstone would revive a peer that has forgotten its votes.
         if staged.get(META, &layout::region_key(id))?.is_some() {
             continue;
         }

@@ -28,12 +28,24 @@ pub(super) struct Savepoint {
 /// The newest staged change of each key.
 #[derive(Default)]
 struct Index {
-    /// By key: position in the batch and value (`None`: deleted).
-    points: BTreeMap<(Family, Bytes), (usize, Option<Value>)>,
-    /// Deleted ranges with their positions, oldest first.
-    ranges: Vec<(usize, Family, KeyRange)>,
+    points: BTreeMap<(Family, Bytes), PointWrite>,
+    /// Oldest first.
+    ranges: Vec<RangeDeletion>,
     /// Operations of the batch that are indexed.
     indexed: usize,
+}
+
+struct PointWrite {
+    /// The position in the batch.
+    position: usize,
+    /// `None` for a deletion.
+    value: Option<Value>,
+}
+
+struct RangeDeletion {
+    position: usize,
+    family: Family,
+    range: KeyRange,
 }
 
 impl Staged {
@@ -99,13 +111,16 @@ impl Staged {
         let index = self.index.get_or_insert_default();
         index.catch_up(self.batch.operations());
         let point = index.points.get(&(family, key.clone()));
-        let point_at = point.map(|(position, _)| *position);
-        let deleted = index.ranges.iter().rev().any(|(position, of, range)| {
-            *of == family && Some(*position) > point_at && range.contains(key)
+        let point_at = point.map(|point| point.position);
+        // A range deletion hides the engine's value and earlier writes of the batch, but not later ones.
+        let deleted = index.ranges.iter().rev().any(|deletion| {
+            deletion.family == family
+                && Some(deletion.position) > point_at
+                && deletion.range.contains(key)
         });
         match point {
             _ if deleted => Ok(None),
-            Some((_, value)) => Ok(value.as_ref().map(Value::joined)),
+            Some(point) => Ok(point.value.as_ref().map(Value::joined)),
             None => self.engine.get(family, key),
         }
     }
@@ -116,18 +131,29 @@ impl Index {
         for (position, operation) in operations.iter().enumerate().skip(self.indexed) {
             match operation {
                 Operation::Put(family, key, value) => {
-                    self.points
-                        .insert((*family, key.clone()), (position, Some(value.clone())));
+                    self.points.insert(
+                        (*family, key.clone()),
+                        PointWrite {
+                            position,
+                            value: Some(value.clone()),
+                        },
+                    );
                 }
                 Operation::Delete(family, key) => {
-                    self.points.insert((*family, key.clone()), (position, None));
+                    self.points.insert(
+                        (*family, key.clone()),
+                        PointWrite {
+                            position,
+                            value: None,
+                        },
+                    );
                 }
                 Operation::DeleteRange(family, start, end) => {
-                    self.ranges.push((
+                    self.ranges.push(RangeDeletion {
                         position,
-                        *family,
-                        KeyRange::new(start.clone(), end.clone()),
-                    ));
+                        family: *family,
+                        range: KeyRange::new(start.clone(), end.clone()),
+                    });
                 }
             }
         }

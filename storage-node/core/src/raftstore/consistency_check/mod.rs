@@ -34,7 +34,8 @@ pub struct CheckSnapshot {
 impl CheckSnapshot {
     pub fn new(
         region: Region,
-        (index, clock_ms): (Index, u64),
+        index: Index,
+        clock_ms: u64,
         asked_by: PeerId,
         snapshot: Box<dyn Snapshot + Send>,
     ) -> Self {

@@ -181,6 +181,7 @@ impl Peer {
             .core
             .view
             .with_range(done.region.clone(), done.children.clone());
+        // Reads in progress on the old range must fail before a new peer can write a part of it.
         self.core.view.retire(regions.clone());
         self.size = self
             .size

@@ -174,6 +174,7 @@ impl LogCompaction {
 
     /// Returns the end of the part of the pending truncation that durable data covers.
     fn truncatable(&self, core: &PeerCore) -> Index {
+        // Apply does not sync. Until a flush, the log is the only durable copy of the applied entries.
         let durable = if planted::is(Planted::LogTruncatedBeforeFlush) {
             core.applied.index
         } else {

@@ -12,6 +12,15 @@
 //!
 //! A hibernating leader has no lease, so the first read needs ReadIndex. Pending TTLs prevent
 //! hibernation, because the region clock must advance.
+//!
+//! ```text
+//! leader      idle ── announces (term 6, index 40) ── hibernates ── its store dies
+//! follower 2          is at (6, 40), hibernates ─────────────────── misses the store's heartbeats, campaigns
+//! follower 3          is at (6, 40), hibernates ─────────────────── is woken by the vote request
+//! ```
+//!
+//! Hibernation only withholds ticks, which Raft's safety does not depend on. The risk is a region that never
+//! wakes, so every condition here asks who would notice the next problem.
 
 use super::contacts::Contacts;
 use super::peer_core::{LeaderStore, PeerCore};
@@ -115,10 +124,13 @@ impl Hibernation {
         }
         let leads = core.node.leader() == Some(PeerId(from.id));
         let heartbeat = core.liveness.get(StoreId(from.store_id), now);
+        // From now on only the store's heartbeats can show that the leader is gone, so they must be arriving.
+        // The term and index rule out an announcement that the network has delayed.
         if let Some(heartbeat) = heartbeat.filter(|heartbeat| heartbeat.age < TIMEOUT)
             && leads
             && is_at(core, message)
         {
+            // No further heartbeat comes while this peer finishes its work.
             core.node.reset_election_timer();
             self.announced_at = now;
             self.has_probed = false;
@@ -291,10 +303,12 @@ pub(crate) fn wake(core: &mut PeerCore, contacts: &mut Contacts, now: Moment) ->
     if !core.is_hibernating() {
         return false;
     }
+    // This needs the state of the hibernation, so it comes first.
     let gone = has_lost_leader(core, URGENT_TIMEOUT, now);
     core.hibernating_under = None;
     core.woke = now;
     core.node.wake(gone, now);
+    // The silence of live peers was agreed. Counting it would report them to PD as down.
     let members = core.view.region().peers.iter();
     let alive = members.filter(|peer| core.liveness.is_alive(StoreId(peer.store_id), now));
     let alive: Vec<_> = alive.map(|peer| PeerId(peer.id)).collect();
@@ -309,6 +323,7 @@ fn has_lost_leader(core: &PeerCore, timeout: Duration, now: Moment) -> bool {
         return false;
     };
     let heartbeat = core.liveness.get(store, now);
+    // A store can restart within the timeout. It is then alive, but its peer is a follower.
     let has_restarted = |heartbeat: LastHeartbeat| {
         heartbeat.boot_id != boot_id && !planted::is(Planted::RestartUnnoticed)
     };

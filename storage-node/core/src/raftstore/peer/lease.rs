@@ -54,6 +54,7 @@ impl PublishedLease {
             }
             return;
         };
+        assert!(core.is_leader(), "only a leader has a lease");
         let lease = Lease { term, until };
         if self.0 != Some(lease) && limit == LeaseLimit::None {
             core.view.lease().publish(term, until);

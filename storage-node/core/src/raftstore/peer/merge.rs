@@ -126,6 +126,8 @@ impl MergeState {
         let own = core.view.peer().id;
         let others = core.view.region().peers.iter();
         let mut others = others.filter(|peer| peer.id != own);
+        // Each replica of the target catches up the source from its own store's log. `CommitMerge` carries
+        // only the `PrepareMerge` entry, so all earlier ones must be on every store.
         let is_replicated = others.all(|peer| core.node.is_caught_up(PeerId(peer.id)))
             && core.node.replicated_index() == Some(last)
             && core.applied.index == last;

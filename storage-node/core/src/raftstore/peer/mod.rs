@@ -218,12 +218,18 @@ impl Peer {
     /// Returns what this leader can promise once a quorum confirms its term. The floor must be at
     /// least `ts`.
     pub(crate) fn prepare_promise(&self, ts: u64) -> Option<Promise> {
+        assert!(
+            self.core.stamps.floor() >= ts,
+            "later entries must be stamped above {ts}"
+        );
         // After a split, merge or membership change, another quorum can elect a leader for the keys.
         let is_stable = self.core.applied.term == self.core.node.term()
             && (!self.holds_writes() || planted::is(Planted::ClosesDuringMerge))
             && !self.core.node.has_pending_conf_change()
             && !self.core.node.is_joint();
         is_stable.then(|| {
+            // A prewrite with an in-memory lock has chosen its commit timestamp, but may not be in the log
+            // yet. The promise stays below it.
             let clear = self.core.view.concurrency_manager().clear_up_to(ts);
             let ts = if planted::is(Planted::ClosingIgnoresMemoryLocks) {
                 ts
@@ -232,6 +238,7 @@ impl Peer {
             };
             Promise {
                 ts,
+                // The commit index would miss the entries in flight, whose stamps may be below `ts`.
                 index: self.core.node.last_index(),
             }
         })

@@ -18,7 +18,7 @@ use super::load::Load;
 use super::peer_core::PeerCore;
 use crate::config::Config;
 use crate::planted::{self, Planted};
-use crate::raftstore::apply::queue::Callers;
+use crate::raftstore::apply::queue::{Callers, EntryCallers};
 use crate::raftstore::task::WriteTask;
 use crate::raw::write;
 use crate::request::region_error;
@@ -137,6 +137,12 @@ impl Proposals {
 
     /// Records a proposal with one responder per command.
     pub(super) fn push(&mut self, proposal: Proposal, at: Moment, responders: Vec<Responder>) {
+        let is_earlier =
+            |last: &Proposed| (last.term, last.index) < (proposal.term, proposal.index);
+        assert!(
+            self.entries.back().is_none_or(is_earlier),
+            "proposals are resolved in log order"
+        );
         self.entries.push_back(Proposed {
             index: proposal.index,
             term: proposal.term,
@@ -162,9 +168,12 @@ impl Proposals {
             let is_decided =
                 |first: &mut Proposed| (first.term.0, first.index.0) <= (entry.term, entry.index);
             while let Some(proposed) = self.entries.pop_front_if(is_decided) {
-                if (proposed.index.0, proposed.term.0) == (entry.index, entry.term) {
+                if proposed.index.0 == entry.index && proposed.term.0 == entry.term {
                     on_commit(proposed.at);
-                    matched.push_back((proposed.index, proposed.responders));
+                    matched.push_back(EntryCallers {
+                        index: proposed.index,
+                        responders: proposed.responders,
+                    });
                 } else {
                     let responders = proposed.responders.into_iter();
                     responders.for_each(|responder| responder.reject(reject()));
@@ -224,6 +233,8 @@ impl Writes {
         config: &Config,
     ) {
         let kept = planted::is(Planted::VerdictKeptOverTerms);
+        // Since the evaluation, another leader or a range deletion may have changed the keys without taking
+        // their latches.
         if task.token.is_some() && task.token != core.view.eval_token() && !kept {
             return task.responder.reject(region_error::stale_command());
         }

@@ -30,6 +30,16 @@ const READ_WAIT: Duration = Duration::from_millis(1800);
 /// Maximum follower requests that wait for in-memory locks.
 const HELD_MAX: usize = 256;
 
+struct Confirmed {
+    index: Index,
+    tasks: Vec<ReadTask>,
+}
+
+struct Held {
+    read_ts: u64,
+    message: RaftMessage,
+}
+
 #[derive(Default)]
 pub(super) struct PendingReads {
     /// Reads without a ReadIndex request yet.
@@ -37,11 +47,11 @@ pub(super) struct PendingReads {
     /// Reads that wait for their index.
     requested: BTreeMap<ReadToken, Vec<ReadTask>>,
     /// Confirmed, waiting until the index is applied.
-    confirmed: Vec<(Index, Vec<ReadTask>)>,
+    confirmed: Vec<Confirmed>,
     /// The highest MVCC timestamp of any registered read.
     pub(super) read_ts: u64,
     /// ReadIndex requests of followers that wait for in-memory locks, with their read timestamps.
-    held: VecDeque<(u64, RaftMessage)>,
+    held: VecDeque<Held>,
 }
 
 impl PendingReads {
@@ -55,7 +65,7 @@ impl PendingReads {
 
     pub(super) fn len(&self) -> usize {
         let requested: usize = self.requested.values().map(Vec::len).sum();
-        let confirmed: usize = self.confirmed.iter().map(|(_, tasks)| tasks.len()).sum();
+        let confirmed: usize = self.confirmed.iter().map(|reads| reads.tasks.len()).sum();
         self.fresh.len() + requested + confirmed
     }
 
@@ -96,7 +106,7 @@ impl PendingReads {
             return Some(message);
         }
         if self.held.len() < HELD_MAX {
-            self.held.push_back((read_ts, message));
+            self.held.push_back(Held { read_ts, message });
         }
         None
     }
@@ -104,13 +114,13 @@ impl PendingReads {
     /// Returns whether the oldest held request is unblocked.
     pub(super) fn can_release_read_index(&self, core: &PeerCore) -> bool {
         let first = self.held.front();
-        first.is_some_and(|(read_ts, _)| core.view.concurrency_manager().is_clear(*read_ts))
+        first.is_some_and(|held| core.view.concurrency_manager().is_clear(held.read_ts))
     }
 
     /// Steps the held requests that are unblocked.
     pub(super) fn release_read_index(&mut self, core: &mut PeerCore, now: Moment) {
         while self.can_release_read_index(core)
-            && let Some((_, message)) = self.held.pop_front()
+            && let Some(Held { message, .. }) = self.held.pop_front()
         {
             // The follower resends a request from another term.
             let _ = core.node.step(message, now);
@@ -131,7 +141,10 @@ impl PendingReads {
         }
         for read in ready {
             if let Some(tasks) = self.requested.remove(&read.token) {
-                self.confirmed.push((read.index, tasks));
+                self.confirmed.push(Confirmed {
+                    index: read.index,
+                    tasks,
+                });
             }
         }
         self.serve_confirmed(core, effects);
@@ -145,9 +158,9 @@ impl PendingReads {
         let applied = core.applied.index;
         let (served, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.confirmed)
             .into_iter()
-            .partition(|(index, _)| *index <= applied);
+            .partition(|reads| reads.index <= applied);
         self.confirmed = waiting;
-        for task in served.into_iter().flat_map(|(_, tasks)| tasks) {
+        for task in served.into_iter().flat_map(|reads| reads.tasks) {
             if has_changed_since(core, &task) {
                 let error = region_error::epoch_not_match(core.view.current_regions());
                 task.responder.reject(error);
@@ -170,13 +183,15 @@ impl PendingReads {
         };
         take(&mut self.fresh);
         self.requested.values_mut().for_each(&mut take);
-        self.confirmed.iter_mut().for_each(|(_, tasks)| take(tasks));
+        self.confirmed
+            .iter_mut()
+            .for_each(|reads| take(&mut reads.tasks));
         returned
     }
 
     pub(super) fn reject_all(&mut self, error: &yadkv_proto::errorpb::Error) {
         let reads = std::mem::take(self);
-        let confirmed = reads.confirmed.into_iter().map(|(_, tasks)| tasks);
+        let confirmed = reads.confirmed.into_iter().map(|reads| reads.tasks);
         let waiting = reads.requested.into_values().chain(confirmed).flatten();
         for task in reads.fresh.into_iter().chain(waiting) {
             task.responder.reject(error.clone());
@@ -197,9 +212,9 @@ impl PendingReads {
             .for_each(|tasks| expire(tasks, READ_WAIT));
         self.confirmed
             .iter_mut()
-            .for_each(|(_, tasks)| expire(tasks, READ_WAIT));
+            .for_each(|reads| expire(&mut reads.tasks, READ_WAIT));
         self.requested.retain(|_, tasks| !tasks.is_empty());
-        self.confirmed.retain(|(_, tasks)| !tasks.is_empty());
+        self.confirmed.retain(|reads| !reads.tasks.is_empty());
     }
 }
 

@@ -28,6 +28,7 @@ impl Peer {
     /// Adds this peer's work to a round, and returns whether it needs another one. The peer must
     /// get no input until the batch is written.
     pub fn round(&mut self, now: Now, store: StoreId, config: &Config, round: &mut Round) -> bool {
+        // Other workers confirm closing rounds by the published term, so it must rise before a vote leaves.
         self.core.publish_term();
         self.merge.prepare(&mut self.core, now);
         if !self.writes.queue.is_empty() {
@@ -50,6 +51,7 @@ impl Peer {
             self.publish_lease();
             return false;
         };
+        // A deposed leader must stop its readers before the next leader's entries reach apply.
         if let Some(change) = ready.role.take() {
             self.role_changed(change, now.moment, store, config, &mut round.effects);
         }

@@ -59,6 +59,7 @@ impl HistoryRecording {
         let continues = round.safe_point <= self.needed_ts || core.is_hibernating();
         let record = is_needed || (history.recording && continues);
         let is_due = record != history.recording || !history.is_tracked();
+        // The applied state does not show a proposal in flight, which every round would otherwise repeat.
         (is_due && self.proposed <= core.applied.index).then_some(Track { record })
     }
 

@@ -98,6 +98,7 @@ impl Peer {
 
     /// Returns whether nothing pending needs ticks.
     fn is_idle(&self) -> bool {
+        // Values expire by the region clock, which only entries advance.
         let expires = self.core.applied.latest_expiry_ms > self.core.applied.clock_ms;
         self.core.node.is_idle()
             && self.core.applied.index == self.core.node.last_index()

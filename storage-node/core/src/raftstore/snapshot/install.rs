@@ -92,6 +92,8 @@ pub fn advance(
             None => {}
         }
     }
+    // The two engines lose unsynced writes independently. Without these syncs, a crash could keep a step and
+    // lose the one before it.
     if data {
         engines.kv.sync()?;
     }
@@ -234,6 +236,7 @@ impl LifecycleJob {
                 (Step::CleanUp, Some(Wrote::Data))
             }
             (JobKind::Install(this, received), Step::CleanUp) => {
+                // Until the normal state is durable, a restart needs the staged files again.
                 engines.intake.discard(&this.set)?;
                 match (received.take(), self.rejection.take()) {
                     (Some(received), Some(reason)) => received.reject(reason),
@@ -244,6 +247,8 @@ impl LifecycleJob {
             }
             (JobKind::Destroy, Step::Tombstone) => {
                 destroy_data(engines, self.region)?;
+                // If the log were gone and the tombstone lost, the replica would return without its votes and
+                // entries. A merge that is not yet durable also needs this log to be replayed.
                 let synced = !planted::is(Planted::MergeNotSynced);
                 (Step::DeleteLog, synced.then_some(Wrote::Data))
             }
@@ -251,7 +256,7 @@ impl LifecycleJob {
                 delete_log(engines, self.region, Durability::Buffered)?;
                 (Step::Done, Some(Wrote::Log))
             }
-            (_, step) => (step, None),
+            (_, step) => unreachable!("this kind of job never runs {step:?}"),
         };
         self.step = next;
         Ok(wrote)
@@ -267,6 +272,8 @@ impl Installation {
     fn mark(&mut self, engines: &Engines) -> Result<Result<(), String>, StoreError> {
         let range = KeyRange::of(&self.region);
         let mut batch = WriteBatch::new();
+        // The worker's checks may be out of date, because splits and other snapshots can have been applied
+        // since. Nothing is written until all records have passed.
         for record in records::load_regions(&*engines.kv)? {
             let is_live = record.state() != PeerState::Tombstone;
             let region = record.region.clone().unwrap_or_default();
@@ -274,6 +281,8 @@ impl Installation {
                 if let Some(reason) = self.older_than(engines, &record)? {
                     return Ok(Err(reason));
                 }
+                // Ingestion only adds rows, so keys that the region has deleted meanwhile would survive. A
+                // tombstone's range is left alone, because it may belong to other regions by now.
                 let is_live = is_live && !planted::is(Planted::OldDataKept);
                 delete_data(&mut batch, &KeyRange::of(&region), is_live);
             } else if layout::is_active(&record) && self.replaced.contains(&RegionId(region.id)) {
@@ -287,6 +296,7 @@ impl Installation {
         if !planted::is(Planted::OldDataKept) && holds_data(&*engines.kv, &range) {
             delete_data(&mut batch, &range, true);
         }
+        // The deletion and this record are one batch, so no restart takes the emptied range for a replica.
         let record = RegionRecord {
             format: FORMAT,
             region: Some(self.region.clone()),
@@ -313,6 +323,8 @@ impl Installation {
         let known = record.peer.unwrap_or_default().id;
         let own = self.peer.id;
         if record.state() == PeerState::Tombstone {
+            // Peer ids only rise, so this snapshot is for a peer that has been removed and has forgotten its
+            // votes.
             let gone = known >= own;
             return Ok(gone.then(|| format!("peer {own} was destroyed here")));
         }
@@ -320,6 +332,7 @@ impl Installation {
             return Ok(Some(format!("this store has peer {known} of the region")));
         }
         let applied = records::load_apply_state(&*engines.kv, self.id())?;
+        // Going back would undo writes that readers of this replica have seen.
         let newer = applied.filter(|applied| applied.index.0 >= self.applied.index);
         Ok(newer.map(|applied| format!("already applied up to index {}", applied.index.0)))
     }
@@ -370,6 +383,7 @@ fn holds_data(kv: &dyn Engine, range: &KeyRange) -> bool {
             ControlFlow::Break(())
         };
         let scanned = snapshot.scan(family, &range.start, &range.end, Direction::Forward, visit);
+        // Unreadable rows must be deleted too.
         found || scanned.is_err()
     })
 }

@@ -11,6 +11,17 @@
 //!
 //! A corrupt or reordered chunk aborts the transfer, and the leader retries. The server limits
 //! concurrency and bandwidth.
+//!
+//! For example, a follower returns after its region has split and the log has been compacted:
+//!
+//! ```text
+//! local replica   region 2, [a, z), applied 40
+//! snapshot        region 2, [m, z), applied 900
+//! afterwards      [m, z) is replaced, [a, m) is deleted, and the log continues at 901
+//! ```
+//!
+//! The keys in `[a, m)` come back with a snapshot of their new region. If that region has lost its quorum,
+//! the local ones may be the last copy, so the store first asks for evidence that it has not.
 
 pub mod install;
 pub mod receive;

@@ -81,6 +81,8 @@ impl Header {
             let reason = format!("snapshot for store {}, this is {store}", to.store_id);
             return Err(malformed(reason));
         }
+        // The header becomes the descriptor and the start of the log. A bad one must fail here, while the old
+        // replica still exists.
         let member = region.peers.contains(&to);
         let sound = member && region.id != 0 && region.region_epoch.is_some();
         let ordered = region.end_key.is_empty() || region.start_key < region.end_key;
@@ -116,6 +118,7 @@ impl Header {
         let replaced = self.merged.iter().chain([&self.region.id]);
         let views = replaced.filter_map(|id| registry.get(RegionId(*id)));
         views
+            // Within its own range the snapshot has newer data. Outside it, only a live quorum elsewhere has.
             .filter(|view| !range.covers(view.range()) && !view.lifecycle().is_superseded(now))
             .collect()
     }
@@ -185,6 +188,7 @@ impl<'a> SnapshotReceiver<'a> {
                 }
                 _ => self.range.contains(&pair.key),
             };
+            // All regions share the engine, so this row would overwrite another region's.
             if !is_inside {
                 return Err(malformed("a key is outside the region"));
             }
@@ -195,6 +199,7 @@ impl<'a> SnapshotReceiver<'a> {
 
     /// Syncs the staged files after the last chunk.
     pub fn finish(self) -> Result<(), ReceiveError> {
+        // A stream that was cut between two chunks has only valid checksums.
         if !self.opener.is_finished() {
             return Err(malformed("the last chunk is missing"));
         }

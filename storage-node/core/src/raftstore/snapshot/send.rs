@@ -64,6 +64,8 @@ impl<'a> SnapshotSender<'a> {
         cluster: ClusterId,
         task: &SendTask,
     ) -> Result<Self, SendError> {
+        // Apply goes on meanwhile. An index from anywhere but this engine snapshot would make the receiver
+        // skip entries or repeat them.
         let record: Option<RegionRecord> = layout::load_at(view, &layout::region_key(task.region))?;
         let applied: Option<AppliedRecord> =
             layout::load_at(view, &layout::applied_key(task.region))?;
@@ -71,6 +73,7 @@ impl<'a> SnapshotSender<'a> {
             return Err(SendError::Outdated("the replica is gone"));
         };
         let own = record.peer.is_some_and(|peer| peer.id == task.from.id);
+        // A replica that is installing has partial data, and the header cannot describe a prepared merge.
         if !own || record.state() != PeerState::Normal {
             return Err(SendError::Outdated(
                 "the replica was replaced or is not in the normal state",

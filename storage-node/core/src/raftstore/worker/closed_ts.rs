@@ -5,6 +5,7 @@
 //! from their views. Nothing is resent, because the next round replaces a lost one.
 
 use super::Worker;
+use crate::closed_ts::demand::Interest;
 use crate::closed_ts::demand::Server;
 use crate::closed_ts::quorum::{ByStore, Candidate, OpenRound};
 use crate::closed_ts::replica::Promise;
@@ -36,6 +37,7 @@ impl Worker {
         self.closing
             .retain(|_, open| !open.has_timed_out(now.moment));
         self.forward_demand(round, now.moment);
+        // This store is part of the quorum, so its own floor must survive a restart too.
         if !self.shared.store_state.stamps.join_round(round.ts) {
             return;
         }
@@ -141,6 +143,7 @@ impl Worker {
                     now,
                 );
             }
+            // The floor is not yet durable. A later round finds a higher bound.
             ClosingStep::Ask => {}
             ClosingStep::Confirm => {
                 if let Some(mut open) = self.closing.remove(&ts) {
@@ -150,6 +153,8 @@ impl Worker {
             }
             ClosingStep::Publish => {
                 for region in &message.regions {
+                    // Under another version this replica has other keys, for which the leader has promised
+                    // nothing.
                     if let Some(view) = view(region).filter(|view| view.version() == region.version)
                     {
                         view.closed_ts().promise(Promise {
@@ -160,10 +165,10 @@ impl Worker {
                 }
             }
             ClosingStep::Demand => {
-                let regions = message
-                    .regions
-                    .iter()
-                    .map(|region| (RegionId(region.id), region.record));
+                let regions = message.regions.iter().map(|region| Interest {
+                    region: RegionId(region.id),
+                    needs_history: region.record,
+                });
                 store_state.demand.renew(
                     Server::Follower,
                     regions,
@@ -181,6 +186,7 @@ impl Worker {
             id, view, promise, ..
         } in open.take_confirmed()
         {
+            assert!(promise.ts <= ts, "the quorum has confirmed only {ts}");
             view.closed_ts().promise(promise);
             let region = ClosingRegion {
                 id,

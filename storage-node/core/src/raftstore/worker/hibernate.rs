@@ -20,6 +20,12 @@ const WAKE_MIN: usize = 100;
 /// The budget is large enough to wake all peers within this many ticks.
 const WAKE_TICKS: usize = 50;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SeenStore {
+    boot_id: u64,
+    is_alive: bool,
+}
+
 /// A worker's bookkeeping for hibernation.
 #[derive(Debug, Default)]
 pub(super) struct HibernationTracker {
@@ -30,7 +36,7 @@ pub(super) struct HibernationTracker {
     /// Regions to wake, if that is still necessary on their turn.
     waking: VecDeque<RegionId>,
     /// The last seen boot id and liveness of each store.
-    stores: BTreeMap<StoreId, (u64, bool)>,
+    stores: BTreeMap<StoreId, SeenStore>,
     /// The number of wake-ups caused by store liveness.
     woken: usize,
 }
@@ -81,6 +87,7 @@ impl Worker {
     pub(super) fn tick(&mut self, now: Now) -> Result<(), StoreError> {
         self.send_liveness(now.moment);
         let disk_unhealthy = self.disk_stalled || self.disk_space != DiskSpace::Normal;
+        // Leadership is handed over in a tick, which a hibernating leader would never get.
         if disk_unhealthy || self.shutting_down {
             self.wake_all(Peer::is_leader, now);
         }
@@ -179,11 +186,12 @@ impl Worker {
         for (store, LastHeartbeat { boot_id, age }) in
             self.shared.store_state.liveness.all(now.moment)
         {
-            let is_alive = age < TIMEOUT;
-            let before = self.hibernation.stores.insert(store, (boot_id, is_alive));
-            has_changed |= before.is_some_and(|(old_boot_id, was_alive)| {
-                was_alive != is_alive || old_boot_id != boot_id
-            });
+            let seen = SeenStore {
+                boot_id,
+                is_alive: age < TIMEOUT,
+            };
+            let before = self.hibernation.stores.insert(store, seen);
+            has_changed |= before.is_some_and(|before| before != seen);
         }
         if has_changed {
             let hibernating = self.peers();
@@ -197,6 +205,7 @@ impl Worker {
                 break;
             };
             let peer = self.peers.get(&region);
+            // The store may have returned while the region waited for its turn.
             if peer.is_some_and(|peer| hibernate::must_wake(&peer.core, now.moment)) {
                 self.hibernation.woken += 1;
                 self.wake(region, now);

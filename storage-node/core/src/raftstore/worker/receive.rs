@@ -161,14 +161,15 @@ impl Worker {
             peer.contacts
                 .on_leader_version(&peer.core, version, now.moment, &mut self.effects);
         }
-        self.step(region, (message, envelope.reads_at), now)
+        self.step(region, message, envelope.reads_at, now)
     }
 
     /// Steps a validated Raft message, with the sender's replica read timestamp.
     fn step(
         &mut self,
         region: RegionId,
-        (message, reads_at): (RaftMessage, u64),
+        message: RaftMessage,
+        reads_at: u64,
         now: Now,
     ) -> Result<(), DropReason> {
         if self.disk_space == DiskSpace::Full && !message.entries.is_empty() {

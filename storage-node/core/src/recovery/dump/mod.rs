@@ -115,21 +115,17 @@ pub fn page(snapshot: &dyn Snapshot, space: Space, range: &KeyRange, clock_ms: u
     };
     let mut rows = Vec::new();
     let (skipped, rest) = scan::page(snapshot, family, range, |key, stored| {
-        let (value, expires_ms) = match space.txn {
-            true if split_ts(key).1.is_some()
-                || is_in_keyspace(key) != space.keyspace.is_some() =>
-            {
-                (None, None)
-            }
-            true => {
-                let version = Version::decode(stored).map_err(|error| corrupt(key, &error))?;
-                (KeyReader::new(snapshot, key).value(version)?, None)
-            }
-            false => {
-                let raw = RawValue::decode(stored).map_err(|error| corrupt(key, &error))?;
-                (Some(raw.value), raw.expires_ms)
-            }
-        };
+        let mut value = None;
+        let mut expires_ms = None;
+        if !space.txn {
+            let raw = RawValue::decode(stored).map_err(|error| corrupt(key, &error))?;
+            value = Some(raw.value);
+            expires_ms = raw.expires_ms;
+        } else if split_ts(key).1.is_none() && is_in_keyspace(key) == space.keyspace.is_some() {
+            // Only the newest version of a key is stored without a timestamp.
+            let version = Version::decode(stored).map_err(|error| corrupt(key, &error))?;
+            value = KeyReader::new(snapshot, key).value(version)?;
+        }
         let bytes = value.as_ref().map_or(0, Bytes::len);
         if value.is_some() && layout::is_live(expires_ms, clock_ms) {
             let key = space

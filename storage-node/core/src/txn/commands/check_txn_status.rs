@@ -98,6 +98,8 @@ pub(super) fn evaluate(
             let caller = request.caller_start_ts;
             let is_below_caller = caller != u64::MAX && caller >= lock.min_commit_ts;
             if is_below_caller && lock.min_commit_ts != 0 {
+                // The transaction is alive. Moving its commit above the reader lets that read on without
+                // waiting.
                 lock.min_commit_ts = caller.saturating_add(1).max(request.current_ts);
                 rows.lock(&key, &lock);
             } else if is_below_caller && is_of_overdue_backup(request) {
@@ -123,6 +125,8 @@ pub(super) fn evaluate(
                 response.set_action(Action::LockNotExistDoNothing);
             }
             TxnStatus::Unknown => {
+                // The primary's prewrite may still be on its way. The record rejects it, because the caller
+                // is about to roll back the secondaries.
                 rows.roll_back(&key, start_ts, false);
                 response.set_action(Action::LockNotExistRollback);
             }

@@ -38,6 +38,7 @@ pub(super) fn evaluate(
         let key = keys::stored(request.context.as_deref(), user_key)?;
         let reader = KeyReader::new(snapshot, &key);
         match reader.lock()?.filter(|lock| lock.start_ts == start_ts) {
+            // A reader has passed this lock on the promise that it commits later than the read.
             Some(lock)
                 if lock.min_commit_ts > commit_ts && !planted::is(Planted::CommitBelowMinimum) =>
             {
@@ -48,6 +49,7 @@ pub(super) fn evaluate(
                 // The timestamp may differ from the request's if the prewrite committed the
                 // transaction.
                 TxnStatus::Committed(earlier) => commit_version = earlier,
+                // A resolver may have rolled back the other keys too, so none of this request may commit.
                 TxnStatus::RolledBack | TxnStatus::Unknown => {
                     return rejected(lock_not_found(user_key, start_ts));
                 }

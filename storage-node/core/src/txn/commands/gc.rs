@@ -196,7 +196,7 @@ pub(super) fn evaluate(
     // Long values do not count as garbage rows of their own.
     let mut values = 0;
     for key in &request.keys {
-        if !collect_key((&mut rows, &mut values), key, request.safe_point, snapshot)? {
+        if !collect_key(&mut rows, &mut values, key, request.safe_point, snapshot)? {
             // Kept rows from this key on are counted twice. The next GC pass corrects the count.
             next = key.clone();
             break;
@@ -216,7 +216,8 @@ pub(super) fn evaluate(
 
 /// Deletes the obsolete rows of one key. Returns false if the batch filled up.
 fn collect_key(
-    (rows, values): (&mut Rows, &mut usize),
+    rows: &mut Rows,
+    values: &mut usize,
     key: &Bytes,
     safe_point: u64,
     snapshot: &dyn Snapshot,
@@ -229,7 +230,9 @@ fn collect_key(
         // Delete the oldest version first, so that a partial batch cannot uncover a deleted value.
         for_each_row(
             snapshot,
-            (WRITE, key, &older),
+            WRITE,
+            key,
+            &older,
             Direction::Backward,
             &mut |stored_key, stored| {
                 let version = Version::decode(stored)?;
@@ -259,7 +262,9 @@ fn collect_key(
     let ended = versioned(key, safe_point);
     for_each_row(
         snapshot,
-        (DEFAULT, key, &ended),
+        DEFAULT,
+        key,
+        &ended,
         Direction::Forward,
         &mut |stored_key, stored| {
             if !format::is_value(&stored) {
@@ -278,7 +283,9 @@ fn collect_key(
 /// Visits a key's rows between `from` and its oldest timestamp, until the visitor returns false.
 fn for_each_row(
     snapshot: &dyn Snapshot,
-    (family, key, from): (Family, &Bytes, &Bytes),
+    family: Family,
+    key: &Bytes,
+    from: &Bytes,
     direction: Direction,
     visit: &mut dyn FnMut(Bytes, Bytes) -> Result<bool, RecordError>,
 ) -> Result<(), Error> {

@@ -308,6 +308,7 @@ impl Rows {
             locked: None,
         };
         match latest {
+            // The row without a timestamp must remain the newest version, because reads start there.
             Some(latest) if latest.commit.commit_ts > commit_ts => {
                 self.put_new_version(versioned(key, commit_ts), &version);
             }

@@ -11,6 +11,15 @@
 //! The last two take their timestamp from [`crate::region::concurrency_manager`]. If that is not
 //! possible, the prewrite writes ordinary locks and the client falls back to 2PC. A client that
 //! sets no `max_commit_ts` cannot fall back, so its request is rejected.
+//!
+//! An async commit of `k` and `m`, with `start_ts` 10:
+//!
+//! ```text
+//! region of k    has served a read at 14    locks k with min_commit_ts 15, and lists m
+//! region of m    has served a read at 17    locks m with min_commit_ts 18
+//! ```
+//!
+//! The client and any resolver compute 18 from the same locks, and neither read has missed the commit.
 
 use super::{Rows, WriteResult, check_named_keys, check_start_ts, unique_keys};
 use crate::mvcc::errors::{abort, already_exists, assertion_failed, conflict, locked};
@@ -141,7 +150,11 @@ pub fn base_lock(request: &PrewriteRequest) -> LockRecord {
 }
 
 /// A stored key, its mutation and the action for it.
-type PlannedMutation<'a> = (Bytes, &'a Mutation, Step);
+struct PlannedMutation<'a> {
+    key: Bytes,
+    mutation: &'a Mutation,
+    step: Step,
+}
 
 /// Evaluates the command. `earliest_ts` is the lowest commit timestamp for 1PC or async commit, if
 /// those are available.
@@ -160,28 +173,28 @@ pub(super) fn evaluate(
             })));
         }
     };
-    let ended = steps.iter().find_map(|(_, _, step)| match step {
+    let ended = steps.iter().find_map(|planned| match &planned.step {
         Step::Committed(commit_ts) => Some(*commit_ts),
         _ => None,
     });
     if let Some(commit_ts) = ended {
-        let (one_pc_commit_ts, min_commit_ts) = if request.try_one_pc {
-            (commit_ts, 0)
+        let mut response = PrewriteResponse::default();
+        if request.try_one_pc {
+            response.one_pc_commit_ts = commit_ts;
         } else if request.use_async_commit {
-            (0, commit_ts)
-        } else {
-            (0, 0)
-        };
-        return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
-            one_pc_commit_ts,
-            min_commit_ts,
-            ..Default::default()
-        })));
+            response.min_commit_ts = commit_ts;
+        }
+        return Ok(WriteResult::unchanged(wrap(response)));
     }
     let mode = commit_mode(request, &steps, earliest_ts)?;
     let mut rows = Rows::default();
     let mut latest = None;
-    for (key, mutation, step) in steps {
+    for PlannedMutation {
+        key,
+        mutation,
+        step,
+    } in steps
+    {
         let (kind, held) = match step {
             Step::Write(kind, held) => (kind, held),
             Step::Prewritten(lock) => {
@@ -264,8 +277,18 @@ fn steps<'a>(
         match check_mutation(request, index, &KeyReader::new(snapshot, &key))? {
             // The request is repeated after its transaction was committed, so what has happened to
             // other keys since is irrelevant.
-            Ok(done @ Step::Committed(_)) => return Ok(Ok(vec![(key, mutation, done)])),
-            Ok(step) => steps.push((key, mutation, step)),
+            Ok(step @ Step::Committed(_)) => {
+                return Ok(Ok(vec![PlannedMutation {
+                    key,
+                    mutation,
+                    step,
+                }]));
+            }
+            Ok(step) => steps.push(PlannedMutation {
+                key,
+                mutation,
+                step,
+            }),
             // Report all blocking locks together, so that the client can resolve them in one batch.
             Err(error) if error.locked.is_some() => locks.push(error),
             // Clients report a failed assertion as corrupt data. A conflict on another key may be
@@ -295,7 +318,7 @@ fn commit_mode(
     steps: &[PlannedMutation<'_>],
     earliest_ts: Option<u64>,
 ) -> Result<CommitMode, Invalid> {
-    let pushed_ts = steps.iter().map(|(_, _, step)| match step {
+    let pushed_ts = steps.iter().map(|planned| match &planned.step {
         Step::Write(_, Some(held)) => held.min_commit_ts.max(held.for_update_ts.saturating_add(1)),
         _ => 0,
     });
@@ -305,13 +328,13 @@ fn commit_mode(
         latest => latest,
     };
     // Keys that are already prewritten keep their commit mode.
-    let mut held = steps.iter().filter_map(|(_, _, step)| match step {
+    let mut held = steps.iter().filter_map(|planned| match &planned.step {
         Step::Prewritten(lock) => Some(lock.async_commit),
         _ => None,
     });
     let adds = steps
         .iter()
-        .any(|(_, _, step)| matches!(step, Step::Write(..)));
+        .any(|planned| matches!(planned.step, Step::Write(..)));
     let may_use_one_pc = is_one_pc(request) && held.clone().next().is_none();
     let is_repeated = !adds && !may_use_one_pc && held.clone().all(|is_async| is_async);
     if request.use_async_commit && is_repeated {
@@ -406,6 +429,8 @@ fn check_mutation(
         }
         _ => {}
     }
+    // A delayed copy of this request can arrive after the transaction has ended. A new lock would let it
+    // commit twice, or after its rollback.
     let status = if planted::is(Planted::RepeatedPrewriteLocks) {
         TxnStatus::Unknown
     } else {
@@ -473,7 +498,8 @@ fn check_write_conflict(
     index: usize,
     last: Option<Commit>,
 ) -> Result<(), KeyError> {
-    let (start_ts, Some(last)) = (request.start_version, last) else {
+    let start_ts = request.start_version;
+    let Some(last) = last else {
         return Ok(());
     };
     match pessimistic_action(request, index) {
