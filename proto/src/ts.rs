@@ -15,6 +15,7 @@
 
 use crate::pdpb;
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The width of the logical counter.
@@ -109,6 +110,27 @@ impl fmt::Display for Ts {
 impl fmt::Debug for Ts {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, formatter)
+    }
+}
+
+/// A timestamp that threads share. The methods are those of [`AtomicU64`].
+#[derive(Debug, Default)]
+pub struct AtomicTs(AtomicU64);
+
+impl AtomicTs {
+    #[inline]
+    pub fn load(&self, order: Ordering) -> Ts {
+        Ts(self.0.load(order))
+    }
+
+    #[inline]
+    pub fn store(&self, ts: Ts, order: Ordering) {
+        self.0.store(ts.0, order);
+    }
+
+    #[inline]
+    pub fn fetch_max(&self, ts: Ts, order: Ordering) -> Ts {
+        Ts(self.0.fetch_max(ts.0, order))
     }
 }
 

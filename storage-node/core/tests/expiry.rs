@@ -43,7 +43,8 @@ fn registry(cluster: &Cluster) -> &RegionRegistry {
         .as_ref()
         .unwrap()
         .dispatcher
-        .registry
+        .store_state
+        .regions
 }
 
 #[test]

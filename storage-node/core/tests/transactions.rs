@@ -433,14 +433,14 @@ fn deadlock_is_reported_and_its_victim_aborted() {
         running.dispatcher.store_state.clone()
     };
     let store_state = store_state(&cluster);
-    let waits = deadlock::wait_for_entries(&store_state, now);
+    let waits = deadlock::wait_for_entries(&store_state.regions, now);
     let edges: Vec<_> = waits
         .iter()
         .map(|wait| (wait.txn, wait.wait_for_txn))
         .collect();
     assert_eq!(edges, [(one, two), (two, one)]);
     let cycle = [waits[1].clone(), waits[0].clone()];
-    deadlock::abort_victim(&store_state, &cycle);
+    deadlock::abort_victim(&store_state.regions, &cycle);
     assert_eq!(first.take(), None, "it waits");
     let Some(StoreResponse::KvPessimisticLock(ended)) = second.take() else {
         panic!("it waits for ever");
@@ -454,6 +454,6 @@ fn deadlock_is_reported_and_its_victim_aborted() {
     unlock_all(&mut cluster, two);
     assert_eq!((first.take(), third.take()), (taken, None));
     cluster.tick();
-    let waits = deadlock::wait_for_entries(&store_state, cluster.now.moment);
+    let waits = deadlock::wait_for_entries(&store_state.regions, cluster.now.moment);
     assert_eq!((waits[0].txn, waits[0].wait_for_txn), (START + 9, one));
 }

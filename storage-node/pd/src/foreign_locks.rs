@@ -14,6 +14,7 @@ use yadkv_proto::errorpb;
 use yadkv_proto::kvrpcpb::LockInfo;
 use yadkv_proto::time::Moment;
 use yadkv_proto::transaction;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::request::{describe, region_error, tenant};
 
 /// The longest time for resolving the locks of one request. It is below the clients' 2 s timeout.
@@ -29,7 +30,7 @@ pub trait Node {
 
     /// Makes one attempt to resolve a lock. Returns whether its transaction is alive but will commit above
     /// `read_ts`, which is 0 for a writer.
-    fn resolve_or_push(&self, lock: &LockInfo, read_ts: u64) -> impl Future<Output = bool> + Send;
+    fn resolve_or_push(&self, lock: &LockInfo, read_ts: Ts) -> impl Future<Output = bool> + Send;
 
     /// Runs a request. Returns `None` if the store stops before it has a response.
     fn execute(&self, request: StoreRequest) -> impl Future<Output = Option<StoreResponse>> + Send;
@@ -89,12 +90,12 @@ impl Blocked {
 }
 
 /// Returns the timestamp of a read, or 0 for a write.
-fn read_ts(request: &StoreRequest) -> u64 {
+fn read_ts(request: &StoreRequest) -> Ts {
     match request {
-        StoreRequest::KvGet(get) => get.version,
-        StoreRequest::KvBatchGet(get) => get.version,
-        StoreRequest::KvScan(scan) => scan.version,
-        _ => 0,
+        StoreRequest::KvGet(get) => Ts(get.version),
+        StoreRequest::KvBatchGet(get) => Ts(get.version),
+        StoreRequest::KvScan(scan) => Ts(scan.version),
+        _ => Ts::ZERO,
     }
 }
 
@@ -137,7 +138,7 @@ mod tests {
             *now = now.after(duration);
         }
 
-        async fn resolve_or_push(&self, _: &LockInfo, _: u64) -> bool {
+        async fn resolve_or_push(&self, _: &LockInfo, _: Ts) -> bool {
             if self.resolves {
                 false
             } else {

@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::channel::mpsc::{Receiver, Sender, channel};
 use parking_lot::Mutex;
 use std::time::Duration;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
 use yadkv_storage_core::region::history;
@@ -32,8 +33,8 @@ const FLUSH_AFTER_ROWS: u64 = 10_000;
 pub struct GcState(Mutex<ReportResolvedResponse>);
 
 impl GcState {
-    pub(crate) fn safe_point(&self) -> u64 {
-        self.0.lock().safe_point
+    pub(crate) fn safe_point(&self) -> Ts {
+        Ts(self.0.lock().safe_point)
     }
 }
 
@@ -68,7 +69,7 @@ async fn report(
     loop {
         let ranges = match target {
             0 => Vec::new(),
-            target => scan_locks(store, target, lock_resolver).await,
+            target => scan_locks(store, Ts(target), lock_resolver).await,
         };
         let garbage = gc::garbage_rows(&store.dispatcher.store_state.regions);
         let limits = store.host.split_limits();
@@ -94,7 +95,7 @@ async fn report(
                 store
                     .dispatcher
                     .store_state
-                    .set_lock_floor(response.lock_floor);
+                    .set_lock_floor(Ts(response.lock_floor));
                 let interval = Duration::from_millis(response.again_ms);
                 *gc_state.0.lock() = response;
                 for wake_up in &mut wake_ups {
@@ -132,7 +133,7 @@ async fn truncate_history(store: &LocalStore, gc_state: &GcState, mut updates: R
 /// Scans the locks of the led regions and returns their resolved timestamps.
 async fn scan_locks(
     store: &LocalStore,
-    target: u64,
+    target: Ts,
     lock_resolver: LockResolver<'_>,
 ) -> Vec<ResolvedRange> {
     let kv = store.kv.clone();
@@ -182,7 +183,7 @@ impl GcRate {
 async fn collect_garbage(store: &LocalStore, gc_state: &GcState, mut updates: Receiver<()>) {
     while updates.next().await.is_some() {
         let latest = gc_state.0.lock().clone();
-        let safe_point = latest.safe_point;
+        let safe_point = Ts(latest.safe_point);
         let dispatcher = store.dispatcher.clone();
         let kv = store.kv.clone();
         let due = store.run_blocking(move || {

@@ -8,13 +8,11 @@ use yadkv_client::runtime::CallError;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::{GetMinTsRequest, GetMinTsResponse, RequestHeader};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse};
 use yadkv_storage_core::dispatch::{Dispatcher, PendingLookup};
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::split::measure::Limits;
-
-/// Width of the logical part of a timestamp.
-const LOGICAL_BITS: u32 = 18;
 
 /// The store's threads and settings.
 pub trait Host: Send + Sync {
@@ -72,13 +70,13 @@ impl LocalStore {
     }
 
     /// Fetches a timestamp, and updates the dispatcher's estimate of PD's time.
-    pub(crate) async fn timestamp(&self) -> Result<u64, CallError> {
+    pub(crate) async fn timestamp(&self) -> Result<Ts, CallError> {
         let asked = self.pd.now();
         let header = self.header();
         let response: GetMinTsResponse = self.pd.call(GetMinTsRequest { header }).await?;
         check(response.header.as_ref())?;
         let now = response.timestamp.unwrap_or_default();
-        let now = (now.physical as u64) << LOGICAL_BITS | now.logical as u64;
+        let now = Ts::from(now);
         self.dispatcher.tso.update(now, asked);
         Ok(now)
     }

@@ -14,6 +14,7 @@ use yadkv_proto::backuppb::Job;
 use yadkv_proto::errorpb;
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response, GetJobsRequest, GetJobsResponse};
 use yadkv_storage_core::dispatch::{Next, PdLookup, PendingLookup};
 use yadkv_storage_core::request::region_error;
@@ -39,7 +40,7 @@ enum LookupError {
 /// for each of them.
 #[derive(Default)]
 struct Answers {
-    timestamp: Option<u64>,
+    timestamp: Option<Ts>,
     jobs: Option<Vec<Job>>,
 }
 
@@ -151,7 +152,7 @@ impl Lookups<'_> {
     }
 
     /// Rejects a timestamp that PD has not issued yet.
-    async fn check_timestamp(&self, ts: u64, answers: &mut Answers) -> Result<(), LookupError> {
+    async fn check_timestamp(&self, ts: Ts, answers: &mut Answers) -> Result<(), LookupError> {
         let tso = &self.store.dispatcher.tso;
         if tso.covers(ts, self.store.pd.now()) {
             return Ok(());
@@ -166,7 +167,7 @@ impl Lookups<'_> {
     }
 
     /// The same without slack. A timestamp within the slack will soon be valid, so its client retries.
-    async fn check_issued(&self, ts: u64, answers: &mut Answers) -> Result<(), LookupError> {
+    async fn check_issued(&self, ts: Ts, answers: &mut Answers) -> Result<(), LookupError> {
         let tso = &self.store.dispatcher.tso;
         if tso.has_reached(ts) || ts <= self.fresh_timestamp(answers).await? {
             return Ok(());
@@ -176,7 +177,7 @@ impl Lookups<'_> {
         Err(LookupError::Rejected(early.into()))
     }
 
-    async fn fresh_timestamp(&self, answers: &mut Answers) -> Result<u64, LookupError> {
+    async fn fresh_timestamp(&self, answers: &mut Answers) -> Result<Ts, LookupError> {
         if let Some(ts) = answers.timestamp {
             return Ok(ts);
         }

@@ -10,9 +10,7 @@ use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::gc::{Gc, HeldBy};
 use yadkv_client::Api;
 use yadkv_proto::pdpb::{DeleteGcBarrierRequest, DeleteGcBarrierResponse};
-
-/// The width of the logical part of a TSO timestamp.
-const LOGICAL_BITS: u32 = 18;
+use yadkv_proto::ts::Ts;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GcAction {
@@ -85,7 +83,7 @@ async fn show(pd: &Endpoints) -> CliResult<Output> {
 fn since(ts: u64) -> String {
     match ts {
         0 => "not set".into(),
-        ts => date_time((ts >> LOGICAL_BITS) / 1000),
+        ts => date_time(Ts(ts).physical_ms() / 1000),
     }
 }
 

@@ -14,12 +14,10 @@ use serde_json::{Value, json};
 use yadkv_client::Api;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{LockInfo, MvccInfo, MvccLock, MvccWrite, Op};
-
-/// The width of the logical part of a TSO timestamp.
-const LOGICAL_BITS: u32 = 18;
+use yadkv_proto::ts::Ts;
 
 fn seconds(ts: u64) -> u64 {
-    (ts >> LOGICAL_BITS) / 1000
+    Ts(ts).physical_ms() / 1000
 }
 
 fn kind(op: i32) -> &'static str {
@@ -87,7 +85,9 @@ fn lock_row(lock: &LockInfo, now: u64, keyspaces: &KeyspaceNames) -> Value {
         keyspaces.split(&lock.key),
         keyspaces.split(&lock.primary_lock),
     );
-    let ends = (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl);
+    let ends = Ts(lock.lock_version)
+        .physical_ms()
+        .saturating_add(lock.lock_ttl);
     json!({
         "key": show(key),
         "api": if keyspace.is_some() { "v2" } else { "v1" },
@@ -96,7 +96,7 @@ fn lock_row(lock: &LockInfo, now: u64, keyspaces: &KeyspaceNames) -> Value {
         "start_ts": lock.lock_version,
         "began": seconds(lock.lock_version),
         "ttl_ms": lock.lock_ttl,
-        "seconds_left": ends.saturating_sub(now >> LOGICAL_BITS) as f64 / 1000.0,
+        "seconds_left": ends.saturating_sub(Ts(now).physical_ms()) as f64 / 1000.0,
         "primary": show(primary),
         "keys": lock.txn_size,
     })

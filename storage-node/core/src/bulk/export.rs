@@ -25,6 +25,7 @@ use yadkv_proto::backuppb::Row;
 use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{AppliedRecord, RegionRecord};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ExportRequest, ExportResponse};
 
 /// The largest page. A request for more gets this much, and a page may exceed it by one row.
@@ -87,14 +88,14 @@ pub fn page(
         snapshot_id: request.snapshot_id,
         checksum_rows: page.checksum.rows,
         checksum: page.checksum.sum,
-        stamp,
+        stamp: stamp.map(|stamp| stamp.0),
         ..ExportResponse::default()
     })
 }
 
 /// Returns the stamp of the region's last command in a snapshot. It is `None` if the snapshot has a split
 /// that the view lacks, because the other regions then have stamps of their own.
-fn last_stamp(snapshot: &dyn Snapshot, region: &RegionView) -> Result<Option<u64>, Error> {
+fn last_stamp(snapshot: &dyn Snapshot, region: &RegionView) -> Result<Option<Ts>, Error> {
     let unreadable = |error| match error {
         LoadError::Engine(error) => error,
         LoadError::Record(error) => Error::Corrupt {
@@ -111,7 +112,8 @@ fn last_stamp(snapshot: &dyn Snapshot, region: &RegionView) -> Result<Option<u64
         .is_some_and(|stored| KeyRange::of(&stored).covers(region.range()));
     Ok(applied
         .filter(|_| has_range)
-        .map(|applied| applied.last_stamp))
+        .map(|applied| applied.last_stamp)
+        .map(Ts))
 }
 
 struct Page<'a> {

@@ -21,21 +21,22 @@
 //! ```
 
 use crate::planted::{self, Planted};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use yadkv_proto::id::Index;
+use yadkv_proto::ts::{AtomicTs, Ts};
 
 /// States that `ts` is closed on every replica that has applied `index`.
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
-    pub ts: u64,
+    pub ts: Ts,
     pub index: Index,
 }
 
 #[derive(Debug, Default)]
 pub struct ClosedTs {
-    closed: AtomicU64,
-    last_stamp: AtomicU64,
+    closed: AtomicTs,
+    last_stamp: AtomicTs,
     pending: Mutex<Pending>,
 }
 
@@ -49,13 +50,13 @@ struct Pending {
 
 impl ClosedTs {
     /// Returns the closed timestamp. Load it before reading the engine.
-    pub fn get(&self) -> u64 {
+    pub fn get(&self) -> Ts {
         self.closed.load(Ordering::SeqCst)
     }
 
     /// Returns a timestamp up to which all raw writes are applied. Stamps rise along the log, so it
     /// advances with every command, even without PD.
-    pub fn for_raw_writes(&self) -> u64 {
+    pub fn for_raw_writes(&self) -> Ts {
         self.get().max(self.last_stamp.load(Ordering::Acquire))
     }
 
@@ -67,7 +68,7 @@ impl ClosedTs {
     }
 
     /// Records the progress of apply, whose changes must already be published.
-    pub fn on_applied(&self, index: Index, last_stamp: u64) {
+    pub fn on_applied(&self, index: Index, last_stamp: Ts) {
         self.last_stamp.store(last_stamp, Ordering::Release);
         self.update(|pending| pending.applied = index);
     }
@@ -100,12 +101,12 @@ mod tests {
         let closed = ClosedTs::default();
         for index in 10..100 {
             closed.promise(Promise {
-                ts: index,
+                ts: Ts(index),
                 index: Index(index),
             });
-            closed.on_applied(Index(index - 5), 0);
-            assert!(closed.get() <= index - 5);
+            closed.on_applied(Index(index - 5), Ts::ZERO);
+            assert!(closed.get() <= Ts(index - 5));
         }
-        assert!(closed.get() >= 89, "{}", closed.get());
+        assert!(closed.get() >= Ts(89), "{}", closed.get());
     }
 }

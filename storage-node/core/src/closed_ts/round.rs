@@ -30,6 +30,7 @@ use std::time::Duration;
 use yadkv_consensus::message::grants_vote;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::RaftMessage;
 
 /// The log entry level that every store must have before the first round.
@@ -44,9 +45,9 @@ const HIBERNATING_PERIOD: u64 = 3;
 #[derive(Clone, Debug)]
 pub struct ClosingRound {
     /// A fresh timestamp from PD.
-    pub ts: u64,
+    pub ts: Ts,
     /// The GC safe point, as far as the store knows it.
-    pub safe_point: u64,
+    pub safe_point: Ts,
     pub scope: Scope,
 }
 
@@ -99,10 +100,10 @@ impl Schedule {
 }
 
 /// Returns the floor that a message must carry, or 0.
-pub(crate) fn floor_for(message: &RaftMessage, stamps: &StampClock) -> u64 {
+pub(crate) fn floor_for(message: &RaftMessage, stamps: &StampClock) -> Ts {
     if grants_vote(message) && !planted::is(Planted::VoteWithoutFloor) {
         stamps.floor()
     } else {
-        0
+        Ts::ZERO
     }
 }

@@ -22,31 +22,32 @@
 
 use crate::planted::{self, Planted};
 use arc_swap::ArcSwap;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use yadkv_consensus::{LogStore, OpenError};
 use yadkv_engine::Durability;
-use yadkv_proto::time::{Moment, ts_delta};
+use yadkv_proto::time::Moment;
+use yadkv_proto::ts::{AtomicTs, Ts};
 
 /// The distance by which a new bound leads PD's time. Stamps can lead by as much after a restart,
 /// and a smaller distance needs more syncs.
-pub const LEAD_MAX: u64 = ts_delta(Duration::from_secs(3));
+pub const LEAD_MAX: Duration = Duration::from_secs(3);
 /// The number of PD timestamps that are remembered per `region.stale_max`.
 const SAMPLES: u32 = 16;
 
 #[derive(Debug, Default)]
 pub struct StampClock {
-    floor: AtomicU64,
+    floor: AtomicTs,
     /// The previous process's bound, which counts as the floor until PD has issued a timestamp.
-    restored: AtomicU64,
+    restored: AtomicTs,
     /// The highest timestamp of any round. The bound follows this instead of the floor, or the leads
     /// of restarted stores would add up.
-    latest_round: AtomicU64,
-    bound: AtomicU64,
+    latest_round: AtomicTs,
+    bound: AtomicTs,
     writing: Mutex<()>,
-    /// PD's time less the monotonic clock, or 0.
-    offset: AtomicU64,
+    /// PD's estimated time when the monotonic clock was zero, or 0.
+    offset: AtomicTs,
     /// Recent timestamps, oldest first.
     samples: ArcSwap<Vec<TsoSample>>,
 }
@@ -54,47 +55,43 @@ pub struct StampClock {
 /// A timestamp that PD has issued between two local times.
 #[derive(Clone, Copy, Debug)]
 pub struct TsoSample {
-    pub ts: u64,
+    pub ts: Ts,
     pub asked: Moment,
     pub received: Moment,
-}
-
-fn as_ts(moment: Moment) -> u64 {
-    ts_delta(Duration::from_nanos(moment.0))
 }
 
 impl StampClock {
     /// Loads the bound, before any peer can vote.
     pub fn restore(&self, log: &LogStore) -> Result<(), OpenError> {
-        let bound = log.floor()?;
+        let bound = Ts(log.floor()?);
         self.bound.store(bound, SeqCst);
         self.restored.store(bound, SeqCst);
         Ok(())
     }
 
     /// Returns the floor, which is 0 until every store of the cluster understands stamps.
-    pub fn floor(&self) -> u64 {
+    pub fn floor(&self) -> Ts {
         // `observe` raises the floor before it clears `restored`. Loading in the opposite order sees at least
         // one of them.
         self.restored.load(SeqCst).max(self.floor.load(SeqCst))
     }
 
-    pub fn raise_floor(&self, ts: u64) {
+    pub fn raise_floor(&self, ts: Ts) {
         self.floor.fetch_max(ts, SeqCst);
     }
 
     /// Returns the stamp for a new entry, or 0 while there is no floor.
-    pub fn stamp(&self, now: Moment) -> u64 {
+    pub fn stamp(&self, now: Moment) -> Ts {
         match self.floor() {
-            0 => 0,
+            Ts::ZERO => Ts::ZERO,
             floor => floor
-                .saturating_add(1)
-                .max(self.offset.load(SeqCst).saturating_add(as_ts(now))),
+                .next()
+                .max(self.offset.load(SeqCst).after(now.since(Moment(0)))),
         }
     }
 
     /// Raises the floor to a round's timestamp, and returns whether it would survive a restart.
-    pub fn join_round(&self, ts: u64) -> bool {
+    pub fn join_round(&self, ts: Ts) -> bool {
         self.raise_floor(ts);
         self.latest_round.fetch_max(ts, SeqCst);
         ts <= self.bound.load(SeqCst)
@@ -110,10 +107,10 @@ impl StampClock {
         self.join_round(ts);
         // PD has issued this timestamp after all that the previous process can have confirmed, so it replaces
         // the restored bound.
-        self.restored.store(0, SeqCst);
+        self.restored.store(Ts::ZERO, SeqCst);
         // Counting from the response makes the estimate lag PD rather than lead it.
         self.offset
-            .store(ts.saturating_sub(as_ts(received)), SeqCst);
+            .store(ts.before(received.since(Moment(0))), SeqCst);
         let samples = self.samples.load();
         if samples
             .last()
@@ -130,7 +127,7 @@ impl StampClock {
 
     /// Returns the lowest timestamp that is known to have been issued within the last `age`. This does
     /// not depend on PD's clock.
-    pub fn issued_within(&self, age: Duration, now: Moment) -> Option<u64> {
+    pub fn issued_within(&self, age: Duration, now: Moment) -> Option<Ts> {
         let samples = self.samples.load();
         samples
             .iter()
@@ -141,14 +138,14 @@ impl StampClock {
     /// Returns whether the rounds are approaching the bound.
     pub fn needs_bound(&self) -> bool {
         let latest = self.latest_round.load(SeqCst);
-        latest != 0 && self.bound.load(SeqCst) < latest.saturating_add(LEAD_MAX / 2)
+        latest != Ts::ZERO && self.bound.load(SeqCst) < latest.after(LEAD_MAX / 2)
     }
 
     /// Syncs a new bound if one is needed.
     pub fn raise_bound(&self, log: &LogStore) -> yadkv_engine::Result<()> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if self.needs_bound() {
-            let bound = self.latest_round.load(SeqCst).saturating_add(LEAD_MAX);
+            let bound = self.latest_round.load(SeqCst).after(LEAD_MAX);
             assert!(
                 bound > self.bound.load(SeqCst),
                 "the durable bound only rises"
@@ -159,7 +156,7 @@ impl StampClock {
                 Durability::Synced
             };
             // The bound is published only once it is durable, because it permits confirmations.
-            log.set_floor(bound, durability)?;
+            log.set_floor(bound.0, durability)?;
             self.bound.store(bound, SeqCst);
         }
         Ok(())

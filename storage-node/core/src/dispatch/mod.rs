@@ -15,6 +15,7 @@ use crate::bulk::ingest;
 use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Input;
+use yadkv_proto::ts::Ts;
 
 use crate::dispatch::v1_owner::{Access, V1Ownership};
 use crate::health::disk_stall::StallDetector;
@@ -107,9 +108,9 @@ pub enum PdLookup {
     /// The owner of the V1 key space, which the request claims for this kind of client.
     V1Owner(V1Owner),
     /// Confirmation that this timestamp is not in the future.
-    Timestamp(u64),
+    Timestamp(Ts),
     /// The same without any slack, for a tenant's read in a region that it shares with others.
-    IssuedTimestamp(u64),
+    IssuedTimestamp(Ts),
     /// Confirmation that a tenant has an open job for the fence that it wants to raise. The request then
     /// continues with [`Dispatcher::raise_fence`].
     Job,
@@ -265,7 +266,7 @@ impl Dispatcher {
     }
 
     /// Syncs `max_ts` with a timestamp that was requested during this leadership.
-    pub fn sync(&self, leadership: &Leadership, ts: u64) {
+    pub fn sync(&self, leadership: &Leadership, ts: Ts) {
         if let Some(view) = self.view_if_leading(leadership) {
             view.concurrency_manager().sync(leadership.term, ts);
         }
@@ -322,7 +323,7 @@ impl Dispatcher {
     }
 
     /// Returns the timestamp that a replica must have closed to serve a stale read, if any suffices.
-    fn stale_ts(&self, request: &StoreRequest, kind: Kind, now: Moment) -> Option<u64> {
+    fn stale_ts(&self, request: &StoreRequest, kind: Kind, now: Moment) -> Option<Ts> {
         match kind {
             Kind::KvGet | Kind::KvBatchGet | Kind::KvScan => txn_read::read_ts(request),
             Kind::RawGet
@@ -582,7 +583,7 @@ impl Dispatcher {
                 let range = request.key_range.clone().unwrap_or_default();
                 let range = keys::stored_range(&range.start_key, &range.end_key);
                 StoreResponse::GetStoreSafeTs(StoreSafeTsResponse {
-                    safe_ts: self.store_state.safe_ts(range),
+                    safe_ts: self.store_state.safe_ts(range).0,
                 })
             }
             // The server passes polls to the feed itself.

@@ -11,6 +11,7 @@ use yadkv_access::Tenant;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::ScanLockResponse;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::FenceAction;
 
 /// Returns the response to a request for a region that has none of the tenant's keys.
@@ -31,7 +32,7 @@ pub(super) fn timestamp_to_confirm(
     view: &RegionView,
     request: &StoreRequest,
     tso: &TsoEstimate,
-) -> Option<u64> {
+) -> Option<Ts> {
     let ts = timestamp_check::read_ts(request)?;
     let is_doubtful = !tso.has_reached(ts) && tenant.rights.shares_region(view.range());
     is_doubtful.then_some(ts)

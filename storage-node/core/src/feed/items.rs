@@ -5,19 +5,20 @@ use bytes::Bytes;
 use yadkv_engine::Result;
 use yadkv_proto::feedpb::{Item, ItemKind};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// Builds an item without a key.
-pub(super) fn marker(kind: ItemKind, ts: u64) -> Item {
+pub(super) fn marker(kind: ItemKind, ts: Ts) -> Item {
     Item {
         kind: kind.into(),
-        ts,
+        ts: ts.0,
         ..Item::default()
     }
 }
 
 pub(super) fn pair(
     kind: ItemKind,
-    ts: u64,
+    ts: Ts,
     key: Bytes,
     value: Option<Bytes>,
     expires_ms: Option<u64>,
@@ -30,7 +31,7 @@ pub(super) fn pair(
     }
 }
 
-pub(super) fn delete_range(ts: u64, range: KeyRange) -> Item {
+pub(super) fn delete_range(ts: Ts, range: KeyRange) -> Item {
     pair(
         ItemKind::DeleteRange,
         ts,
@@ -61,7 +62,7 @@ pub(super) fn commit(
         None,
     );
     if let Some(previous) = previous.filter(|_| wants_previous) {
-        item.previous_ts = previous.commit.commit_ts;
+        item.previous_ts = previous.commit.commit_ts.0;
         item.previous = value(previous)?;
     }
     Ok(Some(item))

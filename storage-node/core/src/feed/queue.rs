@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use yadkv_proto::feedpb::{Item, ItemKind, PollResponse};
+use yadkv_proto::ts::Ts;
 
 /// The field numbers of `PollResponse.items` and `Item.span`.
 const ITEMS_FIELD: u32 = 1;
@@ -20,7 +21,7 @@ const FRAMING_BYTES_MAX: usize = 17;
 /// An item without its span.
 pub(super) struct Encoded {
     pub(super) kind: ItemKind,
-    pub(super) ts: u64,
+    pub(super) ts: Ts,
     body: Box<[u8]>,
 }
 
@@ -28,7 +29,7 @@ impl Encoded {
     pub(super) fn new(item: &Item) -> Self {
         Self {
             kind: item.kind(),
-            ts: item.ts,
+            ts: Ts(item.ts),
             body: item.encode_to_vec().into(),
         }
     }
@@ -193,8 +194,8 @@ mod tests {
             let mut queues = [Queue::default(), Queue::default()];
             let mut expected = Vec::new();
             for (span, ts, key, value) in changes {
-                let change = pair(ItemKind::Change, ts, key.into(), value.map(Bytes::from), None);
-                for item in [change, marker(ItemKind::Resolved, ts)] {
+                let change = pair(ItemKind::Change, Ts(ts), key.into(), value.map(Bytes::from), None);
+                for item in [change, marker(ItemKind::Resolved, Ts(ts))] {
                     let shared = meter.share(Encoded::new(&item));
                     for queue in &mut queues {
                         queue.push(span, shared.clone());

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use yadkv_proto::feedpb::{Origin, SessionOptions};
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// The time for which the catch-up of an ordered watch waits for spans that were not ready.
 const JOIN_TIME: Duration = Duration::from_secs(2);
@@ -45,7 +46,7 @@ pub(super) struct Turn<'a> {
     pub(super) session: u64,
     pub(super) spans: &'a mut BTreeMap<u64, Span>,
     pub(super) page_bytes: usize,
-    pub(super) until: u64,
+    pub(super) until: Ts,
     /// Receives the spans that the session must end.
     pub(super) to_end: &'a mut Vec<u64>,
 }

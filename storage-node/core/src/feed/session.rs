@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::feedpb::{Item, ItemKind, PollRequest, PollResponse, SessionOptions};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::time::{Moment, ts_elapsed};
+use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// A poll gets an empty response at the first check after this time.
@@ -56,7 +57,7 @@ pub(super) struct Session {
     options: SessionOptions,
     /// The number of the next request.
     sequence: u64,
-    until: u64,
+    until: Ts,
     interval: Duration,
     page_bytes: usize,
     poller: Option<Poller>,
@@ -87,7 +88,7 @@ impl Session {
             tenant,
             options,
             sequence: 0,
-            until: u64::MAX,
+            until: Ts::MAX,
             interval: INTERVAL_MAX,
             page_bytes: 0,
             poller: None,
@@ -129,7 +130,7 @@ impl Session {
         now: Moment,
     ) {
         self.sequence += 1;
-        self.until = self.until.min(request.until);
+        self.until = self.until.min(Ts(request.until));
         self.interval = Duration::from_millis(request.interval_ms.into())
             .clamp(demand::INTERVAL_MIN, INTERVAL_MAX);
         self.page_bytes = match request.page_bytes {
@@ -157,7 +158,7 @@ impl Session {
                     }
                     let ended = Item {
                         region_error: Some(error.into()),
-                        ..marker(ItemKind::Ended, 0)
+                        ..marker(ItemKind::Ended, Ts::ZERO)
                     };
                     self.push(wanted.span, &ended, context);
                 }
@@ -228,7 +229,7 @@ impl Session {
     }
 
     fn end(&mut self, span: u64, context: &Context) {
-        self.end_with(span, &marker(ItemKind::Ended, 0), context);
+        self.end_with(span, &marker(ItemKind::Ended, Ts::ZERO), context);
     }
 
     fn end_with(&mut self, span: u64, item: &Item, context: &Context) {
@@ -406,7 +407,7 @@ impl Session {
     }
 
     /// `present` is an estimate of PD's time.
-    pub(super) fn status(&self, present: u64) -> SessionStatus {
+    pub(super) fn status(&self, present: Ts) -> SessionStatus {
         let spans = || self.spans.values();
         let start = spans().map(|span| &span.range.start).min();
         let end = spans()
@@ -423,7 +424,7 @@ impl Session {
             spans: self.spans.len(),
             catching_up: spans().filter(|span| span.live.is_none()).count(),
             bytes: self.bytes(),
-            lag: ts_elapsed(resolved.unwrap_or(present), present),
+            lag: present.since(resolved.unwrap_or(present)),
             delay: self.delay.map(|delay| delay.to_string()),
         }
     }

@@ -11,6 +11,7 @@ use yadkv_proto::feedpb::{Origin, Subscription};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 use yadkv_proto::{codec, errorpb};
 
@@ -25,7 +26,7 @@ pub(super) enum Delay {
     NotClosed,
     Fenced,
     /// The start timestamp of a transaction.
-    Locked(u64),
+    Locked(Ts),
     TooManyLocks,
 }
 
@@ -44,24 +45,24 @@ impl fmt::Display for Delay {
 #[derive(Clone, Copy)]
 pub(super) struct Start {
     pub(super) origin: Origin,
-    pub(super) ts: u64,
-    pub(super) decide_at: u64,
-    pub(super) safe_point: u64,
+    pub(super) ts: Ts,
+    pub(super) decide_at: Ts,
+    pub(super) safe_point: Ts,
 }
 
 /// The state from which a span follows live changes.
 #[derive(Clone, Copy)]
 pub(super) struct Live {
     /// The client wants only the changes after this timestamp.
-    pub(super) after: u64,
+    pub(super) after: Ts,
     /// The scan has covered the commands up to this stamp.
-    pub(super) scanned_stamp: u64,
+    pub(super) scanned_stamp: Ts,
 }
 
 /// The result of a periodic check.
 pub(super) enum Check {
     Unchanged,
-    Resolved(u64),
+    Resolved(Ts),
     /// The span's locks are no longer known.
     MustRescan,
 }
@@ -74,9 +75,9 @@ pub(super) struct Span {
     pub(super) live: Option<Live>,
     /// The lock table of a transactional span, from the start of its scan.
     pub(super) locks: Option<TableRef>,
-    pub(super) resolved: u64,
+    pub(super) resolved: Ts,
     pub(super) delay: Option<Delay>,
-    closed: u64,
+    closed: Ts,
     advanced_at: Moment,
     uncovered_since: Option<Moment>,
 }
@@ -111,16 +112,16 @@ impl Span {
             range,
             start: Start {
                 origin: wanted.origin(),
-                ts: wanted.ts,
-                decide_at: wanted.decide_at,
-                safe_point: wanted.safe_point,
+                ts: Ts(wanted.ts),
+                decide_at: Ts(wanted.decide_at),
+                safe_point: Ts(wanted.safe_point),
             },
             views: vec![view],
             live: None,
             locks: None,
-            resolved: 0,
+            resolved: Ts::ZERO,
             delay: None,
-            closed: 0,
+            closed: Ts::ZERO,
             advanced_at: now,
             uncovered_since: None,
         })

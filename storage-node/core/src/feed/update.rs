@@ -9,10 +9,11 @@ use bytes::Bytes;
 use yadkv_engine::{Engine, Result};
 use yadkv_proto::feedpb::{Item, ItemKind};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 #[derive(Clone)]
 pub(super) struct Update {
-    pub(super) stamp: u64,
+    pub(super) stamp: Ts,
     pub(super) kind: UpdateKind,
 }
 

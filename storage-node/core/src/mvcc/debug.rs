@@ -17,6 +17,7 @@ use yadkv_proto::kvrpcpb::{
     MvccInfo, MvccLock, MvccValue, MvccWrite, Op,
 };
 use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::ts::Ts;
 
 /// Rows after which a search checks whether its client still waits.
 const CANCEL_CHECK_ROWS: usize = 4096;
@@ -46,8 +47,8 @@ fn mvcc_write(version: Version) -> MvccWrite {
     };
     MvccWrite {
         r#type: kind as i32,
-        start_ts: version.commit.start_ts,
-        commit_ts: version.commit.commit_ts,
+        start_ts: version.commit.start_ts.0,
+        commit_ts: version.commit.commit_ts.0,
         short_value,
         ..MvccWrite::default()
     }
@@ -71,13 +72,16 @@ impl MvccReader<'_> {
             Ok(())
         })?;
         let mut bytes = 0;
-        let latest = versioned(&key, u64::MAX);
+        let latest = versioned(&key, Ts::MAX);
         self.records(DEFAULT, &key, &latest, &mut |start_ts, stored| {
             let (kind, commit_ts) = match TxnRecord::decode(stored)? {
                 TxnRecord::Value(value) => {
                     bytes += value.len();
                     if bytes <= VALUES_BYTES_MAX {
-                        info.values.push(MvccValue { start_ts, value });
+                        info.values.push(MvccValue {
+                            start_ts: start_ts.0,
+                            value,
+                        });
                     }
                     return Ok(());
                 }
@@ -86,8 +90,8 @@ impl MvccReader<'_> {
             };
             info.writes.push(MvccWrite {
                 r#type: kind as i32,
-                start_ts,
-                commit_ts,
+                start_ts: start_ts.0,
+                commit_ts: commit_ts.0,
                 ..MvccWrite::default()
             });
             Ok(())
@@ -106,7 +110,7 @@ impl MvccReader<'_> {
         &self,
         request: &MvccGetByStartTsRequest,
     ) -> Result<MvccGetByStartTsResponse, ReadError> {
-        let start_ts = request.start_ts;
+        let start_ts = Ts(request.start_ts);
         let range = self.region.range();
         let mut found: Option<Bytes> = None;
         for family in [LOCK, WRITE, DEFAULT] {
@@ -121,12 +125,12 @@ impl MvccReader<'_> {
                 let (key, ts) = format::split_ts(stored_key);
                 let by = match family {
                     LOCK => format::decode_lock(Bytes::copy_from_slice(stored))
-                        .map(|lock| lock.start_ts),
+                        .map(|lock| Ts(lock.start_ts)),
                     WRITE => Version::decode(Bytes::copy_from_slice(stored)).map(|version| {
                         let locked = version.locked.filter(|commit| commit.start_ts == start_ts);
                         locked.unwrap_or(version.commit).start_ts
                     }),
-                    _ => Ok(ts.unwrap_or(0)),
+                    _ => Ok(ts.unwrap_or(Ts::ZERO)),
                 };
                 match by {
                     Ok(by) if by == start_ts => found = Some(Bytes::copy_from_slice(key)),
@@ -166,15 +170,15 @@ impl MvccReader<'_> {
         family: yadkv_engine::Family,
         key: &Bytes,
         start: &Bytes,
-        visit: &mut dyn FnMut(u64, Bytes) -> Result<(), crate::region::layout::RecordError>,
+        visit: &mut dyn FnMut(Ts, Bytes) -> Result<(), crate::region::layout::RecordError>,
     ) -> Result<(), ReadError> {
         let mut seen = 0;
         let mut failure = None;
-        let end = versioned(key, 0);
+        let end = versioned(key, Ts::ZERO);
         let step = &mut |stored_key: &[u8], stored: &[u8]| {
             seen += 1;
             let (_, ts) = format::split_ts(stored_key);
-            let visited = visit(ts.unwrap_or(0), Bytes::copy_from_slice(stored));
+            let visited = visit(ts.unwrap_or(Ts::ZERO), Bytes::copy_from_slice(stored));
             failure = visited.err().map(|error| corrupt(stored_key, &error));
             if seen >= RECORDS_MAX || failure.is_some() {
                 ControlFlow::Break(())

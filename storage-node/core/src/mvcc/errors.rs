@@ -14,6 +14,7 @@ use yadkv_proto::kvrpcpb::{
     PessimisticLockResponse, PrimaryMismatch, TxnLockNotFound, TxnNotFound, WriteConflict,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 
 /// Returns the wire form of a lock's kind.
 pub(super) fn op(lock: &LockRecord) -> Op {
@@ -43,7 +44,7 @@ pub fn lock_info(key: &Bytes, lock: &LockRecord) -> LockInfo {
 }
 
 /// The error for a timestamp below the GC safe point. Clients match on the text before the colon.
-pub fn below_safe_point(region: &RegionView, start_ts: u64, safe_point: u64) -> String {
+pub fn below_safe_point(region: &RegionView, start_ts: Ts, safe_point: Ts) -> String {
     const MATCHED: &str = "GC life time is shorter than transaction duration";
     if region.applied().restored_ts() >= safe_point {
         format!(
@@ -70,17 +71,17 @@ pub fn locked(key: &Bytes, lock: &LockRecord) -> KeyError {
 pub fn conflict(
     key: &Bytes,
     primary: &Bytes,
-    start_ts: u64,
+    start_ts: Ts,
     other: Commit,
     reason: Reason,
 ) -> KeyError {
     KeyError {
         conflict: Some(WriteConflict {
-            start_ts,
-            conflict_ts: other.start_ts,
+            start_ts: start_ts.0,
+            conflict_ts: other.start_ts.0,
             key: key.clone(),
             primary: primary.clone(),
-            conflict_commit_ts: other.commit_ts,
+            conflict_commit_ts: other.commit_ts.0,
             reason: reason as i32,
         }),
         retryable: format!(
@@ -93,7 +94,7 @@ pub fn conflict(
 
 /// A read at isolation level `RCCheckTS` has found a newer version, or a lock (`commit_ts` 0). The
 /// client repeats it at a new timestamp.
-pub fn newer_than_read(key: &Bytes, version: u64, other: Commit) -> KeyError {
+pub fn newer_than_read(key: &Bytes, version: Ts, other: Commit) -> KeyError {
     // A reader has no primary key, but client-go in API V2 fails on one that lies outside its
     // keyspace.
     conflict(key, key, version, other, Reason::RcCheckTs)
@@ -108,25 +109,25 @@ pub fn already_exists(key: &Bytes) -> KeyError {
 }
 
 /// The key contradicts the mutation's existence assertion.
-pub fn assertion_failed(mutation: &Mutation, start_ts: u64, found: Option<Commit>) -> KeyError {
+pub fn assertion_failed(mutation: &Mutation, start_ts: Ts, found: Option<Commit>) -> KeyError {
     KeyError {
         assertion_failed: Some(AssertionFailed {
-            start_ts,
+            start_ts: start_ts.0,
             key: mutation.key.clone(),
             assertion: mutation.assertion,
-            existing_start_ts: found.map_or(0, |found| found.start_ts),
-            existing_commit_ts: found.map_or(0, |found| found.commit_ts),
+            existing_start_ts: found.map_or(0, |found| found.start_ts.0),
+            existing_commit_ts: found.map_or(0, |found| found.commit_ts.0),
         }),
         ..KeyError::default()
     }
 }
 
 /// The commit timestamp is below the lock's `min_commit_ts`.
-pub fn commit_ts_expired(key: &Bytes, lock: &LockRecord, commit_ts: u64) -> KeyError {
+pub fn commit_ts_expired(key: &Bytes, lock: &LockRecord, commit_ts: Ts) -> KeyError {
     KeyError {
         commit_ts_expired: Some(CommitTsExpired {
             start_ts: lock.start_ts,
-            attempted_commit_ts: commit_ts,
+            attempted_commit_ts: commit_ts.0,
             key: key.clone(),
             min_commit_ts: lock.min_commit_ts,
         }),
@@ -135,7 +136,7 @@ pub fn commit_ts_expired(key: &Bytes, lock: &LockRecord, commit_ts: u64) -> KeyE
 }
 
 /// There is no lock to commit: the transaction was rolled back or never prewrote the key.
-pub fn lock_not_found(key: &Bytes, start_ts: u64) -> KeyError {
+pub fn lock_not_found(key: &Bytes, start_ts: Ts) -> KeyError {
     KeyError {
         txn_lock_not_found: Some(TxnLockNotFound { key: key.clone() }),
         retryable: format!(
@@ -146,10 +147,10 @@ pub fn lock_not_found(key: &Bytes, start_ts: u64) -> KeyError {
 }
 
 /// The primary key has no lock or record of the transaction. Its prewrite may still arrive.
-pub fn transaction_not_found(primary: &Bytes, start_ts: u64) -> KeyError {
+pub fn transaction_not_found(primary: &Bytes, start_ts: Ts) -> KeyError {
     KeyError {
         txn_not_found: Some(TxnNotFound {
-            start_ts,
+            start_ts: start_ts.0,
             primary_key: primary.clone(),
         }),
         ..KeyError::default()

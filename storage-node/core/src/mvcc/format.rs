@@ -28,6 +28,7 @@ use crate::region::layout::{FORMAT, RecordError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
 
 /// The longest value that is inlined in a lock or version.
@@ -54,8 +55,8 @@ pub enum Content {
 /// The timestamps of a committed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commit {
-    pub start_ts: u64,
-    pub commit_ts: u64,
+    pub start_ts: Ts,
+    pub commit_ts: Ts,
 }
 
 /// A committed version of a key (a write record in TiKV).
@@ -77,8 +78,8 @@ impl Version {
         let mut out = BytesMut::with_capacity(33 + value.len());
         out.put_u8(kind | self.locked.map_or(0, |_| WAS_LOCKED));
         for commit in [Some(self.commit), self.locked].into_iter().flatten() {
-            out.put_u64(commit.commit_ts);
-            out.put_u64(commit.start_ts);
+            out.put_u64(commit.commit_ts.0);
+            out.put_u64(commit.start_ts.0);
         }
         out.put_slice(value);
         out.freeze()
@@ -90,8 +91,8 @@ impl Version {
             let start_ts = rest.try_get_u64();
             match (commit_ts, start_ts) {
                 (Ok(commit_ts), Ok(start_ts)) => Ok(Commit {
-                    start_ts,
-                    commit_ts,
+                    start_ts: Ts(start_ts),
+                    commit_ts: Ts(commit_ts),
                 }),
                 _ => Err(malformed("MVCC version", "truncated")),
             }
@@ -135,7 +136,7 @@ pub enum TxnRecord {
     /// A rollback record, which rejects delayed requests of the transaction.
     RolledBack,
     /// A lock-only commit at this timestamp.
-    LockOnly(u64),
+    LockOnly(Ts),
 }
 
 impl TxnRecord {
@@ -150,7 +151,7 @@ impl TxnRecord {
             Self::RolledBack => out.put_u8(2),
             Self::LockOnly(commit_ts) => {
                 out.put_u8(3);
-                out.put_u64(*commit_ts);
+                out.put_u64(commit_ts.0);
             }
         }
         out.freeze()
@@ -163,7 +164,7 @@ impl TxnRecord {
         match (kind, stored.len()) {
             (VALUE, _) => Ok(Self::Value(stored)),
             (2, 0) => Ok(Self::RolledBack),
-            (3, 8) => Ok(Self::LockOnly(stored.get_u64())),
+            (3, 8) => Ok(Self::LockOnly(Ts(stored.get_u64()))),
             _ => Err(malformed("transaction record", "unknown kind")),
         }
     }
@@ -182,12 +183,13 @@ pub fn decode_lock(stored: Bytes) -> Result<LockRecord, RecordError> {
 }
 
 /// Returns the commit timestamp of an encoded version.
-pub fn commit_ts(version: &[u8]) -> Option<u64> {
+pub fn commit_ts(version: &[u8]) -> Option<Ts> {
     version
         .get(1..)?
         .first_chunk()
         .copied()
         .map(u64::from_be_bytes)
+        .map(Ts)
 }
 
 /// Returns whether an encoded version is a deletion.
@@ -203,20 +205,23 @@ pub fn is_value(txn_record: &[u8]) -> bool {
 }
 
 /// Appends a timestamp to a stored key, so that later timestamps sort first.
-pub fn versioned(key: &[u8], ts: u64) -> Bytes {
+pub fn versioned(key: &[u8], ts: Ts) -> Bytes {
     let mut out = BytesMut::with_capacity(key.len() + 8);
     out.put_slice(key);
-    out.put_u64(!ts);
+    out.put_u64(!ts.0);
     out.freeze()
 }
 
 /// Splits a row key into the stored key and its timestamp suffix, if it has one.
-pub fn split_ts(stored: &[u8]) -> (&[u8], Option<u64>) {
+pub fn split_ts(stored: &[u8]) -> (&[u8], Option<Ts>) {
     // A memcomparable key consists of 9-byte groups.
     match stored.len() % 9 {
         8 => {
             let (key, ts) = stored.split_at(stored.len() - 8);
-            (key, ts.try_into().ok().map(|ts| !u64::from_be_bytes(ts)))
+            (
+                key,
+                ts.try_into().ok().map(|ts| !u64::from_be_bytes(ts)).map(Ts),
+            )
         }
         _ => (stored, None),
     }
@@ -251,8 +256,8 @@ mod tests {
     fn version(content: Content, locked: Option<Commit>) -> Version {
         Version {
             commit: Commit {
-                start_ts: 10,
-                commit_ts: 258,
+                start_ts: Ts(10),
+                commit_ts: Ts(258),
             },
             content,
             locked,
@@ -267,14 +272,14 @@ mod tests {
             &b"\x01\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x0ab"[..]
         );
         let locked = Some(Commit {
-            start_ts: 3,
-            commit_ts: 300,
+            start_ts: Ts(3),
+            commit_ts: Ts(300),
         });
         let deleted = version(Content::Deleted, locked);
         let expected =
             b"\x13\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\x01\x2c\0\0\0\0\0\0\0\x03";
         assert_eq!(deleted.encode(), &expected[..]);
-        assert_eq!(deleted.last_commit().commit_ts, 300);
+        assert_eq!(deleted.last_commit().commit_ts, Ts(300));
     }
 
     #[test]
@@ -285,7 +290,7 @@ mod tests {
         );
         assert_eq!(TxnRecord::RolledBack.encode(), &b"\x02"[..]);
         assert_eq!(
-            TxnRecord::LockOnly(258).encode(),
+            TxnRecord::LockOnly(Ts(258)).encode(),
             &b"\x03\0\0\0\0\0\0\x01\x02"[..]
         );
         let lock = LockRecord {
@@ -328,9 +333,9 @@ mod tests {
             (earlier, later) in (0..u64::MAX - 1).prop_flat_map(|ts| (Just(ts), ts + 1..u64::MAX)),
         ) {
             let (key, other) = (codec::encode(&key), codec::encode(&other));
-            let (new, old) = (versioned(&key, later), versioned(&key, earlier));
+            let (new, old) = (versioned(&key, Ts(later)), versioned(&key, Ts(earlier)));
             prop_assert!(key < new && new < old);
-            prop_assert_eq!(split_ts(&new), (&key[..], Some(later)));
+            prop_assert_eq!(split_ts(&new), (&key[..], Some(Ts(later))));
             prop_assert_eq!(split_ts(&key), (&key[..], None));
             if key < other {
                 prop_assert!(old < other, "keys do not interleave");
@@ -344,9 +349,9 @@ mod tests {
             locked in prop::option::of(any::<(u64, u64)>()),
         ) {
             let version = Version {
-                commit: Commit { start_ts, commit_ts },
+                commit: Commit { start_ts: Ts(start_ts), commit_ts: Ts(commit_ts) },
                 content: value.map_or(Content::Long, |value| Content::Short(value.into())),
-                locked: locked.map(|(start_ts, commit_ts)| Commit { start_ts, commit_ts }),
+                locked: locked.map(|(start_ts, commit_ts)| Commit { start_ts: Ts(start_ts), commit_ts: Ts(commit_ts) }),
             };
             prop_assert_eq!(Version::decode(version.encode()), Ok(version));
         }

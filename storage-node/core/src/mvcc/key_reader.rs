@@ -10,12 +10,13 @@ use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Error, Snapshot};
 use yadkv_proto::codec;
 use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::ts::Ts;
 
 /// The outcome of a transaction at one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TxnStatus {
     /// Committed at this timestamp.
-    Committed(u64),
+    Committed(Ts),
     RolledBack,
     /// No record: the transaction is still running or never reached this key.
     Unknown,
@@ -67,7 +68,7 @@ impl<'a> KeyReader<'a> {
     }
 
     /// Returns the version that is visible at `ts`.
-    pub fn version_at(&self, ts: u64) -> Result<Option<Version>, Error> {
+    pub fn version_at(&self, ts: Ts) -> Result<Option<Version>, Error> {
         match self.latest()? {
             Some(latest) if latest.commit.commit_ts > ts => self.older(ts, |_| true),
             latest => Ok(latest),
@@ -75,10 +76,10 @@ impl<'a> KeyReader<'a> {
     }
 
     /// Returns the newest superseded version with `commit_ts <= ts` that satisfies `wanted`.
-    fn older(&self, ts: u64, wanted: impl Fn(&Version) -> bool) -> Result<Option<Version>, Error> {
+    fn older(&self, ts: Ts, wanted: impl Fn(&Version) -> bool) -> Result<Option<Version>, Error> {
         let mut found = Ok(None);
         let start = versioned(self.key, ts);
-        let end = versioned(self.key, 0);
+        let end = versioned(self.key, Ts::ZERO);
         self.snapshot
             .scan(WRITE, &start, &end, Direction::Forward, &mut |_, stored| {
                 match self.parsed(Version::decode(Bytes::copy_from_slice(stored))) {
@@ -90,7 +91,7 @@ impl<'a> KeyReader<'a> {
         found
     }
 
-    pub fn txn_record(&self, start_ts: u64) -> Result<Option<TxnRecord>, Error> {
+    pub fn txn_record(&self, start_ts: Ts) -> Result<Option<TxnRecord>, Error> {
         let stored = self.snapshot.get(DEFAULT, &versioned(self.key, start_ts))?;
         stored
             .map(|stored| self.parsed(TxnRecord::decode(stored)))
@@ -98,7 +99,7 @@ impl<'a> KeyReader<'a> {
     }
 
     /// Returns the outcome of a transaction that holds no lock on this key.
-    pub fn txn_status(&self, start_ts: u64) -> Result<TxnStatus, Error> {
+    pub fn txn_status(&self, start_ts: Ts) -> Result<TxnStatus, Error> {
         match self.txn_record(start_ts)? {
             Some(TxnRecord::RolledBack) => return Ok(TxnStatus::RolledBack),
             Some(TxnRecord::LockOnly(commit_ts)) => return Ok(TxnStatus::Committed(commit_ts)),
@@ -133,7 +134,7 @@ impl<'a> KeyReader<'a> {
     }
 
     /// Loads a value that is too long to be inlined in its lock or version.
-    pub fn long_value(&self, start_ts: u64) -> Result<Bytes, Error> {
+    pub fn long_value(&self, start_ts: Ts) -> Result<Bytes, Error> {
         match self.txn_record(start_ts)? {
             Some(TxnRecord::Value(value)) => Ok(value),
             other => Err(Error::Corrupt {

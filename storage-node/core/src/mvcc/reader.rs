@@ -29,10 +29,11 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::transaction::is_resolved;
+use yadkv_proto::ts::Ts;
 
 /// Returns the timestamp of an MVCC read. Returns `None` for a read of the latest version and for
 /// other requests.
-pub fn read_ts(request: &StoreRequest) -> Option<u64> {
+pub fn read_ts(request: &StoreRequest) -> Option<Ts> {
     let version = match request {
         StoreRequest::KvGet(get) => get.version,
         StoreRequest::KvBatchGet(get) => get.version,
@@ -41,7 +42,7 @@ pub fn read_ts(request: &StoreRequest) -> Option<u64> {
         StoreRequest::KvScanLock(scan) => scan.max_version,
         _ => return None,
     };
-    (version != u64::MAX).then_some(version)
+    (version != u64::MAX).then_some(Ts(version))
 }
 
 /// Returns an error message if the read is below the GC safe point. Call this after reading the
@@ -57,7 +58,7 @@ pub fn safe_point_error(region: &RegionView, request: &StoreRequest) -> Option<S
         _ => return None,
     };
     let safe_point = region.applied().safe_point();
-    (ts < safe_point).then(|| errors::below_safe_point(region, ts, safe_point))
+    (Ts(ts) < safe_point).then(|| errors::below_safe_point(region, Ts(ts), safe_point))
 }
 
 /// Evaluates MVCC reads on one region.
@@ -72,7 +73,7 @@ pub struct MvccReader<'a> {
 /// The options that all kinds of read share.
 #[derive(Clone, Copy)]
 pub(super) struct ReadOptions<'a> {
-    pub(super) version: u64,
+    pub(super) version: Ts,
     pub(super) context: &'a Context,
     pub(super) need_commit_ts: bool,
 }
@@ -80,7 +81,7 @@ pub(super) struct ReadOptions<'a> {
 impl<'a> ReadOptions<'a> {
     pub(super) fn new(
         context: Option<&'a Context>,
-        version: u64,
+        version: Ts,
         need_commit_ts: bool,
     ) -> Result<Self, Invalid> {
         let context = context.unwrap_or(&NO_CONTEXT);
@@ -100,8 +101,8 @@ impl<'a> ReadOptions<'a> {
     /// The error for a lock that the read cannot pass.
     pub(super) fn blocked_by(self, key: &Bytes, lock: &LockRecord) -> KeyError {
         let uncommitted = Commit {
-            start_ts: lock.start_ts,
-            commit_ts: 0,
+            start_ts: Ts(lock.start_ts),
+            commit_ts: Ts::ZERO,
         };
         if self.checks_ts() {
             newer_than_read(key, self.version, uncommitted)
@@ -126,9 +127,11 @@ pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) 
     let version = read.version;
     let context = read.context;
     let changes = matches!(lock.kind(), LockKind::Put | LockKind::Delete);
-    let latest = version == u64::MAX && lock.primary == key && !lock.async_commit;
+    let latest = version == Ts::MAX && lock.primary == key && !lock.async_commit;
     let is_invisible = match context.isolation_level() {
-        IsolationLevel::Si => latest || lock.start_ts > version || lock.min_commit_ts > version,
+        IsolationLevel::Si => {
+            latest || Ts(lock.start_ts) > version || Ts(lock.min_commit_ts) > version
+        }
         IsolationLevel::Rc => true,
         IsolationLevel::RcCheckTs => false,
     };
@@ -145,7 +148,7 @@ pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) 
 // ANCHOR_END: sees
 
 /// A key's value and commit timestamp, or the error that blocks the read.
-pub(super) type KeyResult = Result<Option<(Bytes, u64)>, KeyError>;
+pub(super) type KeyResult = Result<Option<(Bytes, Ts)>, KeyError>;
 
 /// Serves a point read from the cache. Returns `None` on a cache miss or a lock.
 ///
@@ -161,7 +164,7 @@ pub fn get_cached(
     check_in_region(region, &key)?;
     let is_blocked = |ts| region.concurrency_manager().blocks_key(&key, ts);
     if planted::is(Planted::MarkRaisedLate)
-        || (request.version != u64::MAX && is_blocked(request.version))
+        || (request.version != u64::MAX && is_blocked(Ts(request.version)))
     {
         return Ok(None);
     }
@@ -178,7 +181,7 @@ pub fn get_cached(
         Cached::Missing => return Ok(Some(response(None))),
         Cached::Found(stored) => Version::decode(stored).map_err(|error| corrupt(&key, &error))?,
     };
-    if version.commit.commit_ts > request.version {
+    if version.commit.commit_ts > Ts(request.version) {
         return Ok(None);
     }
     let value = match version.content {
@@ -198,11 +201,11 @@ pub fn get_cached(
     Ok(Some(response(Some((value, version.commit.commit_ts)))))
 }
 
-fn response(found: Option<(Bytes, u64)>) -> GetResponse {
+fn response(found: Option<(Bytes, Ts)>) -> GetResponse {
     match found {
         Some((value, commit_ts)) => GetResponse {
             value,
-            commit_ts,
+            commit_ts: commit_ts.0,
             ..Default::default()
         },
         None => GetResponse {
@@ -264,20 +267,20 @@ impl MvccReader<'_> {
         &self,
         reader: &KeyReader<'_>,
         lock: LockRecord,
-    ) -> Result<Option<(Bytes, u64)>, ReadError> {
+    ) -> Result<Option<(Bytes, Ts)>, ReadError> {
         let value = match (lock.kind(), lock.value) {
             (LockKind::Put, Some(value)) => value,
-            (LockKind::Put, None) => reader.long_value(lock.start_ts)?,
+            (LockKind::Put, None) => reader.long_value(Ts(lock.start_ts))?,
             _ => return Ok(None),
         };
         // The client already knows the commit timestamp.
-        Ok(Some((value, 0)))
+        Ok(Some((value, Ts::ZERO)))
     }
 
     /// Evaluates `KvGet`.
     pub fn get(&self, request: &GetRequest) -> Result<GetResponse, ReadError> {
         let context = request.context.as_deref();
-        let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
+        let read = ReadOptions::new(context, Ts(request.version), request.need_commit_ts)?;
         Ok(match self.point(&request.key, read)? {
             Ok(found) => response(found),
             Err(error) => GetResponse {
@@ -290,7 +293,7 @@ impl MvccReader<'_> {
     /// Evaluates `KvBatchGet`. Returns only existing or locked keys, in request order.
     pub fn batch_get(&self, request: &BatchGetRequest) -> Result<BatchGetResponse, ReadError> {
         let context = request.context.as_deref();
-        let read = ReadOptions::new(context, request.version, request.need_commit_ts)?;
+        let read = ReadOptions::new(context, Ts(request.version), request.need_commit_ts)?;
         let mut result = ReadResult::new(self.caller);
         for key in &request.keys {
             let found = self.point(key, read)?;
@@ -311,7 +314,7 @@ pub(super) fn pair(key: Bytes, found: KeyResult) -> Option<KvPair> {
         Ok(Some((value, commit_ts))) => Some(KvPair {
             key,
             value,
-            commit_ts,
+            commit_ts: commit_ts.0,
             ..KvPair::default()
         }),
         Err(error) => Some(KvPair {

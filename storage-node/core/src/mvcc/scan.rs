@@ -20,6 +20,7 @@ use yadkv_proto::kvrpcpb::{
     KeyError, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
 };
 use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::ts::Ts;
 
 /// Rows after which a scan checks whether its client still waits.
 const CANCEL_CHECK_ROWS: usize = 4096;
@@ -73,7 +74,7 @@ impl Page<'_> {
 impl MvccReader<'_> {
     /// `KvScan`: `start <= key < end` ascending. In reverse, `start` is the exclusive upper bound.
     pub fn scan(&self, request: &ScanRequest) -> Result<ScanResponse, ReadError> {
-        let read = ReadOptions::new(request.context.as_deref(), request.version, false)?;
+        let read = ReadOptions::new(request.context.as_deref(), Ts(request.version), false)?;
         let (direction, start, end) = if request.reverse {
             (Direction::Backward, &request.end_key, &request.start_key)
         } else {

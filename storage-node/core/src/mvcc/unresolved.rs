@@ -11,6 +11,7 @@ use yadkv_proto::key_error;
 use yadkv_proto::kvrpcpb::{Context, LockInfo};
 use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// A lock for the store's lock resolver.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,7 +43,7 @@ pub(crate) fn queue_async_commit_locks(
         if lock.use_async_commit
             && let Ok(key) = keys::stored(context, &lock.key)
         {
-            queue.push_reported(key, lock.lock_version);
+            queue.push_reported(key, Ts(lock.lock_version));
         }
     };
     if let StoreResponse::KvCheckTxnStatus(response) = response {
@@ -68,7 +69,7 @@ pub fn take_due(
         let snapshot = engine.snapshot();
         for (start_ts, queued) in due {
             let stored = KeyReader::new(&*snapshot, &queued.key).lock()?;
-            if let Some(mut lock) = stored.filter(|lock| lock.start_ts == start_ts) {
+            if let Some(mut lock) = stored.filter(|lock| Ts(lock.start_ts) == start_ts) {
                 if queued.is_deferred {
                     lock.ttl_ms = 0;
                 }

@@ -36,6 +36,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::{StoreId, Term};
 use yadkv_proto::kvrpcpb::Context;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// A lease read in progress.
 #[derive(Debug)]
@@ -63,7 +64,7 @@ impl LeaseRead {
     // ANCHOR_END: begin
 
     /// Step 1 of a stale read. Returns `None` unless the replica has closed `ts`.
-    pub fn begin_stale(view: Arc<RegionView>, ts: u64) -> Option<Self> {
+    pub fn begin_stale(view: Arc<RegionView>, ts: Ts) -> Option<Self> {
         let is_closed = ts <= view.closed_ts().get() || planted::is(Planted::StaleReadUnchecked);
         let clock_ms = view.applied().clock_ms();
         let fence = view.applied().fence();
@@ -324,7 +325,7 @@ pub fn policy(
     store: StoreId,
     kind: Kind,
     context: &Context,
-    stale_ts: Option<u64>,
+    stale_ts: Option<Ts>,
 ) -> Result<ReadPolicy, yadkv_proto::errorpb::Error> {
     check_store(store, context)?;
     let view = view.ok_or_else(|| region_error::region_not_found(context.region_id))?;

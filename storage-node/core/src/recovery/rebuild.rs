@@ -115,7 +115,7 @@ fn replace_replicas(
             format: FORMAT,
             index: FIRST_INDEX.0,
             term: FIRST_TERM.0,
-            history_from: history::REBUILT,
+            history_from: history::REBUILT.0,
             recording: false,
             ..survivor.and_then(|(_, state)| *state).unwrap_or_default()
         };

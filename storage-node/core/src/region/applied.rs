@@ -10,12 +10,13 @@
 
 use super::fence::Fence;
 use std::sync::atomic::{AtomicU64, Ordering};
+use yadkv_proto::ts::{AtomicTs, Ts};
 
 #[derive(Debug, Default)]
 pub struct PublishedApplyState {
     clock_ms: AtomicU64,
-    safe_point: AtomicU64,
-    restored_ts: AtomicU64,
+    safe_point: AtomicTs,
+    restored_ts: AtomicTs,
     garbage: AtomicU64,
     /// A packed [`Fence`].
     fence: AtomicU64,
@@ -41,12 +42,12 @@ impl PublishedApplyState {
     }
 
     /// Returns the GC safe point. Load it after reading the engine.
-    pub fn safe_point(&self) -> u64 {
+    pub fn safe_point(&self) -> Ts {
         self.safe_point.load(Ordering::SeqCst)
     }
 
     /// Returns the safe point that the last restore or import has set.
-    pub fn restored_ts(&self) -> u64 {
+    pub fn restored_ts(&self) -> Ts {
         self.restored_ts.load(Ordering::SeqCst)
     }
 
@@ -56,7 +57,7 @@ impl PublishedApplyState {
     }
 
     /// Publishes the safe point and the garbage count. Call this before deleting any version.
-    pub fn set_gc_state(&self, safe_point: u64, restored_ts: u64, garbage: u64) {
+    pub fn set_gc_state(&self, safe_point: Ts, restored_ts: Ts, garbage: u64) {
         let known = &self.safe_point;
         // The values rarely change. Skipping the write keeps the cache line shared between CPUs.
         if known.load(Ordering::Relaxed) < safe_point {

@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 pub const BYTES_MAX: usize = 64 << 20;
@@ -18,7 +19,7 @@ pub struct KeyChange {
     pub kind: DataKind,
     pub key: Bytes,
     /// The stamp of the command. It rises for each key, also across splits and merges.
-    pub stamp: u64,
+    pub stamp: Ts,
     pub effect: Effect,
 }
 
@@ -62,7 +63,7 @@ fn gaps(range: &KeyRange) -> Vec<KeyChange> {
         kind,
         key: range.start.clone(),
         // No span may take this gap for something that its scan has covered.
-        stamp: u64::MAX,
+        stamp: Ts::MAX,
         effect: Effect::Gap {
             end: range.end.clone(),
         },
@@ -202,7 +203,7 @@ mod tests {
             queue.push(vec![KeyChange {
                 kind: DataKind::TxnV2Data,
                 key: key.clone(),
-                stamp,
+                stamp: Ts(stamp),
                 effect: Effect::Lock(None),
             }]);
         }

@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use yadkv_proto::id::Term;
 use yadkv_proto::storagepb::LockRecord;
+use yadkv_proto::ts::{AtomicTs, Ts};
 
 /// In-memory locks by stored key. Each commits no earlier than its `min_commit_ts`.
 pub type MemoryLocks = BTreeMap<Bytes, LockRecord>;
@@ -33,7 +34,7 @@ pub type MemoryLocks = BTreeMap<Bytes, LockRecord>;
 #[derive(Default)]
 pub struct ConcurrencyManager {
     /// The highest timestamp of any read.
-    max_ts: AtomicU64,
+    max_ts: AtomicTs,
     /// The term in which `max_ts` was synced with PD.
     synced_term: AtomicU64,
     /// The number of in-memory locks. Readers skip the mutex while it is 0.
@@ -46,7 +47,7 @@ pub struct MemoryLockGuard {
     manager: Arc<ConcurrencyManager>,
     keys: Vec<Bytes>,
     /// The lowest timestamp at which the transaction may commit.
-    pub commit_ts: u64,
+    pub commit_ts: Ts,
 }
 
 impl ConcurrencyManager {
@@ -61,7 +62,7 @@ impl ConcurrencyManager {
 
     /// Syncs `max_ts` with a TSO timestamp that was requested in `term`, under the current key
     /// range.
-    pub fn sync(&self, term: Term, ts: u64) {
+    pub fn sync(&self, term: Term, ts: Ts) {
         self.max_ts.fetch_max(ts, Ordering::SeqCst);
         // The term comes second, because it permits the use of `max_ts`.
         self.synced_term.fetch_max(term.0, Ordering::SeqCst);
@@ -74,7 +75,7 @@ impl ConcurrencyManager {
     }
 
     /// Raises `max_ts` and returns whether there are in-memory locks.
-    pub fn update_max_ts(&self, ts: u64) -> bool {
+    pub fn update_max_ts(&self, ts: Ts) -> bool {
         // Most reads need no update. Skipping the write keeps the cache line shared between CPUs.
         if self.max_ts.load(Ordering::SeqCst) < ts {
             self.max_ts.fetch_max(ts, Ordering::SeqCst);
@@ -83,37 +84,39 @@ impl ConcurrencyManager {
     }
 
     /// Raises `max_ts` and returns the in-memory locks that block a read at `ts`.
-    pub fn check_read(&self, ts: u64) -> MemoryLocks {
+    pub fn check_read(&self, ts: Ts) -> MemoryLocks {
         if !self.update_max_ts(ts) {
             return MemoryLocks::new();
         }
         let table = self.table();
-        let blocking = table.iter().filter(|(_, lock)| lock.min_commit_ts <= ts);
+        let blocking = table
+            .iter()
+            .filter(|(_, lock)| Ts(lock.min_commit_ts) <= ts);
         blocking
             .map(|(key, lock)| (key.clone(), lock.clone()))
             .collect()
     }
 
     /// Raises `max_ts` and returns whether an in-memory lock blocks a read of `key` at `ts`.
-    pub fn blocks_key(&self, key: &[u8], ts: u64) -> bool {
+    pub fn blocks_key(&self, key: &[u8], ts: Ts) -> bool {
         self.update_max_ts(ts)
             && self
                 .table()
                 .get(key)
-                .is_some_and(|lock| lock.min_commit_ts <= ts)
+                .is_some_and(|lock| Ts(lock.min_commit_ts) <= ts)
     }
 
     /// Raises `max_ts` and returns whether no in-memory lock can commit at or below `ts`.
-    pub fn is_clear(&self, ts: u64) -> bool {
+    pub fn is_clear(&self, ts: Ts) -> bool {
         self.clear_up_to(ts) == ts
     }
 
     /// Raises `max_ts`, and returns the highest timestamp up to `ts` that [is clear](Self::is_clear).
-    pub fn clear_up_to(&self, ts: u64) -> u64 {
+    pub fn clear_up_to(&self, ts: Ts) -> Ts {
         if self.update_max_ts(ts) {
             self.table()
                 .values()
-                .fold(ts, |ts, lock| ts.min(lock.min_commit_ts - 1))
+                .fold(ts, |ts, lock| ts.min(Ts(lock.min_commit_ts).prev()))
         } else {
             ts
         }
@@ -126,9 +129,9 @@ impl ConcurrencyManager {
         // The count rises before `max_ts` is loaded. A reader that comes too late for that load therefore
         // takes the mutex, and finds the locks.
         self.count.fetch_add(keys.len(), Ordering::SeqCst);
-        let seen = self.max_ts.load(Ordering::SeqCst).max(lock.start_ts);
-        lock.min_commit_ts = seen.saturating_add(1).max(lock.min_commit_ts);
-        let commit_ts = lock.min_commit_ts;
+        let seen = self.max_ts.load(Ordering::SeqCst).max(Ts(lock.start_ts));
+        lock.min_commit_ts = seen.next().max(Ts(lock.min_commit_ts)).0;
+        let commit_ts = Ts(lock.min_commit_ts);
         for key in &keys {
             let other = table.insert(key.clone(), lock.clone());
             debug_assert!(other.is_none(), "latches are held");
@@ -182,32 +185,35 @@ mod tests {
     fn commit_is_above_earlier_reads_and_blocks_later_ones() {
         let manager = Arc::new(ConcurrencyManager::default());
         let key = Bytes::from("k");
-        assert!(!manager.blocks_key(&key, 20));
+        assert!(!manager.blocks_key(&key, Ts(20)));
         let guard = manager.lock_keys(vec![key.clone()], lock(10, 0));
-        assert_eq!(guard.commit_ts, 21);
+        assert_eq!(guard.commit_ts, Ts(21));
         assert!(
-            !manager.blocks_key(&key, 20)
-                && manager.blocks_key(&key, 21)
-                && !manager.blocks_key(b"j", 21)
+            !manager.blocks_key(&key, Ts(20))
+                && manager.blocks_key(&key, Ts(21))
+                && !manager.blocks_key(b"j", Ts(21))
         );
-        assert!(manager.check_read(20).is_empty() && manager.is_clear(20));
-        assert_eq!(manager.check_read(30).get(&key), Some(&lock(10, 21)));
-        assert!(!manager.is_clear(21));
+        assert!(manager.check_read(Ts(20)).is_empty() && manager.is_clear(Ts(20)));
+        assert_eq!(manager.check_read(Ts(30)).get(&key), Some(&lock(10, 21)));
+        assert!(!manager.is_clear(Ts(21)));
         drop(guard);
-        assert!(manager.check_read(30).is_empty() && manager.is_clear(30));
+        assert!(manager.check_read(Ts(30)).is_empty() && manager.is_clear(Ts(30)));
         assert_eq!(
             manager.lock_keys(vec![key.clone()], lock(10, 40)).commit_ts,
-            40
+            Ts(40)
         );
-        assert_eq!(manager.lock_keys(vec![key], lock(50, 40)).commit_ts, 51);
+        assert_eq!(manager.lock_keys(vec![key], lock(50, 40)).commit_ts, Ts(51));
     }
 
     #[test]
     fn max_ts_is_synced_per_term() {
         let manager = Arc::new(ConcurrencyManager::default());
         assert!(!manager.is_synced(Term(6)));
-        manager.sync(Term(6), 100);
+        manager.sync(Term(6), Ts(100));
         assert!(manager.is_synced(Term(6)) && !manager.is_synced(Term(7)));
-        assert_eq!(manager.lock_keys(Vec::new(), lock(10, 0)).commit_ts, 101);
+        assert_eq!(
+            manager.lock_keys(Vec::new(), lock(10, 0)).commit_ts,
+            Ts(101)
+        );
     }
 }

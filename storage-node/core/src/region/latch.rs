@@ -28,6 +28,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// Maximum latch waiters per region. It bounds memory use on a hot key.
 pub const WAITING_MAX: usize = 4096;
@@ -80,7 +81,7 @@ pub struct LockHandover {
     /// True if the next waiter of each key must be woken.
     pub wakes_waiters: bool,
     /// The `start_ts` of the transaction that has locked the keys.
-    pub holder: Option<u64>,
+    pub holder: Option<Ts>,
 }
 
 /// The result of [`Latches::acquire`].
@@ -405,8 +406,8 @@ mod tests {
     fn blocked(waiter: u64, woken: &Arc<Mutex<u32>>) -> LockWaitEntry {
         LockWaitEntry {
             wait: WaitFor {
-                waiter,
-                holder: 1,
+                waiter: Ts(waiter),
+                holder: Ts(1),
                 key: Bytes::from_static(b"k"),
             },
             since: Moment(0),
@@ -442,7 +443,11 @@ mod tests {
                 panic!("the latch is free");
             };
             // The command locks the key if it is applied.
-            (guard.on_release.wakes_waiters, guard.on_applied) = (true, (false, Some(5)));
+            guard.on_release.wakes_waiters = true;
+            guard.on_applied = LockHandover {
+                wakes_waiters: false,
+                holder: Some(Ts(5)),
+            };
             let mut held = Some(guard);
             if takes_effect {
                 held.on_applied();

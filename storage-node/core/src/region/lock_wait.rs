@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// Maximum lock waiters per region. Further commands time out immediately.
 pub const WAITING_MAX: usize = 10_000;
@@ -33,8 +34,8 @@ pub trait LockWaiter: Send {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitFor {
     /// The waiting transaction, or 0 for a command that cannot be part of a deadlock.
-    pub waiter: u64,
-    pub holder: u64,
+    pub waiter: Ts,
+    pub holder: Ts,
     /// The stored key.
     pub key: Bytes,
 }
@@ -84,7 +85,7 @@ impl LockWaitQueue {
 
     /// Makes the waiters of `keys` wait for a new holder. Removes and returns the holder's own
     /// commands, which are retries.
-    pub fn set_holder(&mut self, keys: &[Bytes], holder: u64) -> Vec<LockWaitEntry> {
+    pub fn set_holder(&mut self, keys: &[Bytes], holder: Ts) -> Vec<LockWaitEntry> {
         let waits = self.0.iter_mut().map(|one| &mut one.wait);
         let here = waits.filter(|wait| keys.contains(&wait.key));
         here.for_each(|wait| wait.holder = holder);
@@ -110,8 +111,9 @@ impl LockWaitQueue {
 
     /// Returns the edges that are old enough to report.
     pub fn long_waits(&self, now: Moment) -> Vec<LongWait> {
-        let long =
-            |one: &&LockWaitEntry| one.wait.waiter != 0 && one.since.after(REPORT_AFTER) <= now;
+        let long = |one: &&LockWaitEntry| {
+            one.wait.waiter != Ts::ZERO && one.since.after(REPORT_AFTER) <= now
+        };
         self.0
             .iter()
             .filter(long)
@@ -142,8 +144,8 @@ mod tests {
     fn waiting(waiter: u64, key: &'static str, is_wanted: bool) -> LockWaitEntry {
         LockWaitEntry {
             wait: WaitFor {
-                waiter,
-                holder: 1,
+                waiter: Ts(waiter),
+                holder: Ts(1),
                 key: key.into(),
             },
             since: Moment(0),
@@ -169,7 +171,7 @@ mod tests {
         assert_eq!(queue.long_waits(Moment(20_000_000)).len(), 4);
         assert_eq!(
             (next(&mut queue), next(&mut queue), next(&mut queue)),
-            (Some(5), Some(7), None)
+            (Some(Ts(5)), Some(Ts(7)), None)
         );
         assert_eq!(
             queue.take_expired(Moment(2)).len(),

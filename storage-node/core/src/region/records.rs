@@ -14,6 +14,7 @@ use yadkv_proto::id::{Index, RegionId, Term};
 use yadkv_proto::metapb::Region;
 use yadkv_proto::recoverypb::RecoveryRecord;
 use yadkv_proto::storagepb::{AppliedRecord, RegionRecord, StoreRecord};
+use yadkv_proto::ts::Ts;
 
 /// A fatal error of a worker or of store startup.
 #[derive(Debug, thiserror::Error)]
@@ -50,9 +51,9 @@ pub struct ApplyState {
     /// Latest expiry ever written; 0 if none.
     pub latest_expiry_ms: u64,
     /// The GC safe point. Versions superseded at or before it may have been deleted.
-    pub safe_point: u64,
+    pub safe_point: Ts,
     /// The safe point that the last restore or import has set.
-    pub restored_ts: u64,
+    pub restored_ts: Ts,
     /// The number of rows that GC will delete, now or at a later safe point.
     pub garbage: u64,
     pub fence: Fence,
@@ -68,14 +69,14 @@ impl ApplyState {
             term: self.term.0,
             clock_ms: self.clock_ms,
             latest_expiry_ms: self.latest_expiry_ms,
-            safe_point: self.safe_point,
-            restored_ts: self.restored_ts,
+            safe_point: self.safe_point.0,
+            restored_ts: self.restored_ts.0,
             garbage: self.garbage,
             fence_token: self.fence.token,
             fenced_kinds: self.fence.kinds,
-            last_stamp: self.history.last_stamp,
-            changed_ts: self.history.changed_ts,
-            history_from: self.history.from,
+            last_stamp: self.history.last_stamp.0,
+            changed_ts: self.history.changed_ts.0,
+            history_from: self.history.from.0,
             recording: self.history.recording,
         }
         .encode_to_vec()
@@ -139,8 +140,8 @@ pub fn load_apply_state(
         term: Term(record.term),
         clock_ms: record.clock_ms,
         latest_expiry_ms: record.latest_expiry_ms,
-        safe_point: record.safe_point,
-        restored_ts: record.restored_ts,
+        safe_point: Ts(record.safe_point),
+        restored_ts: Ts(record.restored_ts),
         garbage: record.garbage,
         fence: Fence {
             token: record.fence_token,

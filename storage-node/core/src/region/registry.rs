@@ -10,6 +10,7 @@ use rustc_hash::FxBuildHasher;
 use std::sync::Arc;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The views of all replicas on a store.
 #[derive(Debug, Default)]
@@ -73,11 +74,11 @@ impl RegionRegistry {
     }
 
     /// Returns the lowest closed timestamp in a range, among the replicas that have had their first round.
-    pub fn lowest_closed_ts(&self, range: &KeyRange) -> Option<u64> {
+    pub fn lowest_closed_ts(&self, range: &KeyRange) -> Option<Ts> {
         self.overlapping(range)
             .iter()
             .map(|view| view.closed_ts().get())
-            .filter(|ts| *ts != 0)
+            .filter(|ts| *ts != Ts::ZERO)
             .min()
     }
 

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 const QUEUED_MAX: usize = 256;
 /// The delay before a reported lock is due. Its own client usually commits it meanwhile.
@@ -25,7 +26,7 @@ pub struct DeferredLock {
     /// The stored key.
     pub key: Bytes,
     /// The lock's transaction.
-    pub start_ts: u64,
+    pub start_ts: Ts,
 }
 
 pub(crate) struct QueuedLock {
@@ -42,11 +43,11 @@ pub(crate) struct QueuedLock {
 pub struct ResolverQueue {
     /// Lets pollers skip the mutex while the queue is empty.
     has_locks: AtomicBool,
-    locks: Mutex<BTreeMap<u64, QueuedLock>>,
+    locks: Mutex<BTreeMap<Ts, QueuedLock>>,
 }
 
 impl ResolverQueue {
-    fn locks(&self) -> MutexGuard<'_, BTreeMap<u64, QueuedLock>> {
+    fn locks(&self) -> MutexGuard<'_, BTreeMap<Ts, QueuedLock>> {
         self.locks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -56,7 +57,7 @@ impl ResolverQueue {
     }
 
     /// Queues a lock that is due after [`GRACE_PERIOD`].
-    pub(crate) fn push_reported(&self, key: Bytes, start_ts: u64) {
+    pub(crate) fn push_reported(&self, key: Bytes, start_ts: Ts) {
         self.push(key, start_ts, false);
     }
 
@@ -67,7 +68,7 @@ impl ResolverQueue {
         }
     }
 
-    fn push(&self, key: Bytes, start_ts: u64, is_deferred: bool) {
+    fn push(&self, key: Bytes, start_ts: Ts, is_deferred: bool) {
         let mut locks = self.locks();
         let is_wanted = match locks.get(&start_ts) {
             Some(queued) => is_deferred && !queued.is_deferred,
@@ -85,12 +86,12 @@ impl ResolverQueue {
     }
 
     /// Removes the due entries and returns each with its `start_ts`.
-    pub(crate) fn take_due(&self, now: Moment) -> Vec<(u64, QueuedLock)> {
+    pub(crate) fn take_due(&self, now: Moment) -> Vec<(Ts, QueuedLock)> {
         if !self.has_locks() {
             return Vec::new();
         }
         let mut locks = self.locks();
-        let is_due = |_: &u64, one: &mut QueuedLock| {
+        let is_due = |_: &Ts, one: &mut QueuedLock| {
             let since = *one.since.get_or_insert(now);
             one.is_deferred || since.after(GRACE_PERIOD) <= now
         };

@@ -10,13 +10,13 @@ use super::store_liveness::StoreLiveness;
 use crate::closed_ts::demand::Demand;
 use crate::closed_ts::stamp_clock::StampClock;
 use arc_swap::ArcSwap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use yadkv_proto::extensionpb::LogSequence;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::time::ts_delta;
+use yadkv_proto::ts::{AtomicTs, Ts};
 
 /// The limits of the cache of [`StoreState::safe_ts`].
 const SAFE_TS_RANGES: usize = 256;
@@ -34,7 +34,7 @@ pub struct StoreState {
     pub stamps: Arc<StampClock>,
     pub changes: Arc<ChangeQueue>,
     pub demand: Demand,
-    lock_floor: AtomicU64,
+    lock_floor: AtomicTs,
     safe_ts: Mutex<SafeTsCache>,
     /// The regions that still count on a peer which a recovery has retired here.
     retired: ArcSwap<imbl::OrdSet<RegionId>>,
@@ -44,13 +44,13 @@ pub struct StoreState {
 struct SafeTsCache {
     results: Vec<SafeTs>,
     /// The floor at which all results expire.
-    expiry: u64,
+    expiry: Ts,
 }
 
 #[derive(Debug)]
 struct SafeTs {
     range: KeyRange,
-    ts: u64,
+    ts: Ts,
 }
 
 impl StoreState {
@@ -64,27 +64,27 @@ impl StoreState {
 
     /// Returns the timestamp up to which transactions are too old to take locks. A client could otherwise keep
     /// adding locks just above the GC safe point, and so hold it back for ever.
-    pub fn lock_floor(&self) -> u64 {
+    pub fn lock_floor(&self) -> Ts {
         self.lock_floor.load(Ordering::Relaxed)
     }
 
     /// Sets the floor that PD has reported. It falls when a client sets a GC barrier below it.
-    pub fn set_lock_floor(&self, ts: u64) {
+    pub fn set_lock_floor(&self, ts: Ts) {
         self.lock_floor.store(ts, Ordering::Relaxed);
     }
 
     /// Returns a recent [`RegionRegistry::lowest_closed_ts`], or 0. Every client-go instance polls this for its keyspace.
-    pub fn safe_ts(&self, range: KeyRange) -> u64 {
+    pub fn safe_ts(&self, range: KeyRange) -> Ts {
         let floor = self.stamps.floor();
         let mut cache = self.safe_ts.lock().unwrap_or_else(PoisonError::into_inner);
         if cache.expiry <= floor {
             cache.results = Vec::new();
-            cache.expiry = floor.saturating_add(ts_delta(SAFE_TS_LIFETIME));
+            cache.expiry = floor.after(SAFE_TS_LIFETIME);
         }
         if let Some(known) = cache.results.iter().find(|known| known.range == range) {
             return known.ts;
         }
-        let ts = self.regions.lowest_closed_ts(&range).unwrap_or(0);
+        let ts = self.regions.lowest_closed_ts(&range).unwrap_or(Ts::ZERO);
         if cache.results.len() < SAFE_TS_RANGES
             && range.start.len().max(range.end.len()) <= SAFE_TS_KEY_BYTES
         {

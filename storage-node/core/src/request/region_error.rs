@@ -12,6 +12,7 @@ use yadkv_proto::errorpb::{
 };
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::ts::Ts;
 
 /// The request names another store.
 pub fn store_not_match(request: u64, actual: StoreId) -> Error {
@@ -148,7 +149,7 @@ pub fn outcome_unknown() -> Error {
 
 /// The store's lock resolver has not finished within the command's wait. Every client retries this
 /// error, whereas the Rust client would hand `server_is_busy` to its caller.
-pub fn lock_being_resolved(start_ts: u64) -> Error {
+pub fn lock_being_resolved(start_ts: Ts) -> Error {
     Error {
         message: format!("the store is still resolving the locks of transaction {start_ts}: retry"),
         ..stale_command()
@@ -157,7 +158,7 @@ pub fn lock_being_resolved(start_ts: u64) -> Error {
 
 /// GC may have removed the outcome of a transaction that a client tries to commit. Clients report
 /// the result as undetermined.
-pub fn txn_status_collected(start_ts: u64, safe_point: u64) -> Error {
+pub fn txn_status_collected(start_ts: Ts, safe_point: Ts) -> Error {
     let message = format!(
         "the outcome of transaction {start_ts} is unknown because the GC safe point is \
          {safe_point}; read its keys to find out whether it committed"
@@ -236,13 +237,13 @@ pub fn read_index_not_ready(region: RegionId) -> Error {
 }
 
 /// A follower has not closed the timestamp of a stale read. The client falls back to the leader.
-pub fn data_is_not_ready(region: u64, peer: u64, safe_ts: u64) -> Error {
+pub fn data_is_not_ready(region: u64, peer: u64, safe_ts: Ts) -> Error {
     Error {
         message: format!("region {region}: this replica is too far behind; read from the leader"),
         data_is_not_ready: Some(DataIsNotReady {
             region_id: region,
             peer_id: peer,
-            safe_ts,
+            safe_ts: safe_ts.0,
         }),
         ..Default::default()
     }

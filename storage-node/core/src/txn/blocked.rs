@@ -8,6 +8,7 @@ use crate::request::region_error;
 use crate::request::responder::Kind;
 use std::time::Duration;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::ts::Ts;
 
 /// A command that is evaluated again when a lock is released.
 pub(super) struct Blocked {
@@ -23,7 +24,7 @@ pub(super) fn blocked(request: &StoreRequest, kind: Kind, result: &WriteResult) 
     if let Some(deferred) = result.deferred.first() {
         return Some(Blocked {
             wait: WaitFor {
-                waiter: 0,
+                waiter: Ts::ZERO,
                 holder: deferred.start_ts,
                 key: deferred.key.clone(),
             },
@@ -39,8 +40,8 @@ pub(super) fn blocked(request: &StoreRequest, kind: Kind, result: &WriteResult) 
     let lock = response.errors.first()?.locked.as_ref()?;
     Some(Blocked {
         wait: WaitFor {
-            waiter: request.start_version,
-            holder: lock.lock_version,
+            waiter: Ts(request.start_version),
+            holder: Ts(lock.lock_version),
             key: keys::stored(request.context.as_deref(), &lock.key).ok()?,
         },
         timeout: pessimistic::wait_timeout(request)?,

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use yadkv_proto::codec;
 use yadkv_proto::deadlock::WaitForEntry;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// The size of one tenant's waits in a report, which is a few thousand of them. The shortest ones are left
 /// out, so that no tenant can make the report too large for PD.
@@ -46,8 +47,8 @@ fn entry(long: &LongWait) -> Option<WaitForEntry> {
     let key = codec::decode(&long.wait.key).ok()?;
     let tenant = long.tenant.as_deref().unwrap_or_default();
     Some(WaitForEntry {
-        txn: long.wait.waiter,
-        wait_for_txn: long.wait.holder,
+        txn: long.wait.waiter.0,
+        wait_for_txn: long.wait.holder.0,
         // Clients compare it with the keys that they have locked.
         key_hash: fingerprint64(&key),
         key,
@@ -61,8 +62,8 @@ fn entry(long: &LongWait) -> Option<WaitForEntry> {
 pub fn abort_victim(registry: &RegionRegistry, cycle: &[WaitForEntry]) {
     let Some(first) = cycle.first() else { return };
     let wait = WaitFor {
-        waiter: first.txn,
-        holder: first.wait_for_txn,
+        waiter: Ts(first.txn),
+        holder: Ts(first.wait_for_txn),
         key: codec::encode(&first.key),
     };
     let without_tenant = |wait: &WaitForEntry| WaitForEntry {

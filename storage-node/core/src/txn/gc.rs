@@ -27,13 +27,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use yadkv_engine::{Direction, Engine, Error};
 use yadkv_proto::kvrpcpb::{ApiVersion, Context};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ResolvedRange, SweepRequest, SweepResponse};
 
 pub const LOCKS_MAX: usize = 1024;
 /// Bytes that GC may scan per garbage row: a thousand rows justify scanning a 96 MiB region. A
 /// larger value wastes I/O; a smaller one leaves more garbage for reads to skip.
 const BYTES_PER_ROW: u128 = 100 << 10;
-const LOGICAL_BITS: u32 = 18;
 
 /// The result of a region's lock scan.
 #[derive(Debug, PartialEq)]
@@ -49,10 +49,10 @@ pub struct Resolved {
 pub fn resolved_ts(
     view: &RegionView,
     engine: &dyn Engine,
-    target: u64,
+    target: Ts,
 ) -> Result<Option<Resolved>, Error> {
     let target = target.min(view.closed_ts().get());
-    if target == 0 || !view.raft().is_leader() {
+    if target == Ts::ZERO || !view.raft().is_leader() {
         return Ok(None);
     }
     let mut ts = target;
@@ -63,8 +63,8 @@ pub fn resolved_ts(
     let mut note = |key: &[u8], stored: &[u8]| {
         let lock = format::decode_lock(Bytes::copy_from_slice(stored));
         let lock = lock.map_err(|error| corrupt(key, &error))?;
-        if lock.start_ts <= target {
-            ts = ts.min(lock.start_ts.saturating_sub(1));
+        if Ts(lock.start_ts) <= target {
+            ts = ts.min(Ts(lock.start_ts).prev());
             let mut unresolved = UnresolvedLock::new(key, &lock)?;
             // A slice would keep the whole record in memory, with its list of secondary keys.
             unresolved.lock.primary_lock = Bytes::copy_from_slice(&lock.primary);
@@ -95,7 +95,11 @@ pub fn resolved_ts(
     let unresolved = oldest.into_values().collect();
     let start = range.start.clone();
     let end = range.end.clone();
-    let range = ResolvedRange { start, end, ts };
+    let range = ResolvedRange {
+        start,
+        end,
+        ts: ts.0,
+    };
     Ok(Some(Resolved { range, unresolved }))
 }
 
@@ -128,7 +132,7 @@ pub fn garbage_rows(registry: &RegionRegistry) -> u64 {
 pub fn due_regions(
     registry: &RegionRegistry,
     engine: &dyn Engine,
-    safe_point: u64,
+    safe_point: Ts,
     life_ms: u64,
 ) -> Vec<Arc<RegionView>> {
     let is_due = |view: &Arc<RegionView>| {
@@ -137,7 +141,7 @@ pub fn due_regions(
         if garbage == 0 || before >= safe_point || !view.raft().is_leader() {
             return false;
         }
-        let waited_ms = (safe_point >> LOGICAL_BITS) - (before >> LOGICAL_BITS);
+        let waited_ms = safe_point.physical_ms() - before.physical_ms();
         let range = view.range();
         let bytes = [WRITE, DEFAULT].map(|family| {
             let extent = engine.approximate_size(family, &range.start, &range.end);
@@ -153,7 +157,7 @@ pub fn due_regions(
 }
 
 /// Builds the request for a region's first GC batch.
-pub fn first_batch(view: &RegionView, safe_point: u64) -> SweepRequest {
+pub fn first_batch(view: &RegionView, safe_point: Ts) -> SweepRequest {
     let mut context = Context {
         region_id: view.id().0,
         region_epoch: view.region().region_epoch,
@@ -163,7 +167,7 @@ pub fn first_batch(view: &RegionView, safe_point: u64) -> SweepRequest {
     context.set_api_version(ApiVersion::V2);
     SweepRequest {
         context: Some(Box::new(context)),
-        safe_point,
+        safe_point: safe_point.0,
         before: view.applied().garbage(),
         ..SweepRequest::default()
     }

@@ -50,6 +50,7 @@ use yadkv_proto::errorpb;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{SweepEnd, Transact, TransactRow};
 
@@ -114,7 +115,7 @@ pub struct TxnCommand {
     /// Set if the command was woken from a lock wait.
     was_woken: bool,
     /// A transaction that began at or before this timestamp may take no further locks.
-    lock_floor: u64,
+    lock_floor: Ts,
 }
 
 /// The next step after an attempt to evaluate a command.
@@ -167,13 +168,13 @@ impl TxnCommand {
             leader_confirmed: false,
             locked: None,
             was_woken: false,
-            lock_floor: 0,
+            lock_floor: Ts::ZERO,
         }
     }
 
     /// Refuses new locks of transactions that began at or before a timestamp.
     #[must_use]
-    pub fn with_lock_floor(mut self, lock_floor: u64) -> Self {
+    pub fn with_lock_floor(mut self, lock_floor: Ts) -> Self {
         self.lock_floor = lock_floor;
         self
     }
@@ -442,7 +443,7 @@ impl TxnCommand {
             // A woken command that does not lock the key wakes the next waiter.
             latches.on_applied = LockHandover {
                 wakes_waiters: frees || (self.was_woken && !locks),
-                holder,
+                holder: holder.map(Ts),
             };
         }
         if planted::is(Planted::LatchFreedEarly) {
@@ -584,11 +585,11 @@ fn transact(request: &StoreRequest, rows: Vec<TransactRow>, response: &StoreResp
 fn starts_below_safe_point(
     request: &StoreRequest,
     result: &WriteResult,
-    safe_point: u64,
-) -> Option<u64> {
+    safe_point: Ts,
+) -> Option<Ts> {
     let start_ts = match request {
-        StoreRequest::KvPrewrite(request) => request.start_version,
-        StoreRequest::KvPessimisticLock(request) => request.start_version,
+        StoreRequest::KvPrewrite(request) => Ts(request.start_version),
+        StoreRequest::KvPessimisticLock(request) => Ts(request.start_version),
         _ => return None,
     };
     let errors = match &result.response {
@@ -606,16 +607,16 @@ fn starts_below_safe_point(
 fn commits_below_safe_point(
     request: &StoreRequest,
     result: &WriteResult,
-    safe_point: u64,
-) -> Option<u64> {
+    safe_point: Ts,
+) -> Option<Ts> {
     let (StoreRequest::KvCommit(request), StoreResponse::KvCommit(response)) =
         (request, &result.response)
     else {
         return None;
     };
     let error = response.error.as_ref()?;
-    let is_gone = error.txn_lock_not_found.is_some() && request.start_version <= safe_point;
-    is_gone.then_some(request.start_version)
+    let is_gone = error.txn_lock_not_found.is_some() && Ts(request.start_version) <= safe_point;
+    is_gone.then_some(Ts(request.start_version))
 }
 
 impl lock_wait::LockWaiter for TxnCommand {

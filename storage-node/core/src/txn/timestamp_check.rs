@@ -14,9 +14,8 @@ use crate::mvcc::reader;
 use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::{AtomicTs, Ts};
 
-/// Width of the logical part of a timestamp.
-const LOGICAL_BITS: u32 = 18;
 /// The clock drift that is tolerated before PD is asked again.
 const SLACK_MS: u64 = 50;
 
@@ -26,7 +25,7 @@ pub struct TsoEstimate {
     /// The offset of PD's clock from the local monotonic clock.
     ahead_ms: AtomicU64,
     /// The newest timestamp that this store has got from PD.
-    issued: AtomicU64,
+    issued: AtomicTs,
 }
 
 fn millis(moment: Moment) -> u64 {
@@ -35,32 +34,32 @@ fn millis(moment: Moment) -> u64 {
 
 impl TsoEstimate {
     /// Returns whether PD may already have issued `ts`.
-    pub fn covers(&self, ts: u64, now: Moment) -> bool {
+    pub fn covers(&self, ts: Ts, now: Moment) -> bool {
         let ahead = self.ahead_ms.load(Ordering::Relaxed);
-        ts >> LOGICAL_BITS <= ahead.saturating_add(millis(now)).saturating_add(SLACK_MS)
+        ts.physical_ms() <= ahead.saturating_add(millis(now)).saturating_add(SLACK_MS)
     }
 
     /// Returns whether PD has certainly reached `ts`.
-    pub fn has_reached(&self, ts: u64) -> bool {
+    pub fn has_reached(&self, ts: Ts) -> bool {
         ts <= self.issued.load(Ordering::Relaxed)
     }
 
     /// Records a fresh timestamp and the time at which it was requested.
-    pub fn update(&self, ts: u64, asked: Moment) {
-        let ahead = (ts >> LOGICAL_BITS).saturating_sub(millis(asked));
+    pub fn update(&self, ts: Ts, asked: Moment) {
+        let ahead = ts.physical_ms().saturating_sub(millis(asked));
         self.ahead_ms.store(ahead, Ordering::Relaxed);
         self.issued.fetch_max(ts, Ordering::Relaxed);
     }
 }
 
 /// Returns the timestamp to which a request raises `max_ts`, if it does.
-pub fn read_ts(request: &StoreRequest) -> Option<u64> {
+pub fn read_ts(request: &StoreRequest) -> Option<Ts> {
     reader::read_ts(request).or_else(|| commands::read_ts(request))
 }
 
 /// Returns the highest timestamp that a request would store or raise `max_ts` to.
-pub fn highest_ts(request: &StoreRequest) -> u64 {
-    match request {
+pub fn highest_ts(request: &StoreRequest) -> Ts {
+    let highest = match request {
         StoreRequest::KvPrewrite(prewrite) => {
             let least = prewrite.min_commit_ts.max(prewrite.for_update_ts);
             prewrite.start_version.max(least)
@@ -75,15 +74,16 @@ pub fn highest_ts(request: &StoreRequest) -> u64 {
         StoreRequest::KvBatchRollback(rollback) => rollback.start_version,
         StoreRequest::KvCleanup(cleanup) => cleanup.start_version,
         StoreRequest::KvCheckSecondaryLocks(check) => check.start_version,
-        StoreRequest::KvCheckTxnStatus(check) => check_txn_status::latest_timestamp(check),
+        StoreRequest::KvCheckTxnStatus(check) => check_txn_status::latest_timestamp(check).0,
         StoreRequest::KvResolveLock(resolve) => {
             let infos = resolve.txn_infos.iter();
             let latest = infos.map(|info| info.txn.max(info.status)).max();
             let one = resolve.start_version.max(resolve.commit_version);
             latest.unwrap_or(0).max(one)
         }
-        read => reader::read_ts(read).unwrap_or(0),
-    }
+        read => return reader::read_ts(read).unwrap_or(Ts::ZERO),
+    };
+    Ts(highest)
 }
 
 #[cfg(test)]
@@ -93,13 +93,13 @@ mod tests {
     #[test]
     fn estimate_advances_with_the_local_clock() {
         let (tso, second) = (TsoEstimate::default(), 1_000_000_000);
-        let ts = |ms: u64| ms << LOGICAL_BITS;
+        let ts = |ms: u64| Ts::first_of_ms(ms);
         let now = Moment(7 * second);
         assert!(!tso.covers(ts(100_000), now), "nothing is known yet");
         tso.update(ts(100_000), now);
-        assert!(tso.covers(ts(100_000) + 9, now));
+        assert!(tso.covers(Ts(ts(100_000).0 + 9), now));
         assert!(!tso.covers(ts(101_000), now));
         assert!(tso.covers(ts(101_000), Moment(8 * second)));
-        assert!(!tso.covers(u64::MAX, Moment(8 * second)));
+        assert!(!tso.covers(Ts::MAX, Moment(8 * second)));
     }
 }

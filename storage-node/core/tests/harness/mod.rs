@@ -18,6 +18,7 @@ use yadkv_proto::quorum::has_quorum;
 use yadkv_proto::release;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
@@ -215,7 +216,7 @@ impl Cluster {
         let commands = Arc::new(CommandQueue::default());
         // Accept every timestamp.
         let tso = TsoEstimate::default();
-        tso.update(u64::MAX, Moment(0));
+        tso.update(Ts::MAX, Moment(0));
         let dispatcher = Dispatcher {
             cluster: ClusterId(1),
             store: StoreId(id),
@@ -721,7 +722,7 @@ impl Cluster {
                 let PdLookup::MaxTs(leadership) = lookup.lookup else {
                     unreachable!("only max_ts needs a PD lookup here");
                 };
-                running.dispatcher.sync(&leadership, now.wall_ms << 18);
+                running.dispatcher.sync(&leadership, Ts(now.wall_ms << 18));
                 return self.submit_to(id, lookup.request, lookup.reply, pending);
             }
             Next::Send(_, input) => running.worker.handle(input, now).unwrap(),

@@ -4,6 +4,7 @@ use crate::harness::Cluster;
 use crate::other_clients::{key, mutation, ts};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::kvrpcpb::*;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::txn::timestamp_check;
 
 #[test]
@@ -72,7 +73,11 @@ fn every_timestamp_that_a_lock_would_keep_is_checked_against_pd() {
         }),
     ];
     for request in requests {
-        assert_eq!(timestamp_check::highest_ts(&request), future, "{request:?}");
+        assert_eq!(
+            timestamp_check::highest_ts(&request),
+            Ts(future),
+            "{request:?}"
+        );
     }
 }
 

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use yadkv_proto::ts::LOGICAL_BITS;
 
 const KEY_PREFIX: &[u8] = b"x\0\0\0";
 const LONG_VALUE_BYTES: usize = 300;
-const LOGICAL_BITS: u32 = 18;
 /// Timestamps are fetched in blocks, so that `t3+1` lies below `t4`.
 const BLOCK: u64 = 64;
 const LONG_TTL_MS: u64 = 3_600_000;

@@ -12,6 +12,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::kvrpcpb::LockInfo;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::mvcc::keys;
 use yadkv_storage_node_pd::foreign_locks::{Blocked, Node};
 
@@ -47,7 +48,7 @@ impl Node for Store<'_> {
         tokio::time::sleep(duration).await;
     }
 
-    async fn resolve_or_push(&self, lock: &LockInfo, read_ts: u64) -> bool {
+    async fn resolve_or_push(&self, lock: &LockInfo, read_ts: Ts) -> bool {
         let resolved = async {
             let is_in_keyspace = keys::is_in_keyspace(&codec::encode(&lock.key));
             let resolvers = self.clients.get(is_in_keyspace).await?;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_engine::{Operation, WriteBatch};
 use yadkv_proto::codec;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::mvcc::format::{TxnRecord, Version, split_ts};
 use yadkv_storage_core::region::layout::{DEFAULT, LOCK, WRITE};
 
@@ -26,7 +27,6 @@ pub struct AtomicityCheck {
 
 /// The simulation's GC life time, which is longer than most transactions.
 pub const GC_LIFE: Duration = Duration::from_secs(3);
-const LOGICAL_BITS: u32 = 18;
 
 impl AtomicityCheck {
     /// Checks a batch that a store is about to apply.
@@ -46,13 +46,13 @@ impl AtomicityCheck {
             if *family == WRITE {
                 let state = Version::decode(value.joined()).map_err(malformed)?;
                 for commit in [Some(state.commit), state.locked].into_iter().flatten() {
-                    self.ends(key, commit.start_ts, commit.commit_ts, true)?;
+                    self.ends(key, commit.start_ts.0, commit.commit_ts.0, true)?;
                 }
             } else if *family == DEFAULT {
                 let start = split_ts(key).1.unwrap_or_default();
                 match TxnRecord::decode(value.joined()).map_err(malformed)? {
-                    TxnRecord::LockOnly(commit) => self.ends(key, start, commit, true)?,
-                    TxnRecord::RolledBack => self.ends(key, start, 0, ends_lock)?,
+                    TxnRecord::LockOnly(commit) => self.ends(key, start.0, commit.0, true)?,
+                    TxnRecord::RolledBack => self.ends(key, start.0, 0, ends_lock)?,
                     TxnRecord::Value(_) => {}
                 }
             }
@@ -71,7 +71,9 @@ impl AtomicityCheck {
         }
         self.latest = self.latest.max(commit);
         let first = *self.ended.entry(start).or_insert(commit);
-        let age_ms = (self.latest >> LOGICAL_BITS).saturating_sub(first >> LOGICAL_BITS);
+        let age_ms = Ts(self.latest)
+            .physical_ms()
+            .saturating_sub(Ts(first).physical_ms());
         let is_forgotten = first > 0 && u128::from(age_ms) >= GC_LIFE.as_millis();
         if !counts && is_forgotten {
             return Ok(());
@@ -100,8 +102,8 @@ mod tests {
     fn committed(key: &'static [u8], start_ts: u64, commit_ts: u64) -> WriteBatch {
         let state = Version {
             commit: Commit {
-                start_ts,
-                commit_ts,
+                start_ts: Ts(start_ts),
+                commit_ts: Ts(commit_ts),
             },
             content: Content::Deleted,
             locked: None,
@@ -119,7 +121,7 @@ mod tests {
         let mut rolled_back = WriteBatch::new();
         rolled_back.put(
             DEFAULT,
-            versioned(b"key      ", 5),
+            versioned(b"key      ", Ts(5)),
             TxnRecord::RolledBack.encode(),
         );
         assert_eq!(atomicity.applying(&rolled_back), Ok(()));
@@ -131,11 +133,11 @@ mod tests {
         let mut once_more = WriteBatch::new();
         once_more.put(
             DEFAULT,
-            versioned(b"key      ", 7),
+            versioned(b"key      ", Ts(7)),
             TxnRecord::RolledBack.encode(),
         );
         assert!(atomicity.applying(&once_more).is_err(), "it was committed");
-        let much_later = committed(b"key      ", 8, 3001 << LOGICAL_BITS);
+        let much_later = committed(b"key      ", 8, 3001 * Ts::PER_MS);
         assert_eq!(atomicity.applying(&much_later), Ok(()));
         assert_eq!(
             atomicity.applying(&once_more),

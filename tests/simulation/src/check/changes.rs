@@ -15,6 +15,7 @@ use yadkv_engine::Operation;
 use yadkv_proto::backuppb::Space;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::LockKind;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 use yadkv_storage_core::mvcc::format::{
     Content, TxnRecord, Version, decode_lock, split_ts, versioned,
@@ -79,7 +80,7 @@ impl Model {
         for view in registry.all() {
             let KeyRange { start, end } = view.range().clone();
             let known = self.closed.entry((start, end)).or_default();
-            *known = view.closed_ts().get().max(*known);
+            *known = view.closed_ts().get().0.max(*known);
         }
     }
 
@@ -198,7 +199,7 @@ impl Model {
             for key in keys {
                 self.add(
                     (kind, key),
-                    stamp,
+                    stamp.0,
                     state.clone(),
                     self.closed_at(&change.key),
                 )?;
@@ -223,7 +224,7 @@ impl Model {
         {
             let closed = self.closed_at(key);
             self.locks
-                .entry(versioned(key, lock.start_ts))
+                .entry(versioned(key, Ts(lock.start_ts)))
                 .or_insert(closed);
         }
     }
@@ -245,7 +246,7 @@ impl Model {
             Content::Deleted
                 if self
                     .timeline(kind, key.clone())
-                    .range(..ts)
+                    .range(..ts.0)
                     .next_back()
                     .is_none_or(|(_, state)| state.is_none()) =>
             {
@@ -258,7 +259,7 @@ impl Model {
             .get(&own)
             .copied()
             .unwrap_or_else(|| self.closed_at(stored));
-        self.add((kind, key), ts, value.map(|value| (value, None)), closed)
+        self.add((kind, key), ts.0, value.map(|value| (value, None)), closed)
     }
 
     fn add(

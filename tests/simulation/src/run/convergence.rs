@@ -17,6 +17,7 @@ use yadkv_placement_core::cluster::{Cluster, is_drained};
 use yadkv_placement_core::schedule::operator::Operator;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::region::records::ApplyState;
 
 /// A replica's apply state and data.
@@ -55,7 +56,7 @@ pub fn differences(world: &World) -> Vec<String> {
             };
             let mut applied = peer.applied();
             // A Raft snapshot shortens the history of one replica.
-            applied.history.from = 0;
+            applied.history.from = Ts::ZERO;
             let content = (applied, content);
             found
                 .entry(peer.id().0)

@@ -147,7 +147,7 @@ pub fn merge_on_one_store(seed: u64) -> Result<(), String> {
     pause(world, 1)?;
     world.act(Action::DirectRequest("b", DirectOperation::Put, false));
     pause(world, 3)?;
-    let closed = view(world, "b").map_or(0, |view| view.closed_ts().get());
+    let closed = view(world, "b").map_or(0, |view| view.closed_ts().get().0);
     match model
         .lock()
         .timeline(DataKind::RawV1Data, "b")

@@ -16,6 +16,7 @@ use yadkv_proto::access::REFUSED;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::LockInfo;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::request::tenant::{TenantCaller, conceal};
 use yadkv_storage_core::request::{describe, region_error};
@@ -110,13 +111,13 @@ impl Node for StoreAsNode {
         sleep(&self.scheduler, self.machine, duration).await;
     }
 
-    async fn resolve_or_push(&self, lock: &LockInfo, read_ts: u64) -> bool {
+    async fn resolve_or_push(&self, lock: &LockInfo, read_ts: Ts) -> bool {
         // After a failure, the repeated request encounters the lock again.
         let Some(resolver) = self.resolver().await else {
             return false;
         };
         resolver
-            .resolve_or_push(lock, read_ts)
+            .resolve_or_push(lock, read_ts.0)
             .await
             .unwrap_or(false)
     }

@@ -21,6 +21,7 @@ use yadkv_proto::metapb::{NodeState, Store, StoreLabel, StoreState};
 use yadkv_proto::pdpb::{AllocIdRequest, AllocIdResponse, RegionHeartbeatRequest, StoreStats};
 use yadkv_proto::release;
 use yadkv_proto::storagepb::StoreRecord;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
@@ -216,7 +217,7 @@ impl Tasks {
     /// Starts closing rounds at their time, or once another store has begun.
     async fn close_timestamps(&self, gc_state: &GcState) {
         let stamps = &self.store.dispatcher.store_state.stamps;
-        while stamps.floor() == 0 && self.host.scheduler.lock().now < self.closes_from {
+        while stamps.floor() == Ts::ZERO && self.host.scheduler.lock().now < self.closes_from {
             self.sleep(RETRY).await;
         }
         let rounds = Rounds {

@@ -18,8 +18,8 @@ use yadkv_proto::kvrpcpb::{
     ResolveLockRequest, ResolveLockResponse,
 };
 use yadkv_proto::pdpb::RequestHeader;
+use yadkv_proto::ts::Ts;
 
-const LOGICAL_BITS: u32 = 18;
 /// The TTL of locks that are abandoned on purpose.
 const SHORT_TTL_MS: u64 = 300;
 const TTL_MS: u64 = 2000;
@@ -170,7 +170,7 @@ impl ClientTask {
         };
         let (shown, failed_at) = join(self.shows(client, "a", start_ts), fails).await;
         // After the TTL a resolver may commit the transaction. That race is the client's own.
-        let is_in_time = failed_at? >> LOGICAL_BITS <= (start_ts >> LOGICAL_BITS) + TTL_MS;
+        let is_in_time = Ts(failed_at?).physical_ms() <= Ts(start_ts).physical_ms() + TTL_MS;
         if shown? && is_in_time {
             let violation =
                 format!("transaction {start_ts} is visible, although its commit failed");
@@ -277,7 +277,7 @@ impl Transaction<'_> {
     fn asynchronous(&self, primary: &Bytes, key: &Bytes) -> PrewriteRequest {
         PrewriteRequest {
             use_async_commit: true,
-            max_commit_ts: self.start_ts + (MAX_COMMIT_MS << LOGICAL_BITS),
+            max_commit_ts: self.start_ts + MAX_COMMIT_MS * Ts::PER_MS,
             ..self.two_phase(primary, key)
         }
     }

@@ -7,7 +7,7 @@
 //! The workload resolves the locks of crashed bank clients, and of transactions that it abandons
 //! itself.
 
-use super::rpc::{LOGICAL_BITS, put, stored};
+use super::rpc::{put, stored};
 use super::{ClientTask, KEYS};
 use bytes::Bytes;
 use yadkv_client::TransactionClient;
@@ -18,6 +18,7 @@ use yadkv_proto::kvrpcpb::{
     ScanLockRequest, ScanLockResponse,
 };
 use yadkv_proto::pdpb::RequestHeader;
+use yadkv_proto::ts::Ts;
 
 /// The keys of abandoned transactions. They start in different regions.
 const ABANDONED: [&str; 2] = ["left/c", "left/r"];
@@ -165,7 +166,7 @@ impl ClientTask {
             found.error?.locked.map(|lock| *lock).into_iter().collect()
         };
         let is_over = |lock: &LockInfo| {
-            (lock.lock_version >> LOGICAL_BITS) + lock.lock_ttl < now >> LOGICAL_BITS
+            Ts(lock.lock_version).physical_ms() + lock.lock_ttl < Ts(now).physical_ms()
         };
         for lock in encountered.into_iter().filter(is_over) {
             let commit_version = if scans && lock.use_async_commit {

@@ -14,10 +14,9 @@ use yadkv_proto::pdpb::{
     GetMembersRequest, GetMembersResponse, GetMinTsRequest, GetMinTsResponse, GetRegionRequest,
     GetRegionResponse, GetStoreRequest, GetStoreResponse, RequestHeader,
 };
+use yadkv_proto::ts::Ts;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
-
-pub(super) const LOGICAL_BITS: u32 = 18;
 
 /// Adds the transactional prefix of keyspace DEFAULT to a key.
 pub(super) fn stored(key: &str) -> Bytes {
@@ -48,7 +47,7 @@ impl ClientTask {
         let header = header.clone();
         let now: GetMinTsResponse = self.pd(GetMinTsRequest { header }).await?;
         let now = now.timestamp?;
-        Some((now.physical as u64) << LOGICAL_BITS | now.logical as u64)
+        Some(Ts::from(now).0)
     }
 
     async fn pd<T: TryFrom<PdResponse>>(&self, request: impl Into<PdRequest>) -> Option<T> {

@@ -24,7 +24,7 @@ use std::time::Duration;
 use yadkv_engine::{Direction, Result, Snapshot};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::LockKind;
-use yadkv_proto::time::ts_elapsed;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// A lock that holds a span back by this much goes to the store's lock resolver.
@@ -34,9 +34,9 @@ const OVERDUE_MAX: usize = 1024;
 
 #[derive(Clone, Copy)]
 pub(super) struct Lock {
-    start_ts: u64,
+    start_ts: Ts,
     /// The transaction commits above this timestamp.
-    bound: u64,
+    bound: Ts,
 }
 
 impl Lock {
@@ -48,8 +48,8 @@ impl Lock {
             return Ok(None);
         }
         Ok(Some(Self {
-            start_ts: lock.start_ts,
-            bound: lock.start_ts.max(lock.min_commit_ts.saturating_sub(1)),
+            start_ts: Ts(lock.start_ts),
+            bound: Ts(lock.start_ts).max(Ts(lock.min_commit_ts).prev()),
         }))
     }
 }
@@ -87,14 +87,14 @@ fn scan(
 /// What the locks of a range mean for a closed timestamp that is no newer than they are.
 #[derive(Clone)]
 pub(super) struct Holdback {
-    closed: u64,
-    pub(super) resolved: u64,
+    closed: Ts,
+    pub(super) resolved: Ts,
     /// One key of each overdue transaction, by its start timestamp.
-    overdue: BTreeMap<u64, Bytes>,
+    overdue: BTreeMap<Ts, Bytes>,
 }
 
 impl Holdback {
-    pub(super) fn without_locks(closed: u64) -> Self {
+    pub(super) fn without_locks(closed: Ts) -> Self {
         Self {
             closed,
             resolved: closed,
@@ -106,7 +106,7 @@ impl Holdback {
         snapshot: &dyn Snapshot,
         kind: DataKind,
         range: &KeyRange,
-        closed: u64,
+        closed: Ts,
     ) -> Result<Self> {
         let mut holdback = Self::without_locks(closed);
         scan(snapshot, kind, range, |key, lock| {
@@ -118,7 +118,7 @@ impl Holdback {
 
     fn add(&mut self, key: &[u8], lock: Lock) {
         self.resolved = self.resolved.min(lock.bound);
-        if ts_elapsed(lock.bound, self.closed) >= OVERDUE && self.overdue.len() < OVERDUE_MAX {
+        if self.closed.since(lock.bound) >= OVERDUE && self.overdue.len() < OVERDUE_MAX {
             let entry = self.overdue.entry(lock.start_ts);
             entry.or_insert_with(|| Bytes::copy_from_slice(key));
         }
@@ -126,7 +126,7 @@ impl Holdback {
 
     /// Queues the overdue locks for the resolver, because their clients may be dead. Returns the start
     /// timestamp of the oldest.
-    pub(super) fn report_overdue(&self, views: &[Arc<RegionView>]) -> Option<u64> {
+    pub(super) fn report_overdue(&self, views: &[Arc<RegionView>]) -> Option<Ts> {
         for (start_ts, key) in &self.overdue {
             if let Some(view) = views.iter().find(|view| view.range().contains(key)) {
                 view.resolver_queue().push_reported(key.clone(), *start_ts);

@@ -19,6 +19,7 @@ use std::time::Duration;
 use yadkv_engine::{Result, Snapshot};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// The memory of a lock apart from its key.
@@ -135,7 +136,7 @@ impl Table {
         }
     }
 
-    fn holdback(&mut self, range: &KeyRange, closed: u64) -> Holdback {
+    fn holdback(&mut self, range: &KeyRange, closed: Ts) -> Holdback {
         // An earlier result stays true, because a later lock commits above its closed timestamp.
         if let Some((of, holdback)) = &self.cached
             && holdback.closed == closed
@@ -317,7 +318,7 @@ impl LockTables {
         &mut self,
         table: &TableRef,
         span: &KeyRange,
-        closed: u64,
+        closed: Ts,
     ) -> Reading {
         let Some(table) = self.tables.get_mut(&table.id) else {
             return Reading::Gone;

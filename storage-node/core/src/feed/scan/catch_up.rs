@@ -22,6 +22,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use yadkv_engine::Result;
 use yadkv_proto::feedpb::{Item, ItemKind, Origin, SessionOptions};
+use yadkv_proto::ts::Ts;
 
 /// The number of times per page that a single span gets its resolved timestamp. A response may begin
 /// with other items, and so end before the page does.
@@ -36,16 +37,16 @@ enum Finder {
 struct Member {
     opened: Opened,
     /// The timestamp of the last change that has been sent, or the cursor.
-    sent_ts: u64,
+    sent_ts: Ts,
     /// The key of that change. `None` stands for all keys.
     sent_key: Option<Box<[u8]>>,
     /// The last resolved timestamp that has been sent.
-    announced: u64,
+    announced: Ts,
     finder: Option<Finder>,
 }
 
 impl Member {
-    fn has_sent(&self, ts: u64, key: &[u8]) -> bool {
+    fn has_sent(&self, ts: Ts, key: &[u8]) -> bool {
         match &self.sent_key {
             Some(sent) => (ts, key) <= (self.sent_ts, sent),
             None => ts <= self.sent_ts,
@@ -73,13 +74,13 @@ impl CatchUp {
     }
 
     pub(super) fn join(&mut self, opened: Opened) {
-        if opened.applied.changed_ts > opened.live.after {
+        if Ts(opened.applied.changed_ts) > opened.live.after {
             self.unindexed.push_back(self.members.len());
         }
         self.members.push(Some(Member {
             sent_ts: opened.live.after,
             sent_key: None,
-            announced: 0,
+            announced: Ts::ZERO,
             finder: None,
             opened,
         }));
@@ -141,15 +142,15 @@ impl CatchUp {
     }
 
     /// Starts to look for the changes from the horizon on, which the last index has left out.
-    fn begin_pass(&mut self, horizon: u64) {
+    fn begin_pass(&mut self, horizon: Ts) {
         self.index = TimeIndex::default();
         for (position, slot) in self.members.iter_mut().enumerate() {
             let Some(member) = slot else { continue };
-            if member.sent_ts < horizon - 1 {
-                member.sent_ts = horizon - 1;
+            if member.sent_ts < horizon.prev() {
+                member.sent_ts = horizon.prev();
                 member.sent_key = None;
             }
-            if member.opened.applied.changed_ts >= horizon {
+            if Ts(member.opened.applied.changed_ts) >= horizon {
                 self.unindexed.push_back(position);
             }
         }
@@ -166,18 +167,14 @@ impl CatchUp {
             if kind.is_txn() {
                 Finder::Txn(txn::Finder::new(kind, range))
             } else {
-                Finder::Raw(raw::Finder::new(
-                    kind,
-                    range,
-                    member.sent_ts.saturating_sub(1),
-                ))
+                Finder::Raw(raw::Finder::new(kind, range, member.sent_ts.prev()))
             }
         });
         let limits = page.limits;
         let index = &mut self.index;
-        let last = member.opened.applied.changed_ts.min(limits.until);
-        let last = last.min(index.horizon().unwrap_or(u64::MAX));
-        let mut add = |ts: u64, key: &[u8], is_range_deletion: bool| {
+        let last = Ts(member.opened.applied.changed_ts).min(limits.until);
+        let last = last.min(index.horizon().unwrap_or(Ts::MAX));
+        let mut add = |ts: Ts, key: &[u8], is_range_deletion: bool| {
             // Rows of a former replica stay in the history, and may be newer than this one's last change.
             if ts <= last && !member.has_sent(ts, key) && index.admits(ts, key) {
                 let entry = Entry {
@@ -198,7 +195,7 @@ impl CatchUp {
         };
         if is_done {
             for deletion in &member.opened.deletions {
-                add(deletion.ts, &deletion.start, true);
+                add(Ts(deletion.ts), &deletion.start, true);
             }
         } else {
             member.finder = Some(finder);
@@ -246,14 +243,14 @@ impl CatchUp {
     }
 
     /// Tells the client how far each span has got, given the timestamp of the oldest unsent change.
-    fn announce(&mut self, next_ts: u64, page: &mut Page) {
+    fn announce(&mut self, next_ts: Ts, page: &mut Page) {
         // A client that sorts takes a whole transaction at once, however slow its consumer is.
         let sends_progress = self.options.resumes_at_keys && !self.options.ordered;
         // Some changes at `next_ts` may have been sent, but a cursor there would skip the others.
         let complete = if planted::is(Planted::CatchUpResolvesEarly) {
             next_ts
         } else {
-            next_ts - 1
+            next_ts.prev()
         };
         for member in self.members.iter_mut().flatten() {
             let opened = &member.opened;
@@ -285,8 +282,8 @@ impl CatchUp {
 fn read(opened: &Opened, options: SessionOptions, entry: &Entry) -> Result<Option<Item>> {
     if entry.is_range_deletion {
         let mut deletions = opened.deletions.iter();
-        let mark = deletions.find(|mark| mark.ts == entry.ts && *mark.start == *entry.key);
-        return Ok(mark.map(|mark| items::delete_range(mark.ts, range_of(mark))));
+        let mark = deletions.find(|mark| Ts(mark.ts) == entry.ts && *mark.start == *entry.key);
+        return Ok(mark.map(|mark| items::delete_range(Ts(mark.ts), range_of(mark))));
     }
     let snapshot = &*opened.snapshot;
     if options.kind().is_txn() {

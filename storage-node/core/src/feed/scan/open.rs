@@ -15,6 +15,7 @@ use yadkv_engine::{Engine, Snapshot};
 use yadkv_proto::feedpb::{Origin, SessionOptions};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{AppliedRecord, GapCause, RangeMark, RegionRecord};
+use yadkv_proto::ts::Ts;
 
 /// The end of a span's scan.
 pub(in crate::feed) enum Outcome {
@@ -24,7 +25,7 @@ pub(in crate::feed) enum Outcome {
     Moved,
     /// Changes up to this timestamp are missing.
     TooOld {
-        ts: u64,
+        ts: Ts,
         reason: &'static str,
     },
 }
@@ -63,7 +64,7 @@ pub(super) struct Opened {
     pub(super) deletions: Vec<RangeMark>,
     pub(super) live: Live,
     /// The snapshot has all changes up to this timestamp.
-    pub(super) resolved: u64,
+    pub(super) resolved: Ts,
 }
 
 impl Unopened {
@@ -98,7 +99,7 @@ impl Unopened {
         // A replica that lags may not have applied the gap for which another one has refused this cursor.
         let must_close = match start.origin {
             Origin::Cursor => start.decide_at,
-            Origin::Now => 0,
+            Origin::Now => Ts::ZERO,
             Origin::Snapshot => start.ts,
         };
         if closed < must_close || (options.record && !applied.recording) {
@@ -107,7 +108,7 @@ impl Unopened {
         let holdback = if kind.is_txn() {
             Holdback::read(&*snapshot, kind, &self.range, closed)?
         } else {
-            Holdback::without_locks(closed.max(applied.last_stamp))
+            Holdback::without_locks(closed.max(Ts(applied.last_stamp)))
         };
         let blocker = holdback.report_overdue(std::slice::from_ref(&self.view));
         let resolved = holdback.resolved;
@@ -126,11 +127,9 @@ impl Unopened {
             loaded.push(order.run(&*snapshot)?);
         }
         let after = match start.origin {
-            Origin::Cursor if planted::is(Planted::ResumeSkipsFirstTimestamp) => {
-                start.ts.saturating_add(1)
-            }
+            Origin::Cursor if planted::is(Planted::ResumeSkipsFirstTimestamp) => start.ts.next(),
             Origin::Cursor => start.ts,
-            Origin::Now => start.ts.max(applied.changed_ts),
+            Origin::Now => start.ts.max(Ts(applied.changed_ts)),
             Origin::Snapshot => resolved,
         };
         marks.retain(|mark| !mark.is_gap);
@@ -142,7 +141,7 @@ impl Unopened {
             snapshot,
             live: Live {
                 after,
-                scanned_stamp: applied.last_stamp,
+                scanned_stamp: Ts(applied.last_stamp),
             },
             applied,
             deletions: marks,
@@ -182,16 +181,16 @@ impl Unopened {
         snapshot: &dyn Snapshot,
         options: SessionOptions,
         applied: &AppliedRecord,
-    ) -> Result<Option<u64>, LoadError> {
+    ) -> Result<Option<Ts>, LoadError> {
         let is_txn = options.kind().is_txn();
         if !is_txn && !applied.recording {
             return Ok(None);
         }
         if planted::is(Planted::HistoryLossUnchecked) {
-            return Ok(Some(0));
+            return Ok(Some(Ts::ZERO));
         }
         let here = if is_txn {
-            applied.safe_point
+            Ts(applied.safe_point)
         } else {
             rows::truncated_ts(snapshot)?
         };
@@ -200,24 +199,29 @@ impl Unopened {
 }
 
 /// Returns the timestamp after which the snapshot has every change of the span.
-fn complete_from(collected: Option<u64>, applied: &AppliedRecord, marks: &[RangeMark]) -> u64 {
-    let gaps = marks.iter().filter(|mark| mark.is_gap).map(|mark| mark.ts);
+fn complete_from(collected: Option<Ts>, applied: &AppliedRecord, marks: &[RangeMark]) -> Ts {
+    let gaps = marks
+        .iter()
+        .filter(|mark| mark.is_gap)
+        .map(|mark| Ts(mark.ts));
     let missing = gaps.fold(
-        collected.unwrap_or(u64::MAX).max(applied.history_from),
-        u64::max,
+        collected.unwrap_or(Ts::MAX).max(Ts(applied.history_from)),
+        Ts::max,
     );
     // Nothing can be missing after the last change.
-    missing.min(applied.changed_ts)
+    missing.min(Ts(applied.changed_ts))
 }
 
 /// Explains why the changes after a cursor are incomplete.
 fn reason(
-    cursor: u64,
-    collected: Option<u64>,
+    cursor: Ts,
+    collected: Option<Ts>,
     applied: &AppliedRecord,
     marks: &[RangeMark],
 ) -> &'static str {
-    let gaps = marks.iter().filter(|mark| mark.is_gap && mark.ts > cursor);
+    let gaps = marks
+        .iter()
+        .filter(|mark| mark.is_gap && Ts(mark.ts) > cursor);
     let gap = gaps.max_by_key(|mark| (history::has_own_cause(mark), mark.ts));
     match (gap.map(RangeMark::cause), collected) {
         (Some(GapCause::Restored), _) => "a restore or import has replaced the keys",
@@ -232,7 +236,7 @@ fn reason(
         }
         // A Raft snapshot passes on how far its sender has collected.
         (None, Some(collected))
-            if cursor < collected || rows::is_bucket_end(applied.history_from) =>
+            if cursor < collected || rows::is_bucket_end(Ts(applied.history_from)) =>
         {
             "GC has deleted the changes, which it keeps for gc.life"
         }

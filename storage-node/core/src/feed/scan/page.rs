@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Family, Result, Snapshot};
 use yadkv_proto::feedpb::Item;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The bounds of one step.
 #[derive(Clone, Copy)]
@@ -16,7 +17,7 @@ pub(in crate::feed) struct StepLimits {
     /// The memory for the index of a catch-up.
     pub(in crate::feed) index_bytes: usize,
     /// The client discards later changes.
-    pub(in crate::feed) until: u64,
+    pub(in crate::feed) until: Ts,
     /// False while a catch-up should wait for more spans before it sends changes.
     pub(in crate::feed) may_send: bool,
 }

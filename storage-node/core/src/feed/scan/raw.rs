@@ -8,6 +8,7 @@ use bytes::Bytes;
 use yadkv_engine::{Error, Result, Snapshot};
 use yadkv_proto::feedpb::{Item, ItemKind};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 pub(super) fn corrupt(key: &[u8], reason: impl ToString) -> Error {
@@ -22,13 +23,13 @@ pub(super) struct Finder {
     kind: DataKind,
     range: KeyRange,
     /// The changes up to this timestamp are in buckets that have been begun, or are not wanted.
-    reached: u64,
+    reached: Ts,
     /// The unread rows of the last bucket.
     rest: Option<KeyRange>,
 }
 
 impl Finder {
-    pub(super) fn new(kind: DataKind, range: &KeyRange, after: u64) -> Self {
+    pub(super) fn new(kind: DataKind, range: &KeyRange, after: Ts) -> Self {
         Self {
             kind,
             range: range.clone(),
@@ -41,9 +42,9 @@ impl Finder {
     pub(super) fn advance(
         &mut self,
         snapshot: &dyn Snapshot,
-        last: u64,
+        last: Ts,
         page: &mut Page,
-        mut found: impl FnMut(u64, &[u8]),
+        mut found: impl FnMut(Ts, &[u8]),
     ) -> Result<bool> {
         if let Some(rest) = &mut self.rest {
             let is_done = page.scan(snapshot, HISTORY, rest, |_, row, _| {
@@ -76,7 +77,7 @@ pub(super) fn change(
     snapshot: &dyn Snapshot,
     kind: DataKind,
     key: &[u8],
-    stamp: u64,
+    stamp: Ts,
 ) -> Result<Item> {
     let stored = snapshot.get(HISTORY, &rows::key(kind, key, stamp))?;
     let stored = stored.ok_or_else(|| corrupt(key, "a row of its history has vanished"))?;

@@ -14,6 +14,7 @@ use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Result, Snapshot};
 use yadkv_proto::feedpb::{ItemKind, SessionOptions};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// The number of one key's versions that are in memory at a time.
@@ -83,7 +84,7 @@ pub(super) struct Versions {
     /// The next keys to report, with their latest versions.
     keys: VecDeque<(Bytes, Version)>,
     /// The last reported commit of the first key, if it is partly done.
-    position: Option<u64>,
+    position: Option<Ts>,
 }
 
 impl Versions {
@@ -174,7 +175,7 @@ impl Versions {
 fn versions_after(
     snapshot: &dyn Snapshot,
     key: &[u8],
-    ts: u64,
+    ts: Ts,
     latest: &Version,
 ) -> Result<Vec<Version>> {
     let mut found = Vec::new();

@@ -3,12 +3,14 @@
 //! If the index outgrows its memory, it forgets the newest changes, and ignores all from that **horizon**
 //! on. Another pass then finds those.
 
+use yadkv_proto::ts::Ts;
+
 /// The memory of an entry apart from its key, including the spare capacity of the list.
 const ENTRY_BYTES: usize = 64;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Entry {
-    pub(super) ts: u64,
+    pub(super) ts: Ts,
     /// The changed key, or the start of a deleted range.
     pub(super) key: Box<[u8]>,
     pub(super) is_range_deletion: bool,
@@ -38,12 +40,12 @@ impl TimeIndex {
     }
 
     /// Returns the timestamp of the oldest change that was left out.
-    pub(super) fn horizon(&self) -> Option<u64> {
+    pub(super) fn horizon(&self) -> Option<Ts> {
         self.horizon.as_ref().map(|entry| entry.ts)
     }
 
     /// Returns whether a change lies before the horizon.
-    pub(super) fn admits(&self, ts: u64, key: &[u8]) -> bool {
+    pub(super) fn admits(&self, ts: Ts, key: &[u8]) -> bool {
         let horizon = self.horizon.as_ref();
         horizon.is_none_or(|horizon| (ts, key) < (horizon.ts, &*horizon.key))
     }
@@ -64,7 +66,7 @@ impl TimeIndex {
     }
 
     /// Returns the timestamp of the oldest change that is left, in the index or beyond it.
-    pub(super) fn next_ts(&mut self) -> Option<u64> {
+    pub(super) fn next_ts(&mut self) -> Option<Ts> {
         self.sort();
         self.entries.last().map(|entry| entry.ts).or(self.horizon())
     }
@@ -104,14 +106,14 @@ mod tests {
             loop {
                 let mut index = TimeIndex::default();
                 for (ts, key) in &changes {
-                    if Some(&(*ts, *key)) > returned.last() && index.admits(*ts, key) {
-                        let entry = Entry { ts: *ts, key: key[..].into(), is_range_deletion: false, member: 0 };
+                    if Some(&(*ts, *key)) > returned.last() && index.admits(Ts(*ts), key) {
+                        let entry = Entry { ts: Ts(*ts), key: key[..].into(), is_range_deletion: false, member: 0 };
                         index.add(entry, bytes_max);
                         prop_assert!(index.bytes() <= bytes_max.max(ENTRY_BYTES + 1));
                     }
                 }
                 while let Some(entry) = index.pop() {
-                    returned.push((entry.ts, [entry.key[0]]));
+                    returned.push((entry.ts.0, [entry.key[0]]));
                 }
                 if index.horizon().is_none() {
                     break;

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use yadkv_engine::{Error, Result, Snapshot};
 use yadkv_proto::feedpb::Item;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 pub(super) fn parse(key: &[u8], stored: &[u8]) -> Result<Version> {
@@ -34,7 +35,7 @@ impl Finder {
         &mut self,
         snapshot: &dyn Snapshot,
         page: &mut Page,
-        mut found: impl FnMut(u64, &[u8]),
+        mut found: impl FnMut(Ts, &[u8]),
     ) -> Result<bool> {
         let Some(part) = self.rest.front_mut() else {
             return Ok(true);
@@ -55,7 +56,7 @@ impl Finder {
 pub(super) fn change(
     snapshot: &dyn Snapshot,
     key: &[u8],
-    ts: u64,
+    ts: Ts,
     wants_previous: bool,
 ) -> Result<Option<Item>> {
     let reader = KeyReader::new(snapshot, key);
@@ -68,7 +69,7 @@ pub(super) fn change(
     })?;
     let mut previous = None;
     if wants_previous || version.content == Content::Deleted {
-        previous = reader.version_at(ts.saturating_sub(1))?;
+        previous = reader.version_at(ts.prev())?;
     }
     let key = Bytes::copy_from_slice(key);
     items::commit(key, version, previous, wants_previous, |version| {

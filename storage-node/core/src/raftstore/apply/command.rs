@@ -18,6 +18,7 @@ use yadkv_engine::{Error, Family};
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::GapCause;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{
     Command, CompareAndSwap, DataKind, Mutation, Space, SweepEnd, Transact,
@@ -196,7 +197,7 @@ fn delete_range(staged: &mut Staged, replica: &mut Replica, family: Family, rang
 fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> Option<()> {
     let state = &mut replica.applied;
     // The safe point rises in the batch that deletes the versions, so no restart can separate the two.
-    state.safe_point = state.safe_point.max(transact.safe_point);
+    state.safe_point = state.safe_point.max(Ts(transact.safe_point));
     state.garbage = state.garbage.saturating_sub(transact.swept);
     if let Some(SweepEnd { before, kept }) = transact.end {
         state.garbage = state.garbage.saturating_sub(before).saturating_add(kept);

@@ -16,6 +16,7 @@ use crate::region::layout::{DEFAULT, RAW, RAW2, WRITE};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::GapCause;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{self, DataKind, FenceAction, Ingest, Space};
 
@@ -82,8 +83,8 @@ fn clear(staged: &mut Staged, replica: &mut Replica) {
         if fence.covers(kind) {
             destroy_txn_range(staged, replica, v2, &range);
             // The history is gone, so older snapshots must fail instead of finding nothing.
-            replica.applied.safe_point = replica.applied.safe_point.max(fence.token);
-            replica.applied.restored_ts = fence.token;
+            replica.applied.safe_point = replica.applied.safe_point.max(Ts(fence.token));
+            replica.applied.restored_ts = Ts(fence.token);
         }
     }
 }
@@ -106,7 +107,7 @@ pub(super) fn ingest(
             DataKind::RawV1Data => RAW,
             DataKind::RawV2Data => RAW2,
             DataKind::TxnV1Data | DataKind::TxnV2Data => {
-                write_version(staged, replica, row, ingest.start_ts, ingest.overwrites);
+                write_version(staged, replica, row, Ts(ingest.start_ts), ingest.overwrites);
                 continue;
             }
         };
@@ -128,7 +129,7 @@ fn write_version(
     staged: &mut Staged,
     replica: &mut Replica,
     row: Row,
-    start_ts: u64,
+    start_ts: Ts,
     overwrites: bool,
 ) {
     let content = match row.value {
@@ -152,7 +153,7 @@ fn write_version(
     let version = Version {
         commit: Commit {
             start_ts,
-            commit_ts: start_ts.saturating_add(1),
+            commit_ts: start_ts.next(),
         },
         content,
         locked: None,

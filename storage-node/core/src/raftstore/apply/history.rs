@@ -12,10 +12,11 @@ use crate::region::layout::{self, HISTORY, RawValue};
 use bytes::Bytes;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::GapCause;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{DataKind, TransactFamily, TransactRow};
 
 /// Stamps the next command. As with the region clock, a merge source stops at `PrepareMerge`.
-pub(super) fn stamp(replica: &mut Replica, entry_ts: u64) {
+pub(super) fn stamp(replica: &mut Replica, entry_ts: Ts) {
     let state = &mut replica.applied.history;
     if replica.merging.is_none()
         && !(planted::is(Planted::StampPerEntry) && entry_ts == state.last_stamp)
@@ -25,7 +26,7 @@ pub(super) fn stamp(replica: &mut Replica, entry_ts: u64) {
 }
 
 /// Records that the current command changes data, and returns its stamp.
-fn changed(replica: &mut Replica) -> u64 {
+fn changed(replica: &mut Replica) -> Ts {
     let state = &mut replica.applied.history;
     state.changed(state.last_stamp);
     state.last_stamp
@@ -105,7 +106,7 @@ pub(super) fn gap(
     cause: GapCause,
 ) {
     // No watch has started on a region without a stamp.
-    if range.is_empty() || replica.applied.history.last_stamp == 0 {
+    if range.is_empty() || replica.applied.history.last_stamp == Ts::ZERO {
         return;
     }
     let stamp = changed(replica);
@@ -120,7 +121,7 @@ pub(super) fn gap(
     );
 }
 
-fn publish(staged: &mut Staged, kind: DataKind, key: Bytes, stamp: u64, effect: Effect) {
+fn publish(staged: &mut Staged, kind: DataKind, key: Bytes, stamp: Ts, effect: Effect) {
     if let Some(changes) = staged.changes() {
         changes.push(KeyChange {
             kind,
@@ -137,7 +138,7 @@ pub(super) fn transact(staged: &mut Staged, replica: &mut Replica, rows: &[Trans
         .iter()
         .filter(|row| row.commits)
         .filter_map(|row| format::commit_ts(row.value.as_ref()?));
-    state.changed(commits.max().unwrap_or(0));
+    state.changed(commits.max().unwrap_or(Ts::ZERO));
     let Some(changes) = staged.changes() else {
         return;
     };
@@ -175,7 +176,7 @@ pub(super) fn track(staged: &mut Staged, replica: &mut Replica, record: bool) {
     let state = &mut replica.applied.history;
     if state.from == REBUILT {
         // The lost replicas may have given out cursors that lead PD's time.
-        state.from = state.last_stamp.saturating_add(LEAD_MAX);
+        state.from = state.last_stamp.after(LEAD_MAX);
         state.changed(state.from);
         for kind in DataKind::ALL {
             replica

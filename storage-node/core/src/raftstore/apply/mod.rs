@@ -68,6 +68,7 @@ use std::sync::Arc;
 use yadkv_consensus::{CONF_CHANGE_ENTRY, LogStore};
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
 
@@ -501,7 +502,7 @@ impl Applier {
                         reason,
                     });
                 }
-                history::stamp(replica, packed.ts);
+                history::stamp(replica, Ts(packed.ts));
                 let outcome = command::apply(&mut work.staged, replica, command)?;
                 if let Some(responder) = responders.next() {
                     work.responses.push(Response { responder, outcome });

@@ -445,7 +445,11 @@ mod tests {
     fn callers_are_found_by_index() {
         let caller = || Responder::new(Kind::RawPut, Box::new(|_: StoreResponse| ()));
         let awaited = |index: u64| ApplyTask {
-            responders: [(Index(index), (0..index).map(|_| caller()).collect())].into(),
+            responders: [EntryCallers {
+                index: Index(index),
+                responders: (0..index).map(|_| caller()).collect(),
+            }]
+            .into(),
             ..task(1, index..index + 2)
         };
         let mut all = awaited(1);
@@ -458,7 +462,11 @@ mod tests {
     #[test]
     fn clients_wait_for_at_most_one_follower_batch() {
         let awaited = |range: std::ops::Range<u64>| ApplyTask {
-            responders: [(Index(range.start), Vec::new())].into(),
+            responders: [EntryCallers {
+                index: Index(range.start),
+                responders: Vec::new(),
+            }]
+            .into(),
             ..task(9, range)
         };
         let regions = |queue: &mut ApplyQueue| match queue.next(usize::MAX) {

@@ -69,6 +69,7 @@ use yadkv_consensus::{Node, is_from_leader};
 use yadkv_proto::id::{PeerId, RegionId, Term};
 use yadkv_proto::storagepb::Merging;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::RaftMessage;
 
 /// One replica of a region. Large, rarely used state is boxed.
@@ -171,7 +172,7 @@ impl Peer {
     pub fn step(
         &mut self,
         message: RaftMessage,
-        read_ts: u64,
+        read_ts: Ts,
         now: Moment,
     ) -> Result<(), yadkv_consensus::StepError> {
         let from = PeerId(message.from);
@@ -217,7 +218,7 @@ impl Peer {
 
     /// Returns what this leader can promise once a quorum confirms its term. The floor must be at
     /// least `ts`.
-    pub(crate) fn prepare_promise(&self, ts: u64) -> Option<Promise> {
+    pub(crate) fn prepare_promise(&self, ts: Ts) -> Option<Promise> {
         assert!(
             self.core.stamps.floor() >= ts,
             "later entries must be stamped above {ts}"

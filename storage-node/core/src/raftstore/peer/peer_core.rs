@@ -125,7 +125,7 @@ impl PeerCore {
         RegionEntry {
             format: FORMAT,
             now_ms: now.wall_ms,
-            ts: self.stamps.stamp(now.moment),
+            ts: self.stamps.stamp(now.moment).0,
             commands,
         }
     }

@@ -22,6 +22,7 @@ use std::time::Duration;
 use yadkv_consensus::{ReadReady, ReadToken};
 use yadkv_proto::id::Index;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::RaftMessage;
 
 /// The ReadIndex timeout. It is below the clients' 2 s RPC timeout.
@@ -36,7 +37,7 @@ struct Confirmed {
 }
 
 struct Held {
-    read_ts: u64,
+    read_ts: Ts,
     message: RaftMessage,
 }
 
@@ -49,7 +50,7 @@ pub(super) struct PendingReads {
     /// Confirmed, waiting until the index is applied.
     confirmed: Vec<Confirmed>,
     /// The highest MVCC timestamp of any registered read.
-    pub(super) read_ts: u64,
+    pub(super) read_ts: Ts,
     /// ReadIndex requests of followers that wait for in-memory locks, with their read timestamps.
     held: VecDeque<Held>,
 }
@@ -88,7 +89,7 @@ impl PendingReads {
         if let Ok(token) = core.node.read_index(now) {
             let tasks = std::mem::take(&mut self.fresh);
             let latest = tasks.iter().filter_map(|task| read_ts(&task.request));
-            self.read_ts = latest.max().unwrap_or(0).max(self.read_ts);
+            self.read_ts = latest.max().unwrap_or(Ts::ZERO).max(self.read_ts);
             self.requested.insert(token, tasks);
         }
     }
@@ -99,10 +100,10 @@ impl PendingReads {
     pub(super) fn hold_read_index(
         &mut self,
         core: &PeerCore,
-        read_ts: u64,
+        read_ts: Ts,
         message: RaftMessage,
     ) -> Option<RaftMessage> {
-        if read_ts == 0 || core.view.concurrency_manager().is_clear(read_ts) {
+        if read_ts == Ts::ZERO || core.view.concurrency_manager().is_clear(read_ts) {
             return Some(message);
         }
         if self.held.len() < HELD_MAX {

@@ -243,11 +243,11 @@ impl Peer {
                 to: Some(to),
                 epoch: region.region_epoch,
                 reads_at: if is_read_index(&message) {
-                    self.reads.read_ts
+                    self.reads.read_ts.0
                 } else {
                     0
                 },
-                floor: floor_for(&message, &self.core.stamps),
+                floor: floor_for(&message, &self.core.stamps).0,
                 message: Some(message),
                 region: may_be_missing.then(|| Box::new(region.clone())),
                 merged: if may_be_missing {

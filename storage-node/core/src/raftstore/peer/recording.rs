@@ -11,6 +11,7 @@ use crate::closed_ts::round::ClosingRound;
 use crate::planted::{self, Planted};
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::Track;
 use yadkv_proto::yadkvpb::command::Operation;
 
@@ -20,7 +21,7 @@ pub(crate) struct HistoryRecording {
     term: Term,
     version: u64,
     /// The timestamp of the last round in which a watch may have needed the history.
-    needed_ts: u64,
+    needed_ts: Ts,
     /// The index of the last `Track` proposal.
     proposed: Index,
     /// The time until which a follower serves a watch.
@@ -45,7 +46,7 @@ impl HistoryRecording {
             self.version = core.view.version();
             self.proposed = Index(0);
             self.needed_ts = if planted::is(Planted::NewLeaderStopsRecording) {
-                0
+                Ts::ZERO
             } else {
                 round.ts
             };

@@ -14,6 +14,7 @@ use yadkv_proto::id::{ClusterId, Index, RegionId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{DataKind, SnapshotChunk, SnapshotHead};
 
 /// A snapshot to send. Completes with `Input::SnapshotSent`.
@@ -138,9 +139,9 @@ fn add_history(
     applied: &mut AppliedRecord,
 ) -> Result<(), LoadError> {
     // GC on the receiver may be behind, and would then vouch for rows that it never got.
-    applied.history_from = applied.history_from.max(rows::truncated_ts(view)?);
-    let mut sent = applied.history_from;
-    while sent < applied.changed_ts
+    let mut sent = Ts(applied.history_from).max(rows::truncated_ts(view)?);
+    applied.history_from = sent.0;
+    while sent < Ts(applied.changed_ts)
         && let Some(bucket) = rows::bucket_after(view, sent)?
     {
         for kind in DataKind::RAW {

@@ -17,13 +17,14 @@ use std::time::Duration;
 use yadkv_proto::id::{Index, RegionId, StoreId};
 use yadkv_proto::metapb;
 use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{Closing, ClosingRegion, ClosingStep, Envelope};
 
 /// The number of `Track` proposals per round, so that a wide watch wakes its regions gradually.
 const TRACKS_MAX: usize = 64;
 
 /// The rounds that wait for confirmations, by timestamp.
-pub(super) type OpenRounds = BTreeMap<u64, OpenRound<Arc<RegionView>>>;
+pub(super) type OpenRounds = BTreeMap<Ts, OpenRound<Arc<RegionView>>>;
 
 fn other_peers(view: &RegionView) -> impl Iterator<Item = &metapb::Peer> {
     view.region()
@@ -126,7 +127,7 @@ impl Worker {
 
     pub(super) fn on_closing(&mut self, from: StoreId, mut message: Closing, now: Moment) {
         let store_state = &self.shared.store_state;
-        let ts = message.ts;
+        let ts = Ts(message.ts);
         let view = |region: &ClosingRegion| store_state.regions.get(RegionId(region.id));
         match message.step() {
             // A voter publishes its term and then reads the floor, so this does the opposite.
@@ -158,7 +159,7 @@ impl Worker {
                     if let Some(view) = view(region).filter(|view| view.version() == region.version)
                     {
                         view.closed_ts().promise(Promise {
-                            ts: ts.saturating_sub(region.behind),
+                            ts: Ts(ts.0.saturating_sub(region.behind)),
                             index: Index(region.index),
                         });
                     }
@@ -180,7 +181,7 @@ impl Worker {
     }
 
     /// Publishes the promises that have a quorum, and keeps the round open for the others.
-    fn publish_confirmed(&mut self, ts: u64, mut open: OpenRound<Arc<RegionView>>, now: Moment) {
+    fn publish_confirmed(&mut self, ts: Ts, mut open: OpenRound<Arc<RegionView>>, now: Moment) {
         let mut published = ByStore::new();
         for Candidate {
             id, view, promise, ..
@@ -192,7 +193,7 @@ impl Worker {
                 id,
                 version: view.version(),
                 index: promise.index.0,
-                behind: ts - promise.ts,
+                behind: ts.0 - promise.ts.0,
                 ..ClosingRegion::default()
             };
             for peer in other_peers(&view) {
@@ -208,7 +209,7 @@ impl Worker {
         }
     }
 
-    fn send_closing(&mut self, step: ClosingStep, ts: u64, messages: ByStore, now: Moment) {
+    fn send_closing(&mut self, step: ClosingStep, ts: Ts, messages: ByStore, now: Moment) {
         let at = |store: StoreId| {
             Some(metapb::Peer {
                 store_id: store.0,
@@ -232,7 +233,7 @@ impl Worker {
                 to: at(store),
                 closing: Some(Box::new(Closing {
                     step: step.into(),
-                    ts,
+                    ts: ts.0,
                     regions,
                     interval_ms,
                 })),

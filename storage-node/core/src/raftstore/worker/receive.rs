@@ -22,6 +22,7 @@ use yadkv_consensus::{StepError, is_from_leader, is_heartbeat, is_vote_request};
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, RegionEpoch};
 use yadkv_proto::time::Now;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{Envelope, RaftMessage};
 
 /// The reason for dropping a message. The texts are metric label values and must not change.
@@ -52,7 +53,10 @@ impl Worker {
             return Ok(());
         }
         if envelope.floor != 0 {
-            self.shared.store_state.stamps.raise_floor(envelope.floor);
+            self.shared
+                .store_state
+                .stamps
+                .raise_floor(Ts(envelope.floor));
         }
         let region = RegionId(envelope.region_id);
         let dropped = if self.in_transition.contains(&region) {
@@ -161,7 +165,7 @@ impl Worker {
             peer.contacts
                 .on_leader_version(&peer.core, version, now.moment, &mut self.effects);
         }
-        self.step(region, message, envelope.reads_at, now)
+        self.step(region, message, Ts(envelope.reads_at), now)
     }
 
     /// Steps a validated Raft message, with the sender's replica read timestamp.
@@ -169,7 +173,7 @@ impl Worker {
         &mut self,
         region: RegionId,
         message: RaftMessage,
-        reads_at: u64,
+        reads_at: Ts,
         now: Now,
     ) -> Result<(), DropReason> {
         if self.disk_space == DiskSpace::Full && !message.entries.is_empty() {

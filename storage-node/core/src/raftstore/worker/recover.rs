@@ -31,6 +31,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::storagepb::{PeerState, RegionRecord};
 use yadkv_proto::time::Now;
+use yadkv_proto::ts::Ts;
 
 /// The follower's apply batch ([`NodeConfig::follower_batch_bytes_max`]): about 1 ms of work with 1 KiB
 /// values.
@@ -134,8 +135,8 @@ impl Worker {
                 term: FIRST_TERM,
                 clock_ms: 0,
                 latest_expiry_ms: 0,
-                safe_point: 0,
-                restored_ts: 0,
+                safe_point: Ts::ZERO,
+                restored_ts: Ts::ZERO,
                 garbage: 0,
                 fence: Fence::default(),
                 history: HistoryState::default(),

@@ -57,7 +57,7 @@ impl Worker {
             from: Some(to),
             to: Some(from),
             epoch: envelope.epoch,
-            floor: floor_for(&response, &self.shared.store_state.stamps),
+            floor: floor_for(&response, &self.shared.store_state.stamps).0,
             message: Some(response),
             ..Envelope::default()
         });

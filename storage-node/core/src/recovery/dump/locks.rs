@@ -11,6 +11,7 @@ use yadkv_engine::{Durability, Engine, Error, Snapshot, WriteBatch};
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 
 /// Makes the value of each committed lock the latest version. Returns the number of undecided locks.
 pub(super) fn commit_decided(kv: &dyn Engine, problems: &mut Vec<String>) -> Result<u64, Error> {
@@ -31,7 +32,7 @@ pub(super) fn commit_decided(kv: &dyn Engine, problems: &mut Vec<String>) -> Res
             match status(&*snapshot, &lock).unwrap_or(TxnStatus::Unknown) {
                 TxnStatus::Committed(commit_ts) => {
                     let commit = Commit {
-                        start_ts: lock.start_ts,
+                        start_ts: Ts(lock.start_ts),
                         commit_ts,
                     };
                     batch.put(
@@ -68,17 +69,19 @@ fn status(snapshot: &dyn Snapshot, lock: &LockRecord) -> Result<TxnStatus, Error
         let own = reader
             .lock()?
             .filter(|other| other.start_ts == lock.start_ts && other.async_commit);
-        Ok((own, reader.txn_status(lock.start_ts)?))
+        Ok((own, reader.txn_status(Ts(lock.start_ts))?))
     };
     let primary = match at(&lock.primary)? {
         (Some(primary), _) => primary,
         (None, status) => return Ok(status),
     };
     // An async-commit transaction is committed once all its keys are prewritten.
-    let mut commit_ts = Some(primary.min_commit_ts);
+    let mut commit_ts = Some(Ts(primary.min_commit_ts));
     for key in &primary.secondaries {
         match at(key)? {
-            (Some(secondary), _) => commit_ts = commit_ts.map(|ts| ts.max(secondary.min_commit_ts)),
+            (Some(secondary), _) => {
+                commit_ts = commit_ts.map(|ts| ts.max(Ts(secondary.min_commit_ts)))
+            }
             (None, TxnStatus::Unknown) => commit_ts = None,
             (None, status) => return Ok(status),
         }

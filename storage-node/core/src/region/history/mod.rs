@@ -10,6 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{AppliedRecord, GapCause, RangeMark};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// The limits of a region's marks. Beyond them, its history starts after the oldest.
@@ -17,40 +18,40 @@ const MARKS_MAX: usize = 256;
 const MARK_BYTES_MAX: usize = 64 << 10;
 /// The value of [`HistoryState::from`] in a region that a disaster recovery has rebuilt. Cursors may
 /// cover writes that it has lost, so its history starts at its next `Track` command.
-pub const REBUILT: u64 = u64::MAX;
+pub const REBUILT: Ts = Ts::MAX;
 
 /// The part of the apply state that watches need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryState {
     /// The stamp of the last command, or 0 if none had one. Otherwise it is at least `changed_ts`.
-    pub last_stamp: u64,
+    pub last_stamp: Ts,
     /// No change has a higher timestamp, provided that there is a stamp.
-    pub changed_ts: u64,
+    pub changed_ts: Ts,
     /// Changes up to this timestamp may be missing. A Raft snapshot can raise it on one replica.
-    pub from: u64,
+    pub from: Ts,
     pub recording: bool,
 }
 
 impl HistoryState {
     pub fn of(record: &AppliedRecord) -> Self {
         Self {
-            last_stamp: record.last_stamp,
-            changed_ts: record.changed_ts,
-            from: record.history_from,
+            last_stamp: Ts(record.last_stamp),
+            changed_ts: Ts(record.changed_ts),
+            from: Ts(record.history_from),
             recording: record.recording,
         }
     }
 
     /// Returns whether the state describes the region's changes. Otherwise it needs a `Track` command.
     pub fn is_tracked(&self) -> bool {
-        self.last_stamp != 0 && self.from != REBUILT
+        self.last_stamp != Ts::ZERO && self.from != REBUILT
     }
 
     /// Gives the next command of an entry its stamp.
-    pub fn stamp(&mut self, entry_ts: u64) {
-        if self.last_stamp != 0 {
-            self.last_stamp = entry_ts.max(self.last_stamp.saturating_add(1));
-        } else if entry_ts != 0 {
+    pub fn stamp(&mut self, entry_ts: Ts) {
+        if self.last_stamp != Ts::ZERO {
+            self.last_stamp = entry_ts.max(self.last_stamp.next());
+        } else if entry_ts != Ts::ZERO {
             // Earlier releases did not count their changes, but all of those precede the first stamp.
             self.last_stamp = entry_ts;
             self.changed(entry_ts);
@@ -58,9 +59,9 @@ impl HistoryState {
     }
 
     /// Records a change with this stamp or commit timestamp.
-    pub fn changed(&mut self, ts: u64) {
+    pub fn changed(&mut self, ts: Ts) {
         self.changed_ts = self.changed_ts.max(ts);
-        if self.last_stamp != 0 {
+        if self.last_stamp != Ts::ZERO {
             self.last_stamp = self.last_stamp.max(self.changed_ts);
         }
     }
@@ -87,32 +88,33 @@ pub fn has_own_cause(mark: &RangeMark) -> bool {
     !matches!(mark.cause(), GapCause::UnknownCause | GapCause::NotRecorded)
 }
 
-fn mark(kind: DataKind, range: &KeyRange, ts: u64) -> RangeMark {
+fn mark(kind: DataKind, range: &KeyRange, ts: Ts) -> RangeMark {
     // Copy the keys, which may be slices of a large network buffer.
     RangeMark {
         kind: kind.into(),
         start: Bytes::copy_from_slice(&range.start),
         end: Bytes::copy_from_slice(&range.end),
-        ts,
+        ts: ts.0,
         ..RangeMark::default()
     }
 }
 
 impl Marks {
     /// Adds a raw range deletion. [`Self::trim`] must follow.
-    pub fn add_deletion(&mut self, kind: DataKind, range: &KeyRange, ts: u64) {
+    pub fn add_deletion(&mut self, kind: DataKind, range: &KeyRange, ts: Ts) {
         self.0.push(mark(kind, range, ts));
     }
 
     /// Adds a gap, and drops the marks that it hides. [`Self::trim`] must follow.
-    pub fn add_gap(&mut self, kind: DataKind, range: &KeyRange, ts: u64, cause: GapCause) {
+    pub fn add_gap(&mut self, kind: DataKind, range: &KeyRange, ts: Ts, cause: GapCause) {
         let gap = RangeMark {
             is_gap: true,
             cause: cause.into(),
             ..mark(kind, range, ts)
         };
         self.0.retain(|old| {
-            let is_hidden = old.kind == gap.kind && old.ts <= ts && range.covers(&range_of(old));
+            let is_hidden =
+                old.kind == gap.kind && Ts(old.ts) <= ts && range.covers(&range_of(old));
             // The first watch after a restore starts the recording, but its error should name the restore.
             let explains_more = cause == GapCause::NotRecorded && has_own_cause(old);
             !is_hidden || explains_more
@@ -132,7 +134,7 @@ impl Marks {
         state.from = self
             .0
             .drain(..excess)
-            .fold(state.from, |from, mark| from.max(mark.ts));
+            .fold(state.from, |from, mark| from.max(Ts(mark.ts)));
     }
 
     /// Returns the parts of the marks that lie in a range.
@@ -159,10 +161,10 @@ mod tests {
             let (mut marks, mut state) = (Marks::default(), HistoryState::default());
             for ts in 1..=300 {
                 let range = KeyRange::new(vec![0; key_bytes], "");
-                marks.add_deletion(DataKind::RawV1Data, &range, ts);
+                marks.add_deletion(DataKind::RawV1Data, &range, Ts(ts));
                 marks.trim(&mut state);
             }
-            assert_eq!((state.from, marks.0[0].ts), (forgotten, forgotten + 1));
+            assert_eq!((state.from, marks.0[0].ts), (Ts(forgotten), forgotten + 1));
         }
     }
 }

@@ -17,36 +17,37 @@ use yadkv_engine::{Direction, Durability, Engine, Snapshot, WriteBatch};
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::HistoryRecord;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 /// The low bits of a timestamp, which vary within a bucket.
 const BUCKET_MASK: u64 = (1 << 30) - 1;
 const PREFIX_BYTES: usize = 9;
 
-fn prefix(ts: u64, kind: u8) -> [u8; PREFIX_BYTES] {
+fn prefix(ts: Ts, kind: u8) -> [u8; PREFIX_BYTES] {
     let mut prefix = [kind; PREFIX_BYTES];
-    prefix[..8].copy_from_slice(&(ts | BUCKET_MASK).to_be_bytes());
+    prefix[..8].copy_from_slice(&(ts.0 | BUCKET_MASK).to_be_bytes());
     prefix
 }
 
-pub fn key(kind: DataKind, stored: &[u8], stamp: u64) -> Bytes {
+pub fn key(kind: DataKind, stored: &[u8], stamp: Ts) -> Bytes {
     [
         &prefix(stamp, kind as u8)[..],
         &codec::encode(stored),
-        &stamp.to_be_bytes(),
+        &stamp.0.to_be_bytes(),
     ]
     .concat()
     .into()
 }
 
 /// Returns the stored key and the stamp of a row, or `None` if its key is malformed.
-pub fn parse(key: &[u8]) -> Option<(Bytes, u64)> {
+pub fn parse(key: &[u8]) -> Option<(Bytes, Ts)> {
     let (encoded, stamp) = key.get(PREFIX_BYTES..)?.split_last_chunk()?;
-    Some((codec::decode(encoded).ok()?, u64::from_be_bytes(*stamp)))
+    Some((codec::decode(encoded).ok()?, Ts(u64::from_be_bytes(*stamp))))
 }
 
 /// Returns the rows that a range of stored keys has in one bucket.
-pub fn bounds(bucket: u64, kind: DataKind, range: &KeyRange) -> KeyRange {
+pub fn bounds(bucket: Ts, kind: DataKind, range: &KeyRange) -> KeyRange {
     let bound = |key: &[u8]| [&prefix(bucket, kind as u8)[..], &codec::encode(key)].concat();
     if range.end.is_empty() {
         KeyRange::new(bound(&range.start), prefix(bucket, kind as u8 + 1).to_vec())
@@ -56,20 +57,20 @@ pub fn bounds(bucket: u64, kind: DataKind, range: &KeyRange) -> KeyRange {
 }
 
 /// Returns whether a timestamp is the last of its bucket, as every [`truncated_ts`] is.
-pub fn is_bucket_end(ts: u64) -> bool {
-    ts & BUCKET_MASK == BUCKET_MASK
+pub fn is_bucket_end(ts: Ts) -> bool {
+    ts.0 & BUCKET_MASK == BUCKET_MASK
 }
 
 /// Returns the first bucket that has rows and extends beyond `ts`.
-pub fn bucket_after(snapshot: &dyn Snapshot, ts: u64) -> yadkv_engine::Result<Option<u64>> {
+pub fn bucket_after(snapshot: &dyn Snapshot, ts: Ts) -> yadkv_engine::Result<Option<Ts>> {
     let mut found = None;
     snapshot.scan(
         HISTORY,
-        &prefix(ts.saturating_add(1), 0),
+        &prefix(ts.next(), 0),
         b"",
         Direction::Forward,
         &mut |key, _| {
-            found = key.first_chunk().copied().map(u64::from_be_bytes);
+            found = key.first_chunk().copied().map(u64::from_be_bytes).map(Ts);
             ControlFlow::Break(())
         },
     )?;
@@ -77,17 +78,17 @@ pub fn bucket_after(snapshot: &dyn Snapshot, ts: u64) -> yadkv_engine::Result<Op
 }
 
 /// Returns the timestamp up to which GC has deleted the rows.
-pub fn truncated_ts(snapshot: &dyn Snapshot) -> Result<u64, LoadError> {
+pub fn truncated_ts(snapshot: &dyn Snapshot) -> Result<Ts, LoadError> {
     let record: Option<HistoryRecord> = layout::load_at(snapshot, HISTORY_KEY)?;
-    Ok(record.map_or(0, |record| record.truncated_ts))
+    Ok(record.map_or(Ts::ZERO, |record| Ts(record.truncated_ts)))
 }
 
 /// Deletes the buckets below the GC safe point. Only one thread may call this.
-pub fn truncate(kv: &dyn Engine, safe_point: u64) -> Result<(), LoadError> {
+pub fn truncate(kv: &dyn Engine, safe_point: Ts) -> Result<(), LoadError> {
     let snapshot = kv.snapshot();
-    let end = (safe_point & !BUCKET_MASK).saturating_sub(1);
+    let end = Ts(safe_point.0 & !BUCKET_MASK).prev();
     if end <= truncated_ts(&*snapshot)?
-        || bucket_after(&*snapshot, 0)?.is_none_or(|first| first > end)
+        || bucket_after(&*snapshot, Ts::ZERO)?.is_none_or(|first| first > end)
     {
         return Ok(());
     }
@@ -98,7 +99,7 @@ pub fn truncate(kv: &dyn Engine, safe_point: u64) -> Result<(), LoadError> {
         HISTORY_KEY,
         HistoryRecord {
             format: FORMAT,
-            truncated_ts: end,
+            truncated_ts: end.0,
         }
         .encode_to_vec(),
     );
@@ -113,7 +114,10 @@ mod tests {
     #[test]
     fn key_bytes_are_pinned() {
         let expected = b"\0\0\0\x01\x3f\xff\xff\xff\x01ab\0\0\0\0\0\0\xf9\0\0\0\x01\0\0\0\x07";
-        assert_eq!(key(DataKind::RawV2Data, b"ab", (1 << 32) + 7), expected[..]);
+        assert_eq!(
+            key(DataKind::RawV2Data, b"ab", Ts((1 << 32) + 7)),
+            expected[..]
+        );
     }
 
     fn keys() -> impl Strategy<Value = Vec<u8>> {
@@ -123,11 +127,11 @@ mod tests {
     proptest! {
         #[test]
         fn a_row_lies_in_the_bounds_of_its_range(stored in keys(), start in keys(), end in keys(), stamp: u64) {
-            let (row, range) = (key(DataKind::RawV1Data, &stored, stamp), KeyRange::new(start, end));
-            prop_assert_eq!(bounds(stamp, DataKind::RawV1Data, &range).contains(&row), range.contains(&stored));
-            prop_assert!(!bounds(stamp, DataKind::RawV2Data, &range).contains(&row));
+            let (row, range) = (key(DataKind::RawV1Data, &stored, Ts(stamp)), KeyRange::new(start, end));
+            prop_assert_eq!(bounds(Ts(stamp), DataKind::RawV1Data, &range).contains(&row), range.contains(&stored));
+            prop_assert!(!bounds(Ts(stamp), DataKind::RawV2Data, &range).contains(&row));
             prop_assert_eq!(parse(&row[1..]), None);
-            prop_assert_eq!(parse(&row), Some((stored.into(), stamp)));
+            prop_assert_eq!(parse(&row), Some((stored.into(), Ts(stamp))));
         }
     }
 }

@@ -15,20 +15,21 @@ use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CheckSecondaryLocksRequest, CheckSecondaryLocksResponse};
 use yadkv_proto::storagepb::LockKind;
+use yadkv_proto::ts::Ts;
 
 pub(super) fn evaluate(
     request: &CheckSecondaryLocksRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     check_start_ts(start_ts)?;
     let mut locks = Vec::new();
     let mut others = Vec::new();
-    let mut commit_ts = 0;
+    let mut commit_ts = Ts::ZERO;
     for user_key in &request.keys {
         let key = keys::stored(request.context.as_deref(), user_key)?;
         let reader = KeyReader::new(snapshot, &key);
-        let own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
+        let own = reader.lock()?.filter(|lock| Ts(lock.start_ts) == start_ts);
         match own {
             Some(lock) if lock.kind() != LockKind::Pessimistic => locks.push((key, user_key, lock)),
             // A pessimistic lock means that the prewrite has not arrived.
@@ -42,7 +43,7 @@ pub(super) fn evaluate(
         }
     }
     let mut response = CheckSecondaryLocksResponse {
-        commit_ts,
+        commit_ts: commit_ts.0,
         ..Default::default()
     };
     let mut rows = Rows::default();
@@ -56,14 +57,16 @@ pub(super) fn evaluate(
         for (key, is_locked, status) in others {
             match status {
                 TxnStatus::Unknown if planted::is(Planted::SecondaryUnmarked) => {}
-                TxnStatus::Unknown if commit_ts == 0 => rows.roll_back(&key, start_ts, is_locked),
+                TxnStatus::Unknown if commit_ts == Ts::ZERO => {
+                    rows.roll_back(&key, start_ts, is_locked)
+                }
                 _ if is_locked => rows.unlock(&key),
                 _ => {}
             }
         }
         for (key, _, lock) in locks {
             match commit_ts {
-                0 => rows.roll_back(&key, start_ts, true),
+                Ts::ZERO => rows.roll_back(&key, start_ts, true),
                 _ => rows.commit(&key, &KeyReader::new(snapshot, &key), lock, commit_ts)?,
             }
         }

@@ -18,18 +18,16 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::transaction::is_backup_overdue;
-
-/// Width of the logical part of a timestamp.
-const LOGICAL_BITS: u32 = 18;
+use yadkv_proto::ts::Ts;
 
 /// Clients send the largest integer of their language in place of a timestamp. In Java that is the
 /// signed one.
-const INFINITY: u64 = i64::MAX as u64;
+const INFINITY: Ts = Ts(i64::MAX as u64);
 
 /// Returns whether a lock's TTL has expired. This uses only timestamps, never the store's clock.
-pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
+pub(super) fn has_expired(start_ts: Ts, ttl_ms: u64, current_ts: Ts) -> bool {
     current_ts >= INFINITY
-        || (start_ts >> LOGICAL_BITS).saturating_add(ttl_ms) < current_ts >> LOGICAL_BITS
+        || start_ts.physical_ms().saturating_add(ttl_ms) < current_ts.physical_ms()
 }
 
 /// The latest real timestamp in the request.
@@ -37,24 +35,24 @@ pub(super) fn has_expired(start_ts: u64, ttl_ms: u64, current_ts: u64) -> bool {
 /// `max_ts` is raised to it. A reader that has pushed a pessimistic primary lock reads past the
 /// transaction's other locks, and the pushed `min_commit_ts` is lost if that lock expires. `max_ts`
 /// then keeps a late async-commit prewrite above the reader.
-pub fn latest_timestamp(request: &CheckTxnStatusRequest) -> u64 {
-    let caller = Some(request.caller_start_ts).filter(|ts| *ts != u64::MAX);
-    let current = Some(request.current_ts).filter(|ts| *ts < INFINITY);
+pub fn latest_timestamp(request: &CheckTxnStatusRequest) -> Ts {
+    let caller = Some(Ts(request.caller_start_ts)).filter(|ts| *ts != Ts::MAX);
+    let current = Some(Ts(request.current_ts)).filter(|ts| *ts < INFINITY);
     let given = caller.into_iter().chain(current);
-    given.fold(request.lock_ts, u64::max)
+    given.fold(Ts(request.lock_ts), Ts::max)
 }
 
 pub(super) fn evaluate(
     request: &CheckTxnStatusRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let start_ts = request.lock_ts;
+    let start_ts = Ts(request.lock_ts);
     check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.primary_key)?;
     let reader = KeyReader::new(snapshot, &key);
     let mut rows = Rows::default();
     let mut response = CheckTxnStatusResponse::default();
-    let mut own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
+    let mut own = reader.lock()?.filter(|lock| Ts(lock.start_ts) == start_ts);
     if let Some(lock) = &own
         && is_stale(request, lock, &reader)?
     {
@@ -85,37 +83,37 @@ pub(super) fn evaluate(
         Some(lock)
             if request.resolving_pessimistic_lock
                 && lock.kind() == LockKind::Pessimistic
-                && has_expired(start_ts, lock.ttl_ms, request.current_ts) =>
+                && has_expired(start_ts, lock.ttl_ms, Ts(request.current_ts)) =>
         {
             rows.unlock(&key);
             response.set_action(Action::TtlExpirePessimisticRollback);
         }
-        Some(lock) if has_expired(start_ts, lock.ttl_ms, request.current_ts) => {
+        Some(lock) if has_expired(start_ts, lock.ttl_ms, Ts(request.current_ts)) => {
             rows.roll_back(&key, start_ts, true);
             response.set_action(Action::TtlExpireRollback);
         }
         Some(mut lock) => {
-            let caller = request.caller_start_ts;
-            let is_below_caller = caller != u64::MAX && caller >= lock.min_commit_ts;
+            let caller = Ts(request.caller_start_ts);
+            let is_below_caller = caller != Ts::MAX && caller >= Ts(lock.min_commit_ts);
             if is_below_caller && lock.min_commit_ts != 0 {
                 // The transaction is alive. Moving its commit above the reader lets that read on without
                 // waiting.
-                lock.min_commit_ts = caller.saturating_add(1).max(request.current_ts);
+                lock.min_commit_ts = caller.next().max(Ts(request.current_ts)).0;
                 rows.lock(&key, &lock);
             } else if is_below_caller && is_of_overdue_backup(request) {
                 // This client may be unable to repeat its commit at a later timestamp. It need not, unless
                 // it has had its commit timestamp since before the backup began.
-                lock.min_commit_ts = caller.saturating_add(1);
+                lock.min_commit_ts = caller.next().0;
                 rows.lock(&key, &lock);
             }
-            if caller == u64::MAX || (caller != 0 && lock.min_commit_ts > caller) {
+            if caller == Ts::MAX || (caller != Ts::ZERO && Ts(lock.min_commit_ts) > caller) {
                 response.set_action(Action::MinCommitTsPushed);
             }
             response.lock_ttl = lock.ttl_ms;
             response.lock_info = Some(Box::new(lock_info(&request.primary_key, &lock)));
         }
         None => match reader.txn_status(start_ts)? {
-            TxnStatus::Committed(commit_ts) => response.commit_version = commit_ts,
+            TxnStatus::Committed(commit_ts) => response.commit_version = commit_ts.0,
             TxnStatus::RolledBack => {}
             TxnStatus::Unknown if !request.rollback_if_not_exist => {
                 let error = transaction_not_found(&request.primary_key, start_ts);
@@ -157,7 +155,7 @@ fn is_stale(
     let is_superseded = request.verify_is_primary
         && lock.primary != request.primary_key
         && !request.resolving_pessimistic_lock;
-    Ok(is_superseded || reader.txn_status(lock.start_ts)? != TxnStatus::Unknown)
+    Ok(is_superseded || reader.txn_status(Ts(lock.start_ts))? != TxnStatus::Unknown)
 }
 
 /// Evaluates `TxnHeartBeat`, which extends the primary lock's TTL.
@@ -165,13 +163,13 @@ pub(super) fn heartbeat(
     request: &TxnHeartBeatRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.primary_lock)?;
     let mut rows = Rows::default();
     let mut response = TxnHeartBeatResponse::default();
     let lock = KeyReader::new(snapshot, &key).lock()?;
-    match lock.filter(|lock| lock.start_ts == start_ts) {
+    match lock.filter(|lock| Ts(lock.start_ts) == start_ts) {
         Some(mut lock) => {
             if request.advise_lock_ttl > lock.ttl_ms {
                 lock.ttl_ms = request.advise_lock_ttl;

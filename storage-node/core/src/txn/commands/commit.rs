@@ -10,13 +10,14 @@ use crate::request::read_result::{Invalid, ReadError};
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{CommitRequest, CommitResponse};
+use yadkv_proto::ts::Ts;
 
 pub(super) fn evaluate(
     request: &CommitRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let start_ts = request.start_version;
-    let commit_ts = request.commit_version;
+    let start_ts = Ts(request.start_version);
+    let commit_ts = Ts(request.commit_version);
     check_start_ts(start_ts)?;
     if commit_ts <= start_ts {
         return Err(Invalid(format!(
@@ -37,10 +38,11 @@ pub(super) fn evaluate(
     for user_key in &request.keys {
         let key = keys::stored(request.context.as_deref(), user_key)?;
         let reader = KeyReader::new(snapshot, &key);
-        match reader.lock()?.filter(|lock| lock.start_ts == start_ts) {
+        match reader.lock()?.filter(|lock| Ts(lock.start_ts) == start_ts) {
             // A reader has passed this lock on the promise that it commits later than the read.
             Some(lock)
-                if lock.min_commit_ts > commit_ts && !planted::is(Planted::CommitBelowMinimum) =>
+                if Ts(lock.min_commit_ts) > commit_ts
+                    && !planted::is(Planted::CommitBelowMinimum) =>
             {
                 return rejected(commit_ts_expired(user_key, &lock, commit_ts));
             }
@@ -59,7 +61,7 @@ pub(super) fn evaluate(
     Ok(WriteResult::new(
         rows,
         StoreResponse::KvCommit(CommitResponse {
-            commit_version,
+            commit_version: commit_version.0,
             ..Default::default()
         }),
     ))

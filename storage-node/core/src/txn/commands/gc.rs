@@ -28,6 +28,7 @@ use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Error, Family, Snapshot};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse, TransactFamily};
 
 /// Keys per batch. A larger value makes other commands wait longer for latches.
@@ -100,7 +101,7 @@ fn scan_family(
 fn scan_versions(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
-    safe_point: u64,
+    safe_point: Ts,
 ) -> Result<Candidates, Error> {
     let mut is_superseded = false;
     scan_family(snapshot, WRITE, range, &mut |is_first, key, stored| {
@@ -124,14 +125,14 @@ fn scan_versions(
 
 /// Returns whether the version visible at the safe point is a deletion that no conflict check
 /// needs.
-fn is_obsolete_deletion(version: &Version, safe_point: u64) -> bool {
+fn is_obsolete_deletion(version: &Version, safe_point: Ts) -> bool {
     version.content == Content::Deleted && version.last_commit().commit_ts <= safe_point
 }
 
 fn scan_txn_records(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
-    safe_point: u64,
+    safe_point: Ts,
 ) -> Result<Candidates, Error> {
     scan_family(snapshot, DEFAULT, range, &mut |_, key, stored| {
         if format::is_value(stored) {
@@ -142,14 +143,14 @@ fn scan_txn_records(
         let txn_record = TxnRecord::decode(Bytes::copy_from_slice(stored))?;
         Ok(Some(is_obsolete_record(
             &txn_record,
-            start_ts.unwrap_or(0),
+            start_ts.unwrap_or(Ts::ZERO),
             safe_point,
         )))
     })
 }
 
 /// Returns whether a transaction record is no longer needed.
-fn is_obsolete_record(txn_record: &TxnRecord, start_ts: u64, safe_point: u64) -> bool {
+fn is_obsolete_record(txn_record: &TxnRecord, start_ts: Ts, safe_point: Ts) -> bool {
     match txn_record {
         TxnRecord::Value(_) => false,
         TxnRecord::RolledBack => start_ts <= safe_point,
@@ -165,7 +166,7 @@ pub fn find(
 ) -> Result<SweepRequest, Error> {
     let mut rest = region.clone();
     rest.start = rest.start.max(request.from.clone());
-    let safe_point = request.safe_point;
+    let safe_point = Ts(request.safe_point);
     let mut versions = scan_versions(snapshot, &rest, safe_point)?;
     if let Some(next) = &versions.next {
         rest.end = next.clone();
@@ -196,7 +197,13 @@ pub(super) fn evaluate(
     // Long values do not count as garbage rows of their own.
     let mut values = 0;
     for key in &request.keys {
-        if !collect_key(&mut rows, &mut values, key, request.safe_point, snapshot)? {
+        if !collect_key(
+            &mut rows,
+            &mut values,
+            key,
+            Ts(request.safe_point),
+            snapshot,
+        )? {
             // Kept rows from this key on are counted twice. The next GC pass corrects the count.
             next = key.clone();
             break;
@@ -219,14 +226,14 @@ fn collect_key(
     rows: &mut Rows,
     values: &mut usize,
     key: &Bytes,
-    safe_point: u64,
+    safe_point: Ts,
     snapshot: &dyn Snapshot,
 ) -> Result<bool, Error> {
     let reader = KeyReader::new(snapshot, key);
     let has_capacity = |rows: &Rows| rows.0.len() < ROWS_MAX;
     if let Some(version) = reader.version_at(safe_point)? {
         let commit_ts = version.commit.commit_ts;
-        let older = versioned(key, commit_ts.saturating_sub(1));
+        let older = versioned(key, commit_ts.prev());
         // Delete the oldest version first, so that a partial batch cannot uncover a deleted value.
         for_each_row(
             snapshot,
@@ -270,7 +277,7 @@ fn collect_key(
             if !format::is_value(&stored) {
                 let (_, start_ts) = format::split_ts(&stored_key);
                 let txn_record = TxnRecord::decode(stored)?;
-                if is_obsolete_record(&txn_record, start_ts.unwrap_or(0), safe_point) {
+                if is_obsolete_record(&txn_record, start_ts.unwrap_or(Ts::ZERO), safe_point) {
                     rows.change(TransactFamily::Values, stored_key, None);
                 }
             }
@@ -301,6 +308,6 @@ fn for_each_row(
             }
         }
     };
-    snapshot.scan(family, from, &versioned(key, 0), direction, step)?;
+    snapshot.scan(family, from, &versioned(key, Ts::ZERO), direction, step)?;
     failure.map_or(Ok(()), Err)
 }

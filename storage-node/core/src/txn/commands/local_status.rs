@@ -10,11 +10,12 @@ use yadkv_engine::{Error, Snapshot};
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 
 /// The evidence that one key holds about a transaction.
 enum Evidence {
     /// The commit timestamp, or 0 for a rollback.
-    Ended(u64),
+    Ended(Ts),
     AsyncLock(LockRecord),
     /// The key is in another region, is not prewritten, or is prewritten for two-phase commit.
     None,
@@ -26,8 +27,8 @@ pub(super) fn local_status(
     lock: &LockRecord,
     snapshot: &dyn Snapshot,
     region: &KeyRange,
-) -> Result<Option<u64>, Error> {
-    let at = |key| evidence(key, lock.start_ts, snapshot, region);
+) -> Result<Option<Ts>, Error> {
+    let at = |key| evidence(key, Ts(lock.start_ts), snapshot, region);
     let primary = match at(&lock.primary)? {
         Evidence::Ended(status) => return Ok(Some(status)),
         Evidence::AsyncLock(primary) => primary,
@@ -41,12 +42,12 @@ pub(super) fn local_status(
             Evidence::None => None,
         };
     }
-    Ok(commit_ts)
+    Ok(commit_ts.map(Ts))
 }
 
 fn evidence(
     key: &Bytes,
-    start_ts: u64,
+    start_ts: Ts,
     snapshot: &dyn Snapshot,
     region: &KeyRange,
 ) -> Result<Evidence, Error> {
@@ -55,13 +56,13 @@ fn evidence(
         return Ok(Evidence::None);
     }
     let reader = KeyReader::new(snapshot, &key);
-    let own = reader.lock()?.filter(|lock| lock.start_ts == start_ts);
+    let own = reader.lock()?.filter(|lock| Ts(lock.start_ts) == start_ts);
     Ok(match own {
         Some(lock) if lock.async_commit => Evidence::AsyncLock(lock),
         Some(lock) if lock.kind() != LockKind::Pessimistic => Evidence::None,
         _ => match reader.txn_status(start_ts)? {
             TxnStatus::Committed(commit_ts) => Evidence::Ended(commit_ts),
-            TxnStatus::RolledBack => Evidence::Ended(0),
+            TxnStatus::RolledBack => Evidence::Ended(Ts::ZERO),
             TxnStatus::Unknown => Evidence::None,
         },
     })

@@ -37,6 +37,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
 
 /// The writes of a command, and the response to send once they are applied.
@@ -79,7 +80,7 @@ impl WriteResult {
 
     /// Leaves one lock to the store's lock resolver. The command waits for it, so the response is
     /// not sent.
-    fn deferring(key: Bytes, start_ts: u64, response: StoreResponse) -> Self {
+    fn deferring(key: Bytes, start_ts: Ts, response: StoreResponse) -> Self {
         Self {
             deferred: vec![DeferredLock { key, start_ts }],
             ..Self::unchanged(response)
@@ -153,13 +154,13 @@ fn check_named_keys(
 
 /// The timestamp to which a command raises `max_ts`, because its response tells a client what is
 /// committed up to then.
-pub fn read_ts(request: &StoreRequest) -> Option<u64> {
+pub fn read_ts(request: &StoreRequest) -> Option<Ts> {
     match request {
         StoreRequest::KvPrewrite(request) if prewrite::reads_keys(request) => {
-            Some(request.start_version.max(request.for_update_ts))
+            Some(Ts(request.start_version.max(request.for_update_ts)))
         }
         StoreRequest::KvPessimisticLock(request) if pessimistic::reads_keys(request) => {
-            Some(request.for_update_ts)
+            Some(Ts(request.for_update_ts))
         }
         StoreRequest::KvCheckTxnStatus(request) if !planted::is(Planted::StatusKeepsMaxTs) => {
             Some(check_txn_status::latest_timestamp(request))
@@ -174,7 +175,7 @@ pub fn evaluate(
     request: &StoreRequest,
     snapshot: &dyn Snapshot,
     region: &KeyRange,
-    min_commit_ts: Option<u64>,
+    min_commit_ts: Option<Ts>,
 ) -> Result<WriteResult, ReadError> {
     match request {
         StoreRequest::KvPrewrite(request) => prewrite::evaluate(request, snapshot, min_commit_ts),
@@ -195,9 +196,9 @@ pub fn evaluate(
 }
 
 /// Rejects the sentinel timestamps as `start_ts`.
-fn check_start_ts(start_ts: u64) -> Result<(), Invalid> {
+fn check_start_ts(start_ts: Ts) -> Result<(), Invalid> {
     match start_ts {
-        0 | u64::MAX => Err(Invalid(format!(
+        Ts::ZERO | Ts::MAX => Err(Invalid(format!(
             "invalid start_ts {start_ts}; get a timestamp from PD"
         ))),
         _ => Ok(()),
@@ -241,7 +242,7 @@ impl Rows {
         });
     }
 
-    fn put_txn_record(&mut self, key: &Bytes, start_ts: u64, txn_record: &TxnRecord) {
+    fn put_txn_record(&mut self, key: &Bytes, start_ts: Ts, txn_record: &TxnRecord) {
         let key = versioned(key, start_ts);
         self.change(TransactFamily::Values, key, Some(txn_record.encode()));
     }
@@ -252,7 +253,7 @@ impl Rows {
             if value.len() <= SHORT_VALUE_MAX {
                 lock.value = Some(value.clone());
             } else {
-                self.put_txn_record(key, lock.start_ts, &TxnRecord::Value(value.clone()))
+                self.put_txn_record(key, Ts(lock.start_ts), &TxnRecord::Value(value.clone()))
             }
         }
     }
@@ -263,7 +264,7 @@ impl Rows {
         key: &Bytes,
         reader: &KeyReader<'_>,
         lock: LockRecord,
-        commit_ts: u64,
+        commit_ts: Ts,
     ) -> Result<(), Error> {
         self.unlock(key);
         self.write_commit(key, reader, lock, commit_ts)
@@ -275,10 +276,10 @@ impl Rows {
         key: &Bytes,
         reader: &KeyReader<'_>,
         lock: LockRecord,
-        commit_ts: u64,
+        commit_ts: Ts,
     ) -> Result<(), Error> {
         let commit = Commit {
-            start_ts: lock.start_ts,
+            start_ts: Ts(lock.start_ts),
             commit_ts,
         };
         let latest = reader.latest()?;
@@ -322,7 +323,7 @@ impl Rows {
     }
 
     /// Removes the lock, if any, and writes a rollback record that rejects a late prewrite.
-    fn roll_back(&mut self, key: &Bytes, start_ts: u64, is_locked: bool) {
+    fn roll_back(&mut self, key: &Bytes, start_ts: Ts, is_locked: bool) {
         if is_locked {
             self.unlock(key);
         }
@@ -337,11 +338,13 @@ impl Rows {
 fn roll_back_key(
     rows: &mut Rows,
     key: &Bytes,
-    start_ts: u64,
+    start_ts: Ts,
     snapshot: &dyn Snapshot,
-) -> Result<Option<u64>, Error> {
+) -> Result<Option<Ts>, Error> {
     let reader = KeyReader::new(snapshot, key);
-    let is_locked = reader.lock()?.is_some_and(|lock| lock.start_ts == start_ts);
+    let is_locked = reader
+        .lock()?
+        .is_some_and(|lock| Ts(lock.start_ts) == start_ts);
     if !is_locked {
         match reader.txn_status(start_ts)? {
             TxnStatus::Committed(commit_ts) => return Ok(Some(commit_ts)),
@@ -354,7 +357,7 @@ fn roll_back_key(
 }
 
 /// The error for a rollback of a committed transaction.
-fn already_committed(start_ts: u64, commit_ts: u64) -> KeyError {
+fn already_committed(start_ts: Ts, commit_ts: Ts) -> KeyError {
     abort(format!(
         "transaction {start_ts} was committed at {commit_ts}: it cannot be rolled back"
     ))

@@ -29,6 +29,7 @@ use yadkv_proto::kvrpcpb::{
     PessimisticRollbackRequest, PessimisticRollbackResponse,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 
 /// The maximum lock wait. It is below the clients' RPC timeouts.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -44,7 +45,7 @@ pub fn wait_timeout(request: &PessimisticLockRequest) -> Option<Duration> {
 
 /// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PessimisticLockRequest) -> Result<Vec<Bytes>, Invalid> {
-    check_start_ts(request.start_version)?;
+    check_start_ts(Ts(request.start_version))?;
     let rejected = |reason: &str| Err(Invalid(reason.into()));
     if request.for_update_ts < request.start_version {
         return rejected("for_update_ts must not be below start_ts");
@@ -123,7 +124,7 @@ struct Granted {
     /// The latest value.
     value: Option<Bytes>,
     /// The timestamp of a conflicting commit above `for_update_ts`.
-    conflict_ts: Option<u64>,
+    conflict_ts: Option<Ts>,
 }
 
 impl Granted {
@@ -142,7 +143,7 @@ impl Granted {
                 r#type: kind as i32,
                 value: self.value.unwrap_or_default(),
                 existence,
-                locked_with_conflict_ts: self.conflict_ts.unwrap_or(0),
+                locked_with_conflict_ts: self.conflict_ts.unwrap_or(Ts::ZERO).0,
                 ..Default::default()
             });
             return;
@@ -161,9 +162,9 @@ fn lock(
     mutation: &Mutation,
     reader: &KeyReader<'_>,
 ) -> Result<Result<Granted, KeyError>, ReadError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     let held = reader.lock()?;
-    let own = held.as_ref().filter(|lock| lock.start_ts == start_ts);
+    let own = held.as_ref().filter(|lock| Ts(lock.start_ts) == start_ts);
     if own.is_some_and(|lock| lock.kind() != LockKind::Pessimistic) {
         return Ok(Err(abort(format!(
             "LockTypeNotMatch: transaction {start_ts} has already prewritten the key"
@@ -183,7 +184,7 @@ fn lock(
     }
     let latest = reader.latest()?;
     let last = latest.as_ref().map(|latest| latest.last_commit());
-    let later = last.filter(|last| last.commit_ts > request.for_update_ts);
+    let later = last.filter(|last| last.commit_ts > Ts(request.for_update_ts));
     let latest = latest.filter(|latest| latest.content != Content::Deleted);
     let exists = latest.is_some();
     let must_not_exist = exists && mutation.assertion == Assertion::NotExist as i32;
@@ -199,7 +200,7 @@ fn lock(
     }
     // A retry gets the same result as the first attempt.
     let locked_at = own.map_or(0, |lock| lock.for_update_ts);
-    let conflict_ts = later.map_or(0, |last| last.commit_ts).max(locked_at);
+    let conflict_ts = later.map_or(0, |last| last.commit_ts.0).max(locked_at);
     let conflict_ts = (conflict_ts > request.for_update_ts).then_some(conflict_ts);
     let value = match latest.filter(|_| request.return_values || conflict_ts.is_some()) {
         Some(latest) => reader.value(latest)?,
@@ -211,7 +212,7 @@ fn lock(
         format: FORMAT,
         kind: LockKind::Pessimistic as i32,
         primary: request.primary_lock.clone(),
-        start_ts,
+        start_ts: start_ts.0,
         ttl_ms: ttl_ms(request).max(own.map_or(1, |lock| lock.ttl_ms)),
         min_commit_ts: request
             .min_commit_ts
@@ -222,7 +223,7 @@ fn lock(
     Ok(Ok(Granted {
         lock,
         value,
-        conflict_ts,
+        conflict_ts: conflict_ts.map(Ts),
     }))
 }
 

@@ -38,10 +38,11 @@ use yadkv_proto::kvrpcpb::{
     Assertion, AssertionLevel, Context, KeyError, Mutation, Op, PrewriteRequest, PrewriteResponse,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 
 /// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
-    check_start_ts(request.start_version)?;
+    check_start_ts(Ts(request.start_version))?;
     if request.for_update_ts != 0 && request.for_update_ts < request.start_version {
         let reason = "for_update_ts must not be below start_ts";
         return Err(Invalid(reason.into()));
@@ -80,15 +81,15 @@ enum Step {
     /// The transaction has already prewritten the key.
     Prewritten(LockRecord),
     /// The transaction is already committed at this timestamp.
-    Committed(u64),
+    Committed(Ts),
 }
 
 #[derive(Clone, Copy)]
 enum CommitMode {
     /// Commit now, at this timestamp.
-    OnePc(u64),
+    OnePc(Ts),
     /// Write async-commit locks with this `min_commit_ts`.
-    AsyncCommit(u64),
+    AsyncCommit(Ts),
     /// Write ordinary locks.
     TwoPc,
 }
@@ -161,7 +162,7 @@ struct PlannedMutation<'a> {
 pub(super) fn evaluate(
     request: &PrewriteRequest,
     snapshot: &dyn Snapshot,
-    earliest_ts: Option<u64>,
+    earliest_ts: Option<Ts>,
 ) -> Result<WriteResult, ReadError> {
     let wrap = StoreResponse::KvPrewrite;
     let steps = match steps(request, snapshot)? {
@@ -180,9 +181,9 @@ pub(super) fn evaluate(
     if let Some(commit_ts) = ended {
         let mut response = PrewriteResponse::default();
         if request.try_one_pc {
-            response.one_pc_commit_ts = commit_ts;
+            response.one_pc_commit_ts = commit_ts.0;
         } else if request.use_async_commit {
-            response.min_commit_ts = commit_ts;
+            response.min_commit_ts = commit_ts.0;
         }
         return Ok(WriteResult::unchanged(wrap(response)));
     }
@@ -224,13 +225,13 @@ pub(super) fn evaluate(
     }
     let response = match mode {
         CommitMode::OnePc(one_pc_commit_ts) => PrewriteResponse {
-            one_pc_commit_ts,
+            one_pc_commit_ts: one_pc_commit_ts.0,
             ..Default::default()
         },
         // A lock resolver sees only the locks, so a request that only checks keys must not report
         // more than the bound that every lock has.
         CommitMode::AsyncCommit(_) => PrewriteResponse {
-            min_commit_ts: latest.unwrap_or_else(|| earliest_commit(request)),
+            min_commit_ts: latest.unwrap_or_else(|| earliest_commit(request).0),
             ..Default::default()
         },
         CommitMode::TwoPc => PrewriteResponse::default(),
@@ -239,10 +240,8 @@ pub(super) fn evaluate(
 }
 
 /// The lower bound on the commit timestamp that every lock of the transaction has.
-fn earliest_commit(request: &PrewriteRequest) -> u64 {
-    base_lock(request)
-        .min_commit_ts
-        .max(request.start_version + 1)
+fn earliest_commit(request: &PrewriteRequest) -> Ts {
+    Ts(base_lock(request).min_commit_ts).max(Ts(request.start_version).next())
 }
 
 /// Returns whether the primary lock lists a `CheckNotExists` key. The Rust client lists and commits
@@ -316,7 +315,7 @@ fn steps<'a>(
 fn commit_mode(
     request: &PrewriteRequest,
     steps: &[PlannedMutation<'_>],
-    earliest_ts: Option<u64>,
+    earliest_ts: Option<Ts>,
 ) -> Result<CommitMode, Invalid> {
     let pushed_ts = steps.iter().map(|planned| match &planned.step {
         Step::Write(_, Some(held)) => held.min_commit_ts.max(held.for_update_ts.saturating_add(1)),
@@ -340,11 +339,11 @@ fn commit_mode(
     if request.use_async_commit && is_repeated {
         // These locks may already have committed the transaction, so report their timestamp
         // regardless of `max_ts`.
-        return Ok(CommitMode::AsyncCommit(0));
+        return Ok(CommitMode::AsyncCommit(Ts::ZERO));
     }
     match earliest_ts
-        .map(|earliest_ts| earliest_ts.max(pushed_ts))
-        .filter(|earliest_ts| *earliest_ts <= latest)
+        .map(|earliest_ts| earliest_ts.max(Ts(pushed_ts)))
+        .filter(|earliest_ts| *earliest_ts <= Ts(latest))
     {
         Some(earliest_ts) if may_use_one_pc => Ok(CommitMode::OnePc(earliest_ts)),
         Some(earliest_ts) if request.use_async_commit && held.all(|is_async| is_async) => {
@@ -377,7 +376,7 @@ fn mutation_lock(
     }
     if let CommitMode::AsyncCommit(earliest_ts) = mode {
         lock.async_commit = true;
-        lock.min_commit_ts = lock.min_commit_ts.max(earliest_ts);
+        lock.min_commit_ts = Ts(lock.min_commit_ts).max(earliest_ts).0;
         if mutation.key == request.primary_lock {
             lock.secondaries.clone_from(&request.secondaries);
         }
@@ -401,7 +400,7 @@ fn pessimistic_action(request: &PrewriteRequest, index: usize) -> Option<Pessimi
     Some(known.unwrap_or(PessimisticAction::SkipPessimisticCheck))
 }
 
-fn lock_lost(start_ts: u64) -> KeyError {
+fn lock_lost(start_ts: Ts) -> KeyError {
     abort(format!(
         "PessimisticLockNotFound: transaction {start_ts} has lost its lock on the key; retry the transaction"
     ))
@@ -412,11 +411,11 @@ fn check_mutation(
     index: usize,
     reader: &KeyReader<'_>,
 ) -> Result<Result<Step, KeyError>, ReadError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     let mutation = &request.mutations[index];
     let lock = reader.lock()?;
     let (own, other) = match lock {
-        Some(lock) if lock.start_ts == start_ts => (Some(lock), None),
+        Some(lock) if Ts(lock.start_ts) == start_ts => (Some(lock), None),
         other => (None, other),
     };
     match &own {
@@ -485,7 +484,7 @@ fn check_for_update_ts(
     let mut constraints = request.for_update_ts_constraints.iter();
     let constraint = constraints.find(|constraint| constraint.index as usize == index);
     if constraint.is_some_and(|one| one.expected_for_update_ts != own.for_update_ts) {
-        Err(lock_lost(request.start_version))
+        Err(lock_lost(Ts(request.start_version)))
     } else {
         Ok(())
     }
@@ -498,7 +497,7 @@ fn check_write_conflict(
     index: usize,
     last: Option<Commit>,
 ) -> Result<(), KeyError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     let Some(last) = last else {
         return Ok(());
     };
@@ -508,7 +507,7 @@ fn check_write_conflict(
         Some(PessimisticAction::DoPessimisticCheck) => Err(lock_lost(start_ts)),
         // The client locked another key in place of this one, and read this one at `for_update_ts`.
         Some(PessimisticAction::SkipPessimisticCheck)
-            if last.commit_ts <= request.for_update_ts =>
+            if last.commit_ts <= Ts(request.for_update_ts) =>
         {
             Ok(())
         }
@@ -566,7 +565,7 @@ fn check_existence(
     };
     if wrong && asserts {
         let found = latest.map(|latest| latest.commit);
-        return Err(assertion_failed(mutation, request.start_version, found));
+        return Err(assertion_failed(mutation, Ts(request.start_version), found));
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{PessimisticRollbackRequest, ResolveLockRequest, TxnInfo};
 use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::transaction::is_meant;
+use yadkv_proto::ts::Ts;
 
 /// Locks per page. It is small with injected bugs, so that the simulation needs several pages.
 const PAGE: usize = if cfg!(feature = "planted-bugs") {
@@ -61,13 +62,13 @@ pub fn next_page(
         StoreRequest::KvResolveLock(resolve) => {
             let statuses = resolve_lock::claimed_statuses(resolve);
             let keys = page(range, snapshot, |key, lock| {
-                statuses.contains_key(&lock.start_ts) && is_covered(key, lock)
+                statuses.contains_key(&Ts(lock.start_ts)) && is_covered(key, lock)
             })?;
             if keys.is_empty() {
                 return Ok(None);
             }
             // In this form a key whose lock is resolved meanwhile is skipped.
-            let status = |(txn, status)| TxnInfo {
+            let status = |(Ts(txn), Ts(status))| TxnInfo {
                 txn,
                 status,
                 ..TxnInfo::default()

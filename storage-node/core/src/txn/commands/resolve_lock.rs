@@ -32,14 +32,18 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{KeyError, ResolveLockRequest, ResolveLockResponse};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::transaction::is_resolved;
+use yadkv_proto::ts::Ts;
 
 /// The commit timestamp that the request gives for each `start_ts`; 0 means rolled back.
-pub(super) fn claimed_statuses(request: &ResolveLockRequest) -> BTreeMap<u64, u64> {
-    let listed = request.txn_infos.iter().map(|info| (info.txn, info.status));
-    let one = (request.start_version, request.commit_version);
+pub(super) fn claimed_statuses(request: &ResolveLockRequest) -> BTreeMap<Ts, Ts> {
+    let listed = request
+        .txn_infos
+        .iter()
+        .map(|info| (Ts(info.txn), Ts(info.status)));
+    let one = (Ts(request.start_version), Ts(request.commit_version));
     listed
         .chain([one])
-        .filter(|(start_ts, _)| *start_ts != 0)
+        .filter(|(start_ts, _)| *start_ts != Ts::ZERO)
         .collect()
 }
 
@@ -52,7 +56,7 @@ pub(super) fn evaluate(
     let statuses = claimed_statuses(request);
     if let Some((start_ts, commit_ts)) = statuses
         .iter()
-        .find(|(start, end)| **end != 0 && end <= start)
+        .find(|(start, end)| **end != Ts::ZERO && end <= start)
     {
         return Err(Invalid(format!(
             "a transaction that began at {start_ts} cannot have been committed at {commit_ts}"
@@ -65,14 +69,14 @@ pub(super) fn evaluate(
     for user_key in &request.keys {
         let key = keys::stored(request.context.as_deref(), user_key)?;
         let reader = KeyReader::new(snapshot, &key);
-        let claimed = |lock: LockRecord| Some((*statuses.get(&lock.start_ts)?, lock));
+        let claimed = |lock: LockRecord| Some((*statuses.get(&Ts(lock.start_ts))?, lock));
         let Some((claimed, lock)) = reader.lock()?.and_then(claimed) else {
             match without_lock(request, user_key, &key, snapshot, &mut rows)? {
                 Some(error) => return Ok(WriteResult::unchanged(response(Some(error)))),
                 None => continue,
             }
         };
-        let start_ts = lock.start_ts;
+        let start_ts = Ts(lock.start_ts);
         // The proof comes from a primary key, and holds only for the locks that name it.
         let transaction = (start_ts, lock.primary.clone());
         let status = if !needs_proof(request, user_key, &lock, claimed) {
@@ -88,7 +92,7 @@ pub(super) fn evaluate(
             // A rollback record on an abandoned primary would tell other resolvers that the
             // transaction is rolled back.
             Some(_) if lock.kind() == LockKind::Pessimistic => rows.unlock(&key),
-            Some(0) => rows.roll_back(&key, start_ts, true),
+            Some(Ts::ZERO) => rows.roll_back(&key, start_ts, true),
             Some(commit_ts) => rows.commit(&key, &reader, lock, commit_ts)?,
         }
     }
@@ -107,7 +111,7 @@ fn response(error: Option<KeyError>) -> StoreResponse {
 
 /// Returns whether the claimed status may come from one of the client bugs in the module
 /// documentation.
-fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, claimed: u64) -> bool {
+fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, claimed: Ts) -> bool {
     let context = request.context.as_deref();
     if context.is_some_and(|context| is_resolved(context, lock.start_ts, &lock.primary))
         || planted::is(Planted::ResolverTrusted)
@@ -115,7 +119,7 @@ fn needs_proof(request: &ResolveLockRequest, key: &Bytes, lock: &LockRecord, cla
         return false;
     }
     let is_prewritten_secondary = lock.kind() != LockKind::Pessimistic && lock.primary != key;
-    lock.async_commit || (claimed == 0 && lock.for_update_ts != 0 && is_prewritten_secondary)
+    lock.async_commit || (claimed == Ts::ZERO && lock.for_update_ts != 0 && is_prewritten_secondary)
 }
 
 /// Handles a key that the transaction has not locked. Returns an error if the key's history
@@ -127,17 +131,19 @@ fn without_lock(
     snapshot: &dyn Snapshot,
     rows: &mut Rows,
 ) -> Result<Option<KeyError>, ReadError> {
-    Ok(match (request.start_version, request.commit_version) {
-        // The request is about whichever locks its transactions still have.
-        (0, _) => None,
-        (start_ts, 0) => {
-            let commit_ts = roll_back_key(rows, key, start_ts, snapshot)?;
-            commit_ts.map(|commit_ts| already_committed(start_ts, commit_ts))
-        }
-        (start_ts, _) => {
-            let rolled_back =
-                KeyReader::new(snapshot, key).txn_status(start_ts)? == TxnStatus::RolledBack;
-            rolled_back.then(|| lock_not_found(user_key, start_ts))
-        }
-    })
+    Ok(
+        match (Ts(request.start_version), Ts(request.commit_version)) {
+            // The request is about whichever locks its transactions still have.
+            (Ts::ZERO, _) => None,
+            (start_ts, Ts::ZERO) => {
+                let commit_ts = roll_back_key(rows, key, start_ts, snapshot)?;
+                commit_ts.map(|commit_ts| already_committed(start_ts, commit_ts))
+            }
+            (start_ts, _) => {
+                let rolled_back =
+                    KeyReader::new(snapshot, key).txn_status(start_ts)? == TxnStatus::RolledBack;
+                rolled_back.then(|| lock_not_found(user_key, start_ts))
+            }
+        },
+    )
 }

@@ -13,13 +13,14 @@ use yadkv_proto::kvrpcpb::{
     BatchRollbackRequest, BatchRollbackResponse, CleanupRequest, CleanupResponse,
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
+use yadkv_proto::ts::Ts;
 
 /// Evaluates `BatchRollback`, which the transaction's own client sends.
 pub(super) fn evaluate(
     request: &BatchRollbackRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     check_start_ts(start_ts)?;
     let mut rows = Rows::default();
     let mut error = None;
@@ -48,20 +49,20 @@ pub(super) fn cleanup(
     request: &CleanupRequest,
     snapshot: &dyn Snapshot,
 ) -> Result<WriteResult, ReadError> {
-    let start_ts = request.start_version;
+    let start_ts = Ts(request.start_version);
     check_start_ts(start_ts)?;
     let key = keys::stored(request.context.as_deref(), &request.key)?;
     let mut rows = Rows::default();
     let mut response = CleanupResponse::default();
     let own = KeyReader::new(snapshot, &key).lock()?;
     let is_alive = |lock: &LockRecord| {
-        request.current_ts != 0 && !has_expired(start_ts, lock.ttl_ms, request.current_ts)
+        request.current_ts != 0 && !has_expired(start_ts, lock.ttl_ms, Ts(request.current_ts))
     };
     let may_be_committed = |lock: &LockRecord| {
         (lock.async_commit && !planted::is(Planted::CleanupOfAsyncPrimary))
             || (lock.kind() != LockKind::Pessimistic && lock.primary != request.key)
     };
-    match own.filter(|lock| lock.start_ts == start_ts) {
+    match own.filter(|lock| Ts(lock.start_ts) == start_ts) {
         Some(lock) if is_alive(&lock) => {
             response.error = Some(Box::new(locked(&request.key, &lock)));
         }
@@ -71,8 +72,9 @@ pub(super) fn cleanup(
             return Ok(WriteResult::deferring(key, start_ts, response));
         }
         _ => {
-            response.commit_version =
-                roll_back_key(&mut rows, &key, start_ts, snapshot)?.unwrap_or(0)
+            response.commit_version = roll_back_key(&mut rows, &key, start_ts, snapshot)?
+                .unwrap_or(Ts::ZERO)
+                .0
         }
     }
     Ok(WriteResult::new(rows, StoreResponse::KvCleanup(response)))

@@ -20,6 +20,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::ts::Ts;
 
 /// One region without Raft. The rows of a command are written immediately.
 struct Fixture {
@@ -61,7 +62,7 @@ impl Fixture {
             &request,
             &*self.engine.snapshot(),
             self.region.range(),
-            min_commit_ts,
+            min_commit_ts.map(Ts),
         );
         let result = result.map_err(|error| error.to_string())?;
         let mut batch = WriteBatch::new();
