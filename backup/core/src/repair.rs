@@ -9,6 +9,7 @@ use crate::repository::{DATA, Repository};
 use crate::verify::manifest_problems;
 use std::collections::BTreeSet;
 use yadkv_proto::backuppb::Manifest;
+use yadkv_proto::ts::Ts;
 
 /// Repairs the catalog, and returns the lines that say what was damaged and what is given up.
 pub async fn run(repository: &Repository, dry_run: bool) -> Result<Vec<String>> {
@@ -82,7 +83,7 @@ async fn reconcile(repository: &Repository, catalog: &mut Manifest) -> Result<Ve
         // Only the newest backup of a schedule can have grown.
         if schedules.insert(&backup.schedule) {
             let id = backup.id;
-            let end = clock.describe(backup.end_ts());
+            let end = clock.describe(Ts(backup.end_ts()));
             lines.push(format!(
                 "gives up any times of the continuous backup {id} after {end}"
             ));

@@ -171,6 +171,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
+    use yadkv_proto::ts::Ts;
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
@@ -178,13 +179,16 @@ mod tests {
         /// A run has about a dozen rows, so the longer inputs need two merge passes.
         #[test]
         fn the_result_is_that_of_inserting_into_a_map(keys in proptest::collection::vec(0..300_u16, 1..900)) {
-            let (storage, ids) = (Arc::new(Memory::default()), AtomicU64::new(0));
+            let storage = Arc::new(Memory::default());
+            let ids = AtomicU64::new(0);
             let repository = Repository::new(storage.clone());
             let random = &|| ids.fetch_add(1, Ordering::Relaxed);
-            let options = PieceOptions { backup_id: 0, space: Default::default(), ts: 1, file_bytes: 30, random };
-            let (mut sorter, mut expected) = (Sorter::new(&repository, options), BTreeMap::new());
+            let options = PieceOptions { backup_id: 0, space: Default::default(), ts: Ts(1), file_bytes: 30, random };
+            let mut sorter = Sorter::new(&repository, options);
+            let mut expected = BTreeMap::new();
             for (number, key) in keys.into_iter().enumerate() {
-                let (key, value) = (Bytes::from(key.to_string()), Some(number.to_string().into()));
+                let key = Bytes::from(key.to_string());
+                let value = Some(number.to_string().into());
                 let row = Row { key: key.clone(), value, expires_ms: number as u64 };
                 expected.insert(key, row.clone());
                 block_on(sorter.add(row)).unwrap();

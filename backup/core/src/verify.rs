@@ -7,6 +7,7 @@
 use crate::error::{Error, Result};
 use crate::repository::catalog::{chain, manifest_name};
 use crate::repository::coverage::{Coverage, spaces};
+use crate::repository::time_set::TimeRange;
 use crate::repository::timeline;
 use crate::repository::{Repository, Sizes, mark_name};
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
 use yadkv_proto::backuppb::{Backup, Manifest, Object, Piece, VerifySpec};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of problems that a report lists. It counts the others.
 const PROBLEMS_MAX: usize = 100;
@@ -171,12 +173,12 @@ impl Verifier<'_> {
         if backup.windows.is_empty() {
             let check = |space| {
                 coverage
-                    .bases(space, &KeyRange::default(), backup.ts)
+                    .bases(space, &KeyRange::default(), Ts(backup.ts))
                     .map(drop)
             };
             return spaces(&metadata).into_iter().try_for_each(check);
         }
-        let covered = timeline::compute(coverage, &metadata, (0, u64::MAX));
+        let covered = timeline::compute(coverage, &metadata, TimeRange::new(Ts::ZERO, Ts::MAX));
         let listed = timeline::decode(&backup.windows);
         if listed.iter().all(|(name, set)| {
             covered

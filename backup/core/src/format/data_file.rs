@@ -26,6 +26,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::encoding::{decode_varint, encode_varint};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 const MAGIC: &[u8] = b"YADKVDAT";
 const END: u8 = 0;
@@ -60,7 +61,7 @@ pub fn entry_bytes(key_bytes: usize, value_bytes: usize) -> u64 {
 pub struct Change {
     pub key: Bytes,
     /// The timestamp, which is 0 in a base.
-    pub ts: u64,
+    pub ts: Ts,
     pub effect: Effect,
 }
 
@@ -80,7 +81,7 @@ pub enum Effect {
 
 impl Change {
     /// Returns the place of the change in a file.
-    pub fn position(&self) -> (&Bytes, u64) {
+    pub fn position(&self) -> (&Bytes, Ts) {
         (&self.key, self.ts)
     }
 
@@ -147,7 +148,7 @@ impl Writer {
     /// Appends a row of a base, whose key must be above the previous one.
     pub fn add(&mut self, row: &Row) -> Result<(), String> {
         let value = row.value.as_deref().unwrap_or_default();
-        self.put_row(0, (&row.key, value), row.expires_ms, 0)
+        self.put_row(0, &row.key, value, row.expires_ms, Ts::ZERO)
     }
 
     /// Appends a change, whose position must be above the previous one.
@@ -157,20 +158,16 @@ impl Writer {
             Effect::Delete => (DELETE, 0),
             Effect::DeleteRange { .. } => (DELETE_RANGE, 0),
         };
-        self.put_row(
-            flags,
-            (&change.key, change.payload()),
-            expires_ms,
-            change.ts,
-        )
+        self.put_row(flags, &change.key, change.payload(), expires_ms, change.ts)
     }
 
     fn put_row(
         &mut self,
         flags: u8,
-        (key, value): (&[u8], &[u8]),
+        key: &[u8],
+        value: &[u8],
         expires_ms: u64,
-        ts: u64,
+        ts: Ts,
     ) -> Result<(), String> {
         if key.len() + value.len() > ROW_BYTES_MAX {
             let key = key.escape_ascii();
@@ -187,7 +184,7 @@ impl Writer {
             encode_varint(expires_ms, &mut self.block);
         }
         if flags & TIMED != 0 {
-            encode_varint(ts, &mut self.block);
+            encode_varint(ts.0, &mut self.block);
         }
         self.block.put_slice(key);
         self.block.put_slice(value);
@@ -297,7 +294,11 @@ impl Reader {
             return Err(Malformed("its keys are out of order"));
         }
         self.rows += 1;
-        Ok(Some(Change { key, ts, effect }))
+        Ok(Some(Change {
+            key,
+            ts: Ts(ts),
+            effect,
+        }))
     }
 
     fn read_block(&mut self) -> Result<(), FormatError> {
@@ -402,9 +403,10 @@ mod tests {
                     2 => Effect::Put { value: value.into(), expires_ms },
                     _ => Effect::Put { value: value.into(), expires_ms: 0 },
                 };
-                Change { key: key.into(), ts, effect }
+                Change { key: key.into(), ts: Ts(ts), effect }
             };
-            let (changes, mut writer) = (Vec::from_iter(rows.into_iter().map(|(position, effect)| change(position, effect))), Writer::default());
+            let changes = Vec::from_iter(rows.into_iter().map(|(position, effect)| change(position, effect)));
+            let mut writer = Writer::default();
             changes.iter().for_each(|change| writer.add_change(change).unwrap());
             prop_assert_eq!(read_changes(&writer.finish().unwrap()), Ok(changes));
         }

@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use std::time::Duration;
 use yadkv_client::Client;
 use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
+use yadkv_proto::ts::Ts;
 
 /// The number of renewals within one TTL.
 const RENEWALS: u32 = 10;
@@ -19,25 +20,25 @@ pub struct Barrier<'a> {
 
 impl Barrier<'_> {
     /// Sets or renews the barrier. Returns false if GC has already passed `ts`.
-    pub async fn set(&self, ts: u64, ttl: Duration) -> Result<bool> {
+    pub async fn set(&self, ts: Ts, ttl: Duration) -> Result<bool> {
         let request = |header| {
             UpdateServiceGcSafePointRequest {
                 header,
                 service_id: self.name.clone().into(),
                 ttl: ttl.as_secs() as i64,
-                safe_point: ts,
+                safe_point: ts.0,
             }
             .into()
         };
         let admin = self.client.admin();
         let response: UpdateServiceGcSafePointResponse = admin.ask("GC barrier", request).await?;
-        Ok(response.min_safe_point <= ts)
+        Ok(Ts(response.min_safe_point) <= ts)
     }
 
     /// Runs `work` while renewing the barrier.
     pub async fn hold<T>(
         &self,
-        ts: u64,
+        ts: Ts,
         ttl: Duration,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
@@ -65,7 +66,7 @@ impl Barrier<'_> {
 
     /// Removes the barrier. If that fails, it expires.
     pub async fn release(&self) {
-        if let Err(error) = self.set(0, Duration::ZERO).await {
+        if let Err(error) = self.set(Ts::ZERO, Duration::ZERO).await {
             tracing::warn!(self.name, %error, "a GC barrier is left to expire");
         }
     }

@@ -3,16 +3,17 @@
 use crate::error::{Error, Result};
 use crate::repository::inventory::{KeySpace, alias};
 use std::collections::BTreeSet;
+use std::time::Duration;
 use yadkv_client::{AdminClient, Client};
 use yadkv_proto::backuppb::{ClusterMetadata, Selection};
-use yadkv_proto::job::first_ts;
 use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
 
 /// The time after its deletion for which a continuous backup has a keyspace. It covers the difference between the
 /// clocks. The keyspace cannot change any more, and the stores remove its keys several times as late.
-const DELETION_MARGIN_MS: u64 = 2000;
+const DELETION_MARGIN: Duration = Duration::from_secs(2);
 
 pub(super) async fn cluster_metadata(client: &Client) -> Result<GetMetadataResponse> {
     ask(&client.admin()).await
@@ -61,7 +62,7 @@ pub async fn check_keyspaces(admin: &AdminClient, selection: &Selection) -> Resu
 pub(super) fn keep_deleted(
     metadata: &mut ClusterMetadata,
     earlier: &ClusterMetadata,
-    now_ts: u64,
+    now_ts: Ts,
     wall_ms: u64,
 ) {
     let ids = BTreeSet::from_iter(metadata.keyspaces.iter().map(|one| one.id));
@@ -82,8 +83,8 @@ pub(super) fn keep_deleted(
         // This is computed only once, so that a later step of the clock cannot move it past the removal.
         let deleted = metadata.deleted.iter().find(|one| one.id == keyspace.id);
         if let Some(deleted) = deleted.filter(|_| keyspace.last_ts == 0) {
-            let age = first_ts(wall_ms.saturating_sub(deleted.deleted_ms));
-            keyspace.last_ts = now_ts.saturating_sub(age) + first_ts(DELETION_MARGIN_MS);
+            let age = Duration::from_millis(wall_ms.saturating_sub(deleted.deleted_ms));
+            keyspace.last_ts = now_ts.before(age).after(DELETION_MARGIN).0;
         }
         metadata.keyspaces.push(keyspace);
     }

@@ -18,6 +18,7 @@ use yadkv_client::bulk::{ExportOptions, SpaceClient};
 use yadkv_client::{Client, Pair, ScanOptions, Timestamp, Ttl};
 use yadkv_proto::backuppb::{JobState, LoadSpec, Phase, Row, Space};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of chunks that are compared at once.
 const CHUNKS_MAX: usize = 4;
@@ -44,10 +45,8 @@ pub(super) async fn run(
 ) -> Result<JobState> {
     let space = spec.space.unwrap_or_default();
     let targets = Target::new("the target", space, &KeyRange::default());
-    if (
-        source.client.cluster_id(),
-        source.client.own_space(space.txn),
-    ) == (claim.client.cluster_id(), space)
+    if source.client.cluster_id() == claim.client.cluster_id()
+        && source.client.own_space(space.txn) == space
     {
         return Err(Error::Refused(
             "the source and the target are the same keyspace of one cluster".into(),
@@ -82,7 +81,9 @@ pub(super) async fn run(
     let copy = pass.run(rows(claim, source, space.txn, ts).await?);
     let differences = if space.txn {
         let barrier = source_barrier(claim, source);
-        let copied = barrier.hold(ts.version(), limits.barrier_ttl, copy).await;
+        let copied = barrier
+            .hold(Ts(ts.version()), limits.barrier_ttl, copy)
+            .await;
         barrier.release().await;
         claim.note(format!("the source was read at timestamp {}", ts.version()));
         copied?
@@ -147,7 +148,9 @@ async fn check_source(
         return check.await;
     }
     let barrier = source_barrier(claim, source);
-    let checked = barrier.hold(ts.version(), limits.barrier_ttl, check).await;
+    let checked = barrier
+        .hold(Ts(ts.version()), limits.barrier_ttl, check)
+        .await;
     barrier.release().await;
     checked
 }

@@ -27,8 +27,8 @@ impl Due {
         grace_ms: u64,
         now_ms: u64,
     ) -> Result<Self> {
-        let (pinned, expired_pins) = repository.pins(now_ms).await?;
-        let pinned = with_ancestors(catalog, pinned);
+        let pins = repository.pins(now_ms).await?;
+        let pinned = with_ancestors(catalog, pins.pinned);
         let mut backups = BTreeSet::new();
         for removal in &catalog.removals {
             if !pinned.contains(&removal.backup_id)
@@ -47,7 +47,7 @@ impl Due {
             backups,
             garbage,
             pinned,
-            expired_pins,
+            expired_pins: pins.expired,
             now_ms,
         })
     }

@@ -71,7 +71,7 @@ pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
     let catalog = repository.catalog().await?;
     let cluster_id = catalog.cluster_id;
     let expiry = Expiry::decide(repository, &catalog, request).await?;
-    let (pinned, _) = repository.pins(now_ms).await?;
+    let pinned = repository.pins(now_ms).await?.pinned;
     let mut report = Report {
         kept_by_schedules: expiry.kept_by_schedules.clone(),
         ..Report::default()
@@ -144,7 +144,7 @@ pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
 async fn make_room(repository: &Repository, expiry: &Expiry, request: &Request) -> Result<u64> {
     // A new backup may have chosen an expired one as its parent since the first reading.
     let mut catalog = repository.catalog().await?;
-    let (pinned, _) = repository.pins(request.now_ms).await?;
+    let pinned = repository.pins(request.now_ms).await?.pinned;
     for backup_id in expiry.removable(&catalog, &pinned) {
         remove(&mut catalog, backup_id, request.now_ms);
     }

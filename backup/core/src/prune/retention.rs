@@ -19,8 +19,8 @@ use crate::repository::survey::Survey;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_client::Client;
 use yadkv_proto::backuppb::{Backup, Manifest, PruneSpec, Schedule};
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The default grace period. It is also the age at which an incomplete backup counts as abandoned, and
 /// at which an unreferenced object or a replaced manifest can no longer belong to a running job.
@@ -125,7 +125,7 @@ impl Expiry {
             kept_by_schedules: Vec::new(),
         };
         for backup in &catalog.backups {
-            let since_ms = physical_ms(backup.end_ts()).max(backup.undeleted_ms);
+            let since_ms = Ts(backup.end_ts()).physical_ms().max(backup.undeleted_ms);
             let has_expired = if backup.complete {
                 rules.is_over(since_ms, rules.keep_ms(&backup.schedule))
             } else {
@@ -186,7 +186,8 @@ async fn newest_backups(
         // `None` stands for all backups.
         let mut groups = vec![None];
         if let Some(deleted_ts) = survey.inventory.deleted_ts(key_space) {
-            let keeps = |name: &&&str| !rules.is_over(physical_ms(deleted_ts), rules.keep_ms(name));
+            let keeps =
+                |name: &&&str| !rules.is_over(deleted_ts.physical_ms(), rules.keep_ms(name));
             groups = Vec::from_iter(schedules.iter().filter(keeps).map(|name| Some(*name)));
         }
         for group in groups {
@@ -197,7 +198,7 @@ async fn newest_backups(
             // The missing objects of the newest one may yet be put back.
             let newest = listed.iter().max_by_key(|period| period.to);
             kept.extend(newest.map(|period| entries[period.entry].backup.id));
-            if let Some(found) = survey.find(key_space, 0, u64::MAX, is_member).await? {
+            if let Some(found) = survey.find(key_space, Ts::ZERO, Ts::MAX, is_member).await? {
                 kept.insert(survey.inventory.entries[found.entry].backup.id);
             }
         }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use yadkv_proto::backuppb::Piece;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// A reader's memory for sorting, as a multiple of a file's size.
 const FILES_PER_PASS: u64 = 16;
@@ -104,8 +105,8 @@ impl<'a> ChangeWriter<'a> {
         self.files.push(Piece {
             space: Some(self.options.space),
             range: Some(range.into()),
-            first_ts,
-            ts,
+            first_ts: first_ts.0,
+            ts: ts.0,
             row_bytes_max: file.row_bytes_max(),
             recipients: self.repository.recipients(),
             file: Some(self.repository.upload(&self.options, file).await?),
@@ -123,7 +124,7 @@ impl<'a> ChangeWriter<'a> {
 pub enum Versions {
     All,
     /// Those up to a timestamp. It may leave out a put or delete that a later one of them replaces.
-    NewestAt(u64),
+    NewestAt(Ts),
 }
 
 /// Returns the changes that some files have in a key range, by key and timestamp.
@@ -138,9 +139,15 @@ pub struct ChangeReader<'a> {
     versions: Versions,
     memory_max: u64,
     /// The position at which the next pass starts, or `None` after the last one.
-    rest: Option<(Bytes, u64)>,
+    rest: Option<Position>,
     /// The rest of the last pass, in reverse order.
     ready: Vec<Change>,
+}
+
+/// A place in the order of changes, which is by key and then by timestamp.
+struct Position {
+    key: Bytes,
+    ts: Ts,
 }
 
 /// The changes that a pass has collected.
@@ -149,7 +156,7 @@ struct Pass {
     changes: Vec<Change>,
     memory: u64,
     /// The first position that is left to the next pass.
-    limit: Option<(Bytes, u64)>,
+    limit: Option<Position>,
 }
 
 impl<'a> ChangeReader<'a> {
@@ -165,7 +172,10 @@ impl<'a> ChangeReader<'a> {
         Self {
             repository,
             files,
-            rest: Some((range.start.clone(), 0)),
+            rest: Some(Position {
+                key: range.start.clone(),
+                ts: Ts::ZERO,
+            }),
             range,
             versions,
             memory_max: file_bytes * FILES_PER_PASS,
@@ -188,8 +198,8 @@ impl<'a> ChangeReader<'a> {
         Ok(self.ready.pop())
     }
 
-    async fn read_pass(&mut self, start: (Bytes, u64)) -> Result<()> {
-        let rest = KeyRange::new(start.0.clone(), self.range.end.clone());
+    async fn read_pass(&mut self, start: Position) -> Result<()> {
+        let rest = KeyRange::new(start.key.clone(), self.range.end.clone());
         self.files.retain(|file| range_of(file).overlaps(&rest));
         let mut pass = Pass::default();
         for files in self.files.chunks(DOWNLOADS) {
@@ -211,7 +221,7 @@ impl<'a> ChangeReader<'a> {
         Ok(())
     }
 
-    fn collect(&self, mut file: PieceReader, start: &(Bytes, u64), pass: &mut Pass) -> Result<()> {
+    fn collect(&self, mut file: PieceReader, start: &Position, pass: &mut Pass) -> Result<()> {
         while let Some(change) = file.next_change()?
             && pass.reaches(&change.key)
             && (self.range.end.is_empty() || change.key < self.range.end)
@@ -219,7 +229,7 @@ impl<'a> ChangeReader<'a> {
             let Some(change) = self.select(change) else {
                 continue;
             };
-            let is_below = |(key, ts): &(Bytes, u64)| change.position() < (key, *ts);
+            let is_below = |bound: &Position| change.position() < (&bound.key, bound.ts);
             if is_below(start) || !pass.limit.as_ref().is_none_or(is_below) {
                 continue;
             }
@@ -264,7 +274,7 @@ impl<'a> ChangeReader<'a> {
 
 impl Pass {
     fn reaches(&self, key: &Bytes) -> bool {
-        self.limit.as_ref().is_none_or(|(last, _)| key <= last)
+        self.limit.as_ref().is_none_or(|limit| *key <= limit.key)
     }
 
     /// Keeps the first of the sorted changes that fit, but at least one.
@@ -277,7 +287,10 @@ impl Pass {
         });
         let count = fitting.count();
         if let Some(first) = self.changes.drain(count..).next() {
-            self.limit = Some((first.key, first.ts));
+            self.limit = Some(Position {
+                key: first.key,
+                ts: first.ts,
+            });
         }
     }
 }

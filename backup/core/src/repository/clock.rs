@@ -4,8 +4,9 @@
 //! and trail it after a clock has jumped ahead. A backup therefore records a reading of both whenever
 //! their difference changes, and an operator's time is converted with those readings.
 
+use std::time::Duration;
 use yadkv_proto::backuppb::{Backup, ClockReading};
-use yadkv_proto::job::{first_ts, physical_ms};
+use yadkv_proto::ts::Ts;
 
 /// The difference that needs no reading. A new PD leader's timestamps lead by up to this much.
 const TOLERANCE_MS: i64 = 500;
@@ -13,19 +14,21 @@ const TOLERANCE_MS: i64 = 500;
 const READINGS_MAX: usize = 256;
 /// Two timestamps for one wall time count as the same if they are this close. Readings of a clock that is
 /// being slewed have such steps.
-const STEP_MIN_MS: u64 = 2000;
+const STEP_MIN: Duration = Duration::from_secs(2);
 
 /// The readings of all backups, oldest first. The first also holds for earlier timestamps.
 pub struct Clock(Vec<ClockReading>);
 
 /// Returns the milliseconds by which a reading's timestamp leads its wall time.
 fn lead_ms(reading: &ClockReading) -> i64 {
-    (physical_ms(reading.ts) as i64).saturating_sub_unsigned(reading.wall_ms)
+    (Ts(reading.ts).physical_ms() as i64).saturating_sub_unsigned(reading.wall_ms)
 }
 
 /// Records a wall time that was read between two timestamps, unless the last reading explains it.
-pub(crate) fn observe(readings: &mut Vec<ClockReading>, (before, after): (u64, u64), wall_ms: u64) {
-    let [least, most] = [before, after].map(|ts| lead_ms(&ClockReading { ts, wall_ms }));
+pub(crate) fn observe(readings: &mut Vec<ClockReading>, before: Ts, after: Ts, wall_ms: u64) {
+    let lead_at = |ts: Ts| lead_ms(&ClockReading { ts: ts.0, wall_ms });
+    let least = lead_at(before);
+    let most = lead_at(after);
     let known = readings.last().map_or(0, lead_ms);
     let is_explained =
         least.saturating_sub(TOLERANCE_MS) <= known && known <= most.saturating_add(TOLERANCE_MS);
@@ -38,8 +41,8 @@ pub(crate) fn observe(readings: &mut Vec<ClockReading>, (before, after): (u64, u
         known.max(least).min(most)
     };
     readings.push(ClockReading {
-        ts: before,
-        wall_ms: physical_ms(before).saturating_sub_signed(lead),
+        ts: before.0,
+        wall_ms: before.physical_ms().saturating_sub_signed(lead),
     });
     if readings.len() > READINGS_MAX {
         let step =
@@ -54,7 +57,7 @@ impl Clock {
         for backup in backups {
             // Format 1 has no readings, and its times were shown as those of its timestamps.
             let ts = backup.ts;
-            let wall_ms = physical_ms(backup.ts);
+            let wall_ms = Ts(backup.ts).physical_ms();
             readings.extend(
                 backup
                     .clock
@@ -69,34 +72,38 @@ impl Clock {
     }
 
     /// Returns the wall time at which a timestamp was issued.
-    pub fn wall_ms(&self, ts: u64) -> u64 {
-        let number = self.0.partition_point(|reading| reading.ts <= ts);
+    pub fn wall_ms(&self, ts: Ts) -> u64 {
+        let number = self.0.partition_point(|reading| Ts(reading.ts) <= ts);
         let lead = self.0.get(number.saturating_sub(1)).map_or(0, lead_ms);
-        physical_ms(ts).saturating_sub_signed(lead)
+        ts.physical_ms().saturating_sub_signed(lead)
     }
 
     /// Returns the timestamps at which the wall clock has shown or skipped a time, oldest first. There are
     /// several if it was set back.
-    pub fn timestamps(&self, wall_ms: u64) -> Vec<u64> {
+    pub fn timestamps(&self, wall_ms: u64) -> Vec<Ts> {
         let mut found = Vec::new();
         // Whether the wall clock is still before the time when a reading begins to hold.
         let mut is_ahead = true;
         for (number, reading) in self.0.iter().enumerate() {
-            let ts = first_ts(wall_ms.saturating_add_signed(lead_ms(reading)));
-            let start = if number == 0 { 0 } else { reading.ts };
-            let has_ended = self.0.get(number + 1).is_some_and(|next| next.ts <= ts);
-            if !has_ended && (is_ahead || physical_ms(start) <= physical_ms(ts)) {
+            let ts = Ts::first_of_ms(wall_ms.saturating_add_signed(lead_ms(reading)));
+            let start = if number == 0 {
+                Ts::ZERO
+            } else {
+                Ts(reading.ts)
+            };
+            let has_ended = self.0.get(number + 1).is_some_and(|next| Ts(next.ts) <= ts);
+            if !has_ended && (is_ahead || start.physical_ms() <= ts.physical_ms()) {
                 found.push(ts.max(start));
             }
             is_ahead = has_ended;
         }
-        found.extend(self.0.is_empty().then(|| first_ts(wall_ms)));
-        found.dedup_by(|later, first| physical_ms(later.abs_diff(*first)) < STEP_MIN_MS);
+        found.extend(self.0.is_empty().then(|| Ts::first_of_ms(wall_ms)));
+        found.dedup_by(|later, first| later.since(*first).max(first.since(*later)) < STEP_MIN);
         found
     }
 
     /// Describes a timestamp by its wall time in UTC.
-    pub fn describe(&self, ts: u64) -> String {
+    pub fn describe(&self, ts: Ts) -> String {
         format!("{} (timestamp {ts})", utc(self.wall_ms(ts)))
     }
 }
@@ -117,15 +124,15 @@ mod tests {
     fn clock(observed: &[(u64, u64)]) -> Clock {
         let mut backup = Backup::default();
         for (ts_s, wall_s) in observed {
-            let ts = first_ts(ts_s * 1000);
-            observe(&mut backup.clock, (ts, ts + 1), wall_s * 1000);
+            let ts = Ts::first_of_ms(ts_s * 1000);
+            observe(&mut backup.clock, ts, ts.next(), wall_s * 1000);
         }
         Clock::of(&[backup])
     }
 
     fn seconds(clock: &Clock, wall_s: u64) -> Vec<u64> {
         let found = clock.timestamps(wall_s * 1000).into_iter();
-        found.map(|ts| physical_ms(ts) / 1000).collect()
+        found.map(|ts| ts.physical_ms() / 1000).collect()
     }
 
     #[test]
@@ -137,7 +144,7 @@ mod tests {
             [vec![50], vec![90, 150], vec![185]]
         );
         assert_eq!(
-            [110, 150].map(|at| clock.wall_ms(first_ts(at * 1000))),
+            [110, 150].map(|at| clock.wall_ms(Ts::first_of_ms(at * 1000))),
             [110_000, 90_000]
         );
     }

@@ -5,13 +5,14 @@
 //! come in any order, so the answer does not depend on splits, merges, leader changes or repeated tasks.
 
 use super::range_map::RangeMap;
-use super::time_set::TimeSet;
+use super::time_set::{TimeRange, TimeSet};
 use crate::error::{Error, Result};
 use crate::planted::{self, Planted};
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::backuppb::{ClusterMetadata, Index, Interval, Piece, Space};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::ts::Ts;
 
 #[derive(Clone, Debug, Default)]
 pub struct Coverage(BTreeMap<Space, RangeMap<History>>);
@@ -19,38 +20,52 @@ pub struct Coverage(BTreeMap<Space, RangeMap<History>>);
 /// The bases and intervals of one key.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct History {
-    /// The timestamp of each base, and whether it is exact.
-    bases: BTreeSet<(u64, bool)>,
+    bases: BTreeSet<Base>,
     changes: TimeSet,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Base {
+    ts: Ts,
+    /// True if it has all writes up to `ts` and no later one, so that changes can continue it.
+    is_exact: bool,
+}
+
+/// A key range, and how far its backup has come.
+#[derive(Clone, Debug)]
+pub struct RangeProgress {
+    pub range: KeyRange,
+    /// The timestamp after which changes can be added, or zero if the range needs a base first.
+    pub copied_until: Ts,
 }
 
 impl History {
     /// Returns the timestamps that a base can restore.
-    fn window(&self, (ts, is_exact): (u64, bool)) -> (u64, u64) {
+    fn window(&self, base: Base) -> TimeRange {
         let changes = if planted::is(Planted::HoleIgnored) {
             self.changes.intervals().last().copied()
         } else {
-            self.changes.around(ts)
+            self.changes.around(base.ts)
         };
-        (
-            ts,
-            changes
-                .filter(|_| is_exact)
-                .map_or(ts, |(_, to)| to.max(ts)),
-        )
+        match changes {
+            Some(changes) if base.is_exact => TimeRange::new(base.ts, changes.to.max(base.ts)),
+            _ => TimeRange::new(base.ts, base.ts),
+        }
     }
 
     /// Returns the timestamp of the newest base from which `ts` can be restored.
-    fn base_for(&self, ts: u64) -> Option<u64> {
-        let earlier = self.bases.range(..=(ts, true)).rev();
+    fn base_for(&self, ts: Ts) -> Option<Ts> {
+        let earlier = self.bases.range(..=Base { ts, is_exact: true }).rev();
         let mut windows = earlier.map(|base| self.window(*base));
-        windows.find(|(_, to)| ts <= *to).map(|(from, _)| from)
+        windows
+            .find(|window| ts <= window.to)
+            .map(|window| window.from)
     }
 
     /// Returns the timestamp after which changes can be added, or 0 if the key needs a base first.
-    fn position(&self) -> u64 {
-        let newest = self.bases.iter().rfind(|(_, is_exact)| *is_exact);
-        newest.map_or(0, |base| self.window(*base).1)
+    fn copied_until(&self) -> Ts {
+        let newest = self.bases.iter().rfind(|base| base.is_exact);
+        newest.map_or(Ts::ZERO, |base| self.window(*base).to)
     }
 }
 
@@ -90,13 +105,18 @@ impl Coverage {
             let keys = self.0.entry(interval.space.unwrap_or_default());
             let range = interval.range.clone().unwrap_or_default().into();
             keys.or_default().update(&range, |history| {
-                history.changes.insert((interval.from_ts, interval.to_ts));
+                history
+                    .changes
+                    .insert(TimeRange::new(Ts(interval.from_ts), Ts(interval.to_ts)));
             });
         }
         for base in &index.pieces {
             let keys = self.0.entry(base.space.unwrap_or_default());
             keys.or_default().update(&range_of(base), |history| {
-                history.bases.insert((base.ts, base.exact));
+                history.bases.insert(Base {
+                    ts: Ts(base.ts),
+                    is_exact: base.exact,
+                });
             });
         }
     }
@@ -105,7 +125,7 @@ impl Coverage {
     pub fn lose(&mut self, file: &Piece) {
         let keys = self.0.entry(file.space.unwrap_or_default()).or_default();
         keys.update(&range_of(file), |history| {
-            history.changes.cut(file.first_ts, file.ts);
+            history.changes.cut(Ts(file.first_ts), Ts(file.ts));
         });
     }
 
@@ -144,27 +164,38 @@ impl Coverage {
             .unwrap_or_default()
     }
 
-    /// Returns the parts of a range that are not restorable at `ts`, each with its **position**: the
-    /// timestamp after which changes can be added, or 0 if it needs a base.
-    pub fn lacking(&self, space: Space, range: &KeyRange, ts: u64) -> Vec<(KeyRange, u64)> {
-        let position = |one: &History| one.base_for(ts).is_none().then(|| one.position());
-        let parts = self.parts(space, range, position).into_iter();
+    /// Returns the parts of a range that are not restorable at `ts`.
+    pub fn uncovered(&self, space: Space, range: &KeyRange, ts: Ts) -> Vec<RangeProgress> {
+        let if_uncovered = |one: &History| one.base_for(ts).is_none().then(|| one.copied_until());
+        let mut uncovered = Vec::new();
+        for (range, copied_until) in self.parts(space, range, if_uncovered) {
+            if let Some(copied_until) = copied_until {
+                uncovered.push(RangeProgress {
+                    range,
+                    copied_until,
+                });
+            }
+        }
+        uncovered
+    }
+
+    /// Divides a range into the parts that are copied until the same timestamp.
+    pub fn progress(&self, space: Space, range: &KeyRange) -> Vec<RangeProgress> {
+        let parts = self.parts(space, range, History::copied_until).into_iter();
         parts
-            .filter_map(|(part, position)| Some((part, position?)))
+            .map(|(range, copied_until)| RangeProgress {
+                range,
+                copied_until,
+            })
             .collect()
     }
 
-    /// Returns all parts of a range with their positions.
-    pub fn positions(&self, space: Space, range: &KeyRange) -> Vec<(KeyRange, u64)> {
-        self.parts(space, range, History::position)
-    }
-
     /// Returns the parts of a range, each with the timestamp of the bases from which to restore `ts`.
-    pub fn bases(&self, space: Space, range: &KeyRange, ts: u64) -> Result<Vec<(KeyRange, u64)>> {
+    pub fn bases(&self, space: Space, range: &KeyRange, ts: Ts) -> Result<Vec<(KeyRange, Ts)>> {
         let parts = self.parts(space, range, |one| one.base_for(ts)).into_iter();
-        let base = |(part, base): (KeyRange, Option<u64>)| match base {
+        let base = |(part, base): (KeyRange, Option<Ts>)| match base {
             Some(base) => Ok((part, base)),
-            None => Err(uncovered(space, &part.start, ts)),
+            None => Err(no_piece(space, &part.start, ts)),
         };
         parts.map(base).collect()
     }
@@ -176,11 +207,11 @@ impl Coverage {
             for (part, changes) in
                 self.parts(*space, &KeyRange::default(), |one| one.changes.clone())
             {
-                intervals.extend(changes.intervals().iter().map(|(from_ts, to_ts)| Interval {
+                intervals.extend(changes.intervals().iter().map(|times| Interval {
                     space: Some(*space),
                     range: Some(part.clone().into()),
-                    from_ts: *from_ts,
-                    to_ts: *to_ts,
+                    from_ts: times.from.0,
+                    to_ts: times.to.0,
                 }));
             }
         }
@@ -188,7 +219,7 @@ impl Coverage {
     }
 }
 
-fn uncovered(space: Space, key: &[u8], ts: u64) -> Error {
+fn no_piece(space: Space, key: &[u8], ts: Ts) -> Error {
     let kind = if space.txn { "transactional" } else { "raw" };
     let keyspace = space
         .keyspace
@@ -266,25 +297,26 @@ pub(super) mod tests {
                 let needs_file = |base: &Piece| base.ts < file.ts.min(ts) && first_ts <= ts;
                 rest.pieces.retain(|base| !(keys.contains(key.as_bytes()) && needs_file(base)));
                 let only_key = KeyRange::new(key, format!("{key}\0"));
-                let found = coverage.windows_of_range(Space::default(), &only_key).around(ts).is_some();
+                let found = coverage.windows_of_range(Space::default(), &only_key).around(Ts(ts)).is_some();
                 prop_assert_eq!(found, is_restorable(&rest, key, ts), "{} at {}", key, ts);
             }
         }
 
         #[test]
         fn the_answers_agree_with_checking_each_key_and_timestamp(index in index(), wanted in range()) {
-            let (coverage, space) = (Coverage::of(&index), Space::default());
+            let coverage = Coverage::of(&index);
+            let space = Space::default();
             let compacted = Coverage::of(&Index { intervals: coverage.intervals(), ..index.clone() });
             prop_assert_eq!(compacted.windows(space), coverage.windows(space));
             for ts in 0..16 {
-                let lacking = coverage.lacking(space, &wanted, ts);
+                let uncovered = coverage.uncovered(space, &wanted, Ts(ts));
                 for key in KEYS {
-                    let is_lacking = lacking.iter().any(|(part, _)| part.contains(key.as_bytes()));
-                    prop_assert_eq!(is_lacking, wanted.contains(key.as_bytes()) && !is_restorable(&index, key, ts));
+                    let is_uncovered = uncovered.iter().any(|part| part.range.contains(key.as_bytes()));
+                    prop_assert_eq!(is_uncovered, wanted.contains(key.as_bytes()) && !is_restorable(&index, key, ts));
                 }
-                prop_assert_eq!(coverage.bases(space, &wanted, ts).is_ok(), lacking.is_empty());
+                prop_assert_eq!(coverage.bases(space, &wanted, Ts(ts)).is_ok(), uncovered.is_empty());
                 let is_whole = KEYS.iter().all(|key| is_restorable(&index, key, ts));
-                prop_assert_eq!(coverage.windows(space).around(ts).is_some(), is_whole);
+                prop_assert_eq!(coverage.windows(space).around(Ts(ts)).is_some(), is_whole);
             }
         }
     }

@@ -4,8 +4,8 @@ use super::Repository;
 use super::coverage::{Coverage, spaces};
 use crate::error::{Error, Result};
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Index, Piece};
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 impl Repository {
     /// The backup id of a dump, which is the only backup in its repository.
@@ -37,13 +37,13 @@ impl Repository {
         };
         let coverage = Coverage::of(&index);
         for space in spaces(metadata) {
-            coverage.bases(space, &KeyRange::default(), ts)?;
+            coverage.bases(space, &KeyRange::default(), Ts(ts))?;
         }
         let mut backup = Backup {
             id,
             ts,
             complete: true,
-            updated_ms: physical_ms(ts),
+            updated_ms: Ts(ts).physical_ms(),
             metadata: Some(self.put_record(id, random(), metadata).await?),
             encrypted: self.encrypt.is_some(),
             recipients: self.recipients(),

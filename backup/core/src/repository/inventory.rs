@@ -5,11 +5,12 @@
 
 use super::clock::Clock;
 use super::coverage::v1_space;
-use super::time_set::TimeSet;
+use super::time_set::{TimeRange, TimeSet};
 use super::timeline;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Space};
+use yadkv_proto::ts::Ts;
 
 /// The API V1 key space, or a keyspace with its raw and its transactional keys. Each has its own restorable times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,11 +83,11 @@ pub struct Life {
     /// The wall time of its creation. It is 0 if only 0.3 has backed it up.
     pub created_ms: u64,
     /// The oldest time that any backup lists for it.
-    pub first_ts: Option<u64>,
+    pub first_ts: Option<Ts>,
     /// The timestamp of its deletion. If no backup has recorded that, it is the first one that shows its absence.
-    pub deleted_ts: Option<u64>,
+    pub deleted_ts: Option<Ts>,
     /// The newest timestamp at which it is known to have existed.
-    seen_ts: u64,
+    seen_ts: Ts,
 }
 
 /// Some times that one entry lists for a key space, including both ends.
@@ -94,8 +95,8 @@ pub struct Life {
 pub struct Period {
     /// The position in [`Inventory::entries`].
     pub entry: usize,
-    pub from: u64,
-    pub to: u64,
+    pub from: Ts,
+    pub to: Ts,
 }
 
 pub struct Inventory {
@@ -126,10 +127,10 @@ impl Inventory {
         for (key_space, times) in &entry.times {
             if let KeySpace::Keyspace(id) = key_space
                 && let Some(life) = self.lives.get_mut(id)
-                && let Some((from, _)) = times.intervals().first()
+                && let Some(first) = times.intervals().first()
             {
-                life.first_ts = Some(life.first_ts.unwrap_or(u64::MAX).min(*from));
-                life.seen_ts = life.seen_ts.max(*from);
+                life.first_ts = Some(life.first_ts.unwrap_or(Ts::MAX).min(first.from));
+                life.seen_ts = life.seen_ts.max(first.from);
             }
         }
         self.entries.push(entry);
@@ -140,7 +141,7 @@ impl Inventory {
         let mut periods = Vec::new();
         for (position, entry) in self.entries.iter().enumerate() {
             let times = entry.times.get(&key_space);
-            for &(from, to) in times.into_iter().flat_map(TimeSet::intervals) {
+            for &TimeRange { from, to } in times.into_iter().flat_map(TimeSet::intervals) {
                 periods.push(Period {
                     entry: position,
                     from,
@@ -157,7 +158,7 @@ impl Inventory {
         all.copied().collect()
     }
 
-    pub fn deleted_ts(&self, key_space: KeySpace) -> Option<u64> {
+    pub fn deleted_ts(&self, key_space: KeySpace) -> Option<Ts> {
         match key_space {
             KeySpace::V1 => None,
             KeySpace::Keyspace(id) => self.lives.get(&id)?.deleted_ts,
@@ -180,14 +181,14 @@ impl Inventory {
                     created_ms: 0,
                     first_ts: None,
                     deleted_ts: None,
-                    seen_ts: 0,
+                    seen_ts: Ts::ZERO,
                 });
                 if is_alias(&life.name, keyspace.id) {
                     life.name.clone_from(&keyspace.name);
                 }
                 life.created_ms = life.created_ms.max(keyspace.created_ms);
                 if keyspace.deleted_ms == 0 {
-                    life.seen_ts = life.seen_ts.max(entry.backup.ts);
+                    life.seen_ts = life.seen_ts.max(Ts(entry.backup.ts));
                 } else {
                     life.deleted_ts = self.clock.timestamps(keyspace.deleted_ms).pop();
                 }
@@ -200,7 +201,10 @@ impl Inventory {
         let mut listed = timeline::decode(&backup.windows);
         let mut take = |name: Option<&String>| {
             if backup.windows.is_empty() {
-                return Some(TimeSet::from_iter([(backup.ts, backup.ts)]));
+                return Some(TimeSet::from_iter([TimeRange::new(
+                    Ts(backup.ts),
+                    Ts(backup.ts),
+                )]));
             }
             listed.remove(&name.cloned())
         };
@@ -225,7 +229,7 @@ impl Inventory {
                 && keyspace.last_ts == 0
                 && let Some(deleted_ts) = self.deleted_ts(key_space)
             {
-                set = set.intersect(&TimeSet::from_iter([(0, deleted_ts)]));
+                set = set.intersect(&TimeSet::from_iter([TimeRange::new(Ts::ZERO, deleted_ts)]));
             }
             if set.last().is_some() {
                 times.insert(key_space, set);
@@ -248,10 +252,14 @@ impl Inventory {
             }
             // A backup has the keyspaces that existed when it began, and its timestamp can be much later.
             let shows_absence = |backup: &&Backup| {
-                backup.ts > life.seen_ts && life.created_ms <= self.clock.wall_ms(backup.start_ts)
+                Ts(backup.ts) > life.seen_ts
+                    && life.created_ms <= self.clock.wall_ms(Ts(backup.start_ts))
             };
             let backups = whole.iter().map(|entry| &entry.backup);
-            let absent_ts = backups.filter(shows_absence).map(|backup| backup.ts).min();
+            let absent_ts = backups
+                .filter(shows_absence)
+                .map(|backup| Ts(backup.ts))
+                .min();
             life.deleted_ts = absent_ts.into_iter().chain(successor_ts).min();
             if life.deleted_ts.is_none() && is_alias(&life.name, *id) {
                 let own = self.entries.iter();

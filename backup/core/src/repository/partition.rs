@@ -80,7 +80,8 @@ mod tests {
             wanted in range(),
         ) {
             let shares = partition(&wanted, &pieces);
-            let (mut next, mut read) = (wanted.start.clone(), 0);
+            let mut next = wanted.start.clone();
+            let mut read = 0;
             for Share { range, pieces: members } in &shares {
                 prop_assert!(range.start == next && !range.is_empty());
                 let overlapping = (0..pieces.len()).filter(|number| pieces[*number].0.overlaps(range));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use std::ops::RangeInclusive;
 use yadkv_proto::backuppb::{Object, Piece, Row, Space};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The size that a row adds to a file besides its key and value, at most.
 const ROW_OVERHEAD_MAX: u64 = 20;
@@ -19,7 +20,7 @@ pub struct PieceOptions<'a> {
     pub backup_id: u64,
     pub space: Space,
     /// The timestamp of a base.
-    pub ts: u64,
+    pub ts: Ts,
     /// The size at which a piece ends.
     pub file_bytes: u64,
     /// The source of object ids.
@@ -91,7 +92,7 @@ impl<'a> PieceWriter<'a> {
         self.pieces.push(Piece {
             space: Some(self.options.space),
             range: Some(KeyRange::new(start, end).into()),
-            ts: self.options.ts,
+            ts: self.options.ts.0,
             encrypted: file.is_some() && self.repository.encrypt.is_some(),
             recipients: file.map_or(0, |_| self.repository.recipients()),
             file,
@@ -110,7 +111,7 @@ pub struct PieceReader {
     file: Option<(String, Reader)>,
     range: KeyRange,
     /// The timestamps that the rows may have.
-    times: RangeInclusive<u64>,
+    times: RangeInclusive<Ts>,
     /// The number of rows that the index promises and that have not been read yet.
     rows_left: u64,
 }
@@ -138,8 +139,8 @@ impl Repository {
             file: None,
             range: range_of(piece),
             times: match piece.first_ts {
-                0 => 0..=0,
-                first_ts => first_ts..=piece.ts,
+                0 => Ts::ZERO..=Ts::ZERO,
+                first_ts => Ts(first_ts)..=Ts(piece.ts),
             },
             rows_left: piece.rows,
         };

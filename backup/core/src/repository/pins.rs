@@ -14,6 +14,13 @@ const PINS: &str = "pins";
 /// The time for which a pin holds.
 pub(crate) const PIN_TTL_MS: u64 = 3_600_000;
 
+pub(crate) struct ListedPins {
+    /// The backups that have a pin which still holds.
+    pub(crate) pinned: BTreeSet<u64>,
+    /// The names of the pins that have expired.
+    pub(crate) expired: Vec<String>,
+}
+
 impl Repository {
     /// Pins a backup, and returns the pin's name.
     pub(crate) async fn pin(&self, backup_id: u64, now_ms: u64, id: u64) -> Result<String> {
@@ -22,8 +29,8 @@ impl Repository {
         Ok(name)
     }
 
-    /// Returns the pinned backups, and the names of the pins that have expired.
-    pub(crate) async fn pins(&self, now_ms: u64) -> Result<(BTreeSet<u64>, Vec<String>)> {
+    /// Lists the pins of all restores, also those of other clusters.
+    pub(crate) async fn pins(&self, now_ms: u64) -> Result<ListedPins> {
         let mut pinned = BTreeSet::new();
         let mut expired = Vec::new();
         for object in self.storage.list(PINS).await?.objects {
@@ -37,6 +44,6 @@ impl Repository {
                 _ => {}
             }
         }
-        Ok((pinned, expired))
+        Ok(ListedPins { pinned, expired })
     }
 }

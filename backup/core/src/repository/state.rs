@@ -14,6 +14,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BinaryHeap};
 use yadkv_proto::backuppb::{Index, Piece, Row, Slice, Space, State};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The pieces of a backup and its ancestors.
 pub struct Contents {
@@ -58,7 +59,7 @@ impl Contents {
     }
 
     /// Selects the pieces that a range needs at `ts`. It fails unless all its keys are restorable then.
-    pub fn state(&self, space: Space, range: &KeyRange, ts: u64) -> Result<State> {
+    pub fn state(&self, space: Space, range: &KeyRange, ts: Ts) -> Result<State> {
         let parts = self.coverage.bases(space, range, ts)?;
         let empty = Index::default();
         let index = self.spaces.get(&space).unwrap_or(&empty);
@@ -72,11 +73,12 @@ impl Contents {
         };
         let mut slices = Vec::new();
         for base in &index.pieces {
-            let own = overlapping(base).filter(|(_, base_ts)| *base_ts == base.ts);
+            let own = overlapping(base).filter(|(_, base_ts)| *base_ts == Ts(base.ts));
             slices.extend(own.map(|(part, _)| (part.intersect(&range_of(base)), base)));
         }
         let is_needed = |file: &&Piece| {
-            file.first_ts <= ts && overlapping(file).any(|(_, base_ts)| *base_ts < file.ts.min(ts))
+            Ts(file.first_ts) <= ts
+                && overlapping(file).any(|(_, base_ts)| *base_ts < Ts(file.ts).min(ts))
         };
         Ok(State {
             bases: without_overlaps(slices),
@@ -86,7 +88,7 @@ impl Contents {
                 .filter(is_needed)
                 .cloned()
                 .collect(),
-            ts,
+            ts: ts.0,
         })
     }
 }
@@ -114,14 +116,27 @@ pub struct StateReader<'a> {
     slices: std::slice::Iter<'a, Slice>,
     base: Option<Base>,
     changes: ChangeReader<'a>,
-    /// The timestamps and ends of the range deletions that begin at or before the current key.
-    deletions: BinaryHeap<(u64, Bytes)>,
+    /// The range deletions that begin at or before the current key, with the newest on top.
+    deletions: BinaryHeap<RangeDeletion>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RangeDeletion {
+    ts: Ts,
+    end: Bytes,
+}
+
+/// The content of a key from a timestamp on.
+struct Version {
+    ts: Ts,
+    /// `None` if the key does not exist.
+    row: Option<Row>,
 }
 
 /// The slice that is being read.
 struct Base {
     range: KeyRange,
-    ts: u64,
+    ts: Ts,
     reader: PieceReader,
     /// Its next row.
     row: Option<Row>,
@@ -148,7 +163,7 @@ impl<'a> StateReader<'a> {
         file_bytes: u64,
     ) -> Self {
         let files = &state.change_files;
-        let versions = Versions::NewestAt(state.ts);
+        let versions = Versions::NewestAt(Ts(state.ts));
         Self {
             repository,
             slices: state.bases.iter(),
@@ -175,9 +190,12 @@ impl<'a> StateReader<'a> {
                 self.base = None;
                 continue;
             };
-            let mut newest = (base.ts, None);
+            let mut newest = Version {
+                ts: base.ts,
+                row: None,
+            };
             if stored == Some(&key) {
-                newest.1 = base.advance()?;
+                newest.row = base.advance()?;
             }
             if let Some(row) = self.apply_changes(&key, newest).await? {
                 return Ok(Some(row));
@@ -191,7 +209,7 @@ impl<'a> StateReader<'a> {
             let reader = self.repository.open_piece(piece).await?;
             let base = self.base.insert(Base {
                 range,
-                ts: piece.ts,
+                ts: Ts(piece.ts),
                 reader,
                 row: None,
             });
@@ -201,11 +219,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Consumes the changes that begin at a key, and returns its final row.
-    async fn apply_changes(
-        &mut self,
-        key: &Bytes,
-        mut newest: (u64, Option<Row>),
-    ) -> Result<Option<Row>> {
+    async fn apply_changes(&mut self, key: &Bytes, mut newest: Version) -> Result<Option<Row>> {
         while self
             .changes
             .peek()
@@ -218,18 +232,21 @@ impl<'a> StateReader<'a> {
                     ts,
                     effect: Effect::DeleteRange { end },
                     ..
-                } => self.deletions.push((ts, end)),
-                change if change.ts > newest.0 => newest = (change.ts, change.into_row()),
+                } => self.deletions.push(RangeDeletion { ts, end }),
+                change if change.ts > newest.ts => {
+                    newest.ts = change.ts;
+                    newest.row = change.into_row();
+                }
                 _ => {}
             }
         }
-        let has_ended = |(_, end): &(u64, Bytes)| !end.is_empty() && end <= key;
+        let has_ended = |one: &RangeDeletion| !one.end.is_empty() && one.end <= *key;
         while self.deletions.peek().is_some_and(has_ended) {
             self.deletions.pop();
         }
-        let is_deleted = self.deletions.peek().is_some_and(|(ts, _)| *ts > newest.0);
+        let is_deleted = self.deletions.peek().is_some_and(|one| one.ts > newest.ts);
         Ok(newest
-            .1
+            .row
             .filter(|_| !is_deleted || planted::is(Planted::RangeDeleteSkipped)))
     }
 }
@@ -262,13 +279,17 @@ mod tests {
                     1 | 2 => (key.into(), Effect::Delete),
                     _ => (key.into(), Effect::Put { value, expires_ms }),
                 };
-                Change { key, ts, effect }
+                Change {
+                    key,
+                    ts: Ts(ts),
+                    effect,
+                }
             };
             (1..).zip(kinds).map(change).collect()
         })
     }
 
-    fn replay(history: &[Change], range: &KeyRange, ts: u64) -> Vec<Row> {
+    fn replay(history: &[Change], range: &KeyRange, ts: Ts) -> Vec<Row> {
         let mut rows = BTreeMap::new();
         for change in history.iter().filter(|change| change.ts <= ts) {
             rows.retain(|key: &Bytes, _| !change.keys().contains(key));
@@ -308,13 +329,15 @@ mod tests {
             wanted in range(),
             is_merged: bool,
         ) {
-            let (repository, ids) = (Repository::new(Arc::new(Memory::default())), AtomicU64::new(0));
-            let (space, random) = (Space::default(), &|| ids.fetch_add(1, Ordering::Relaxed));
-            let options = |ts, file_bytes| PieceOptions { backup_id: 0, space, ts, file_bytes, random };
+            let repository = Repository::new(Arc::new(Memory::default()));
+            let ids = AtomicU64::new(0);
+            let space = Space::default();
+            let random = &|| ids.fetch_add(1, Ordering::Relaxed);
+            let options = |ts, file_bytes| PieceOptions { backup_id: 0, space, ts: Ts(ts), file_bytes, random };
             let mut index = Index::default();
             for (range, ts) in [(KeyRange::default(), 1)].into_iter().chain(rebased) {
                 let mut writer = PieceWriter::new(&repository, options(ts, 40), range.start.clone());
-                replay(&history, &range, ts).iter().for_each(|row| block_on(writer.add(row)).unwrap());
+                replay(&history, &range, Ts(ts)).iter().for_each(|row| block_on(writer.add(row)).unwrap());
                 let pieces = block_on(writer.finish(range.end)).unwrap().into_iter();
                 index.pieces.extend(pieces.map(|piece| Piece { exact: true, ..piece }));
             }
@@ -329,10 +352,10 @@ mod tests {
             index.intervals.push(Interval { from_ts: 1, to_ts: 200, ..Interval::default() });
             let contents = Contents::new(index);
             for ts in (1..=history.len() as u64).rev().step_by(7) {
-                let state = contents.state(space, &wanted, ts).unwrap();
+                let state = contents.state(space, &wanted, Ts(ts)).unwrap();
                 let mut reader = StateReader::new(&repository, &state, wanted.clone(), 25);
                 let rows = Vec::from_iter(std::iter::from_fn(|| block_on(reader.next_row()).unwrap()));
-                prop_assert_eq!(rows, replay(&history, &wanted, ts), "at {}", ts);
+                prop_assert_eq!(rows, replay(&history, &wanted, Ts(ts)), "at {}", ts);
             }
         }
     }

@@ -18,7 +18,7 @@ use super::catalog::chain;
 use super::coverage::range_of;
 use super::inventory::{Entry, Inventory, KeySpace, Period};
 use super::state::Contents;
-use super::time_set::TimeSet;
+use super::time_set::{TimeRange, TimeSet};
 use super::{Repository, Sizes, object_name};
 use crate::error::{Error, Result};
 use futures::{StreamExt, stream};
@@ -26,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Index, Object, Piece};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of manifests that are searched for an intact entry, which a continuous backup writes in five hours.
 const MANIFESTS_MAX: usize = 2000;
@@ -40,7 +41,7 @@ type Readable<T> = std::result::Result<Arc<T>, String>;
 pub struct Found {
     /// The position in [`Inventory::entries`].
     pub entry: usize,
-    pub ts: u64,
+    pub ts: Ts,
     pub metadata: Arc<ClusterMetadata>,
     pub contents: Arc<Contents>,
 }
@@ -98,7 +99,7 @@ impl<'a> Survey<'a> {
     pub fn first_candidate(
         &self,
         key_space: KeySpace,
-        latest: u64,
+        latest: Ts,
         is_allowed: impl Fn(&Backup) -> bool,
     ) -> Option<Period> {
         let mut candidates = Vec::new();
@@ -109,7 +110,7 @@ impl<'a> Survey<'a> {
                 (None, None) => &entry.times,
             };
             let intervals = times.get(&key_space).map_or(&[][..], TimeSet::intervals);
-            if let Some(&(from, to)) = intervals.iter().rfind(|(from, _)| *from <= latest)
+            if let Some(&TimeRange { from, to }) = intervals.iter().rfind(|one| one.from <= latest)
                 && is_allowed(&entry.backup)
             {
                 candidates.push(Period {
@@ -129,8 +130,8 @@ impl<'a> Survey<'a> {
     pub async fn find(
         &mut self,
         key_space: KeySpace,
-        earliest: u64,
-        latest: u64,
+        earliest: Ts,
+        latest: Ts,
         is_allowed: impl Fn(&Backup) -> bool,
     ) -> Result<Option<Found>> {
         // Each round examines one more entry.
@@ -155,7 +156,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Returns the reason why a listed time of a key space was not found.
-    pub fn problem(&self, key_space: KeySpace, ts: u64) -> String {
+    pub fn problem(&self, key_space: KeySpace, ts: Ts) -> String {
         let mut problems = self.findings.iter().rev().filter_map(|(entry, finding)| {
             let listed = self.inventory.entries[*entry].times.get(&key_space)?;
             listed.around(ts)?;

@@ -4,9 +4,10 @@
 
 use super::clock::Clock;
 use super::coverage::{Coverage, v1_space};
-use super::time_set::TimeSet;
+use super::time_set::{TimeRange, TimeSet};
 use std::collections::BTreeMap;
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Selection, Space, Window};
+use yadkv_proto::ts::Ts;
 
 /// The name of a keyspace, or `None` for API V1.
 pub type Name = Option<String>;
@@ -23,12 +24,19 @@ fn names(selection: &Selection) -> impl Iterator<Item = Name> {
 }
 
 /// Computes the windows of the key spaces in `metadata`, within the timestamps `within`.
-pub fn compute(coverage: &Coverage, metadata: &ClusterMetadata, within: (u64, u64)) -> Windows {
+pub fn compute(coverage: &Coverage, metadata: &ClusterMetadata, within: TimeRange) -> Windows {
     let within = TimeSet::from_iter([within]);
     let v1 = v1_space(metadata.v1_owner()).map(|space| (None, coverage.windows(space)));
     let v2 = metadata.keyspaces.iter().map(|one| {
         let keyspace = Some(one.id);
-        let [raw, txn] = [false, true].map(|txn| coverage.windows(Space { keyspace, txn }));
+        let raw = coverage.windows(Space {
+            keyspace,
+            txn: false,
+        });
+        let txn = coverage.windows(Space {
+            keyspace,
+            txn: true,
+        });
         (Some(one.name.clone()), raw.intersect(&txn))
     });
     let all = v1.into_iter().chain(v2);
@@ -40,7 +48,14 @@ pub fn compute(coverage: &Coverage, metadata: &ClusterMetadata, within: (u64, u6
 pub fn encode(windows: &Windows) -> Vec<Window> {
     group(windows.iter().flat_map(|(name, set)| {
         let intervals = set.intervals().iter();
-        intervals.map(move |(from, to)| (name.clone(), (*from, *to, false, false)))
+        intervals.map(move |&times| {
+            let period = Period {
+                times,
+                is_gap: false,
+                is_continuous: false,
+            };
+            (name.clone(), period)
+        })
     }))
 }
 
@@ -52,7 +67,7 @@ pub fn decode<'a>(windows: impl IntoIterator<Item = &'a Window>) -> Windows {
             intervals
                 .entry(name)
                 .or_default()
-                .push((window.from_ts, window.to_ts));
+                .push(TimeRange::new(Ts(window.from_ts), Ts(window.to_ts)));
         }
     }
     let sets = intervals.into_iter();
@@ -60,8 +75,13 @@ pub fn decode<'a>(windows: impl IntoIterator<Item = &'a Window>) -> Windows {
         .collect()
 }
 
-/// The timestamps of a window, whether it is a gap, and whether it is continuous.
-type Period = (u64, u64, bool, bool);
+/// A window or a gap, without its key spaces. The order of the fields is that of a manifest's list.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Period {
+    times: TimeRange,
+    is_gap: bool,
+    is_continuous: bool,
+}
 
 /// Joins the key spaces that have the same period.
 fn group(periods: impl Iterator<Item = (Name, Period)>) -> Vec<Window> {
@@ -71,15 +91,15 @@ fn group(periods: impl Iterator<Item = (Name, Period)>) -> Vec<Window> {
         selection.v1 |= name.is_none();
         selection.keyspaces.extend(name);
     }
-    let window = |((from_ts, to_ts, gap, continuous), selection)| Window {
+    let windows = groups.into_iter().map(|(period, selection)| Window {
         selection: Some(selection),
-        from_ts,
-        to_ts,
-        gap,
-        continuous,
+        from_ts: period.times.from.0,
+        to_ts: period.times.to.0,
+        gap: period.is_gap,
+        continuous: period.is_continuous,
         ..Window::default()
-    };
-    groups.into_iter().map(window).collect()
+    });
+    windows.collect()
 }
 
 /// Lists the windows of the incremental and continuous backups, and the gaps between them, oldest first.
@@ -97,21 +117,28 @@ pub fn list(backups: &[Backup]) -> Vec<Window> {
                 .get(name)
                 .is_some_and(|set| set.around(ts).is_some())
         };
-        for (from, to) in set.intervals() {
-            periods.push((name.clone(), (*from, *to, false, is_continuous(*to))));
+        for &times in set.intervals() {
+            let window = Period {
+                times,
+                is_gap: false,
+                is_continuous: is_continuous(times.to),
+            };
+            periods.push((name.clone(), window));
         }
-        for [(_, from), (to, _)] in set.intervals().array_windows() {
-            periods.push((
-                name.clone(),
-                (*from, *to, true, is_continuous(*from) && is_continuous(*to)),
-            ));
+        for [before, after] in set.intervals().array_windows() {
+            let gap = Period {
+                times: TimeRange::new(before.to, after.from),
+                is_gap: true,
+                is_continuous: is_continuous(before.to) && is_continuous(after.from),
+            };
+            periods.push((name.clone(), gap));
         }
     }
     let mut windows = group(periods.into_iter());
     let clock = Clock::of(backups);
     for window in &mut windows {
-        (window.from_ms, window.to_ms) =
-            (clock.wall_ms(window.from_ts), clock.wall_ms(window.to_ts));
+        window.from_ms = clock.wall_ms(Ts(window.from_ts));
+        window.to_ms = clock.wall_ms(Ts(window.to_ts));
     }
     windows
 }

@@ -14,6 +14,7 @@ use yadkv_client::bulk::ExportOptions;
 use yadkv_client::{ScanOptions, Timestamp};
 use yadkv_proto::backuppb::{BackupTask, Object, Piece, Row};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of lost snapshots after which a task fails, so that the coordinator plans it again.
 const RESTARTS_MAX: u32 = 8;
@@ -24,7 +25,7 @@ pub(super) async fn run(worker: &Worker, task: BackupTask) -> Result<Vec<Piece>>
     let options = PieceOptions {
         backup_id: metadata.backup_id,
         space: task.space.unwrap_or_default(),
-        ts: task.ts,
+        ts: Ts(task.ts),
         file_bytes: worker.limits.file_bytes,
         random: &|| worker.client.runtime().random(),
     };
@@ -55,7 +56,7 @@ async fn scan_versions(
     range: KeyRange,
 ) -> Result<Vec<Piece>> {
     let transactions = worker.client.space(options.space).transactions();
-    let snapshot = transactions.snapshot(Timestamp::from_version(options.ts));
+    let snapshot = transactions.snapshot(Timestamp::from_version(options.ts.0));
     let mut pairs = snapshot.scan(
         range.start.clone(),
         range.end.clone(),
@@ -121,10 +122,10 @@ async fn export_raw(
             let ts = if planted::is(Planted::BaseBackdated) {
                 options.ts
             } else {
-                options.ts.max(page.stamp.ok_or_else(outdated)?)
+                options.ts.max(Ts(page.stamp.ok_or_else(outdated)?))
             };
             let bases = full.finish(end).await?.into_iter();
-            pieces.extend(bases.map(|base| Piece { ts, ..base }));
+            pieces.extend(bases.map(|base| Piece { ts: ts.0, ..base }));
         }
         worker
             .throttle(page.rows.iter().map(|row| row.bytes() as u64).sum())

@@ -14,6 +14,7 @@ use std::time::Duration;
 use yadkv_client::Timestamp;
 use yadkv_client::watch::{Cursor, Event, WatchError};
 use yadkv_proto::backuppb::{ChangesTask, Interval, TaskResponse};
+use yadkv_proto::ts::Ts;
 
 /// The number of files after which a task responds, so that they are committed and the response stays small.
 const FILES_MAX: usize = 64;
@@ -23,6 +24,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskResponse> {
     let metadata = task.metadata.unwrap_or_default();
     let interval = task.interval.unwrap_or_default();
+    let to_ts = Ts(interval.to_ts);
     let mut stream = match worker.streams.take(task.stream) {
         Some(stream) => stream,
         None => {
@@ -39,14 +41,16 @@ pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskRespon
     let mut writer = ChangeWriter::new(&worker.repository, options);
     let mut unpaid = 0;
     let mut too_old = false;
-    while stream.checkpoint < interval.to_ts && writer.file_count() < FILES_MAX && !too_old {
+    while stream.checkpoint < to_ts && writer.file_count() < FILES_MAX && !too_old {
         match stream.watch.try_next().await {
             Ok(Some(Event::Checkpoint(_))) if planted::is(Planted::IntervalUnresolved) => {
-                stream.checkpoint = worker.client.timestamp().await?.version();
+                stream.checkpoint = Ts(worker.client.timestamp().await?.version());
             }
-            Ok(Some(Event::Checkpoint(cursor))) => stream.checkpoint = cursor.timestamp().version(),
+            Ok(Some(Event::Checkpoint(cursor))) => {
+                stream.checkpoint = Ts(cursor.timestamp().version())
+            }
             Ok(Some(event)) => {
-                let is_wanted = |change: &Change| task.follows || change.ts <= interval.to_ts;
+                let is_wanted = |change: &Change| task.follows || change.ts <= to_ts;
                 if let Some(change) = change_of(event).filter(is_wanted) {
                     worker.pay(&mut unpaid, change.bytes()).await;
                     writer.add(change).await?;
@@ -58,16 +62,16 @@ pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskRespon
     }
     worker.throttle(unpaid).await;
     if too_old && planted::is(Planted::TooOldIgnored) {
-        stream.checkpoint = interval.to_ts;
+        stream.checkpoint = to_ts;
         too_old = false;
     }
     let mut response = TaskResponse {
         pieces: writer.finish().await?,
-        reached_ts: stream.checkpoint.min(interval.to_ts),
+        reached_ts: stream.checkpoint.min(to_ts).0,
         too_old,
         ..TaskResponse::default()
     };
-    if !too_old && (task.follows || response.reached_ts < interval.to_ts) {
+    if !too_old && (task.follows || Ts(response.reached_ts) < to_ts) {
         response.stream = worker.streams.park(worker.client.runtime(), stream);
     }
     Ok(response)
@@ -85,7 +89,7 @@ async fn open(worker: &Worker, interval: &Interval, follows: bool) -> Result<Str
     }
     Ok(Stream {
         watch: watch.after(cursor).await?,
-        checkpoint: interval.from_ts,
+        checkpoint: Ts(interval.from_ts),
     })
 }
 
@@ -111,6 +115,6 @@ fn change_of(event: Event) -> Option<Change> {
         ),
         Event::Reset(_) | Event::Checkpoint(_) => return None,
     };
-    let ts = timestamp.version();
+    let ts = Ts(timestamp.version());
     Some(Change { key, ts, effect })
 }

@@ -5,13 +5,14 @@ use crate::error::Result;
 use crate::planted::{self, Planted};
 use crate::repository::changes::{ChangeReader, ChangeWriter, Versions};
 use yadkv_proto::backuppb::{MergeTask, Piece};
+use yadkv_proto::ts::Ts;
 
 pub(super) async fn run(worker: &Worker, task: MergeTask) -> Result<Vec<Piece>> {
     let repository = &worker.repository;
     let random = || worker.client.runtime().random();
     let options = worker.change_options(task.backup_id, task.space.unwrap_or_default(), &random);
     let versions = if planted::is(Planted::MergeDropsVersions) {
-        Versions::NewestAt(u64::MAX)
+        Versions::NewestAt(Ts::MAX)
     } else {
         Versions::All
     };

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{Space, TaskCause, TaskFailure, TaskResponse};
+use yadkv_proto::ts::Ts;
 
 /// Runs tasks on one repository. It is cheap to clone.
 #[derive(Clone)]
@@ -51,16 +52,16 @@ impl Worker {
                     .iter_mut()
                     .chain(&mut response.removed_backups)
                 {
-                    (backup.indexes, backup.merged, backup.recent) = Default::default();
+                    backup.indexes = Vec::new();
+                    backup.merged = Vec::new();
+                    backup.recent = Vec::new();
                 }
             }
             Task::Prepare(_) => self.repository.initialize(self.client.cluster_id()).await?,
             Task::Backup(task) => response.pieces = backup::run(self, task).await?,
             Task::Changes(task) => response = changes::run(self, task).await?,
             Task::Merge(task) => response.pieces = merge::run(self, task).await?,
-            Task::Restore(task) => {
-                (response.rows, response.bytes) = restore::run(self, task).await?
-            }
+            Task::Restore(task) => response = restore::run(self, task).await?,
             Task::Verify(piece) => {
                 self.throttle(piece.file.map_or(0, |_| piece.bytes)).await;
                 let row_bytes_max = self.repository.check_piece(&piece).await?;
@@ -92,7 +93,7 @@ impl Worker {
         PieceOptions {
             backup_id,
             space,
-            ts: 0,
+            ts: Ts::ZERO,
             file_bytes: self.limits.change_file_bytes,
             random,
         }

@@ -6,7 +6,7 @@ use crate::repository::state::StateReader;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
 use yadkv_client::bulk::{ExportOptions, SpaceClient};
-use yadkv_proto::backuppb::{RestoreTask, Row};
+use yadkv_proto::backuppb::{RestoreTask, Row, TaskResponse};
 use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
 
@@ -74,7 +74,7 @@ impl Expected {
 }
 
 /// Returns the number of rows that were written, and the size of their keys and values.
-pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)> {
+pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<TaskResponse> {
     let space = worker.client.space(task.space.unwrap_or_default());
     let state = task.state.unwrap_or_default();
     let range = KeyRange::from(task.range.unwrap_or_default());
@@ -92,8 +92,8 @@ pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)
     while let Some(batch) = batches.next().await? {
         batch.iter().for_each(|row| expected.add(row));
         let batch_bytes: u64 = batch.iter().map(|row| row.bytes() as u64).sum();
-        rows = rows + batch.len() as u64;
-        bytes = bytes + batch_bytes;
+        rows += batch.len() as u64;
+        bytes += batch_bytes;
         let space = &space;
         in_flight.push(async move {
             worker.throttle(batch_bytes).await;
@@ -105,7 +105,11 @@ pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<(u64, u64)
     }
     while in_flight.try_next().await?.is_some() {}
     expected.verify(&space, range, task.token).await?;
-    Ok((rows, bytes))
+    Ok(TaskResponse {
+        rows,
+        bytes,
+        ..TaskResponse::default()
+    })
 }
 
 /// The rows that have not expired.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::watch::Watch;
+use yadkv_proto::ts::Ts;
 
 /// The time after which an unused watch is dropped. The stores forget its sessions by then.
 const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -19,7 +20,7 @@ const STREAMS_MAX: usize = 512;
 pub(super) struct Stream {
     pub(super) watch: Watch,
     /// The watch's last checkpoint.
-    pub(super) checkpoint: u64,
+    pub(super) checkpoint: Ts,
 }
 
 /// The watches by a random id, which changes with each task. Only the coordinator that got the last

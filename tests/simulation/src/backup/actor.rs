@@ -68,7 +68,8 @@ impl Actor {
         number: usize,
         shared: &Arc<Shared>,
     ) -> Result<Self, String> {
-        let (scheduler, shared) = (world.scheduler.clone(), shared.clone());
+        let scheduler = world.scheduler.clone();
+        let shared = shared.clone();
         let runtime = SimulatedRuntime {
             scheduler: scheduler.clone(),
             machine: Machine::Client(number),

@@ -100,7 +100,8 @@ fn boot(seed: u64, now: u64, model: Option<SharedModel>) -> Result<World, String
     world.invariants.changes = model;
     {
         let mut scheduler = world.scheduler.lock();
-        (scheduler.now, scheduler.trace.is_on) = (now, false);
+        scheduler.now = now;
+        scheduler.trace.is_on = false;
     }
     run::start(&mut world)?;
     Ok(world)

@@ -30,13 +30,15 @@ impl FaultyStore {
         name: &str,
         effect: impl for<'a> FnOnce(&'a Memory, &'a str) -> BoxFuture<'a, Result<T>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T>> {
-        let (objects, runtime, name) =
-            (self.objects.clone(), self.runtime.clone(), name.to_owned());
+        let objects = self.objects.clone();
+        let runtime = self.runtime.clone();
+        let name = name.to_owned();
         let chance = |permille| runtime.random() % 1000 < permille;
         let delay_ms = runtime.random() % if chance(STALLS) { 2000 } else { 20 };
         // Without its pin, only the grace period would protect a restore, and this test has none.
         let may_fail = !name.starts_with("pins");
-        let (is_rejected, is_lost) = (may_fail && chance(FAILURES), may_fail && chance(FAILURES));
+        let is_rejected = may_fail && chance(FAILURES);
+        let is_lost = may_fail && chance(FAILURES);
         let (sender, receiver) = oneshot::channel();
         let is_raced = name.starts_with("manifests/") && chance(RACES);
         let call = async move {

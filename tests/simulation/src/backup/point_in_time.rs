@@ -132,9 +132,11 @@ async fn restore_beside(actor: Actor, model: SharedModel, restores: Arc<Mutex<u6
             .iter()
             .filter(|backup| backup.complete)
             .flat_map(|backup| restorable(backup).intervals().to_vec());
-        let Some((from, to)) = periods.max_by_key(|(_, to)| *to) else {
+        let Some(newest) = periods.max_by_key(|window| window.to) else {
             continue;
         };
+        let from = newest.from.0;
+        let to = newest.to.0;
         let ts = to - actor.client.runtime().random() % ((to - from) / 8 + 1);
         let spec = RestoreSpec {
             at_ts: ts,
@@ -162,7 +164,8 @@ async fn restore_beside(actor: Actor, model: SharedModel, restores: Arc<Mutex<u6
 }
 
 async fn check_copy(actor: &Actor, model: &SharedModel, ts: u64) -> Result<(), String> {
-    let (client, admin) = (&actor.client, actor.client.admin());
+    let client = &actor.client;
+    let admin = actor.client.admin();
     let ask = || {
         admin.ask::<GetMetadataResponse>("metadata", |header| GetMetadataRequest { header }.into())
     };
@@ -189,16 +192,15 @@ async fn check_copy(actor: &Actor, model: &SharedModel, ts: u64) -> Result<(), S
             .await
     };
     let export = || async {
-        let (mut export, mut rows) = (
-            space.export(KeyRange::default(), ExportOptions::default()),
-            Vec::new(),
-        );
+        let mut export = space.export(KeyRange::default(), ExportOptions::default());
+        let mut rows = Vec::new();
         while let Some(page) = export.next().await? {
             rows.extend(page.rows);
         }
         yadkv_client::Result::Ok(super::windows::state_of(rows))
     };
-    let (txn, mut raw) = (actor.retry(scan).await, actor.retry(export).await);
+    let txn = actor.retry(scan).await;
+    let mut raw = actor.retry(export).await;
     let mut expected =
         [DataKind::TxnV2Data, DataKind::RawV2Data].map(|kind| model.lock().state_at(kind, ts));
     // The keys with a TTL expire within seconds, so each may be absent.

@@ -105,7 +105,8 @@ pub(super) fn back_up(
 }
 
 async fn set_up(actor: Actor) -> Result<Taken, String> {
-    let (client, raw) = (&actor.client, actor.client.raw());
+    let client = &actor.client;
+    let raw = actor.client.raw();
     actor
         .retry(|| raw.batch_put(model::raw_state(KEYS - 1)))
         .await;

@@ -51,7 +51,9 @@ impl Runtime for Stragglers {
             && self.random().is_multiple_of(2)
         {
             let delay = Duration::from_millis(self.random() % DELAY_MAX.as_millis() as u64);
-            let (runtime, address, copy) = (self.0.clone(), address.to_owned(), request.clone());
+            let runtime = self.0.clone();
+            let address = address.to_owned();
+            let copy = request.clone();
             let late = async move {
                 runtime.sleep(delay).await;
                 let _ = runtime.store(&address, copy, timeout).await;

@@ -21,6 +21,7 @@ use yadkv_client::{Pair, ScanOptions, Timestamp, TransactionError};
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{JobState, RestoreSpec};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 const FAULTS: Duration = Duration::from_secs(15);
 /// The values that clients write before and after the restore.
@@ -53,10 +54,8 @@ pub(super) fn restore(
         .ok_or("there is no backup")?;
     world.spawn(0, prune_once_fenced(actor.clone()));
     let outcome = Arc::new(Mutex::new(None));
-    let (work, result) = (
-        restore_and_check(actor.clone(), backup.clone(), taken.clone()),
-        outcome.clone(),
-    );
+    let work = restore_and_check(actor.clone(), backup.clone(), taken.clone());
+    let result = outcome.clone();
     world.spawn(0, async move {
         let checked = work.await;
         *result.lock() = Some(checked);
@@ -88,7 +87,8 @@ pub(super) fn restore(
 /// Writes the old keys, and keeps their snapshots readable.
 async fn set_up(actor: Actor) -> Result<(), String> {
     let client = &actor.client;
-    let (raw, transactions) = (client.raw(), client.transactions());
+    let raw = client.raw();
+    let transactions = client.transactions();
     actor
         .retry(|| raw.batch_put((0..KEYS).map(|number| (model::key(number), OLD))))
         .await;
@@ -101,7 +101,7 @@ async fn set_up(actor: Actor) -> Result<(), String> {
     };
     let now = actor.retry(|| client.timestamp()).await;
     actor
-        .retry(|| barrier.set(now.version(), Duration::from_secs(3600)))
+        .retry(|| barrier.set(Ts(now.version()), Duration::from_secs(3600)))
         .await;
     Ok(())
 }
@@ -251,7 +251,8 @@ async fn check_transactional(
 }
 
 async fn check_raw(actor: &Actor, backup: &TakenBackup, taken: &Taken) -> Result<(), String> {
-    let (client, raw) = (&actor.client, actor.client.raw());
+    let client = &actor.client;
+    let raw = actor.client.raw();
     let scan = || {
         raw.scan("", EXPIRING_KEY, ScanOptions::default())
             .map_ok(|Pair { key, value }| (key, value))

@@ -10,12 +10,13 @@ use std::time::Duration;
 use yadkv_backup::repository::catalog::chain;
 use yadkv_backup::repository::coverage::range_of;
 use yadkv_backup::repository::state::{Contents, StateReader};
-use yadkv_backup::repository::time_set::TimeSet;
+use yadkv_backup::repository::time_set::{TimeRange, TimeSet};
 use yadkv_backup::repository::{Repository, timeline};
 use yadkv_client::DEFAULT_KEYSPACE;
 use yadkv_proto::backuppb::{Backup, Row, Space};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::time::ts_elapsed;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::DataKind;
 
 const RAW: Space = Space {
@@ -98,7 +99,8 @@ impl Checker {
                 |error| format!("backup {} is advertised but unreadable: {error}", backup.id);
             let chain = chain(&backups, backup).map_err(unreadable)?;
             let index = block_on(self.repository.index(&chain)).map_err(unreadable)?;
-            let (bases, contents) = (index.pieces.clone(), Contents::new(index));
+            let bases = index.pieces.clone();
+            let contents = Contents::new(index);
             // Few windows begin with a raw base, and later changes hide a wrong timestamp of one.
             for base in bases
                 .iter()
@@ -115,8 +117,10 @@ impl Checker {
                 }
             }
             self.status.has_incremental |= backup.parent != 0;
-            if let (true, Some((_, to))) = (backup.continuous, windows.intervals().last()) {
-                self.status.continuous_ts = self.status.continuous_ts.max(*to);
+            if backup.continuous
+                && let Some(to) = windows.last()
+            {
+                self.status.continuous_ts = self.status.continuous_ts.max(to.0);
                 self.status.has_gap |= windows.intervals().len() > 1;
             }
         }
@@ -139,15 +143,18 @@ impl Checker {
             .checked
             .iter()
             .filter(|ts| ts_elapsed(**ts, now) < self.keep);
-        match retained.find(|ts| windows.iter().all(|set| set.around(**ts).is_none())) {
+        match retained.find(|ts| windows.iter().all(|set| set.around(Ts(**ts)).is_none())) {
             Some(ts) => Err(format!("the retained time {ts} is no longer restorable")),
             None => Ok(()),
         }
     }
 
     /// Returns the ends of a window, and times at or just before random changes in it.
-    fn sample(&mut self, (from, to): (u64, u64)) -> BTreeSet<u64> {
-        let (model, all) = (self.model.lock(), KeyRange::default());
+    fn sample(&mut self, window: TimeRange) -> BTreeSet<u64> {
+        let from = window.from.0;
+        let to = window.to.0;
+        let model = self.model.lock();
+        let all = KeyRange::default();
         let timelines = [DataKind::RawV2Data, DataKind::TxnV2Data]
             .into_iter()
             .flat_map(|kind| model.timelines(kind, &all));
@@ -193,7 +200,8 @@ impl Checker {
         let Some(key) = keys.find(|key| found.get(*key) != expected.get(*key)) else {
             return Ok(());
         };
-        let (found, expected) = (found.get(key), expected.get(key));
+        let found = found.get(key);
+        let expected = expected.get(key);
         Err(format!(
             "the backup differs from the model at {ts}: {key:?} is {found:?} instead of {expected:?}"
         ))
@@ -206,11 +214,9 @@ impl Checker {
         range: &KeyRange,
         ts: u64,
     ) -> yadkv_backup::Result<Keys> {
-        let state = contents.state(space, range, ts)?;
-        let (mut reader, mut rows) = (
-            StateReader::new(&self.repository, &state, range.clone(), FILE_BYTES),
-            Vec::new(),
-        );
+        let state = contents.state(space, range, Ts(ts))?;
+        let mut reader = StateReader::new(&self.repository, &state, range.clone(), FILE_BYTES);
+        let mut rows = Vec::new();
         while let Some(row) = reader.next_row().await? {
             rows.push(row);
         }

@@ -17,9 +17,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::{Backup, BackupSpec, ClusterMetadata, Manifest, Selection};
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::V1Owner;
+use yadkv_proto::ts::Ts;
 
 /// The length of a chain at which the next backup is a full one. A restore reads all of its indexes.
 const CHAIN_MAX: usize = 500;
@@ -36,7 +36,7 @@ pub(super) async fn run<'a>(
     let repository = &tasks.repository;
     let cluster_id = client.cluster_id();
     let mut catalog = open(claim, tasks, spec).await?;
-    let now = client.timestamp().await?.version();
+    let now = Ts(client.timestamp().await?.version());
     // A keyspace that has data at the timestamp exists by now.
     let found = cluster_metadata(client).await?;
     let mut spec = spec.clone();
@@ -48,7 +48,7 @@ pub(super) async fn run<'a>(
     }
     let spec = &spec;
     if find(&catalog, id)?.is_none() {
-        let backup = prepare(claim, tasks, (spec, &metadata), &catalog, now).await?;
+        let backup = prepare(claim, tasks, spec, &metadata, &catalog, now).await?;
         let add = |catalog: &mut Manifest| {
             if find(catalog, id)?.is_none() {
                 // Pruning keeps the parent from this commit on.
@@ -141,18 +141,19 @@ pub(super) async fn resume<'a>(claim: &'a Claim, tasks: &'a Dispatcher) -> Resul
 async fn prepare(
     claim: &Claim,
     tasks: &Dispatcher,
-    (spec, metadata): (&BackupSpec, &ClusterMetadata),
+    spec: &BackupSpec,
+    metadata: &ClusterMetadata,
     catalog: &Manifest,
-    now: u64,
+    now: Ts,
 ) -> Result<Backup> {
     let client = &claim.client;
     let repository = &tasks.repository;
     let job = claim.job();
     let mut backup = Backup {
         id: job.id,
-        ts: now,
-        start_ts: now,
-        updated_ms: physical_ms(now),
+        ts: now.0,
+        start_ts: now.0,
+        updated_ms: now.physical_ms(),
         schedule: job.schedule,
         selection: spec.selection.clone(),
         encrypted: repository.encrypt.is_some(),
@@ -180,9 +181,8 @@ async fn prepare(
                 backup.parent = parent.id;
                 backup.start_ts = parent.ts;
                 backup.clock.extend(parent.clock.last());
-                backup.ts = now
-                    .max(parent.ts + 1)
-                    .max(last_stamp(client, metadata, tasks.worker.limits.fence_wait).await?);
+                let stamp = last_stamp(client, metadata, tasks.worker.limits.fence_wait).await?;
+                backup.ts = now.max(Ts(parent.ts).next()).max(stamp).0;
             }
             Err(reason) => claim.warn(format!("this is a full backup, because {reason}")),
         }
@@ -208,9 +208,10 @@ async fn prepare(
 }
 
 /// Returns the oldest timestamp of a backup that GC has not passed, as far as it can tell.
-pub(super) async fn protect(barrier: &Barrier<'_>, backup: &Backup, ttl: Duration) -> Result<u64> {
-    let is_held = backup.start_ts != 0 && barrier.set(backup.start_ts, ttl).await?;
-    Ok(if is_held { backup.start_ts } else { backup.ts })
+pub(super) async fn protect(barrier: &Barrier<'_>, backup: &Backup, ttl: Duration) -> Result<Ts> {
+    let start_ts = Ts(backup.start_ts);
+    let is_held = !start_ts.is_zero() && barrier.set(start_ts, ttl).await?;
+    Ok(if is_held { start_ts } else { Ts(backup.ts) })
 }
 
 /// Returns the backup that a new one continues, or the reason why there is none.
@@ -232,9 +233,10 @@ fn parent<'a>(
         parent.ok_or("the destination has no earlier one of the same key spaces and schedule")?;
     let chain = chain(backups, parent).map_err(|error| error.to_string())?;
     // Jobs start a little late, so the run that is closest to the due time counts.
-    let age_ms = |backup: &Backup| physical_ms(new.ts.saturating_sub(backup.start_ts));
-    let next_ms = physical_ms(new.ts.saturating_sub(parent.ts)) / 2;
-    if full_every_ms != 0 && age_ms(chain[0]).saturating_add(next_ms) >= full_every_ms {
+    let age_ms = |ts: Ts| Ts(new.ts).since(ts).as_millis() as u64;
+    let full_age_ms = age_ms(Ts(chain[0].start_ts));
+    let next_ms = age_ms(Ts(parent.ts)) / 2;
+    if full_every_ms != 0 && full_age_ms.saturating_add(next_ms) >= full_every_ms {
         Err("the schedule's next one is due".into())
     } else if chain.len() >= CHAIN_MAX {
         Err(format!("the last one has {CHAIN_MAX} incremental backups"))
@@ -260,14 +262,14 @@ async fn last_stamp(
     client: &Client,
     metadata: &ClusterMetadata,
     fence_wait: Duration,
-) -> Result<u64> {
+) -> Result<Ts> {
     // A watch would wait for a fence to be lifted, and no client writes behind one.
     let skipped = fenced(&cluster_metadata(client).await?);
     let mut raw = spaces(metadata);
     raw.retain(|space| !space.txn && !skipped.contains(&KeySpace::of(*space)));
     let checkpoints = stream::iter(raw).map(|space| record(client, space, KeyRange::default()));
     let checkpoints = checkpoints.buffer_unordered(WATCHES);
-    let newest = checkpoints.try_fold(0, async |last, ts| Ok(ts.max(last)));
+    let newest = checkpoints.try_fold(Ts::ZERO, async |last, ts| Ok(ts.max(last)));
     let new_fence = async {
         loop {
             client.runtime().sleep(fence_wait).await;

@@ -22,7 +22,7 @@ use crate::job::claim::Claim;
 use crate::job::metadata::{self, cluster_metadata, keep_deleted, select, selection_of};
 use crate::repository::coverage::spaces;
 use crate::repository::inventory::KeySpace;
-use crate::repository::time_set::TimeSet;
+use crate::repository::time_set::{TimeRange, TimeSet};
 use crate::repository::timeline::{self, Windows};
 use crate::task::Dispatcher;
 use futures::future::{BoxFuture, Either, select as first_of};
@@ -32,7 +32,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_proto::backuppb::{BackupSpec, Index, Space};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::time::{Moment, ts_elapsed};
+use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 /// A job that is this far behind its successor ends without catching up.
@@ -64,10 +65,10 @@ pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()
     let claim = entry.claim;
     let runtime = entry.claim.client.runtime();
     let interval = entry.tasks.worker.limits.stream_interval;
-    let started = positions(&entry, &BTreeSet::new())
+    let started = copied_until(&entry, &BTreeSet::new())
         .into_iter()
-        .filter(|ts| *ts != 0);
-    let oldest = started.min().unwrap_or(0);
+        .filter(|ts| !ts.is_zero());
+    let oldest = started.min().unwrap_or(Ts::ZERO);
     let mut coordinator = Coordinator {
         retention: Retention::new(claim, spec, oldest),
         entry,
@@ -98,24 +99,21 @@ pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()
     Ok(())
 }
 
-/// Returns the positions of the keys whose later changes the backup still needs.
-fn positions(entry: &Entry<'_>, fenced: &BTreeSet<KeySpace>) -> Vec<u64> {
-    let mut positions = Vec::new();
+/// Returns how far each range is copied, among those whose later changes the backup still needs.
+fn copied_until(entry: &Entry<'_>, fenced: &BTreeSet<KeySpace>) -> Vec<Ts> {
+    let mut times = Vec::new();
     for space in spaces(&entry.metadata) {
         if fenced.contains(&KeySpace::of(space)) {
             continue;
         }
-        let end = last_ts(&entry.metadata, space).unwrap_or(u64::MAX);
-        let own = entry
-            .coverage
-            .positions(space, &KeyRange::default())
-            .into_iter();
-        positions.extend(
-            own.map(|(_, position)| position)
-                .filter(|position| *position < end),
-        );
+        let end = last_ts(&entry.metadata, space).unwrap_or(Ts::MAX);
+        for part in entry.coverage.progress(space, &KeyRange::default()) {
+            if part.copied_until < end {
+                times.push(part.copied_until);
+            }
+        }
     }
-    positions
+    times
 }
 
 /// Returns the windows of a backup, in which those of the deleted keyspaces end at their last timestamps.
@@ -123,7 +121,7 @@ fn windows(entry: &Entry<'_>) -> Windows {
     let mut windows = timeline::compute(
         &entry.coverage,
         &entry.metadata,
-        (entry.backup.ts, u64::MAX),
+        TimeRange::new(Ts(entry.backup.ts), Ts::MAX),
     );
     for keyspace in entry
         .metadata
@@ -132,14 +130,17 @@ fn windows(entry: &Entry<'_>) -> Windows {
         .filter(|one| one.last_ts != 0)
     {
         if let Some(times) = windows.get_mut(&Some(keyspace.name.clone())) {
-            *times = times.intersect(&TimeSet::from_iter([(0, keyspace.last_ts)]));
+            *times = times.intersect(&TimeSet::from_iter([TimeRange::new(
+                Ts::ZERO,
+                Ts(keyspace.last_ts),
+            )]));
         }
     }
     windows
 }
 
 /// Returns the timestamp up to which the key spaces that can advance are restorable.
-fn reached_ts(entry: &Entry<'_>, windows: &Windows) -> Option<u64> {
+fn reached_ts(entry: &Entry<'_>, windows: &Windows) -> Option<Ts> {
     let omitted = entry.backup.omitted.clone().unwrap_or_default();
     let deleted = entry
         .metadata
@@ -151,16 +152,23 @@ fn reached_ts(entry: &Entry<'_>, windows: &Windows) -> Option<u64> {
         Some(name) => !omitted.keyspaces.contains(name) && !deleted.contains(name),
         None => !omitted.v1,
     };
-    let end = |times: &TimeSet| times.last().unwrap_or(0);
+    let end = |times: &TimeSet| times.last().unwrap_or(Ts::ZERO);
     let advancing = windows.iter().filter(|(name, _)| can_advance(name));
     let reached = advancing.map(|(_, times)| end(times)).min();
     // A backup in which nothing can advance has stalled.
     reached.or(windows.values().map(end).max())
 }
 
-/// Returns whether the job's schedule no longer needs it, and PD's time. `reached_ts` is the timestamp up to
-/// which the backup is restorable, or 0 if that is unknown.
-pub(super) async fn is_replaced(claim: &Claim, reached_ts: u64) -> Result<(bool, u64)> {
+/// PD's view of the job's schedule.
+pub(super) struct ScheduleStatus {
+    /// True if the schedule no longer needs the job.
+    pub(super) is_replaced: bool,
+    /// PD's wall time.
+    now_ms: u64,
+}
+
+/// `reached_ts` is the timestamp up to which the backup is restorable, or zero if that is unknown.
+pub(super) async fn schedule_status(claim: &Claim, reached_ts: Ts) -> Result<ScheduleStatus> {
     let own = claim.job();
     let table = claim.client.admin().job_table(true).await?;
     let mut schedules = table.schedules.iter();
@@ -170,10 +178,13 @@ pub(super) async fn is_replaced(claim: &Claim, reached_ts: u64) -> Result<(bool,
         job.schedule == own.schedule
             && job.id > own.id
             && job.has_streamed()
-            && (job.ts <= reached_ts || is_far_ahead)
+            && (Ts(job.ts) <= reached_ts || is_far_ahead)
     });
     let is_replaced = !own.schedule.is_empty() && (!is_scheduled || has_successor);
-    Ok((is_replaced, table.now_ms))
+    Ok(ScheduleStatus {
+        is_replaced,
+        now_ms: table.now_ms,
+    })
 }
 
 /// Returns the problem of an object that the job's backup has lost.
@@ -284,7 +295,7 @@ impl<'a> Coordinator<'a> {
         let entry = &mut self.entry;
         // All pending results are older than this reading, so none has the removal of a keyspace that it lists.
         let found = cluster_metadata(client).await?;
-        let now = client.timestamp().await?.version();
+        let now = Ts(client.timestamp().await?.version());
         let selection = self.spec.selection.clone().unwrap_or_default();
         let mut metadata = select(found.metadata.clone().unwrap_or_default(), &selection);
         keep_deleted(&mut metadata, &entry.metadata, now, found.wall_ms);
@@ -312,14 +323,14 @@ impl<'a> Coordinator<'a> {
             entry.commit(next, None).await?;
         }
         omission::report(entry.claim, &entry.backup);
-        let now = client.timestamp().await?.version();
-        let oldest = positions(entry, &fenced).into_iter().min();
+        let now = Ts(client.timestamp().await?.version());
+        let oldest = copied_until(entry, &fenced).into_iter().min();
         self.retention.advance(oldest.unwrap_or(now), now).await?;
         let reached_ts = reached_ts(entry, &windows).unwrap_or(now);
-        let (is_replaced, now_ms) = is_replaced(entry.claim, reached_ts).await?;
-        self.report(now_ms, ts_elapsed(reached_ts, now));
+        let status = schedule_status(entry.claim, reached_ts).await?;
+        self.report(status.now_ms, now.since(reached_ts));
         self.start_due_work().await?;
-        Ok(is_replaced)
+        Ok(status.is_replaced)
     }
 
     /// Records the progress in the job. Timestamps can lead PD's clock, so `lag` is subtracted from its time.

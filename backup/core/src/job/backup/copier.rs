@@ -19,6 +19,7 @@ use yadkv_client::watch::Event;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{BackupTask, ChangesTask, Index, Interval, Object, Space};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of regions whose changes one task reads. Most regions have few or none.
 const REGIONS_PER_TASK: usize = 16;
@@ -36,18 +37,22 @@ struct Work {
     space: Space,
     range: KeyRange,
     /// The timestamp that the range has reached, or 0 without a base.
-    position: u64,
+    copied_until: Ts,
     /// The timestamp to reach.
-    target: u64,
+    target: Ts,
     place: Place,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// Looks up the regions, and reads their changes in groups of this size.
-    Divide(usize),
+    Divide {
+        regions: usize,
+    },
     /// Reads the changes of a group of at most this many regions.
-    Changes(usize),
+    Changes {
+        regions: usize,
+    },
     /// Reads the changes, and keeps the watch open for the next interval.
     Follow,
     /// Looks up the regions, and writes a base for each.
@@ -77,9 +82,9 @@ pub(super) struct Copier<'a> {
 
 /// Makes the regions of a raw range record their changes, which they then do until GC has passed this moment.
 /// Returns a checkpoint above all writes that were acknowledged before the call.
-pub(super) async fn record(client: &Client, space: Space, range: KeyRange) -> Result<u64> {
+pub(super) async fn record(client: &Client, space: Space, range: KeyRange) -> Result<Ts> {
     match client.space(space).watch(range).await?.try_next().await? {
-        Some(Event::Checkpoint(cursor)) => Ok(cursor.timestamp().version()),
+        Some(Event::Checkpoint(cursor)) => Ok(Ts(cursor.timestamp().version())),
         _ => Err(Error::Unavailable(
             "a watch has begun without a checkpoint".into(),
         )),
@@ -98,22 +103,19 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Brings a range from its position, which is 0 without a base, to a timestamp.
-    pub(super) fn advance(
-        &mut self,
-        space: Space,
-        range: KeyRange,
-        (position, target): (u64, u64),
-    ) {
+    /// Brings a range from `copied_until`, which is zero without a base, to `target`.
+    pub(super) fn advance(&mut self, space: Space, range: KeyRange, copied_until: Ts, target: Ts) {
         self.queue.push_back(Work {
-            step: if position == 0 {
+            step: if copied_until.is_zero() {
                 Step::Rebase
             } else {
-                Step::Divide(REGIONS_PER_TASK)
+                Step::Divide {
+                    regions: REGIONS_PER_TASK,
+                }
             },
             space,
             range,
-            position,
+            copied_until,
             target,
             place: Place::default(),
         });
@@ -124,14 +126,15 @@ impl<'a> Copier<'a> {
         &mut self,
         space: Space,
         range: KeyRange,
-        (position, target): (u64, u64),
+        copied_until: Ts,
+        target: Ts,
         place: Place,
     ) {
         self.queue.push_back(Work {
             step: Step::Follow,
             space,
             range,
-            position,
+            copied_until,
             target,
             place,
         });
@@ -171,12 +174,15 @@ impl Work {
     async fn run(mut self, tasks: &Dispatcher, metadata: Object) -> Result<Outcome> {
         let client = &tasks.worker.client;
         match self.step {
-            Step::Divide(regions) => self.divide(client, regions, Step::Changes).await,
-            Step::Changes(_) | Step::Follow => self.changes(tasks, metadata).await,
+            Step::Divide { regions } => {
+                self.divide(client, regions, |regions| Step::Changes { regions })
+                    .await
+            }
+            Step::Changes { .. } | Step::Follow => self.changes(tasks, metadata).await,
             Step::Rebase => {
                 self.target = if self.space.txn {
                     // A snapshot is stable only once PD has passed its timestamp.
-                    self.target.min(client.timestamp().await?.version())
+                    self.target.min(Ts(client.timestamp().await?.version()))
                 } else {
                     record(client, self.space, self.range.clone()).await?
                 };
@@ -187,7 +193,7 @@ impl Work {
                     metadata: Some(metadata),
                     space: Some(self.space),
                     range: Some(self.range.into()),
-                    ts: self.target,
+                    ts: self.target.0,
                 };
                 let mut outcome = Outcome::default();
                 outcome.index.pieces = tasks
@@ -225,8 +231,8 @@ impl Work {
         let mut interval = Interval {
             space: Some(self.space),
             range: Some(self.range.clone().into()),
-            from_ts: self.position,
-            to_ts: self.target,
+            from_ts: self.copied_until.0,
+            to_ts: self.target.0,
         };
         let task = ChangesTask {
             metadata: Some(metadata),
@@ -239,22 +245,22 @@ impl Work {
         outcome.index.change_files = response.pieces;
         interval.to_ts = response.reached_ts;
         if interval.to_ts > interval.from_ts {
-            self.position = interval.to_ts;
+            self.copied_until = Ts(interval.to_ts);
             outcome.index.intervals.push(interval);
         }
         self.place = Place {
             store: response.store_id,
             stream: response.stream,
         };
-        if response.too_old && self.step == Step::Changes(1) {
-            tracing::info!(space = ?self.space, self.position, "copying a region whole, because its changes are gone");
+        if response.too_old {
+            if self.step == (Step::Changes { regions: 1 }) {
+                tracing::info!(space = ?self.space, self.position = self.copied_until.0, "copying a region whole, because its changes are gone");
+                self.step = Step::Rebase;
+            } else {
+                self.step = Step::Divide { regions: 1 };
+            }
         }
-        self.step = match self.step {
-            step if !response.too_old => step,
-            Step::Changes(1) => Step::Rebase,
-            _ => Step::Divide(1),
-        };
-        if self.position < self.target {
+        if self.copied_until < self.target {
             outcome.next.push(self)
         } else {
             outcome.kept = (self.step == Step::Follow).then_some(self.place);

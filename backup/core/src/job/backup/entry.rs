@@ -9,8 +9,8 @@ use crate::repository::{Repository, clock, timeline};
 use crate::task::Dispatcher;
 use std::time::Duration;
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Garbage, Index, Manifest, Object};
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// The time for which a commit may build on the last manifest without listing the newer ones.
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(600);
@@ -25,7 +25,9 @@ pub(super) struct Entry<'a> {
     pub(super) coverage: Coverage,
     /// The results of tasks that are not committed yet.
     pub(super) pending: Index,
-    catalog: (Manifest, Moment),
+    /// The last manifest that this coordinator has seen, and when it was the newest.
+    catalog: Manifest,
+    catalog_at: Moment,
 }
 
 pub(super) fn removed() -> Error {
@@ -51,7 +53,8 @@ impl<'a> Entry<'a> {
             coverage: Coverage::of(&index),
             pending: Index::default(),
             backup,
-            catalog: (catalog, read_at),
+            catalog,
+            catalog_at: read_at,
         })
     }
 
@@ -83,11 +86,11 @@ impl<'a> Entry<'a> {
     /// not match its indexes.
     pub(super) async fn commit(&mut self, mut next: Backup, garbage: Option<Object>) -> Result<()> {
         let client = &self.claim.client;
-        let before = client.timestamp().await?.version();
+        let before = Ts(client.timestamp().await?.version());
         let wall_ms = cluster_metadata(client).await?.wall_ms;
-        let after = client.timestamp().await?.version();
-        clock::observe(&mut next.clock, (before, after), wall_ms);
-        next.updated_ms = physical_ms(after);
+        let after = Ts(client.timestamp().await?.version());
+        clock::observe(&mut next.clock, before, after, wall_ms);
+        next.updated_ms = after.physical_ms();
         let replace = |catalog: &mut Manifest| {
             let entry = catalog.backups.iter_mut().find(|one| one.id == next.id);
             match entry.ok_or_else(removed)? {
@@ -106,8 +109,8 @@ impl<'a> Entry<'a> {
             Ok(())
         };
         let now = client.runtime().now();
-        let (known, known_at) = self.catalog.clone();
-        let catalog = if now.since(known_at) < CATALOG_AGE_MAX {
+        let known = self.catalog.clone();
+        let catalog = if now.since(self.catalog_at) < CATALOG_AGE_MAX {
             self.repository().commit_after(known, replace).await?
         } else {
             self.repository().commit(known.cluster_id, replace).await?
@@ -115,7 +118,8 @@ impl<'a> Entry<'a> {
         let windows = timeline::summary(&catalog.backups);
         self.claim.update(|job| job.windows = windows);
         self.backup = next;
-        self.catalog = (catalog, now);
+        self.catalog = catalog;
+        self.catalog_at = now;
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ use crate::job::metadata::cluster_metadata;
 use crate::planted::{self, Planted};
 use crate::repository::coverage::spaces;
 use crate::repository::inventory::KeySpace;
+use crate::repository::time_set::TimeRange;
 use crate::repository::timeline;
 use futures::future::{Either, select};
 use prost::Message;
@@ -19,6 +20,7 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use yadkv_proto::backuppb::{Backup, Index, Phase, Space};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The size at which new pieces are committed before the checkpoint interval is over.
 const INDEX_BYTES: usize = 1 << 20;
@@ -33,23 +35,23 @@ struct UncoveredRange {
     space: Space,
     range: KeyRange,
     /// The timestamp after which changes can be added, or 0 if it needs a base.
-    position: u64,
+    copied_until: Ts,
 }
 
 pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
     let client = &entry.claim.client;
-    let mut ts = entry.backup.ts;
+    let mut ts = Ts(entry.backup.ts);
     let mut moves = 0;
     let mut fences = Fences::default();
     loop {
         let mut uncovered = uncovered(entry, ts);
-        let Some(newest) = uncovered.iter().map(|one| one.position).max() else {
+        let Some(newest) = uncovered.iter().map(|one| one.copied_until).max() else {
             return complete(entry, ts).await;
         };
         if newest > ts {
-            let now = client.timestamp().await?.version();
+            let now = Ts(client.timestamp().await?.version());
             ts = now.max(newest);
-            moves = moves + 1;
+            moves += 1;
             continue;
         }
         if uncovered.iter().any(|one| !one.space.txn) {
@@ -58,29 +60,29 @@ pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
         match copy(entry, &mut fences, uncovered, ts, moves >= MOVES_MAX).await {
             // If GC is not the cause, a restore or a range deletion has replaced the keys with their history.
             Err(Error::TooOld(reason))
-                if moves < MOVES_MAX && client.admin().gc_safe_point().await? <= ts =>
+                if moves < MOVES_MAX && Ts(client.admin().gc_safe_point().await?) <= ts =>
             {
                 tracing::info!(
                     job = entry.backup.id,
                     reason,
                     "the backup takes a later timestamp"
                 );
-                ts = client.timestamp().await?.version().max(ts + 1);
-                moves = moves + 1;
+                ts = Ts(client.timestamp().await?.version()).max(ts.next());
+                moves += 1;
             }
             copied => copied?,
         }
     }
 }
 
-fn uncovered(entry: &Entry<'_>, ts: u64) -> Vec<UncoveredRange> {
+fn uncovered(entry: &Entry<'_>, ts: Ts) -> Vec<UncoveredRange> {
     let mut uncovered = Vec::new();
     for space in spaces(&entry.metadata) {
-        for (range, position) in entry.coverage.lacking(space, &KeyRange::default(), ts) {
+        for part in entry.coverage.uncovered(space, &KeyRange::default(), ts) {
             uncovered.push(UncoveredRange {
                 space,
-                range,
-                position,
+                range: part.range,
+                copied_until: part.copied_until,
             });
         }
     }
@@ -93,7 +95,7 @@ async fn copy(
     entry: &mut Entry<'_>,
     fences: &mut Fences,
     uncovered: Vec<UncoveredRange>,
-    ts: u64,
+    ts: Ts,
     is_last: bool,
 ) -> Result<()> {
     let claim = entry.claim;
@@ -105,7 +107,7 @@ async fn copy(
         tasks.prepare().await?,
     );
     for one in uncovered {
-        copier.advance(one.space, one.range, (one.position, ts));
+        copier.advance(one.space, one.range, one.copied_until, ts);
     }
     claim.update(|job| {
         job.rows = entry.backup.rows;
@@ -136,7 +138,8 @@ async fn copy(
         done += 1;
         claim.update(|job| {
             for piece in index.all_pieces() {
-                (job.rows, job.bytes) = (job.rows + piece.rows, job.bytes + piece.bytes);
+                job.rows += piece.rows;
+                job.bytes += piece.bytes;
             }
             job.total_bytes =
                 job.bytes + (job.bytes - earlier_bytes) / done * copier.remaining() as u64;
@@ -156,7 +159,7 @@ async fn copy(
 }
 
 /// Leaves out the deleted keyspaces, and the fenced ones that are not copied yet. Returns whether there were any.
-async fn leave_out_unreadable(entry: &mut Entry<'_>, fences: &mut Fences, ts: u64) -> Result<bool> {
+async fn leave_out_unreadable(entry: &mut Entry<'_>, fences: &mut Fences, ts: Ts) -> Result<bool> {
     let client = &entry.claim.client;
     let found = match cluster_metadata(client).await {
         Ok(found) => found,
@@ -168,15 +171,15 @@ async fn leave_out_unreadable(entry: &mut Entry<'_>, fences: &mut Fences, ts: u6
     let wait = entry.tasks.worker.limits.fence_wait;
     let mut fenced = fences.lasting(&found, client.runtime().now(), wait);
     if !fenced.is_empty() {
-        let lacking = uncovered(entry, ts).into_iter();
-        let lacking = BTreeSet::from_iter(lacking.map(|one| KeySpace::of(one.space)));
-        fenced.retain(|key_space| lacking.contains(key_space));
+        let unfinished = uncovered(entry, ts).into_iter();
+        let unfinished = BTreeSet::from_iter(unfinished.map(|one| KeySpace::of(one.space)));
+        fenced.retain(|key_space| unfinished.contains(key_space));
     }
     omission::leave_out(entry.claim, &mut entry.metadata, &found, &fenced)
 }
 
 /// Tells the operator about bases that are not what the backup was meant to have.
-fn note_bases(entry: &Entry<'_>, index: &mut Index, ts: u64, is_last: bool) {
+fn note_bases(entry: &Entry<'_>, index: &mut Index, ts: Ts, is_last: bool) {
     if entry.backup.parent != 0 && index.pieces.iter().any(|base| base.rows > 0) {
         entry.claim.warn(format!(
             "some regions were copied whole, because they are new or the cluster has not kept their changes \
@@ -187,21 +190,21 @@ fn note_bases(entry: &Entry<'_>, index: &mut Index, ts: u64, is_last: bool) {
     for base in index
         .pieces
         .iter_mut()
-        .filter(|base| is_last && base.ts > ts)
+        .filter(|base| is_last && Ts(base.ts) > ts)
     {
-        base.ts = ts;
+        base.ts = ts.0;
         base.exact = false;
         let note = "some raw keys were read after the backup's timestamp, because their region keeps losing its history";
         entry.claim.warn(note.into());
     }
 }
 
-async fn checkpoint(entry: &mut Entry<'_>, ts: u64) -> Result<()> {
+async fn checkpoint(entry: &mut Entry<'_>, ts: Ts) -> Result<()> {
     let index = std::mem::take(&mut entry.pending);
     let count = (index.pieces.len() + index.intervals.len()) as u64;
     if index != Index::default() {
         let mut next = Backup {
-            ts,
+            ts: ts.0,
             ..entry.backup.clone()
         };
         let objects = entry.write_index(&mut next, index).await?;
@@ -212,7 +215,7 @@ async fn checkpoint(entry: &mut Entry<'_>, ts: u64) -> Result<()> {
     Ok(())
 }
 
-async fn complete(entry: &mut Entry<'_>, ts: u64) -> Result<()> {
+async fn complete(entry: &mut Entry<'_>, ts: Ts) -> Result<()> {
     checkpoint(entry, ts).await?;
     // A keyspace that still exists now had all its keys while they were read.
     let found = cluster_metadata(&entry.claim.client).await?;
@@ -227,18 +230,22 @@ async fn complete(entry: &mut Entry<'_>, ts: u64) -> Result<()> {
         return Err(error);
     }
     entry.claim.update(|job| {
-        job.ts = ts;
+        job.ts = ts.0;
         job.set_phase(Phase::Finishing);
     });
     entry.claim.save().await?;
     let from_ts = if entry.backup.parent == 0 {
         ts
     } else {
-        entry.backup.start_ts
+        Ts(entry.backup.start_ts)
     };
-    let windows = timeline::compute(&entry.coverage, &entry.metadata, (from_ts, ts));
+    let windows = timeline::compute(
+        &entry.coverage,
+        &entry.metadata,
+        TimeRange::new(from_ts, ts),
+    );
     let mut next = Backup {
-        ts,
+        ts: ts.0,
         complete: true,
         windows: timeline::encode(&windows),
         omitted: omission::omitted(&entry.metadata),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 use yadkv_proto::backuppb::BackupSpec;
 use yadkv_proto::job::{HISTORY_BARRIER, SCHEDULE_BARRIER};
-use yadkv_proto::time::ts_elapsed;
+use yadkv_proto::ts::Ts;
 
 /// The time for which a continuous backup may fall behind without a gap, unless its job says otherwise.
 const LAG_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -39,7 +39,7 @@ pub(super) async fn keep_for_next(claim: &Claim, spec: &BackupSpec) -> Result<()
     };
     if spec.keep_history_ms != 0 {
         let ttl = Duration::from_millis(spec.keep_history_ms).max(TTL_MIN);
-        match barrier.set(job.ts, ttl).await {
+        match barrier.set(Ts(job.ts), ttl).await {
             Ok(true) => {}
             Ok(false) => claim.warn(
                 "the history is not kept, because GC has passed the backup's timestamp".into(),
@@ -66,15 +66,15 @@ pub(super) fn stream_barrier(claim: &Claim) -> Barrier<'_> {
     }
 }
 
-/// Keeps a continuous backup's barrier at its oldest committed position.
+/// Keeps a continuous backup's barrier at the oldest timestamp up to which a range is committed.
 pub(super) struct Retention<'a> {
     barrier: Barrier<'a>,
     lag_max: Duration,
-    ts: u64,
+    ts: Ts,
 }
 
 impl<'a> Retention<'a> {
-    pub(super) fn new(claim: &'a Claim, spec: &BackupSpec, ts: u64) -> Self {
+    pub(super) fn new(claim: &'a Claim, spec: &BackupSpec, ts: Ts) -> Self {
         Self {
             barrier: stream_barrier(claim),
             lag_max: match spec.keep_history_ms {
@@ -86,9 +86,9 @@ impl<'a> Retention<'a> {
     }
 
     /// Moves the barrier up to `oldest`. If that history is lost or too long, it protects the new bases instead.
-    pub(super) async fn advance(&mut self, oldest: u64, now: u64) -> Result<()> {
+    pub(super) async fn advance(&mut self, oldest: Ts, now: Ts) -> Result<()> {
         self.ts = self.ts.max(oldest);
-        let left = self.lag_max.saturating_sub(ts_elapsed(self.ts, now));
+        let left = self.lag_max.saturating_sub(now.since(self.ts));
         if left < TTL_MIN || !self.barrier.set(self.ts, left).await? {
             tracing::warn!(
                 self.barrier.name,

@@ -1,26 +1,26 @@
 //! A **lane**: a key range of a continuous backup that advances independently of the others.
 //!
-//! All keys of a lane normally have the same position, and one watch on one store follows them. After a
-//! takeover or a new base their positions differ, and the lane first brings them to a common one.
+//! All keys of a lane are normally copied until the same timestamp, and one watch on one store
+//! follows them. After a takeover or a new base they differ, and the lane first brings them level.
 
 use super::copier::{Copier, Place, span};
 use crate::error::Result;
-use crate::repository::coverage::Coverage;
+use crate::repository::coverage::{Coverage, RangeProgress};
 use crate::task::Dispatcher;
 use yadkv_proto::backuppb::{ClusterMetadata, Index, Object, Space};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::time::ts_delta;
+use yadkv_proto::ts::Ts;
 
 /// The number of regions from which a space gets another lane, up to one for each store.
 const REGIONS_PER_LANE: usize = 8;
 
 /// Returns the timestamp at which a deleted keyspace ends.
-pub(super) fn last_ts(metadata: &ClusterMetadata, space: Space) -> Option<u64> {
+pub(super) fn last_ts(metadata: &ClusterMetadata, space: Space) -> Option<Ts> {
     let keyspace = metadata
         .keyspaces
         .iter()
         .find(|one| Some(one.id) == space.keyspace)?;
-    (keyspace.last_ts != 0).then_some(keyspace.last_ts)
+    (keyspace.last_ts != 0).then_some(Ts(keyspace.last_ts))
 }
 
 pub(super) struct Lane<'a> {
@@ -31,7 +31,7 @@ pub(super) struct Lane<'a> {
     store: u64,
     /// The work towards the next timestamp.
     copier: Option<Copier<'a>>,
-    /// The watch that has reached the lane's position.
+    /// The watch that has reached the end of the lane's last interval.
     kept: Option<Place>,
 }
 
@@ -65,8 +65,8 @@ impl<'a> Lane<'a> {
         let Some(last_ts) = last_ts(metadata, self.space) else {
             return false;
         };
-        let positions = coverage.positions(self.space, &self.range);
-        positions.iter().all(|(_, position)| *position >= last_ts)
+        let progress = coverage.progress(self.space, &self.range);
+        progress.iter().all(|part| part.copied_until >= last_ts)
     }
 
     /// Returns the lane's next result, which is empty at the end of an interval or after a failure.
@@ -76,12 +76,12 @@ impl<'a> Lane<'a> {
         coverage: &Coverage,
         metadata: Object,
     ) -> impl Future<Output = (Self, Result<Index>)> + use<'a> {
-        let positions = self
+        let progress = self
             .copier
             .is_none()
-            .then(|| coverage.positions(self.space, &self.range));
+            .then(|| coverage.progress(self.space, &self.range));
         async move {
-            let result = self.next(positions, metadata).await;
+            let result = self.next(progress, metadata).await;
             if result.is_err() {
                 let worker = &self.tasks.worker;
                 worker
@@ -96,12 +96,12 @@ impl<'a> Lane<'a> {
 
     async fn next(
         &mut self,
-        positions: Option<Vec<(KeyRange, u64)>>,
+        progress: Option<Vec<RangeProgress>>,
         metadata: Object,
     ) -> Result<Index> {
         let mut copier = match self.copier.take() {
             Some(copier) => copier,
-            None => self.plan(positions.unwrap_or_default(), metadata).await?,
+            None => self.plan(progress.unwrap_or_default(), metadata).await?,
         };
         let index = copier.next().await?;
         match copier.remaining() {
@@ -111,31 +111,33 @@ impl<'a> Lane<'a> {
         Ok(index.unwrap_or_default())
     }
 
-    async fn plan(
-        &mut self,
-        positions: Vec<(KeyRange, u64)>,
-        metadata: Object,
-    ) -> Result<Copier<'a>> {
+    async fn plan(&mut self, progress: Vec<RangeProgress>, metadata: Object) -> Result<Copier<'a>> {
         let worker = &self.tasks.worker;
         let kept = self.kept.take();
-        let now = worker.client.timestamp().await?.version();
-        let newest = positions.iter().map(|(_, ts)| *ts).fold(now, u64::max);
+        let now = Ts(worker.client.timestamp().await?.version());
+        let newest = progress
+            .iter()
+            .map(|part| part.copied_until)
+            .fold(now, Ts::max);
         let mut copier = Copier::new(self.tasks, metadata, self.tasks.tasks_per_store());
-        match positions[..] {
-            [(_, position)] if position != 0 => {
+        match progress[..] {
+            [RangeProgress { copied_until, .. }] if !copied_until.is_zero() => {
                 // All lanes aim at the same timestamps, so that one commit takes their results.
-                let interval = ts_delta(worker.limits.stream_interval);
-                let times = (position, (newest / interval + 1).saturating_mul(interval));
+                let interval = Ts::ZERO.after(worker.limits.stream_interval).0;
+                let target = Ts((newest.0 / interval + 1).saturating_mul(interval));
                 let place = kept.unwrap_or(Place {
                     store: self.store,
                     stream: 0,
                 });
                 self.store = place.store;
-                copier.follow(self.space, self.range.clone(), times, place);
+                copier.follow(self.space, self.range.clone(), copied_until, target, place);
             }
             _ => {
-                for (range, position) in positions.into_iter().filter(|(_, ts)| *ts < newest) {
-                    copier.advance(self.space, range, (position, newest));
+                for part in progress
+                    .into_iter()
+                    .filter(|part| part.copied_until < newest)
+                {
+                    copier.advance(self.space, part.range, part.copied_until, newest);
                 }
             }
         }

@@ -29,14 +29,16 @@ use crate::repository::timeline;
 use crate::task::Dispatcher;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Backup, BackupSpec, PruneSpec};
+use yadkv_proto::ts::Ts;
 
 pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) -> Result<()> {
     if claim.job().has_streamed() {
         tasks.retries.stop_waiting();
-        return match continuous::is_replaced(claim, 0).await? {
-            (true, _) => Ok(()),
-            (false, _) => continuous::run(begin::resume(claim, tasks).await?, spec).await,
-        };
+        let status = continuous::schedule_status(claim, Ts::ZERO).await?;
+        if status.is_replaced {
+            return Ok(());
+        }
+        return continuous::run(begin::resume(claim, tasks).await?, spec).await;
     }
     let mut entry = begin::run(claim, tasks, spec).await?;
     if !entry.backup.complete {

@@ -216,12 +216,7 @@ async fn register(claim: &Claim, targets: &[Target]) -> Result<()> {
 async fn raise(claim: &Claim, targets: &[Target]) -> Result<u64> {
     let token = claim.new_token().await?;
     for target in targets {
-        let kind = match (target.space.txn, target.space.keyspace) {
-            (false, None) => DataKind::RawV1Data,
-            (false, Some(_)) => DataKind::RawV2Data,
-            (true, None) => DataKind::TxnV1Data,
-            (true, Some(_)) => DataKind::TxnV2Data,
-        };
+        let kind = DataKind::of(target.space.txn, target.space.keyspace.is_some());
         let KeyRange { start, end } = target.routing_range(&claim.client);
         let action = FenceAction::Raise.into();
         let kind = kind.into();

@@ -9,8 +9,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{RestoreTask, Space};
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of places in the key space that are written at once. Neighbouring pieces share a region,
 /// so taking them in key order would keep only one Raft group busy.
@@ -49,7 +49,9 @@ pub(in crate::job) async fn ingest(
         } else {
             leader_store(claim, part.space, &part.range).await?
         };
-        let age_ms = physical_ms(job.ts).saturating_sub(physical_ms(part.ts()));
+        let age_ms = Ts(job.ts)
+            .physical_ms()
+            .saturating_sub(part.ts().physical_ms());
         let task = RestoreTask {
             state: Some(part.state()),
             space: Some(part.space),

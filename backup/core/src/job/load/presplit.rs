@@ -11,8 +11,17 @@ use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Region, StoreState};
 
+/// The size at which the stores split a region.
+struct RegionSize {
+    bytes: u64,
+    rows: u64,
+}
+
 /// The stores' default region size, for a cluster whose stores have not reported theirs yet.
-const DEFAULT_SIZE: (u64, u64) = (256 << 20, 2_500_000);
+const DEFAULT_SIZE: RegionSize = RegionSize {
+    bytes: 256 << 20,
+    rows: 2_500_000,
+};
 const KEYS_PER_REQUEST: usize = 256;
 /// The number of requests for one set of keys. The stores split what is left once it has filled.
 const REQUESTS_MAX: u32 = 10;
@@ -22,7 +31,10 @@ const QUIET: Duration = Duration::from_secs(2);
 pub(super) async fn run(client: &Client, parts: &[Part], balance_wait: Duration) -> Result<()> {
     let size = match cluster_metadata(client).await? {
         reported if reported.split_bytes == 0 => DEFAULT_SIZE,
-        reported => (reported.split_bytes, reported.split_keys),
+        reported => RegionSize {
+            bytes: reported.split_bytes,
+            rows: reported.split_keys,
+        },
     };
     let keys = split_keys(client, parts, size);
     for keys in keys.chunks(KEYS_PER_REQUEST) {
@@ -39,14 +51,14 @@ pub(super) async fn run(client: &Client, parts: &[Part], balance_wait: Duration)
 }
 
 /// Returns routing keys at the starts of pieces, about one region apart.
-fn split_keys(client: &Client, parts: &[Part], (bytes_max, rows_max): (u64, u64)) -> Vec<Bytes> {
+fn split_keys(client: &Client, parts: &[Part], size: RegionSize) -> Vec<Bytes> {
     let mut keys = Vec::new();
     for parts in parts.chunk_by(|left, right| left.space == right.space) {
         let space = client.space(parts[0].space);
         let mut bytes = 0_u64;
         let mut rows = 0_u64;
         for (start, piece) in parts.iter().flat_map(Part::beginnings) {
-            if bytes >= bytes_max || rows >= rows_max {
+            if bytes >= size.bytes || rows >= size.rows {
                 keys.push(space.routing_range(&KeyRange::new(start, "")).start);
                 bytes = 0;
                 rows = 0;

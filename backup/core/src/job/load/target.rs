@@ -5,15 +5,17 @@ use crate::repository::coverage::range_of;
 use crate::repository::partition::partition;
 use crate::repository::state::slice_range;
 use bytes::Bytes;
+use std::ops::Range;
 use std::sync::Arc;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::{Piece, Space, State};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The stores' limit on the length of a key.
 const KEY_BYTES_MAX: usize = 8 << 10;
 /// The transactional API V1 keys that API V2 keyspaces occupy.
-const RESERVED: (&[u8], &[u8]) = (b"x\0", b"x\x01");
+const RESERVED: Range<&[u8]> = b"x\0"..b"x\x01";
 
 /// A key range that a job loads.
 #[derive(Clone, Debug)]
@@ -62,8 +64,8 @@ pub(super) fn quote(key: &[u8]) -> String {
 
 impl Part {
     /// Returns the timestamp whose state the part has.
-    pub(super) fn ts(&self) -> u64 {
-        self.source.ts
+    pub(super) fn ts(&self) -> Ts {
+        Ts(self.source.ts)
     }
 
     /// Returns the pieces that the task reads.
@@ -104,9 +106,13 @@ impl Target {
     /// whose transactions must not be disturbed.
     pub(in crate::job) fn new(keyspace_name: &str, space: Space, range: &KeyRange) -> Vec<Self> {
         let kind = if space.txn { "transactional" } else { "raw" };
-        let allowed = match (space.keyspace, space.txn) {
-            (None, true) => vec![KeyRange::new("", RESERVED.0), KeyRange::new(RESERVED.1, "")],
-            _ => vec![KeyRange::default()],
+        let allowed = if space.keyspace.is_none() && space.txn {
+            vec![
+                KeyRange::new("", RESERVED.start),
+                KeyRange::new(RESERVED.end, ""),
+            ]
+        } else {
+            vec![KeyRange::default()]
         };
         let ranges = allowed.into_iter().map(|allowed| allowed.intersect(range));
         let target = |part| Self {
@@ -163,7 +169,7 @@ pub fn check_key(space: Space, key: &[u8]) -> Result<()> {
             "a key has {} bytes: at most {KEY_BYTES_MAX} are allowed",
             key.len()
         )
-    } else if space.txn && space.keyspace.is_none() && key.starts_with(RESERVED.0) {
+    } else if space.txn && space.keyspace.is_none() && key.starts_with(RESERVED.start) {
         format!(
             "key \"{}\" has the prefix of an API V2 keyspace: use API V2",
             key.escape_ascii()

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{Piece, RestoreSpec, Slice};
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::metapb::StoreState;
+use yadkv_proto::ts::Ts;
 
 /// The most by which the encoding of a key lets a row exceed its own bytes in a Raft entry.
 const KEY_GROWTH_MAX: u64 = 2 << 10;
@@ -42,9 +42,9 @@ pub(super) async fn run(
     }
     // Applications store timestamps, and expiries refer to the old cluster's clock.
     let now = claim.client.timestamp().await?;
-    let newest_ts = plan.states().map(|state| state.ts).max().unwrap_or(0);
-    if now.version() < newest_ts {
-        let seconds = (physical_ms(newest_ts) - now.physical_ms).div_ceil(1000);
+    let newest_ts = Ts(plan.states().map(|state| state.ts).max().unwrap_or(0));
+    if Ts(now.version()) < newest_ts {
+        let seconds = (newest_ts.physical_ms() - now.physical_ms).div_ceil(1000);
         return Err(Error::Refused(format!(
             "the cluster's clock is {seconds} s behind the backup's timestamp: correct it, or wait"
         )));

@@ -18,7 +18,7 @@ use crate::repository::clock::utc;
 use crate::repository::inventory::{Inventory, KeySpace, Life, Period, alias};
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::backuppb::{RestoreSpec, Selection};
-use yadkv_proto::job::first_ts;
+use yadkv_proto::ts::Ts;
 
 /// A key space to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) struct Wanted {
     pub(super) key_space: KeySpace,
     /// The name by which a keyspace was selected.
     pub(super) name: String,
-    pub(super) ts: u64,
+    pub(super) ts: Ts,
     /// The backup to read, or 0 for the best one that has the time.
     pub(super) backup_id: u64,
 }
@@ -56,8 +56,8 @@ struct Chooser<'a> {
     spec: &'a RestoreSpec,
     selection: Selection,
     /// The requested timestamp.
-    at: Option<u64>,
-    /// A period that begins this much later counts as having the requested time.
+    at: Option<Ts>,
+    /// A period that begins this many timestamps later counts as having the requested time.
     slack: u64,
     choice: Choice,
     /// The key spaces that get an earlier time than the requested one.
@@ -105,18 +105,22 @@ impl Chooser<'_> {
         periods
     }
 
-    fn has(&self, period: &Period, ts: u64) -> bool {
-        period.from <= ts.saturating_add(self.slack) && ts <= period.to
+    fn with_slack(&self, ts: Ts) -> Ts {
+        Ts(ts.0.saturating_add(self.slack))
+    }
+
+    fn has(&self, period: &Period, ts: Ts) -> bool {
+        period.from <= self.with_slack(ts) && ts <= period.to
     }
 
     /// Converts the requested time to a timestamp.
     fn resolve_time(&mut self) -> Result<()> {
         let RestoreSpec { at_ts, at_ms, .. } = *self.spec;
         if at_ts != 0 || at_ms == 0 {
-            self.at = (at_ts != 0).then_some(at_ts);
+            self.at = (at_ts != 0).then_some(Ts(at_ts));
             return Ok(());
         }
-        self.slack = first_ts(self.spec.at_precision_ms.max(1)) - 1;
+        self.slack = self.spec.at_precision_ms.max(1).saturating_mul(Ts::PER_MS) - 1;
         let candidates = self.inventory.clock.timestamps(at_ms);
         let key_spaces = self.inventory.key_spaces().into_iter();
         let periods = Vec::from_iter(key_spaces.flat_map(|key_space| self.periods(key_space)));
@@ -140,7 +144,7 @@ impl Chooser<'_> {
         };
         let is_listed = life
             .first_ts
-            .is_some_and(|first| first <= ts.saturating_add(self.slack));
+            .is_some_and(|first| first <= self.with_slack(ts));
         is_listed || (life.created_ms != 0 && life.created_ms <= self.inventory.clock.wall_ms(ts))
     }
 
@@ -171,14 +175,15 @@ impl Chooser<'_> {
         let backups = self.inventory.entries.iter().map(|entry| &entry.backup);
         let whole = backups.clone().filter(|backup| backup.is_whole());
         // Before the first backup of the whole cluster, nothing shows which keyspaces it had.
-        if let (Some(ts), Some(first)) = (self.at, whole.map(|backup| backup.ts).min())
-            && ts.saturating_add(self.slack) < first
+        if let Some(ts) = self.at
+            && let Some(first) = whole.map(|backup| Ts(backup.ts)).min()
+            && self.with_slack(ts) < first
         {
             return Err(self.nothing_fits(Some(first)));
         }
         let selected = backups.filter(|backup| backup.id == self.spec.backup_id);
-        let end_ts = selected.map(|backup| backup.end_ts()).max();
-        let now = self.at.or(end_ts).unwrap_or(u64::MAX);
+        let end_ts = selected.map(|backup| Ts(backup.end_ts())).max();
+        let now = self.at.or(end_ts).unwrap_or(Ts::MAX);
         let entries = self.inventory.entries.iter();
         let mut all_metadata = entries.filter_map(|entry| entry.metadata.as_ref().ok());
         let has_v1 = all_metadata.any(|one| one.omits_v1) || !self.periods(KeySpace::V1).is_empty();
@@ -267,7 +272,7 @@ impl Chooser<'_> {
         Ok(())
     }
 
-    fn oldest(&self, key_space: KeySpace) -> Option<u64> {
+    fn oldest(&self, key_space: KeySpace) -> Option<Ts> {
         self.periods(key_space)
             .iter()
             .map(|period| period.from)
@@ -301,10 +306,10 @@ impl Chooser<'_> {
     fn before(
         &mut self,
         periods: &[Period],
-        at: u64,
+        at: Ts,
         key_space: KeySpace,
         name: &str,
-    ) -> Result<Option<u64>> {
+    ) -> Result<Option<Ts>> {
         let earlier = periods.iter().filter(|period| period.to < at);
         let Some(previous) = earlier.max_by_key(|period| period.to) else {
             return Ok(None);
@@ -347,7 +352,7 @@ impl Chooser<'_> {
         Err(Error::Refused(reason))
     }
 
-    fn nothing_fits(&self, oldest: Option<u64>) -> Error {
+    fn nothing_fits(&self, oldest: Option<Ts>) -> Error {
         let advice = match oldest {
             Some(ts) => format!(
                 "the oldest restorable time is {}",
@@ -373,7 +378,7 @@ impl Chooser<'_> {
                 }
             }
         }
-        let time = utc(self.inventory.clock.wall_ms(self.at.unwrap_or(0)));
+        let time = utc(self.inventory.clock.wall_ms(self.at.unwrap_or(Ts::ZERO)));
         let text = format!(
             "warning: no backup has {time}, so these get an earlier time, which --exact would refuse"
         );
@@ -399,7 +404,7 @@ mod tests {
         let mut backup = Backup {
             id,
             continuous,
-            ts: first_ts(rows[0].2 * 1000),
+            ts: Ts::first_of_ms(rows[0].2 * 1000).0,
             metadata: Some(Object {
                 hash: id,
                 ..Object::default()
@@ -413,8 +418,8 @@ mod tests {
                     keyspaces: vec![name.into()],
                     v1: false,
                 }),
-                from_ts: first_ts(from * 1000),
-                to_ts: first_ts(to * 1000),
+                from_ts: Ts::first_of_ms(from * 1000).0,
+                to_ts: Ts::first_of_ms(to * 1000).0,
                 ..Window::default()
             });
             metadata.keyspaces.push(Keyspace {
@@ -440,7 +445,7 @@ mod tests {
             ..RestoreSpec::default()
         };
         let describe = |one: &Wanted| match one.key_space {
-            KeySpace::Keyspace(id) => format!("{id} at {}", one.ts / first_ts(1000)),
+            KeySpace::Keyspace(id) => format!("{id} at {}", one.ts.physical_ms() / 1000),
             KeySpace::V1 => "V1".into(),
         };
         match run(&Inventory::new(entries.to_vec()), &spec) {
@@ -559,7 +564,7 @@ mod tests {
     #[test]
     fn wall_times_are_converted_and_a_repeated_one_is_refused() {
         let reading = |ts_s: u64, wall_s: u64| ClockReading {
-            ts: first_ts(ts_s * 1000),
+            ts: Ts::first_of_ms(ts_s * 1000).0,
             wall_ms: wall_s * 1000,
         };
         let mut entries = [entry(1, true, &[(1, "shop", 100, 200)])];

@@ -18,9 +18,14 @@ pub(super) struct Plan {
     /// The settings and the rules to restore.
     pub(super) metadata: ClusterMetadata,
     pub(super) range: KeyRange,
-    /// The API V1 space and its pieces.
-    v1: Option<(Space, Arc<State>)>,
+    v1: Option<V1Plan>,
     pub(super) keyspaces: Vec<KeyspacePlan>,
+}
+
+/// The API V1 space and its pieces.
+struct V1Plan {
+    space: Space,
+    state: Arc<State>,
 }
 
 pub(super) struct KeyspacePlan {
@@ -80,7 +85,7 @@ impl Plan {
         for space in KeySpace::V1.spaces(&source.found.metadata) {
             let state = self.state(source, space)?;
             if owner == V1Owner::Nobody || owner == source.found.metadata.v1_owner() {
-                self.v1 = Some((space, state));
+                self.v1 = Some(V1Plan { space, state });
             } else if pieces(&state).any(|piece| piece.rows > 0) {
                 return Err(v1_conflict(owner));
             }
@@ -144,7 +149,7 @@ impl Plan {
         let v1 = self
             .v1
             .iter()
-            .map(|(space, state)| ("API V1".to_owned(), *space, state));
+            .map(|V1Plan { space, state }| ("API V1".to_owned(), *space, state));
         let existing = self
             .keyspaces
             .iter()
@@ -191,7 +196,7 @@ impl Plan {
 
     pub(super) fn states(&self) -> impl Iterator<Item = &Arc<State>> {
         let v2 = self.keyspaces.iter().flat_map(|keyspace| &keyspace.states);
-        self.v1.iter().map(|(_, state)| state).chain(v2)
+        self.v1.iter().map(|v1| &v1.state).chain(v2)
     }
 
     /// Returns one line for each key space.
@@ -204,7 +209,7 @@ impl Plan {
         } else {
             "at most "
         };
-        let v1 = self.v1.iter().map(|(space, state)| {
+        let v1 = self.v1.iter().map(|V1Plan { space, state }| {
             let kind = if space.txn { "transactional" } else { "raw" };
             format!(
                 "would restore {most}{} {kind} keys into API V1",

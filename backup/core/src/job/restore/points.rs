@@ -11,6 +11,7 @@ use crate::repository::inventory::{Inventory, KeySpace};
 use prost::Message;
 use std::collections::BTreeMap;
 use yadkv_proto::backuppb::{Job, RestorePoint, RestoreSpec};
+use yadkv_proto::ts::Ts;
 
 /// The size of the list that leaves room for the notes in a job's record.
 const POINTS_BYTES_MAX: usize = 32 << 10;
@@ -23,7 +24,7 @@ pub(super) fn group(wanted: &[Wanted]) -> Vec<RestorePoint> {
             .entry((one.ts, one.backup_id))
             .or_insert_with(|| RestorePoint {
                 backup_id: one.backup_id,
-                ts: one.ts,
+                ts: one.ts.0,
                 ..RestorePoint::default()
             });
         let selection = point.selection.get_or_insert_default();
@@ -47,7 +48,7 @@ pub(super) async fn record(
     main_backup: u64,
 ) -> Result<()> {
     let mut points = group(wanted);
-    let oldest_ts = points.first().map_or(0, |point| point.ts);
+    let oldest_ts = points.first().map_or(Ts::ZERO, |point| Ts(point.ts));
     let fits = points.iter().map(Message::encoded_len).sum::<usize>() <= POINTS_BYTES_MAX;
     let is_upgraded = claim.client.admin().job_table(true).await?.is_upgraded;
     if !fits || !is_upgraded {
@@ -67,7 +68,7 @@ pub(super) async fn record(
     }
     claim.update(|job| {
         job.backup_id = main_backup;
-        job.read_ts = oldest_ts;
+        job.read_ts = oldest_ts.0;
         job.points = points;
     });
     Ok(())
@@ -83,7 +84,7 @@ pub(super) fn recorded(
         return None;
     }
     if job.points.is_empty() {
-        return Some(implied(spec, inventory, job.backup_id, job.read_ts));
+        return Some(implied(spec, inventory, job.backup_id, Ts(job.read_ts)));
     }
     let mut wanted = Vec::new();
     for point in &job.points {
@@ -94,7 +95,7 @@ pub(super) fn recorded(
             wanted.push(Wanted {
                 key_space,
                 name,
-                ts: point.ts,
+                ts: Ts(point.ts),
                 backup_id: point.backup_id,
             });
         }
@@ -103,7 +104,7 @@ pub(super) fn recorded(
 }
 
 /// Returns what 0.3 restores from a backup at a timestamp.
-fn implied(spec: &RestoreSpec, inventory: &Inventory, backup_id: u64, ts: u64) -> Vec<Wanted> {
+fn implied(spec: &RestoreSpec, inventory: &Inventory, backup_id: u64, ts: Ts) -> Vec<Wanted> {
     let selection = spec.selection.clone().unwrap_or_default();
     let mut entries = inventory.entries.iter();
     let entry = entries.find(|entry| entry.backup.id == backup_id && entry.metadata.is_ok());

@@ -15,6 +15,7 @@ use crate::repository::survey::{Found, Survey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Job, RestoreSpec};
+use yadkv_proto::ts::Ts;
 
 /// A key space, and the contents from which it is read. `wanted` names their backup.
 pub(super) struct Source {
@@ -88,7 +89,7 @@ pub(super) async fn run(
         let wanted = Vec::from_iter(sources.iter().map(|one| one.wanted.clone()));
         points::record(claim, spec, inventory, &wanted, main.wanted.backup_id).await?;
         for point in points::group(&wanted) {
-            let time = inventory.clock.describe(point.ts);
+            let time = inventory.clock.describe(Ts(point.ts));
             let text = format!(
                 "the data is that of {time}, from backup {}",
                 point.backup_id
@@ -176,11 +177,11 @@ impl<'a> Search<'a> {
         let mut lost = Vec::new();
         // The key spaces that get an earlier time, by the object that is the reason.
         let mut earlier = BTreeMap::<String, Vec<String>>::new();
-        let mut intact_until = u64::MAX;
+        let mut intact_until = Ts::MAX;
         for mut wanted in self.wanted.clone() {
             let key_space = wanted.key_space;
             let latest = wanted.ts;
-            let earliest = if may_fall_back { 0 } else { latest };
+            let earliest = if may_fall_back { Ts::ZERO } else { latest };
             let is_allowed = |backup: &Backup| allows(&wanted, backup);
             let Some(found) = self
                 .survey
@@ -230,9 +231,13 @@ impl<'a> Search<'a> {
         Ok(sources)
     }
 
-    fn first_ts(&self, key_space: KeySpace) -> u64 {
+    fn first_ts(&self, key_space: KeySpace) -> Ts {
         let periods = self.survey.inventory.periods(key_space);
-        periods.iter().map(|period| period.from).min().unwrap_or(0)
+        periods
+            .iter()
+            .map(|period| period.from)
+            .min()
+            .unwrap_or(Ts::ZERO)
     }
 
     fn refusal(&self, wanted: &Wanted) -> Error {

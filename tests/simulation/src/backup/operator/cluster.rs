@@ -78,7 +78,8 @@ pub(super) async fn create_keyspace(client: &Client, name: &str) -> Result<u32, 
 }
 
 pub(super) async fn delete_keyspace(client: &Client, name: &str, id: u32) -> Result<(), String> {
-    let (own, admin) = (connect(client, name).await?, client.admin());
+    let own = connect(client, name).await?;
+    let admin = client.admin();
     let disable = |header| {
         UpdateKeyspaceStateRequest {
             header,
@@ -173,7 +174,8 @@ pub(super) async fn coordinate(client: Client, destination: Arc<Destination>) {
 
 /// A store gets new recipients only by a restart, which ends its coordinators.
 async fn run_until_key_change(client: Client, claim: Claim, destination: Arc<Destination>) {
-    let (key, input) = (destination.key(), destination.input(&client, 0));
+    let key = destination.key();
+    let input = destination.input(&client, 0);
     let restart = async {
         while destination.key() == key {
             client.runtime().sleep(POLL_INTERVAL / 5).await;

@@ -147,7 +147,8 @@ impl Destination {
 
     /// Returns the listed times by keyspace id. It shares no code with the choice of a restore.
     pub(super) fn listed(&self) -> BTreeMap<u32, Vec<Listed>> {
-        let (repository, backups) = (Repository::new(self.objects.clone()), self.backups());
+        let repository = Repository::new(self.objects.clone());
+        let backups = self.backups();
         let damaged = self.state.lock().damaged.clone();
         let mut listed = BTreeMap::<u32, Vec<Listed>>::new();
         for backup in &backups {
@@ -159,10 +160,10 @@ impl Destination {
                 .keyspaces
             {
                 let times = windows.remove(&Some(keyspace.name)).unwrap_or_default();
-                let own = times.intervals().iter().map(|&(from, to)| Listed {
+                let own = times.intervals().iter().map(|window| Listed {
                     backup_id: backup.id,
-                    from,
-                    to,
+                    from: window.from.0,
+                    to: window.to.0,
                     is_intact,
                 });
                 listed.entry(keyspace.id).or_default().extend(own);

@@ -49,8 +49,10 @@ struct Chosen {
 }
 
 pub(super) async fn check(mut situation: Situation<'_>, random: &mut Random) -> Result<(), String> {
-    let (client, destination) = (situation.client, situation.destination);
-    let (mut listed, began_ts) = (destination.listed(), now(client).await?);
+    let client = situation.client;
+    let destination = situation.destination;
+    let mut listed = destination.listed();
+    let began_ts = now(client).await?;
     let spec = draw_options(&situation, &listed, began_ts, random);
     let has_one_key = random.chance(300);
     let input = destination.input(client, if has_one_key { destination.key() } else { 0 });

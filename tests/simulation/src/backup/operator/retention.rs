@@ -50,7 +50,8 @@ impl Retention {
         lives: &BTreeMap<u32, Life>,
         now: u64,
     ) -> Result<u32, String> {
-        let (remaining, listed) = (destination.backups(), destination.listed());
+        let remaining = destination.backups();
+        let listed = destination.listed();
         let is_removed = |backup: &&Backup| remaining.iter().all(|one| one.id != backup.id);
         let removed = Vec::from_iter(self.backups.iter().filter(is_removed));
         for backup in &removed {

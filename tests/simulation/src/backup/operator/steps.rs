@@ -67,7 +67,8 @@ async fn put(
 
 /// Finds the size limit of values by trying.
 async fn largest_value(client: &Client, txn: bool) -> Result<usize, String> {
-    let (mut accepted, mut refused) = (ENTRY_BYTES / 2, ENTRY_BYTES + ENTRY_OVERHEAD_BYTES);
+    let mut accepted = ENTRY_BYTES / 2;
+    let mut refused = ENTRY_BYTES + ENTRY_OVERHEAD_BYTES;
     while accepted + 1 < refused {
         let size = accepted.midpoint(refused);
         match put(client, txn, KEYS[0], Some(vec![0; size].into())).await {
@@ -171,7 +172,8 @@ impl Operator {
 
     async fn write(&mut self) -> Result<(), String> {
         let id = self.open_keyspace();
-        let (txn, key) = (self.random.chance(500), self.random.pick(&KEYS));
+        let txn = self.random.chance(500);
+        let key = self.random.pick(&KEYS);
         let mut value = self.log.len().to_string().into_bytes();
         if self.random.chance(250) {
             value.resize(self.largest[usize::from(txn)], b'.');
@@ -198,7 +200,8 @@ impl Operator {
     }
 
     async fn create_or_delete(&mut self) -> Result<(), String> {
-        let (name, before) = (self.random.pick(&NAMES), now(&self.client).await?);
+        let name = self.random.pick(&NAMES);
+        let before = now(&self.client).await?;
         match self.id_of(name) {
             Some(id) if self.is_fenced(id) => {}
             Some(id) => {
@@ -220,13 +223,15 @@ impl Operator {
 
     /// Begins a migration of DEFAULT's transactional keys into another keyspace, or cancels the one that is paused.
     async fn fence_or_lift(&mut self) -> Result<(), String> {
-        let (before, admin) = (now(&self.client).await?, self.client.admin());
+        let before = now(&self.client).await?;
+        let admin = self.client.admin();
         if let Some((id, job_id)) = self.migration.take() {
             self.log
                 .push(format!("{before}: the fence of keyspace {id} is lifted"));
             admin.cancel_job(job_id).await.map_err(failed)?;
             admin.wait_for_job(job_id, |_| ()).await.map_err(failed)?;
-            let (mut keys, after) = (self.lives[&id].keys(), now(&self.client).await?);
+            let mut keys = self.lives[&id].keys();
+            let after = now(&self.client).await?;
             keys.txn.clear();
             self.lives
                 .entry(id)
@@ -312,7 +317,8 @@ impl Operator {
     }
 
     async fn change_schedule(&mut self, retention: &mut Retention) -> Result<(), String> {
-        let (name, admin) = (self.random.pick(&SCHEDULES), self.client.admin());
+        let name = self.random.pick(&SCHEDULES);
+        let admin = self.client.admin();
         if self.schedules.contains_key(name) && self.random.chance(400) {
             self.log.push(format!("schedule {name} is removed"));
             self.schedules.remove(name);
