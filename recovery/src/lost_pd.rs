@@ -127,22 +127,22 @@ impl Recovery {
         for store in &metadata.stores {
             let id = store.id;
             let is_gone = store.state() == StoreState::Tombstone || self.lost.contains(&store.id);
-            match (
-                found.iter().filter(|one| one.store_id == id).count(),
-                is_gone,
-            ) {
-                (0, true) | (1, false) => {}
-                (0, false) if store.address.is_empty() => absent.push(format!("store {id}")),
-                (0, false) => absent.push(format!("store {id} (last at {})", store.address)),
-                (_, true) => {
-                    return failed(format!(
-                        "store {id} is lost or removed, but responds: stop it, and leave it out of --stores"
-                    ));
-                }
-                (_, false) => {
-                    return failed(format!(
-                        "store {id} responds at two addresses: correct --stores"
-                    ));
+            let responses = found.iter().filter(|one| one.store_id == id).count();
+            if is_gone && responses > 0 {
+                return failed(format!(
+                    "store {id} is lost or removed, but responds: stop it, and leave it out of --stores"
+                ));
+            }
+            if responses > 1 {
+                return failed(format!(
+                    "store {id} responds at two addresses: correct --stores"
+                ));
+            }
+            if !is_gone && responses == 0 {
+                if store.address.is_empty() {
+                    absent.push(format!("store {id}"));
+                } else {
+                    absent.push(format!("store {id} (last at {})", store.address));
                 }
             }
         }

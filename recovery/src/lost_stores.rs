@@ -5,7 +5,7 @@
 
 use crate::planner::{assign_ids, plan};
 use crate::report::{Confirmation, Error, Report, Result};
-use crate::stores::{self, Stores};
+use crate::stores::{self, Identity, Stores};
 use futures::future::join_all;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -97,10 +97,10 @@ impl Recovery {
                 .map(|store| stores::probe(&**runtime, &store.address)),
         )
         .await;
-        if let Some((_, id)) = probed
+        if let Some(Identity { store_id: id, .. }) = probed
             .iter()
             .flatten()
-            .find(|(cluster, id)| *cluster == cluster_id && lost.contains(id))
+            .find(|found| found.cluster_id == cluster_id && lost.contains(&found.store_id))
         {
             return Err(Error::Failed(format!(
                 "store {id} is not lost, because it responds"

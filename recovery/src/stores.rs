@@ -31,13 +31,21 @@ pub(crate) struct Stores {
     ballot: u64,
 }
 
-/// Returns the cluster id and store id of the store at an address, if one responds at once.
-pub(crate) async fn probe(runtime: &dyn Runtime, address: &str) -> Option<(u64, u64)> {
+pub(crate) struct Identity {
+    pub(crate) cluster_id: u64,
+    pub(crate) store_id: u64,
+}
+
+/// Returns the identity of the store at an address, if one responds at once.
+pub(crate) async fn probe(runtime: &dyn Runtime, address: &str) -> Option<Identity> {
     let response = runtime
         .store(address, RecoverRequest::default().into(), PROBE_TIMEOUT)
         .await;
     let inventory = RecoverResponse::try_from(response.ok()?).ok()?.inventory?;
-    Some((inventory.cluster_id, inventory.store_id))
+    Some(Identity {
+        cluster_id: inventory.cluster_id,
+        store_id: inventory.store_id,
+    })
 }
 
 /// Returns an objection if a store still hears from one of the `lost` ones.
@@ -272,7 +280,8 @@ mod tests {
 
     #[test]
     fn a_plan_is_decided_once_every_store_has_staged_it() {
-        let (old, new) = (plan(1, &[4]), plan(2, &[4, 5]));
+        let old = plan(1, &[4]);
+        let new = plan(2, &[4, 5]);
         assert_eq!(decided_plan(&[&staged(&old), &staged(&new)]), None);
         assert_eq!(decided_plan(&[&staged(&new), &staged(&new)]), Some(&new));
         assert_eq!(decided_plan(&[&thawed(&new), &executed(&new)]), Some(&new));

@@ -19,7 +19,7 @@ use yadkv_planted::{self as planted, Planted};
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::quorum::has_quorum;
-use yadkv_proto::recoverypb::{Inventory, NewRegion, Outcome, Plan, Replica, Retirement};
+use yadkv_proto::recoverypb::{Inventory, NewRegion, Outcome, Plan, Replica, Retirement, Survivor};
 
 /// The distance from the highest known version to that of the new regions. It exceeds what lost stores
 /// can have reached unseen, so that PD and the clients' caches prefer the new regions.
@@ -86,11 +86,42 @@ pub(crate) fn assign_ids(plan: &mut Plan, ids: impl IntoIterator<Item = u64>) {
     slots.zip(ids).for_each(|(slot, id)| *slot = id);
 }
 
+/// The last entry of a Raft log. The greater of two belongs to the more up-to-date log.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct LogEnd {
+    term: u64,
+    index: u64,
+}
+
+impl LogEnd {
+    fn of(survivor: &Survivor) -> Self {
+        Self {
+            term: survivor.term,
+            index: survivor.index,
+        }
+    }
+}
+
+/// The age of a copy's data. The version comes first, because the copies from before and after a
+/// split or merge can belong to different logs, whose ends cannot be compared.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Recency {
+    version: u64,
+    log_end: LogEnd,
+}
+
+/// The replicas that one store retires.
+struct Retired {
+    ranges: RangeSet,
+    /// The store's peers in the regions that keep running, which PD must replace.
+    peers: BTreeSet<u64>,
+}
+
 struct Planner {
     /// The ids of the live stores, in ascending order.
     live: Vec<u64>,
-    /// The term and index at which each region's most up-to-date log ends.
-    log_ends: BTreeMap<u64, (u64, u64)>,
+    /// The end of each region's most up-to-date log.
+    log_ends: BTreeMap<u64, LogEnd>,
     /// The regions of which each store has ever had a replica, if it can tell.
     known_regions: BTreeMap<u64, Vec<u64>>,
     version: u64,
@@ -101,7 +132,7 @@ impl Planner {
         let mut log_ends = BTreeMap::new();
         for survivor in stores.iter().flat_map(|store| &store.survivors) {
             let end = log_ends.entry(survivor.log_id).or_default();
-            *end = (survivor.term, survivor.index).max(*end);
+            *end = LogEnd::of(survivor).max(*end);
         }
         let versions = segments
             .iter()
@@ -199,15 +230,23 @@ impl Planner {
     ///
     /// A split or merge in an uncommitted tail raises the version, but counts only in a region's most
     /// up-to-date log. Another tail may be a deposed leader's.
-    fn recency(&self, copy: &StoreCopy) -> (u64, (u64, u64)) {
+    fn recency(&self, copy: &StoreCopy) -> Recency {
         let survivor = copy.survivor;
-        let end = (copy.survivor.term, copy.survivor.index);
+        let log_end = LogEnd::of(survivor);
+        if self.log_ends.get(&survivor.log_id) != Some(&log_end) {
+            let version = epoch_of(copy.replica.descriptor()).version;
+            return Recency { version, log_end };
+        }
         let region = survivor.descriptor();
-        match self.log_ends.get(&survivor.log_id) == Some(&end) {
-            false => (epoch_of(copy.replica.descriptor()).version, end),
-            true if survivor.log_id == region.id => (epoch_of(region).version, end),
+        let version = epoch_of(region).version;
+        if survivor.log_id == region.id {
+            Recency { version, log_end }
+        } else {
             // The child of an uncommitted split has no entries of its own.
-            true => (epoch_of(region).version, (0, 0)),
+            Recency {
+                version,
+                log_end: LogEnd::default(),
+            }
         }
     }
 
@@ -326,11 +365,13 @@ fn retirements(stores: &[Inventory], kept: &[Region], rebuilt: &RangeSet) -> Vec
                 .collect()
         }
     };
-    let mut retired: BTreeMap<_, _> = stores
-        .iter()
-        .map(|store| (store.store_id, (ranges_of(store), BTreeSet::new())))
-        .collect();
-    retired.retain(|_, (ranges, _)| !ranges.ranges().is_empty());
+    let mut retired = BTreeMap::new();
+    for store in stores {
+        let ranges = ranges_of(store);
+        let peers = BTreeSet::new();
+        retired.insert(store.store_id, Retired { ranges, peers });
+    }
+    retired.retain(|_, one| !one.ranges.ranges().is_empty());
     // A kept region may yet commit the splits and membership changes in its log.
     let survivors = stores.iter().flat_map(|store| &store.survivors);
     let upcoming = survivors
@@ -338,14 +379,14 @@ fn retirements(stores: &[Inventory], kept: &[Region], rebuilt: &RangeSet) -> Vec
         .map(|one| one.descriptor());
     for region in kept.iter().chain(upcoming) {
         for peer in &region.peers {
-            if let Some((ranges, peers)) = retired.get_mut(&peer.store_id)
+            if let Some(Retired { ranges, peers }) = retired.get_mut(&peer.store_id)
                 && ranges.overlaps(&KeyRange::of(region))
             {
                 peers.insert(peer.id);
             }
         }
     }
-    let retirement = |(store_id, (ranges, peers)): (u64, (RangeSet, BTreeSet<u64>))| Retirement {
+    let retirement = |(store_id, Retired { ranges, peers })| Retirement {
         store_id,
         ranges: ranges.ranges().iter().cloned().map(Into::into).collect(),
         peers: peers.into_iter().collect(),

@@ -36,7 +36,8 @@ fn store(store_id: u64, regions: &[&Region], (term, index): (u64, u64)) -> Inven
         ..Inventory::default()
     };
     for region in regions {
-        let (log_id, region) = (region.id, Some(Region::clone(region)));
+        let log_id = region.id;
+        let region = Some(Region::clone(region));
         store.replicas.push(Replica {
             region: region.clone(),
             ..Replica::default()
@@ -167,10 +168,8 @@ fn joint_consensus_needs_both_quorums() {
 
 #[test]
 fn a_stale_survivor_is_clipped_and_leaves_the_healthy_region() {
-    let (parent, left) = (
-        region(1, ("", ""), 1, &[1, 7, 8]),
-        region(2, ("", "m"), 2, &[1, 2, 3]),
-    );
+    let parent = region(1, ("", ""), 1, &[1, 7, 8]);
+    let left = region(2, ("", "m"), 2, &[1, 2, 3]);
     let stores = [
         store(1, &[&parent], (6, 9)),
         store(2, &[&left], (6, 7)),
@@ -185,7 +184,9 @@ fn a_stale_survivor_is_clipped_and_leaves_the_healthy_region() {
 #[test]
 fn an_uncommitted_split_counts_only_in_the_most_up_to_date_log() {
     let of = |id, range, version| region(id, range, version, &[1, 2, 7, 8, 9]);
-    let (parent, left, right) = (of(1, ("", ""), 1), of(2, ("", "m"), 2), of(1, ("m", ""), 2));
+    let parent = of(1, ("", ""), 1);
+    let left = of(2, ("", "m"), 2);
+    let right = of(1, ("m", ""), 2);
     let with = |other| {
         rebuilt(
             &[
@@ -211,10 +212,8 @@ fn an_uncommitted_split_counts_only_in_the_most_up_to_date_log() {
 
 #[test]
 fn a_merge_source_is_rebuilt_with_its_target() {
-    let (source, target) = (
-        region(1, ("", "m"), 2, &[1, 2, 7]),
-        region(2, ("m", ""), 1, &[1, 7, 8]),
-    );
+    let source = region(1, ("", "m"), 2, &[1, 2, 7]);
+    let target = region(2, ("m", ""), 1, &[1, 7, 8]);
     let mut stores = [
         store(1, &[&source, &target], (6, 9)),
         store(2, &[&source], (6, 8)),

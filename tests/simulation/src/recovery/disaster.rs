@@ -109,12 +109,11 @@ fn logged_keys(world: &World, host: &StoreHost) -> Result<Vec<Bytes>, StoreError
     if host.process.is_none() {
         return Ok(Vec::new());
     }
-    let (log, mut keys) = (LogStore::open(Arc::new(host.raft.clone()), 0)?, Vec::new());
+    let log = LogStore::open(Arc::new(host.raft.clone()), 0)?;
+    let mut keys = Vec::new();
     for (region, _) in records::active_regions(&host.kv)? {
-        let (id, version) = (
-            RegionId(region.id),
-            region.region_epoch.unwrap_or_default().version,
-        );
+        let id = RegionId(region.id);
+        let version = region.region_epoch.unwrap_or_default().version;
         let applied =
             records::load_apply_state(&host.kv, id)?.map(|state| (state.index, state.term));
         let entries = log.entries_after(id, applied.unwrap_or_default())?;

@@ -51,7 +51,9 @@ async fn repeat(
     disaster: Disaster,
     wall_ms: u64,
 ) -> Result<(Vec<NewRegion>, Option<State>), String> {
-    let (runtime, mut losses, mut failure) = (client.runtime(), Vec::new(), String::new());
+    let runtime = client.runtime();
+    let mut losses = Vec::new();
+    let mut failure = String::new();
     for number in 0..ATTEMPTS_MAX {
         runtime
             .sleep(Duration::from_millis(runtime.random() % 1500))

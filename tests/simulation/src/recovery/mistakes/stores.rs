@@ -126,7 +126,8 @@ impl Run {
         let round = self.world.events;
         let keys = LETTERS.map(|letter| Bytes::from(format!("{letter}-{round}")));
         let stale_client = connect(&mut self.world, 1)?;
-        let (client, wanted) = (stale_client.clone(), keys.clone());
+        let client = stale_client.clone();
+        let wanted = keys.clone();
         finish(&mut self.world, "caching the routes", async move {
             // Only the routes matter.
             let raw = client.raw();
@@ -155,7 +156,8 @@ impl Run {
         }
         self.held.clear();
         self.recover(&disaster, &self.endangered_without(&disaster.lost_ids))?;
-        let (client, written) = (self.clients.client.clone(), keys.clone());
+        let client = self.clients.client.clone();
+        let written = keys.clone();
         finish(&mut self.world, "writing after the recovery", async move {
             for key in written {
                 // The stores are still restarting.
@@ -241,7 +243,8 @@ impl Run {
     pub(super) fn swap_stores(&mut self) -> Result<(), String> {
         let key = self.pick_key();
         let machines = self.machines_of(&key)?;
-        let (one, other) = (machines[0], machines[1]);
+        let one = machines[0];
+        let other = machines[1];
         for number in [one, other] {
             self.world.kill(Machine::Store(number), true);
         }
