@@ -51,11 +51,13 @@ impl Cursor {
     }
 
     pub(crate) fn target(&self, keyspace: &Keyspace) -> Target {
-        match self.reverse {
+        if !self.reverse {
+            Target::At(keyspace.routing_key(&self.left.start))
+        } else if self.left.end.is_empty() {
             // An empty end stays infinite.
-            true if self.left.end.is_empty() => Target::Below(Bytes::new()),
-            true => Target::Below(keyspace.routing_key(&self.left.end)),
-            false => Target::At(keyspace.routing_key(&self.left.start)),
+            Target::Below(Bytes::new())
+        } else {
+            Target::Below(keyspace.routing_key(&self.left.end))
         }
     }
 
@@ -85,30 +87,34 @@ impl Cursor {
             self.page = (self.page * 2).min(PAGE_MAX);
         }
         let mut covered = self.left.clone();
-        match (pairs.last(), self.reverse) {
+        if let Some(last) = pairs.last()
+            && pairs.len() >= limit
+        {
             // After a full page, the region may have more keys.
-            (Some(last), false) if pairs.len() >= limit => self.left.start = after(&last.key),
-            (Some(last), true) if pairs.len() >= limit => {
+            if self.reverse {
                 // No key precedes the empty key, and as an end bound it would mean infinity.
                 self.done |= last.key.is_empty();
                 self.left.end = last.key.clone();
+            } else {
+                self.left.start = after(&last.key);
             }
-            (_, false) => {
-                let boundary = keyspace.decode_boundary(&route.region.end_key);
-                self.done |= boundary.is_empty();
-                self.left.start = boundary;
-            }
-            (_, true) => {
-                let boundary = keyspace.decode_boundary(&route.region.start_key);
-                self.done |= boundary.is_empty();
-                self.left.end = boundary;
-            }
+        } else if self.reverse {
+            let boundary = keyspace.decode_boundary(&route.region.start_key);
+            self.done |= boundary.is_empty();
+            self.left.end = boundary;
+        } else {
+            let boundary = keyspace.decode_boundary(&route.region.end_key);
+            self.done |= boundary.is_empty();
+            self.left.start = boundary;
         }
         self.done |= self.left.is_empty();
-        match (self.done, self.reverse) {
-            (true, _) => {}
-            (false, false) => covered.end = self.left.start.clone(),
-            (false, true) => covered.start = self.left.end.clone(),
+        if self.done {
+            return covered;
+        }
+        if self.reverse {
+            covered.start = self.left.end.clone();
+        } else {
+            covered.end = self.left.start.clone();
         }
         covered
     }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::pdpb;
 use yadkv_proto::time::{Moment, ts_delta};
+use yadkv_proto::ts::LOGICAL_BITS;
 
 /// The queue's capacity. Further callers fail immediately.
 const WAITING_MAX: usize = 65_536;
@@ -25,7 +26,6 @@ const WAITING_MAX: usize = 65_536;
 const BLOCK_MAX: usize = 10_000;
 
 const CALL: &str = "timestamp";
-const LOGICAL_BITS: u32 = 18;
 
 /// A unique, strictly increasing timestamp from PD's timestamp oracle.
 ///

@@ -317,13 +317,13 @@ impl AdminClient {
             let is_full = response.locks.len() >= page as usize;
             locks.extend(response.locks);
             is_incomplete |= response.is_incomplete;
-            (start_key, place) = match locks.last().filter(|_| is_full) {
-                Some(last) => {
-                    let next = Bytes::from([&last.key[..], &[0]].concat());
-                    (next.clone(), codec::encode(&next))
-                }
-                None => (Bytes::new(), route.range().end.clone()),
-            };
+            if let Some(last) = locks.last().filter(|_| is_full) {
+                start_key = Bytes::from([&last.key[..], &[0]].concat());
+                place = codec::encode(&start_key);
+            } else {
+                start_key = Bytes::new();
+                place = route.range().end.clone();
+            }
             if place.is_empty() || !range.contains(&place) {
                 break;
             }

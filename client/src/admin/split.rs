@@ -73,7 +73,7 @@ impl AdminClient {
                 let parts = [below.region.clone(), route.region.clone()];
                 add(&mut regions, first, parts);
                 rest = &rest[1..];
-                lost = lost - 1;
+                lost -= 1;
                 budget.renew(&self.options);
                 continue;
             }

@@ -51,8 +51,14 @@ pub struct Export {
     options: ExportOptions,
     /// The keys from the start of the current region, or `None` after the last page.
     rest: Option<KeyRange>,
-    /// Within a region, the wire key of the next page and the snapshot's id.
-    position: Option<(Bytes, u64)>,
+    /// `None` at the start of a region.
+    position: Option<NextPage>,
+}
+
+/// The place at which an export continues within a region.
+struct NextPage {
+    wire_key: Bytes,
+    snapshot_id: u64,
 }
 
 impl SpaceClient {
@@ -75,8 +81,8 @@ impl Export {
         };
         let router = &self.space.router;
         let mut wire = router.keyspace.wire_range(&rest);
-        if let Some((next, _)) = &self.position {
-            wire.start = next.clone();
+        if let Some(next) = &self.position {
+            wire.start = next.wire_key.clone();
         }
         let target = Target::At(router.keyspace.routing_key(&wire.start));
         let mut budget = router.budget(CALL, Effect::Read).with_growing_timeout();
@@ -105,7 +111,10 @@ impl Export {
             row.key =
                 key.ok_or_else(|| budget.refused("the store sent a key of another keyspace"))?;
         }
-        self.position = response.next.map(|next| (next, response.snapshot_id));
+        self.position = response.next.map(|wire_key| NextPage {
+            wire_key,
+            snapshot_id: response.snapshot_id,
+        });
         if self.position.is_none() && !page.restarts_region {
             let next = self.space.user_boundary(&route.region.end_key);
             let next = next.filter(|next| rest.contains(next));
@@ -118,7 +127,7 @@ impl Export {
     fn request(&self, wire: KeyRange) -> ExportRequest {
         let options = self.options;
         let snapshot_id = match &self.position {
-            Some((_, id)) => *id,
+            Some(next) => next.snapshot_id,
             // Each attempt has its own id, so that no later page reads an earlier leader's snapshot.
             None if options.exact_per_region => self.space.router.runtime.random().max(1),
             None => 0,

@@ -283,11 +283,13 @@ impl RawClient {
             })
             .await?;
         no_error("raw ttl", &response.error)?;
-        Ok(match (response.not_found, response.ttl) {
-            (true, _) => None,
-            (false, 0) => Some(Ttl::Forever),
-            (false, seconds) => Some(Ttl::Left(Duration::from_secs(seconds))),
-        })
+        if response.not_found {
+            return Ok(None);
+        }
+        Ok(Some(match response.ttl {
+            0 => Ttl::Forever,
+            seconds => Ttl::Left(Duration::from_secs(seconds)),
+        }))
     }
 
     /// Atomically sets a key to `value` if its value equals `expected`. `None` expects a missing

@@ -163,7 +163,7 @@ impl Router {
     ) -> Result<Option<StoreResponse>> {
         loop {
             let mut shards = self.shards(budget, items.to_vec(), SHARD_BYTES_MAX).await?;
-            let (Some(shard), true) = (shards.pop(), shards.is_empty()) else {
+            let Some(shard) = shards.pop().filter(|_| shards.is_empty()) else {
                 return Ok(None);
             };
             match self.send_shard(budget.clone(), shard, &make).await.1 {

@@ -23,6 +23,7 @@ use yadkv_proto::api::{
 };
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::{keyspacepb, pdpb};
 
 pub(crate) const CLUSTER: u64 = 42;
@@ -462,15 +463,15 @@ impl Cluster {
         now_ms: u64,
     ) -> pdpb::TsoResponse {
         let count = u64::from(request.count);
-        let wall = now_ms << 18;
+        let wall = Ts::first_of_ms(now_ms).0;
         let last = (self.last_timestamp + count).max(wall + count - 1);
         self.last_timestamp = last;
         pdpb::TsoResponse {
             header,
             count: request.count,
             timestamp: Some(pdpb::Timestamp {
-                physical: (last >> 18) as i64,
-                logical: (last & 0x3FFFF) as i64,
+                physical: Ts(last).physical_ms() as i64,
+                logical: Ts(last).logical() as i64,
                 suffix_bits: 0,
             }),
         }

@@ -98,7 +98,10 @@ impl Transaction {
         for key in keys.keys() {
             changes.entry(key.clone()).or_insert(Change::Lock);
         }
-        let mut mutations: Vec<Mutation> = changes.into_iter().map(mutation).collect();
+        let mut mutations: Vec<Mutation> = changes
+            .into_iter()
+            .map(|(key, change)| mutation(key, change))
+            .collect();
         if mutations.is_empty() {
             return self.start().await;
         }
@@ -139,7 +142,7 @@ impl Transaction {
     }
 }
 
-fn mutation((key, change): (Bytes, Change)) -> Mutation {
+fn mutation(key: Bytes, change: Change) -> Mutation {
     let op = match change {
         Change::Put(_) => Op::Put,
         Change::Insert(_) => Op::Insert,
@@ -160,6 +163,15 @@ enum Committed {
     Async(Timestamp),
     /// The secondary keys are still locked.
     TwoPhase(Timestamp),
+}
+
+/// The result of an attempt at 1PC.
+enum OnePhase {
+    Committed(Committed),
+    /// The keys do not fit one request.
+    DoesNotFit,
+    /// The store has locked all keys, but has fallen back to 2PC.
+    Prewritten,
 }
 
 /// The prewrite fields that enable async commit and 1PC.
@@ -193,11 +205,13 @@ impl Committer {
             .try_one_phase(&mut budget, &mutations, &async_commit)
             .await
         {
-            Ok(None) => {
+            Ok(OnePhase::DoesNotFit) => {
                 self.try_async_commit(&mut budget, mutations, &async_commit)
                     .await
             }
-            done => done.map(Option::flatten),
+            Ok(OnePhase::Committed(committed)) => Ok(Some(committed)),
+            Ok(OnePhase::Prewritten) => Ok(None),
+            Err(error) => Err(error),
         };
         match ended {
             Ok(Some(ended)) => Ok(ended),
@@ -216,14 +230,13 @@ impl Committer {
         }
     }
 
-    /// Tries 1PC. Returns `None` if the keys do not fit one request, and `Some(None)` if the store
-    /// prewrote them but fell back to 2PC.
+    /// Prewrites all keys in one request, and asks the store to commit them at once.
     async fn try_one_phase(
         &self,
         budget: &mut RetryBudget,
         mutations: &[Mutation],
         async_commit: &AsyncCommit,
-    ) -> TransactionResult<Option<Option<Committed>>> {
+    ) -> TransactionResult<OnePhase> {
         let router = &self.shared.router;
         let mut others = router.budget(PREWRITE, Effect::Checked);
         loop {
@@ -236,18 +249,19 @@ impl Committer {
             };
             let sent = router.send_together(budget, mutations, make);
             let Some(answer) = sent.await.map_err(without_effect)? else {
-                return Ok(None);
+                return Ok(OnePhase::DoesNotFit);
             };
             let response: PrewriteResponse = expect(budget, answer)?;
             if response.errors.is_empty() {
-                let at = Timestamp::from_version;
-                return Ok(Some(
-                    match (response.one_pc_commit_ts, response.min_commit_ts) {
-                        (0, 0) => None,
-                        (0, commit) => Some(Committed::Async(at(commit))),
-                        (commit, _) => Some(Committed::OnePhase(at(commit))),
-                    },
-                ));
+                if response.one_pc_commit_ts != 0 {
+                    let commit = Timestamp::from_version(response.one_pc_commit_ts);
+                    return Ok(OnePhase::Committed(Committed::OnePhase(commit)));
+                }
+                if response.min_commit_ts != 0 {
+                    let commit = Timestamp::from_version(response.min_commit_ts);
+                    return Ok(OnePhase::Committed(Committed::Async(commit)));
+                }
+                return Ok(OnePhase::Prewritten);
             }
             self.handle_key_errors(budget, &mut others, response.errors, true)
                 .await?;

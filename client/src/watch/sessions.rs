@@ -125,7 +125,7 @@ impl Session {
             subscribe,
             ..request
         };
-        self.sequence = self.sequence + 1;
+        self.sequence += 1;
         self.is_polling = true;
         self.runtime.store(
             &self.address,

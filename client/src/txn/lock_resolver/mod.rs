@@ -31,10 +31,10 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::time::ts_elapsed;
 use yadkv_proto::transaction::{self, LIFE_MAX, is_backup_overdue};
+use yadkv_proto::ts::Ts;
 
 /// A transaction with more keys has all its locks in a region resolved by one request.
 pub(super) const SMALL_TXN_KEYS: u64 = 16;
-const LOGICAL_BITS: u32 = 18;
 const KEYSPACE_PREFIX_BYTES: usize = 4;
 
 /// The party on whose behalf a lock is resolved.
@@ -58,8 +58,10 @@ enum Status {
 }
 
 fn has_expired(lock: &LockInfo, now: u64) -> bool {
-    now == u64::MAX
-        || (lock.lock_version >> LOGICAL_BITS).saturating_add(lock.lock_ttl) < now >> LOGICAL_BITS
+    let expires_ms = Ts(lock.lock_version)
+        .physical_ms()
+        .saturating_add(lock.lock_ttl);
+    now == u64::MAX || expires_ms < Ts(now).physical_ms()
 }
 
 fn is_pessimistic(lock: &LockInfo) -> bool {
@@ -167,11 +169,12 @@ impl Shared {
             // The transaction has expired regardless of its heartbeats.
             now = u64::MAX;
         }
-        let (read_ts, is_declared_expired) = match caller {
-            Caller::Transaction(read_ts) => (read_ts, false),
-            Caller::Store => (0, lock.lock_ttl == 0),
+        let read_ts = match caller {
+            Caller::Transaction(read_ts) => read_ts,
+            Caller::Store => 0,
         };
-        let status = match self.status(budget, lock, (read_ts, now), false).await? {
+        let is_declared_expired = matches!(caller, Caller::Store) && lock.lock_ttl == 0;
+        let status = match self.status(budget, lock, read_ts, now, false).await? {
             Status::AsyncCommit(primary) => {
                 // An async-commit lock that blocks an overdue backup is older than its snapshot.
                 let is_expired = is_declared_expired
@@ -187,12 +190,10 @@ impl Shared {
                     AsyncStatus::Open
                         if self.is_overdue(read_ts, now) && !lock.use_async_commit =>
                     {
-                        self.status(budget, lock, (read_ts, now), true).await?
+                        self.status(budget, lock, read_ts, now, true).await?
                     }
                     AsyncStatus::Open => Status::Alive(Resolution::Alive),
-                    AsyncStatus::TwoPhase => {
-                        self.status(budget, lock, (read_ts, now), true).await?
-                    }
+                    AsyncStatus::TwoPhase => self.status(budget, lock, read_ts, now, true).await?,
                 }
             }
             status => status,
@@ -210,7 +211,8 @@ impl Shared {
         &self,
         budget: &mut RetryBudget,
         lock: &LockInfo,
-        (read_ts, now): (u64, u64),
+        read_ts: u64,
+        now: u64,
         force_2pc: bool,
     ) -> Result<Status> {
         let request = |context| CheckTxnStatusRequest {
