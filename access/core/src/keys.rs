@@ -59,9 +59,13 @@ pub(crate) fn keyspace_below(kind: DataKind, end: &[u8]) -> Option<u32> {
 /// Limits an API V2 range with one open end to the keyspace of its other end. Some clients leave that
 /// to the region's boundary.
 pub(crate) fn close(kind: DataKind, start: &mut Bytes, end: &mut Bytes) {
-    if let (Some(id), true) = (keyspace_of(kind, start), end.is_empty()) {
+    if let Some(id) = keyspace_of(kind, start)
+        && end.is_empty()
+    {
         *end = prefix_of(kind.is_txn(), id + 1).to_vec().into();
-    } else if let (true, Some(id)) = (start.is_empty(), keyspace_below(kind, end)) {
+    } else if start.is_empty()
+        && let Some(id) = keyspace_below(kind, end)
+    {
         *start = prefix_of(kind.is_txn(), id).to_vec().into();
     }
 }

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::backuppb::Job;
 use yadkv_proto::backuppb::job_spec::Kind;
-use yadkv_proto::job::physical_ms;
 use yadkv_proto::keyspacepb::{KeyspaceMeta, keyspace_meta};
 use yadkv_proto::pdpb::{GcState, RequestHeader};
 use yadkv_proto::tenant::{self, BARRIER_OWNER};
+use yadkv_proto::ts::Ts;
 
 /// The longest time for which the barrier role can hold GC back.
 const BARRIER_MS_MAX: u64 = 24 * 3_600_000;
@@ -108,15 +108,21 @@ pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<()
         PdRequest::SplitAndScatterRegions(request) => split(&request.split_keys),
         PdRequest::LoadKeyspaceById(_) => rights.has(Need::Operator),
         PdRequest::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
-            check_barrier(&update.service_id, (update.safe_point, update.ttl), now_ms)
+            check_barrier(
+                &update.service_id,
+                Ts(update.safe_point),
+                update.ttl,
+                now_ms,
+            )
         }
         PdRequest::SetGcBarrier(set) => check_barrier(
             set.barrier_id.as_bytes(),
-            (set.barrier_ts, set.ttl_seconds),
+            Ts(set.barrier_ts),
+            set.ttl_seconds,
             now_ms,
         ),
         PdRequest::DeleteGcBarrier(delete) => {
-            check_barrier(delete.barrier_id.as_bytes(), (0, 0), now_ms)
+            check_barrier(delete.barrier_id.as_bytes(), Ts::ZERO, 0, now_ms)
         }
         _ => Ok(()),
     }
@@ -138,7 +144,7 @@ fn check_job(rights: &Rights, job: Option<&Job>) -> Result<(), Refusal> {
     }
 }
 
-fn check_barrier(name: &[u8], (ts, ttl_s): (u64, i64), now_ms: u64) -> Result<(), Refusal> {
+fn check_barrier(name: &[u8], ts: Ts, ttl_s: i64, now_ms: u64) -> Result<(), Refusal> {
     if name.contains(&(BARRIER_OWNER as u8)) {
         return Err(Refusal::Limit(
             "the name of its GC barrier must not contain \"@\"",
@@ -146,7 +152,7 @@ fn check_barrier(name: &[u8], (ts, ttl_s): (u64, i64), now_ms: u64) -> Result<()
     }
     let ttl_ms = u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000);
     // Renewing a barrier must not extend the limit, so the age of its timestamp counts too.
-    let age_ms = now_ms.saturating_sub(physical_ms(ts));
+    let age_ms = now_ms.saturating_sub(ts.physical_ms());
     if ttl_ms > BARRIER_MS_MAX || (ttl_ms > 0 && age_ms > BARRIER_MS_MAX) {
         Err(Refusal::Limit(
             "the TTL and the age of its GC barriers are at most 24 hours",
@@ -231,7 +237,8 @@ pub fn filter(rights: &Rights, principal: &str, response: &mut PdResponse) {
             found
                 .usage
                 .retain(|usage| rights.knows_keyspace(usage.keyspace));
-            (metadata.rules, metadata.settings) = Default::default();
+            metadata.rules.clear();
+            metadata.settings.clear();
         }
         PdResponse::GetJobs(table) => {
             // The jobs of admins have no principal, and neither has a certificate without a name.

@@ -31,12 +31,13 @@ pub(crate) struct AuditLog {
     waiting: Arc<Semaphore>,
 }
 
-/// Builds a line. `detail` is the name and the text of the field that depends on the event.
+/// Builds a line. `name` and `text` are those of the field that depends on the event.
 pub(crate) fn line(
     event: &str,
     principal: &Principal,
     action: &str,
-    (name, text): (&str, &str),
+    name: &str,
+    text: &str,
 ) -> Value {
     let shortened = |text: &str| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned();
     json!({

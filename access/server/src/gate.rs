@@ -142,12 +142,13 @@ impl Gate {
             return run.await;
         }
         let log = &self.0.audit;
-        let end = |result: &str| audit::line("end", principal, action, ("result", result));
+        let end = |result: &str| audit::line("end", principal, action, "result", result);
         let begun = log.write(audit::line(
             "begin",
             principal,
             action,
-            ("arguments", arguments),
+            "arguments",
+            arguments,
         ));
         let unfinished = log.write_on_drop(move || end(ABANDONED));
         begun.await;
@@ -248,7 +249,8 @@ impl Session<'_> {
                 event,
                 &self.principal,
                 action,
-                ("reason", &lack),
+                "reason",
+                &lack,
             )));
         }
     }

@@ -133,11 +133,17 @@ fn authenticate(
 
 fn refuse(is_grpc: bool, is_final: bool, reason: String) -> Response {
     const STARTING: &str = "this server does not have the access policy yet: try another";
-    match (is_grpc, is_final) {
-        (true, true) => Status::permission_denied(reason).into_http::<Body>(),
-        (true, false) => Status::unavailable(STARTING).into_http::<Body>(),
-        (false, true) => (StatusCode::FORBIDDEN, reason + "\n").into_response(),
-        (false, false) => (StatusCode::SERVICE_UNAVAILABLE, STARTING).into_response(),
+    if is_grpc {
+        let status = if is_final {
+            Status::permission_denied(reason)
+        } else {
+            Status::unavailable(STARTING)
+        };
+        status.into_http::<Body>()
+    } else if is_final {
+        (StatusCode::FORBIDDEN, reason + "\n").into_response()
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, STARTING).into_response()
     }
 }
 

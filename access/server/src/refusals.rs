@@ -16,7 +16,8 @@ pub(crate) struct Refusals {
     /// By principal, action and reason.
     entries: BTreeMap<(Arc<str>, String, String), Entry>,
     /// The start of the current interval, and the lines in it.
-    logged: (u64, u32),
+    interval_start_ms: u64,
+    lines: u32,
 }
 
 #[derive(Debug, Default)]
@@ -54,13 +55,14 @@ impl Refusals {
             was_enforced,
             ..*entry
         };
-        if now_ms.abs_diff(self.logged.0) >= LOG_INTERVAL_MS {
-            self.logged = (now_ms, 0);
+        if now_ms.abs_diff(self.interval_start_ms) >= LOG_INTERVAL_MS {
+            self.interval_start_ms = now_ms;
+            self.lines = 0;
         }
-        let is_logged = is_due && self.logged.1 < LINES_MAX;
+        let is_logged = is_due && self.lines < LINES_MAX;
         if is_logged {
             entry.logged_ms = now_ms;
-            self.logged.1 = self.logged.1 + 1;
+            self.lines += 1;
         }
         is_logged
     }

@@ -98,10 +98,12 @@ impl ClusterClock {
         }
         let at = now.moment.max(self.cluster.at);
         self.read_wall(Reading::new(now.wall_ms, at));
-        let time = match (self.is_set, is_leader) {
-            (false, _) => self.median_wall(),
-            (true, true) => self.steer(at),
-            (true, false) => self.cluster.extrapolate(at),
+        let time = if !self.is_set {
+            self.median_wall()
+        } else if is_leader {
+            self.steer(at)
+        } else {
+            self.cluster.extrapolate(at)
         };
         self.cluster = Reading { time, at };
         Now {

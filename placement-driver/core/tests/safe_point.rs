@@ -8,10 +8,11 @@ use yadkv_proto::pdpb::{
     SetGcBarrierRequest, StoreHeartbeatRequest, StoreStats, UpdateGcSafePointRequest,
     UpdateServiceGcSafePointRequest,
 };
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ResolvedRange};
 
 /// One minute as a difference of timestamps.
-const MINUTE: u64 = 60_000 << 18;
+const MINUTE: u64 = 60_000 * Ts::PER_MS;
 
 fn started() -> Harness {
     let mut harness = Harness::new(1, 1);
@@ -21,7 +22,7 @@ fn started() -> Harness {
 }
 
 fn safe_point(harness: &Harness) -> u64 {
-    harness.member(1).unwrap().cluster().safe_point()
+    harness.member(1).unwrap().cluster().safe_point().0
 }
 
 /// Reports the whole key space as resolved up to `ts`, or reports no range, and returns the GC target.

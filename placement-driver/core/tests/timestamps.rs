@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use std::time::Duration;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::pdpb::TsoRequest;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
 /// Requests a block from the leader, and returns its first and last timestamp.
@@ -24,7 +25,7 @@ fn timestamps(harness: &mut Harness, count: u32) -> Option<[(i64, i64); 2]> {
     };
     let last = response.timestamp.unwrap();
     assert_eq!(response.count, count);
-    assert!(last.logical < 1 << 18 && last.logical + 1 >= i64::from(count));
+    assert!(last.logical < Ts::PER_MS as i64 && last.logical + 1 >= i64::from(count));
     Some([
         (last.physical, last.logical + 1 - i64::from(count)),
         (last.physical, last.logical),
@@ -126,7 +127,7 @@ fn a_clock_jump_does_not_advance_the_gc_target() {
     harness.hosts.get_mut(&leader).unwrap().skew_ms = 0;
     harness.start(leader).unwrap();
     let [(physical, _), _] = timestamps(&mut harness, 1).expect("it serves again");
-    assert!(reported.target >> 18 <= physical as u64);
+    assert!(Ts(reported.target).physical_ms() <= physical as u64);
 }
 
 /// A raw-only cluster never requests timestamps.
@@ -146,7 +147,7 @@ fn the_gc_target_advances_without_tso_requests() {
         let Ok(PdResponse::ReportResolved(response)) = harness.call(leader, report) else {
             panic!("unexpected response type");
         };
-        reported.push(response.target >> 18);
+        reported.push(Ts(response.target).physical_ms());
         harness.run(life_ms / 20);
     }
     let moved = reported.last().unwrap() - reported.first().unwrap();

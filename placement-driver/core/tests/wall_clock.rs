@@ -2,6 +2,7 @@
 
 use crate::harness::{EPOCH_MS, Harness};
 use yadkv_proto::pdpb::SetGcBarrierRequest;
+use yadkv_proto::ts::Ts;
 
 const HOUR_MS: i64 = 3_600_000;
 const WEEK_MS: i64 = 7 * 24 * HOUR_MS;
@@ -31,7 +32,7 @@ fn restart_all(harness: &mut Harness, skews_ms: &[i64]) {
 
 /// Returns how far a new timestamp is ahead of the real time.
 fn error_ms(harness: &mut Harness) -> i64 {
-    (harness.timestamp() >> 18) as i64 - (EPOCH_MS + harness.now_ms) as i64
+    Ts(harness.timestamp()).physical_ms() as i64 - (EPOCH_MS + harness.now_ms) as i64
 }
 
 #[track_caller]
@@ -119,7 +120,10 @@ fn timestamps_that_are_ahead_keep_advancing_across_a_failover_and_a_restart() {
         assert!(first > last);
         harness.run(20_000);
         last = harness.timestamp();
-        assert_near((last >> 18) as i64 - (first >> 18) as i64, 18_000);
+        assert_near(
+            Ts(last).physical_ms() as i64 - Ts(first).physical_ms() as i64,
+            18_000,
+        );
     }
 }
 

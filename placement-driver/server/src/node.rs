@@ -116,7 +116,7 @@ pub async fn run(
     let tasks = TaskTracker::new();
     let streams = Streams::default();
     let (handle, inputs, state) = handle::inbox(&metrics);
-    let outgoing = Outgoing::new(core.member, &tls, (&handle, &metrics), (&tasks, &stop));
+    let outgoing = Outgoing::new(core.member, &tls, &handle, &metrics, &tasks, &stop);
     let discovery = Discovery {
         handle: handle.clone(),
         incarnation: data.incarnation,

@@ -133,10 +133,12 @@ async fn share(
         Code::InvalidArgument => ChangeError::Range(status.message().to_owned()),
         _ => ChangeError::Busy(status.message().to_owned()),
     })?;
-    Ok(match (response.into_inner().shared, all) {
-        (false, _) => UNTIL_RESTART,
-        (true, true) => SHARED,
-        (true, false) => MIXED,
+    Ok(if !response.into_inner().shared {
+        UNTIL_RESTART
+    } else if all {
+        SHARED
+    } else {
+        MIXED
     })
 }
 

@@ -59,8 +59,10 @@ impl Outgoing {
     pub fn new(
         own: PeerId,
         tls: &Tls,
-        (handle, metrics): (&Handle, &Metrics),
-        (tasks, stop): (&TaskTracker, &CancellationToken),
+        handle: &Handle,
+        metrics: &Metrics,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
     ) -> Self {
         Self {
             own,

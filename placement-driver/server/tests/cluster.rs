@@ -14,6 +14,7 @@ use yadkv_proto::keyspacepb::keyspace_client::KeyspaceClient;
 use yadkv_proto::keyspacepb::keyspace_meta::Keyspace;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::*;
+use yadkv_proto::ts::Ts;
 
 /// A `Tso` stream with one request in flight.
 struct TsoStream {
@@ -319,7 +320,7 @@ async fn check_refusals(pd: &mut PdClient<Channel>, id: u64) {
     assert!(error.message.contains("invalid store ID") && error.message.contains("not found"));
     let request = GetMinTsRequest { header: header(id) };
     let now = pd.get_min_ts(request).await.unwrap().into_inner();
-    let now = (now.timestamp.unwrap().physical as u64) << 18;
+    let now = Ts::first_of_ms(now.timestamp.unwrap().physical as u64).0;
     for safe_point in [now, now - 4] {
         let request = UpdateGcSafePointRequest {
             header: header(id),

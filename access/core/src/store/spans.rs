@@ -50,7 +50,8 @@ pub(super) fn visit<E>(
     }
     macro_rules! ranges {
         ($is_txn:expr, $request:ident, $ranges:expr, $is_reverse:expr) => {{
-            let (kind, is_reverse) = (DataKind::of($is_txn, is_v2(&$request.context)), $is_reverse);
+            let kind = DataKind::of($is_txn, is_v2(&$request.context));
+            let is_reverse = $is_reverse;
             IntoIterator::into_iter($ranges).try_for_each(|one| {
                 visitor(kind, scan(is_reverse, &mut one.start_key, &mut one.end_key))
             })

@@ -4,6 +4,7 @@ use super::{ApplyResult, Cluster, CommandError};
 use yadkv_access::policy::allows_barriers;
 use yadkv_proto::placementpb::SetBarrier;
 use yadkv_proto::tenant;
+use yadkv_proto::ts::Ts;
 
 /// The room that admins have whatever the tenants do.
 const ADMIN_BARRIERS: usize = 256;
@@ -13,9 +14,9 @@ const TENANT_BARRIERS_MAX: usize = 32;
 impl Cluster {
     pub(super) fn set_barrier(&mut self, set: SetBarrier) -> ApplyResult {
         let barrier = set.barrier.unwrap_or_default();
-        let safe_point = self.meta.safe_point;
-        if barrier.ts < safe_point {
-            let ts = barrier.ts;
+        let safe_point = self.safe_point();
+        let ts = Ts(barrier.ts);
+        if ts < safe_point {
             return Err(CommandError::BelowSafePoint { ts, safe_point });
         }
         // The request was authorized earlier, and must not outlive a revocation that has overtaken it.

@@ -336,6 +336,7 @@ fn overlap(ranges: &[Range], others: &[Range]) -> bool {
 mod tests {
     use super::*;
     use yadkv_proto::backuppb::{BackupSpec, Selection};
+    use yadkv_proto::ts::Ts;
 
     const DAY_MS: u64 = 86_400_000;
 
@@ -545,7 +546,7 @@ mod tests {
             schedule: "daily".into(),
             created_ms: at_ms,
             updated_ms: at_ms,
-            ts: at_ms << 18,
+            ts: Ts::first_of_ms(at_ms).0,
             ..job(id, revision, state)
         };
         let times = |jobs: &Jobs| {

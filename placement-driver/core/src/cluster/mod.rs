@@ -57,6 +57,7 @@ use yadkv_proto::placementpb::{
 };
 use yadkv_proto::release;
 use yadkv_proto::storagepb::{Rule, Setting, V1Owner};
+use yadkv_proto::ts::Ts;
 
 /// Every scheduler pass matches every rule against every store.
 const RULES_MAX: usize = 256;
@@ -99,7 +100,7 @@ pub enum CommandError {
     RawBoundary(String),
     /// GC may already have removed the versions that a barrier should protect.
     #[error("timestamp {ts} is below the GC safe point {safe_point}: use a later timestamp")]
-    BelowSafePoint { ts: u64, safe_point: u64 },
+    BelowSafePoint { ts: Ts, safe_point: Ts },
     /// Barriers are limited because they are rewritten with every entry.
     #[error("there are {0} GC barriers: delete some first")]
     TooManyBarriers(usize),
@@ -307,14 +308,14 @@ impl Cluster {
     }
 
     /// Returns the safe point that clients have requested. GC ignores it.
-    pub fn requested_safe_point(&self) -> u64 {
-        self.meta.gc_safe_point
+    pub fn requested_safe_point(&self) -> Ts {
+        Ts(self.meta.gc_safe_point)
     }
 
     /// Returns the GC safe point, initially 0. GC removes versions that were superseded at or
     /// before it.
-    pub fn safe_point(&self) -> u64 {
-        self.meta.safe_point
+    pub fn safe_point(&self) -> Ts {
+        Ts(self.meta.safe_point)
     }
 
     pub fn barriers(&self) -> &[GcBarrier] {

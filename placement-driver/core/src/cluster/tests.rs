@@ -100,7 +100,7 @@ fn cluster_id_is_fixed_and_bounds_never_decrease() {
         assert_eq!(
             (
                 harness.cluster.id_bound(),
-                harness.cluster.requested_safe_point()
+                harness.cluster.requested_safe_point().0
             ),
             (expected, expected)
         );

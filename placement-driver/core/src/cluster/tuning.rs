@@ -140,7 +140,8 @@ impl Tuning {
 
 fn merge(known: &mut Option<Rates>, new: Rates) {
     let known = known.get_or_insert_default();
-    (known.add, known.remove) = (new.add.or(known.add), new.remove.or(known.remove));
+    known.add = new.add.or(known.add);
+    known.remove = new.remove.or(known.remove);
 }
 
 fn relabel(labels: &mut Vec<StoreLabel>, change: &Relabel) {

@@ -177,7 +177,7 @@ fn dispatch_admin(
         }
         AdminCommand::ReplaceMember(old, new) => {
             let (_, ctx) = &mut leader.members();
-            membership::replace(ctx, (old, new), reply, deadline);
+            membership::replace(ctx, old, new, reply, deadline);
         }
         AdminCommand::PromoteMember(id) => {
             let (_, ctx) = &mut leader.members();

@@ -67,7 +67,7 @@ impl Group {
             return Err(OpenError::Removed(config.member.0));
         }
         let applied = cluster.applied().0;
-        let node = open_node(&config, &log, &membership, (applied, start), now.moment)?;
+        let node = open_node(&config, &log, &membership, applied, start, now.moment)?;
         let mut group = Self {
             config,
             kv,
@@ -92,7 +92,8 @@ impl Group {
             &self.config,
             &self.log,
             &self.membership,
-            (applied, Start::Restart),
+            applied,
+            Start::Restart,
             now.moment,
         );
         self.node = opened.map_err(|error| Fatal::Log(error.to_string()))?;
@@ -226,7 +227,8 @@ fn open_node(
     config: &Config,
     log: &LogStore,
     membership: &Membership,
-    (applied, start): (Index, Start),
+    applied: Index,
+    start: Start,
     now: Moment,
 ) -> Result<Node, yadkv_consensus::OpenError> {
     let mut raft = yadkv_consensus::Config::new(GROUP, config.member, config.boot_id, config.seed);

@@ -114,13 +114,20 @@ struct Contact {
     at: Moment,
 }
 
+/// An incarnation, and the index of the log entry that has admitted it.
+#[derive(Clone, Copy, Debug, Default)]
+struct Admission {
+    incarnation: u64,
+    index: u64,
+}
+
 /// This member's volatile knowledge of incarnations.
 #[derive(Debug, Default)]
 pub(super) struct Incarnations {
     /// The incarnation of the local directory, or 0 if an earlier release created it without one.
     own: u64,
-    /// The latest incarnation that others have admitted for this member, with its log index.
-    admitted: (u64, u64),
+    /// The latest incarnation that others have admitted for this member.
+    admitted: Admission,
     /// True if the cluster is known to be initialised.
     initialized: bool,
     /// True if another member has reported this one as removed.
@@ -177,13 +184,18 @@ impl Incarnations {
         if own == 0 || planted::is(Planted::PdLostMemberCounts) {
             return MemberStatus::Active;
         }
-        let other = admitted.0 != 0 && admitted.0 != own;
-        match group.is_empty() {
-            true if other => MemberStatus::Lost,
-            true if initialized => MemberStatus::Waiting,
-            false if other && admitted.1 > self.admitted_at(group) => MemberStatus::Replaced,
-            _ => MemberStatus::Active,
+        let other = admitted.incarnation != 0 && admitted.incarnation != own;
+        if group.is_empty() {
+            if other {
+                return MemberStatus::Lost;
+            }
+            if initialized {
+                return MemberStatus::Waiting;
+            }
+        } else if other && admitted.index > self.admitted_at(group) {
+            return MemberStatus::Replaced;
         }
+        MemberStatus::Active
     }
 
     /// Returns the index at which the local state admitted this incarnation, or 0.
@@ -258,7 +270,9 @@ impl Incarnations {
             MemberStatus::Active => is_current || planted::is(Planted::PdLostMemberCounts),
             // Accept only the snapshot from the leader that admitted this incarnation.
             MemberStatus::Waiting => {
-                is_current && self.admitted.0 == self.own && matches!(payload, Payload::Snapshot(_))
+                is_current
+                    && self.admitted.incarnation == self.own
+                    && matches!(payload, Payload::Snapshot(_))
             }
             MemberStatus::Lost
             | MemberStatus::Replaced
@@ -273,8 +287,11 @@ impl Incarnations {
     fn observe(&mut self, group: &Group, header: &Greeting) {
         let before = self.status(group);
         self.initialized |= header.begun;
-        if header.known != 0 && header.known_since >= self.admitted.1 {
-            self.admitted = (header.known, header.known_since);
+        if header.known != 0 && header.known_since >= self.admitted.index {
+            self.admitted = Admission {
+                incarnation: header.known,
+                index: header.known_since,
+            };
         }
         let status = self.status(group);
         if status != before {

@@ -191,11 +191,14 @@ impl Membership {
                 changes.push(change);
             }
         }
-        match (self.is_joint(), next.is_joint(), &changes[..]) {
-            (false, false, [change]) => Some(ConfChange::Simple(*change)),
-            (false, true, [_, ..]) => Some(ConfChange::Enter(changes)),
-            (true, false, []) => Some(ConfChange::Leave),
-            _ => None,
+        if self.is_joint() {
+            (!next.is_joint() && changes.is_empty()).then_some(ConfChange::Leave)
+        } else if next.is_joint() {
+            (!changes.is_empty()).then_some(ConfChange::Enter(changes))
+        } else if let [change] = changes[..] {
+            Some(ConfChange::Simple(change))
+        } else {
+            None
         }
     }
 }

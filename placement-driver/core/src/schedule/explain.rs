@@ -116,7 +116,8 @@ fn describe_replica_move(view: &View<'_>, region: &RegionView, from: StoreId, to
         .and_then(|(score, size)| view.data.shortfall(to, size, score));
     describe_move(
         false,
-        (from, to),
+        from,
+        to,
         score,
         filter_move(view, region, from, to),
         shortfall,
@@ -125,7 +126,8 @@ fn describe_replica_move(view: &View<'_>, region: &RegionView, from: StoreId, to
 
 fn describe_move(
     transfer: bool,
-    (from, to): (StoreId, StoreId),
+    from: StoreId,
+    to: StoreId,
     score: Option<Score>,
     rejection: Option<Rejection>,
     shortfall: Option<f64>,

@@ -257,10 +257,12 @@ impl Totals {
         let sharing = stores.filter(|(_, store)| !store.is_lost());
         let leaders = sharing.clone().map(|(id, store)| {
             let leaders = inputs.projected.store(*id).leaders.len();
-            let weight = match (store.is_evicted, store.is_slow) {
-                (true, _) => WEIGHT_MIN,
-                (false, true) => SLOW_WEIGHT * store.leader_weight,
-                (false, false) => store.leader_weight,
+            let weight = if store.is_evicted {
+                WEIGHT_MIN
+            } else if store.is_slow {
+                SLOW_WEIGHT * store.leader_weight
+            } else {
+                store.leader_weight
             };
             (*id, leaders as f64, weight)
         });

@@ -7,6 +7,7 @@ use yadkv_proto::api::PdResponse;
 use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, UpdateServiceGcSafePointRequest};
 use yadkv_proto::placementpb::GcBarrier;
+use yadkv_proto::ts::Ts;
 
 /// The action to take when a command has been applied or has failed.
 pub(crate) enum Completion {
@@ -34,7 +35,7 @@ pub(crate) enum Completion {
     Join(Reply, PeerId),
     Members(AdminReply),
     /// A client sent `UpdateGCSafePoint` with this timestamp.
-    GcSafePoint(u64, Reply),
+    GcSafePoint(Ts, Reply),
     /// A claim of the V1 key space.
     ClaimV1(Reply),
     Barrier(BarrierReply),

@@ -22,12 +22,13 @@ use yadkv_proto::metapb::{Peer, Region, Store, StoreLabel};
 use yadkv_proto::pdpb::{AllocIdRequest, PutStoreRequest, RequestHeader, TsoRequest};
 use yadkv_proto::placementpb::{Tune, tune};
 use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberRequest, MemberPlace};
 
 /// The initial wall clock, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_700_000_000_000;
 /// The timestamp of the start. Scenarios give safe points relative to it.
-pub const FIRST_TIMESTAMP: u64 = EPOCH_MS << 18;
+pub const FIRST_TIMESTAMP: u64 = Ts::first_of_ms(EPOCH_MS).0;
 const LATENCY_MS: u64 = 2;
 const TICK_MS: u64 = 100;
 
@@ -397,7 +398,7 @@ impl Harness {
             panic!("the leader issues a timestamp");
         };
         let timestamp = response.timestamp.expect("the response has a timestamp");
-        (timestamp.physical << 18 | timestamp.logical) as u64
+        Ts::from(timestamp).0
     }
 
     pub fn cluster_id(&self) -> u64 {

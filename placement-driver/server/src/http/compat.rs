@@ -103,8 +103,8 @@ fn size(bytes: u64) -> String {
     let mut left = bytes as f64;
     let mut unit = 0;
     while left >= 1024.0 && unit + 1 < units.len() {
-        left = left / 1024.0;
-        unit = unit + 1;
+        left /= 1024.0;
+        unit += 1;
     }
     let places = match left {
         ..10.0 => 3,

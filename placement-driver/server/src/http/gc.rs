@@ -21,11 +21,11 @@ pub(super) fn to_json(overview: &Overview, keys: KeyFormat) -> Gc {
         ttl_s: (barrier.ttl_seconds != i64::MAX).then_some(barrier.ttl_seconds),
     });
     Gc {
-        safe_point: gc.safe_point,
+        safe_point: gc.safe_point.0,
         age_s: gc.age.as_secs(),
         life_s: gc.life.as_secs_f64(),
         resolved: gc.resolved.0,
-        slowest_key: keys.show(&gc.resolved.1),
+        slowest_key: keys.show(&gc.slowest_key),
         held_by: held_by(gc),
         barriers: barriers.collect(),
         garbage_rows: gc.garbage,

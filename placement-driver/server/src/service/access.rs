@@ -88,10 +88,14 @@ impl Dispatcher {
 
     /// Returns a member's URL for a caller. During and after the move to TLS, the stored scheme may be wrong.
     pub(crate) fn url_for(&self, principal: &Principal, url: &str) -> String {
-        match (self.gate.tls().is_on(), principal.is_encrypted) {
-            (false, _) => url.to_owned(),
-            (true, true) => format!("https://{}", host_and_port(url)),
-            (true, false) => format!("http://{}", host_and_port(url)),
+        if !self.gate.tls().is_on() {
+            return url.to_owned();
         }
+        let scheme = if principal.is_encrypted {
+            "https"
+        } else {
+            "http"
+        };
+        format!("{scheme}://{}", host_and_port(url))
     }
 }

@@ -9,13 +9,14 @@ use tonic::Status;
 use yadkv_access::quota::Bucket;
 use yadkv_access_server::{PerTenant, Principal};
 use yadkv_proto::api::PdRequest;
+use yadkv_proto::ts::Ts;
 
 /// The number of one tenant's requests in the driver, which is a sixteenth of its queue.
 const REQUESTS_MAX: usize = 1024;
 /// A sixty-fourth of what the oracle can issue. A transaction needs two.
 const TIMESTAMPS_PER_SECOND: f64 = 4_096_000.0;
 /// A larger request is invalid, and gets its error without a delay.
-const COUNT_MAX: u32 = 1 << 18;
+const COUNT_MAX: u32 = Ts::PER_MS as u32;
 
 #[derive(Default)]
 pub struct Shares(PerTenant<Share>);

@@ -43,11 +43,18 @@ pub(in crate::replica) struct TransferId {
     pub(in crate::replica) number: u64,
 }
 
+/// The last log entry that a snapshot includes.
+#[derive(Clone, Copy)]
+struct LogPosition {
+    index: Index,
+    term: Term,
+}
+
 /// A partly received snapshot.
 struct IncomingSnapshot {
     id: TransferId,
     cluster_id: u64,
-    position: (Index, Term),
+    position: LogPosition,
     decoder: ChunkDecoder,
     records: Records,
     /// Replaces the whole state.
@@ -64,7 +71,7 @@ pub(in crate::replica) struct CompleteSnapshot {
 }
 
 impl IncomingSnapshot {
-    fn begin(id: TransferId, head: &SnapshotHead, position: (Index, Term), now: Moment) -> Self {
+    fn begin(id: TransferId, head: &SnapshotHead, position: LogPosition, now: Moment) -> Self {
         let mut batch = WriteBatch::new();
         if !planted::is(Planted::PdOldStateKept) {
             for family in record::ALL {
@@ -110,8 +117,9 @@ impl IncomingSnapshot {
 
     fn finish(self) -> Result<CompleteSnapshot, String> {
         let cluster = Cluster::from_records(self.records).map_err(|error| error.to_string())?;
-        let payload = (self.cluster_id, self.position);
-        if (cluster.id().unwrap_or_default().0, cluster.applied()) != payload {
+        if cluster.id().unwrap_or_default().0 != self.cluster_id
+            || cluster.applied() != (self.position.index, self.position.term)
+        {
             return Err("the records do not match the snapshot header".into());
         }
         Ok(CompleteSnapshot {
@@ -246,7 +254,7 @@ impl SnapshotReceiver {
 fn check_head<'a>(
     group: &Group,
     head: Option<&'a SnapshotHead>,
-) -> Result<(&'a SnapshotHead, (Index, Term)), String> {
+) -> Result<(&'a SnapshotHead, LogPosition), String> {
     let head = head.ok_or("the snapshot header is missing")?;
     if head.format != TRANSFER_FORMAT {
         let found = head.format;
@@ -266,11 +274,18 @@ fn check_head<'a>(
     if applied.index == 0 || applied.term == 0 || applied.term > head.term {
         return Err("the snapshot header is inconsistent".into());
     }
-    Ok((head, (Index(applied.index), Term(applied.term))))
+    Ok((
+        head,
+        LogPosition {
+            index: Index(applied.index),
+            term: Term(applied.term),
+        },
+    ))
 }
 
 /// Returns whether the local log cannot reach this index and term.
-fn needs_snapshot(group: &Group, (index, term): (Index, Term)) -> bool {
+fn needs_snapshot(group: &Group, position: LogPosition) -> bool {
+    let LogPosition { index, term } = position;
     index > group.node.commit() && group.node.term_at(index) != Some(term)
 }
 

@@ -70,10 +70,12 @@ struct OutgoingSnapshot {
 
 impl OutgoingSnapshot {
     fn timeout(&self) -> Duration {
-        match (self.rejected, self.chunk.last) {
-            (true, _) => REJECTION_BACKOFF,
-            (_, true) => INSTALL_TIMEOUT,
-            _ => IDLE_TIMEOUT,
+        if self.rejected {
+            REJECTION_BACKOFF
+        } else if self.chunk.last {
+            INSTALL_TIMEOUT
+        } else {
+            IDLE_TIMEOUT
         }
     }
 

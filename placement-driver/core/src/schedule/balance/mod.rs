@@ -303,7 +303,7 @@ fn best_target(
         let transferee = choose_transferee(view, region, from);
         let score = match &transferee {
             Some(transferee) => {
-                score_leader_move(view, id, (from, StoreId(transferee.store_id)), *to)?
+                score_leader_move(view, id, from, StoreId(transferee.store_id), *to)?
             }
             None => score,
         };
@@ -380,7 +380,8 @@ pub fn score_move(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> 
 fn score_leader_move(
     view: &View<'_>,
     id: RegionId,
-    (from, transferee): (StoreId, StoreId),
+    from: StoreId,
+    transferee: StoreId,
     to: StoreId,
 ) -> Option<Score> {
     let projection = view.inputs.projected.region(id)?;

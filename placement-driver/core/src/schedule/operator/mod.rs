@@ -131,7 +131,8 @@ impl Operator {
     /// store in the meantime, and the store would reject an older id.
     fn advance(&mut self, ids: &mut IdAllocator, now: Moment) -> bool {
         if let Some(Step::AddLearner(Peer { id: old, .. })) = self.steps.get(self.done + 1) {
-            let (old, Some(new)) = (*old, ids.allocate(1)) else {
+            let old = *old;
+            let Some(new) = ids.allocate(1) else {
                 return false;
             };
             let later = &mut self.steps[self.done + 1..];
@@ -276,8 +277,8 @@ impl Operators {
         let region = RegionId(reported.region.id);
         let operator = self.running.get_mut(&region)?;
         let RegionEpoch { version, conf_ver } = epoch_of(reported.region);
-        let prepared = (operator.version + 1, operator.conf_ver + 1);
-        if operator.is_merging() && (version, conf_ver) == prepared {
+        let is_prepared = version == operator.version + 1 && conf_ver == operator.conf_ver + 1;
+        if operator.is_merging() && is_prepared {
             // The merge is prepared. Next the region either disappears or reports a rollback.
             operator.last_sent = now;
             return None;
@@ -349,10 +350,10 @@ impl Operators {
     /// Finishes the operator of a region that has left the map. For a merge this means success.
     pub fn on_region_removed(&mut self, region: RegionId) {
         self.last_placement.remove(&region);
-        match self.running.get(&region).map(Operator::is_merging) {
-            Some(true) => self.finish(region, Status::Success),
-            Some(false) => self.finish(region, Status::Cancel),
-            None => {}
+        if self.running.get(&region).is_some_and(Operator::is_merging) {
+            self.finish(region, Status::Success);
+        } else {
+            self.cancel(region);
         }
     }
 

@@ -385,7 +385,9 @@ mod tests {
     #[test]
     fn a_replica_moves_step_by_step() {
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
-        let (one, two, three) = (peer(1, Voter), peer(2, Voter), peer(3, Voter));
+        let one = peer(1, Voter);
+        let two = peer(2, Voter);
+        let three = peer(3, Voter);
         let new = peer(4, Learner);
         let add = Step::AddLearner(new);
         assert!(matches!(
@@ -427,7 +429,9 @@ mod tests {
     #[test]
     fn a_corrupt_learner_is_never_promoted() {
         use PeerRole::{Learner, Voter};
-        let (one, two, new) = (peer(1, Voter), peer(2, Voter), peer(4, Learner));
+        let one = peer(1, Voter);
+        let two = peer(2, Voter);
+        let new = peer(4, Learner);
         let steps = [
             Step::Promote(new),
             Step::Exchange {
@@ -469,7 +473,8 @@ mod tests {
     #[test]
     fn concurrent_changes_make_a_step_impossible() {
         use PeerRole::{Learner, Voter};
-        let (one, two) = (peer(1, Voter), peer(2, Voter));
+        let one = peer(1, Voter);
+        let two = peer(2, Voter);
         let mut other = peer(4, Learner);
         other.id = 99;
         let add = Step::AddLearner(peer(4, Learner));

@@ -242,7 +242,8 @@ pub(crate) fn remove(
 /// Replaces a voter with a learner, which need not be named if there is only one.
 pub(crate) fn replace(
     ctx: &mut MembershipContext<'_>,
-    (old, new): (PeerId, Option<PeerId>),
+    old: PeerId,
+    new: Option<PeerId>,
     reply: AdminReply,
     deadline: Moment,
 ) {

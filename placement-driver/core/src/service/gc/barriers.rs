@@ -1,6 +1,5 @@
 //! GC barriers, which hold the safe point back until they are deleted or expire.
 
-use super::LOGICAL_BITS;
 use super::all_members_support_gc;
 use crate::cluster::{ApplyResult, CommandError};
 use crate::error::RequestError;
@@ -23,6 +22,7 @@ use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{DeleteBarrier, GcBarrier, SetBarrier};
 use yadkv_proto::tenant;
 use yadkv_proto::time::Now;
+use yadkv_proto::ts::Ts;
 
 const NAME_BYTES_MAX: usize = 256;
 
@@ -92,7 +92,7 @@ fn set_barrier(
     }
     // Capping it instead would stop GC at a timestamp that the client did not ask for.
     let latest_ms = ctx.now.wall_ms.max(ctx.cluster.tso_bound_ms());
-    if barrier.ts >> LOGICAL_BITS > latest_ms.saturating_add(BARRIER_AHEAD_MAX_MS) {
+    if Ts(barrier.ts).physical_ms() > latest_ms.saturating_add(BARRIER_AHEAD_MAX_MS) {
         let reason = format!(
             "GC barrier timestamp {} is in the future: use a timestamp that PD has issued",
             barrier.ts
@@ -139,7 +139,7 @@ pub(crate) fn expire(ctx: &mut Context<'_>) {
     let mut over = Vec::new();
     for barrier in ctx.cluster.barriers() {
         let holds_history =
-            barrier.name.starts_with(HISTORY_BARRIER) && barrier.ts <= ctx.cluster.safe_point();
+            barrier.name.starts_with(HISTORY_BARRIER) && Ts(barrier.ts) <= ctx.cluster.safe_point();
         if barrier.expires_ms <= ctx.now.wall_ms || has_lost_its_schedule(ctx, barrier) {
             over.push(barrier.clone());
         } else if holds_history && is_short_of_disk(ctx) {
@@ -195,7 +195,7 @@ pub(crate) fn respond(ctx: &Context<'_>, reply: BarrierReply, result: ApplyResul
                 header,
                 service_id: request.service_id,
                 ttl: request.ttl,
-                min_safe_point: lowest.max(ctx.cluster.safe_point()),
+                min_safe_point: lowest.max(ctx.cluster.safe_point().0),
             };
             reply(Ok(PdResponse::UpdateServiceGcSafePoint(response)));
         }

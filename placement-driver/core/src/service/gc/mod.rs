@@ -34,9 +34,8 @@ use yadkv_proto::placementpb::{RaiseGcSafePoint, RaiseSafePoint};
 use yadkv_proto::tenant;
 use yadkv_proto::time::Now;
 use yadkv_proto::transaction::LIFE_MAX;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{ReportResolvedRequest, ReportResolvedResponse, ResolvedRange};
-
-const LOGICAL_BITS: u32 = 18;
 
 /// The number of times that the safe point advances per `gc.life`.
 const STEPS: u32 = 10;
@@ -45,7 +44,7 @@ const STEPS: u32 = 10;
 pub(crate) struct GcService {
     ranges: ResolvedRanges,
     /// The last safe point that this leader proposed.
-    proposed: u64,
+    proposed: Ts,
 }
 
 impl GcService {
@@ -68,17 +67,17 @@ impl GcService {
         drop_future_ranges(&mut request.ranges, store, current_ms);
         // The cap applies to what is recorded, or an excessive report would keep raising the safe point as the target advances.
         for range in &mut request.ranges {
-            range.ts = range.ts.min(target);
+            range.ts = range.ts.min(target.0);
         }
         self.ranges.report(store, request.ranges, request.garbage);
         let step = (life / STEPS).as_millis() as u64;
         // Earlier reports lie above the target if `gc.life` has been raised since.
         let reached = self.ranges.resolved().1.min(target);
         let last = safe_point.max(self.proposed);
-        if is_supported && reached >> LOGICAL_BITS >= (last >> LOGICAL_BITS) + step.max(1) {
+        if is_supported && reached.physical_ms() >= last.physical_ms() + step.max(1) {
             self.proposed = reached;
             let raise = Operation::RaiseSafePoint(RaiseSafePoint {
-                safe_point: reached,
+                safe_point: reached.0,
             });
             ctx.propose(raise, Completion::Nothing);
         }
@@ -89,11 +88,11 @@ impl GcService {
         }
         let again = (life / STEPS / 2).clamp(Duration::from_millis(100), Duration::from_secs(10));
         reply(Ok(PdResponse::ReportResolved(ReportResolvedResponse {
-            target,
-            safe_point,
+            target: target.0,
+            safe_point: safe_point.0,
             again_ms: again.as_millis() as u64,
             life_ms: life.as_millis() as u64,
-            lock_floor: lock_floor(ctx, current_ms),
+            lock_floor: lock_floor(ctx, current_ms).0,
         })));
     }
 
@@ -103,7 +102,8 @@ impl GcService {
             safe_point: ctx.cluster.safe_point(),
             age: age(ctx.cluster.safe_point(), ctx.now),
             life: ctx.config.gc.life,
-            resolved: (resolved, Bytes::copy_from_slice(slowest)),
+            resolved,
+            slowest_key: Bytes::copy_from_slice(slowest),
             barriers: query::gc::barriers(&ctx.query()),
             garbage: self.ranges.garbage(),
         }
@@ -117,15 +117,13 @@ pub(crate) fn update_safe_point(
     request: &UpdateGcSafePointRequest,
     reply: Reply,
 ) {
-    let requested = request
-        .safe_point
-        .min(last_timestamp(tso.current_ms(ctx.now)));
+    let requested = Ts(request.safe_point).min(Ts::last_of_ms(tso.current_ms(ctx.now)));
     if tenant::of_request(request.header.as_ref()).is_some() {
         // Other clients would get the tenant's value back as the cluster's.
         return on_safe_point_updated(ctx, tso, requested, reply);
     }
     let raise = Operation::RaiseGcSafePoint(RaiseGcSafePoint {
-        safe_point: requested,
+        safe_point: requested.0,
     });
     ctx.propose(raise, Completion::GcSafePoint(requested, reply));
 }
@@ -137,18 +135,18 @@ pub(crate) fn update_safe_point(
 pub(crate) fn on_safe_point_updated(
     ctx: &Context<'_>,
     tso: &mut TsoService,
-    requested: u64,
+    requested: Ts,
     reply: Reply,
 ) {
     let life = ctx.config.gc.life;
     let current_ms = tso.current_ms(ctx.now);
-    let confirmed = target(current_ms, life)..=last_timestamp(current_ms);
+    let confirmed = target(current_ms, life)..=Ts::last_of_ms(current_ms);
     // An older release may have recorded a future timestamp, which must not be returned for ever.
     let requests = [ctx.cluster.requested_safe_point(), requested];
     let highest = requests.into_iter().find(|ts| confirmed.contains(ts));
     let response = UpdateGcSafePointResponse {
         header: header(ctx.cluster_id()),
-        new_safe_point: highest.unwrap_or(0).max(ctx.cluster.safe_point()),
+        new_safe_point: highest.unwrap_or(Ts::ZERO).max(ctx.cluster.safe_point()).0,
     };
     reply(Ok(PdResponse::UpdateGcSafePoint(response)));
 }
@@ -156,43 +154,35 @@ pub(crate) fn on_safe_point_updated(
 /// Returns whether every member supports the GC commands: all have announced it, or one has
 /// been applied already.
 fn all_members_support_gc(ctx: &Context<'_>) -> bool {
-    let in_use = ctx.cluster.safe_point() > 0 || !ctx.cluster.barriers().is_empty();
+    let in_use = !ctx.cluster.safe_point().is_zero() || !ctx.cluster.barriers().is_empty();
     in_use || ctx.replica.all_members_upgraded()
 }
 
 /// Returns the age of a safe point, or zero if there is none.
-fn age(safe_point: u64, now: Now) -> Duration {
-    let age_ms = now.wall_ms.saturating_sub(safe_point >> LOGICAL_BITS);
-    Duration::from_millis(match safe_point {
-        0 => 0,
-        _ => age_ms,
-    })
-}
-
-/// Returns the last timestamp of a millisecond.
-fn last_timestamp(physical_ms: u64) -> u64 {
-    physical_ms << LOGICAL_BITS | ((1 << LOGICAL_BITS) - 1)
+fn age(safe_point: Ts, now: Now) -> Duration {
+    if safe_point.is_zero() {
+        return Duration::ZERO;
+    }
+    Duration::from_millis(now.wall_ms.saturating_sub(safe_point.physical_ms()))
 }
 
 /// Returns the GC target: the highest safe point that `gc.life` allows.
-fn target(current_ms: u64, life: Duration) -> u64 {
-    current_ms.saturating_sub(life.as_millis() as u64) << LOGICAL_BITS
+fn target(current_ms: u64, life: Duration) -> Ts {
+    Ts::first_of_ms(current_ms.saturating_sub(life.as_millis() as u64))
 }
 
 /// Returns the timestamp up to which transactions may take no further locks. They have expired, and neither
 /// `gc.life` nor a barrier protects their snapshots.
-fn lock_floor(ctx: &Context<'_>, current_ms: u64) -> u64 {
+fn lock_floor(ctx: &Context<'_>, current_ms: u64) -> Ts {
     let expired = target(current_ms, ctx.config.gc.life.max(LIFE_MAX));
     let barriers = ctx.cluster.barriers().iter();
-    barriers.fold(expired, |floor, barrier| {
-        floor.min(barrier.ts.saturating_sub(1))
-    })
+    barriers.fold(expired, |floor, barrier| floor.min(Ts(barrier.ts).prev()))
 }
 
 /// Removes the ranges that are reported as resolved up to a future timestamp, which no store can know.
 fn drop_future_ranges(ranges: &mut Vec<ResolvedRange>, store: StoreId, current_ms: u64) {
     let reported = ranges.len();
-    ranges.retain(|range| range.ts <= last_timestamp(current_ms));
+    ranges.retain(|range| Ts(range.ts) <= Ts::last_of_ms(current_ms));
     if ranges.len() < reported {
         tracing::warn!(
             store = store.0,

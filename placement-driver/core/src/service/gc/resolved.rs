@@ -9,13 +9,14 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use yadkv_proto::id::StoreId;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::ResolvedRange;
 
 /// The reports received in this leader's term.
 #[derive(Debug)]
 pub(super) struct ResolvedRanges {
     /// The resolved timestamp from each key up to the next.
-    resolved: BTreeMap<Bytes, u64>,
+    resolved: BTreeMap<Bytes, Ts>,
     /// The number of garbage rows that each store reported.
     garbage: BTreeMap<StoreId, u64>,
 }
@@ -23,7 +24,7 @@ pub(super) struct ResolvedRanges {
 impl Default for ResolvedRanges {
     fn default() -> Self {
         Self {
-            resolved: BTreeMap::from([(Bytes::new(), 0)]),
+            resolved: BTreeMap::from([(Bytes::new(), Ts::ZERO)]),
             garbage: BTreeMap::new(),
         }
     }
@@ -40,13 +41,14 @@ impl ResolvedRanges {
         }
     }
 
-    fn before(&self, bound: Bound<&Bytes>) -> Option<u64> {
+    fn before(&self, bound: Bound<&Bytes>) -> Option<Ts> {
         let mut before = self.resolved.range::<Bytes, _>((Bound::Unbounded, bound));
         before.next_back().map(|(_, ts)| *ts)
     }
 
     fn resolve(&mut self, ResolvedRange { start, end, ts }: ResolvedRange) {
-        let behind = self.before(Bound::Included(&end)).unwrap_or(0);
+        let ts = Ts(ts);
+        let behind = self.before(Bound::Included(&end)).unwrap_or(Ts::ZERO);
         let upper = if end.is_empty() {
             Bound::Unbounded
         } else {
@@ -61,9 +63,9 @@ impl ResolvedRanges {
         }
         if !end.is_empty() {
             if behind == ts {
-                drop(self.resolved.remove(&end))
+                self.resolved.remove(&end);
             } else {
-                drop(self.resolved.insert(end, behind))
+                self.resolved.insert(end, behind);
             }
         }
         if self.before(Bound::Excluded(&start)) != Some(ts) {
@@ -72,9 +74,9 @@ impl ResolvedRanges {
     }
 
     /// Returns the first key with the lowest resolved timestamp, and that timestamp.
-    pub(super) fn resolved(&self) -> (&[u8], u64) {
+    pub(super) fn resolved(&self) -> (&[u8], Ts) {
         let lowest = self.resolved.iter().min_by_key(|(_, ts)| **ts);
-        lowest.map_or((&[], 0), |(key, ts)| (key, *ts))
+        lowest.map_or((&[], Ts::ZERO), |(key, ts)| (key, *ts))
     }
 
     /// Returns the number of rows that GC can delete now or later.
@@ -100,13 +102,13 @@ mod tests {
     #[test]
     fn the_slowest_region_decides() {
         let mut gc = ResolvedRanges::default();
-        assert_eq!(gc.resolved(), (&b""[..], 0));
+        assert_eq!(gc.resolved(), (&b""[..], Ts(0)));
         gc.report(StoreId(1), vec![range("", "m", 10)], 5);
-        assert_eq!(gc.resolved(), (&b"m"[..], 0));
+        assert_eq!(gc.resolved(), (&b"m"[..], Ts(0)));
         gc.report(StoreId(2), vec![range("m", "", 8)], 7);
-        assert_eq!((gc.resolved(), gc.garbage()), ((&b"m"[..], 8), 12));
+        assert_eq!((gc.resolved(), gc.garbage()), ((&b"m"[..], Ts(8)), 12));
         gc.report(StoreId(1), vec![range("m", "", 10)], 3);
-        assert_eq!((gc.resolved(), gc.garbage()), ((&b""[..], 10), 10));
+        assert_eq!((gc.resolved(), gc.garbage()), ((&b""[..], Ts(10)), 10));
         assert_eq!(gc.resolved.len(), 1, "equal neighbours are coalesced");
     }
 
@@ -127,10 +129,10 @@ mod tests {
                     keys[usize::from(key)] = ts;
                 }
                 let found: Vec<u64> = (0..12)
-                    .map(|key| gc.before(Bound::Included(&bound(key).into())).unwrap_or(99))
+                    .map(|key| gc.before(Bound::Included(&bound(key).into())).map_or(99, |ts| ts.0))
                     .collect();
                 prop_assert_eq!(&found[..], &keys[..]);
-                prop_assert_eq!(gc.resolved().1, keys.iter().copied().min().unwrap_or(0));
+                prop_assert_eq!(gc.resolved().1, Ts(keys.iter().copied().min().unwrap_or(0)));
             }
         }
     }

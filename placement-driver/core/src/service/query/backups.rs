@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{BackupSpec, Job, JobState, Schedule, Selection, Window};
-use yadkv_proto::job::physical_ms;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{GetJobsRequest, GetJobsResponse, GetMetadataResponse};
 
 /// The age at which the newest backup is overdue in a cluster without schedules.
@@ -131,7 +131,7 @@ pub(crate) fn overview(ctx: &QueryContext<'_>) -> BackupOverview {
     let is_recent_gap = |one: &&Window| {
         one.gap
             && one.continuous
-            && ctx.wall_ms.saturating_sub(physical_ms(one.to_ts)) < GAP_AGE_MAX_MS
+            && ctx.wall_ms.saturating_sub(Ts(one.to_ts).physical_ms()) < GAP_AGE_MAX_MS
     };
     BackupOverview {
         age,

@@ -33,7 +33,7 @@ pub(crate) fn barriers(ctx: &QueryContext<'_>) -> Vec<GcBarrierInfo> {
 }
 
 fn scoped(ctx: &QueryContext<'_>, scope: Option<KeyspaceScope>, without_barriers: bool) -> GcState {
-    let safe_point = ctx.cluster.safe_point();
+    let safe_point = ctx.cluster.safe_point().0;
     GcState {
         keyspace_scope: scope,
         is_keyspace_level_gc: false,
@@ -71,7 +71,7 @@ pub(super) fn all_states(
 
 /// Handles `AdvanceTxnSafePoint`.
 pub(super) fn advance_txn(ctx: &QueryContext<'_>) -> AdvanceTxnSafePointResponse {
-    let safe_point = ctx.cluster.safe_point();
+    let safe_point = ctx.cluster.safe_point().0;
     AdvanceTxnSafePointResponse {
         header: ctx.header(),
         old_txn_safe_point: safe_point,
@@ -82,7 +82,7 @@ pub(super) fn advance_txn(ctx: &QueryContext<'_>) -> AdvanceTxnSafePointResponse
 
 /// Handles `AdvanceGCSafePoint`.
 pub(super) fn advance_gc(ctx: &QueryContext<'_>) -> AdvanceGcSafePointResponse {
-    let safe_point = ctx.cluster.safe_point();
+    let safe_point = ctx.cluster.safe_point().0;
     AdvanceGcSafePointResponse {
         header: ctx.header(),
         old_gc_safe_point: safe_point,

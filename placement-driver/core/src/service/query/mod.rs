@@ -162,7 +162,7 @@ pub fn read(ctx: &QueryContext<'_>, request: &PdRequest) -> Option<PdResponse> {
         }),
         PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(pdpb::GetGcSafePointResponse {
             header: ctx.header(),
-            safe_point: ctx.cluster.safe_point(),
+            safe_point: ctx.cluster.safe_point().0,
         }),
         PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(ctx, request)),
         PdRequest::GetAllKeyspacesGcStates(request) => {

@@ -27,6 +27,7 @@ use yadkv_proto::metapb::{Peer, Region, Store};
 use yadkv_proto::pdpb::{GcBarrierInfo, PeerStats, StoreStats};
 use yadkv_proto::storagepb::{Rule, V1Owner};
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::Cycle;
 
 /// The number of regions per page.
@@ -146,13 +147,15 @@ impl RuleOverview {
 #[derive(Clone, Debug)]
 pub struct GcOverview {
     /// GC removes versions that were superseded at or before this timestamp.
-    pub safe_point: u64,
+    pub safe_point: Ts,
     /// The age of the safe point, or 0 if there is none yet.
     pub age: Duration,
     /// The minimum retention of old versions.
     pub life: Duration,
-    /// The lowest resolved timestamp reported to this leader, and the first key that has it.
-    pub resolved: (u64, Bytes),
+    /// The lowest resolved timestamp reported to this leader.
+    pub resolved: Ts,
+    /// The first key that has that timestamp.
+    pub slowest_key: Bytes,
     pub barriers: Vec<GcBarrierInfo>,
     /// The number of rows that GC can delete now or later.
     pub garbage: u64,

@@ -63,14 +63,12 @@ impl Patrol {
                 // This store may be the target that stuck regions need.
                 self.to_check.extend(self.stuck.keys());
             }
-            let leaves = store.status.is_draining();
-            match self.draining.contains_key(id) {
-                false if leaves => {
-                    let data = projected.data(*id);
-                    self.draining.insert(*id, (ctx.now.moment, data));
-                }
-                true if !leaves => drop(self.draining.remove(id)),
-                _ => {}
+            if store.status.is_draining() {
+                self.draining
+                    .entry(*id)
+                    .or_insert_with(|| (ctx.now.moment, projected.data(*id)));
+            } else {
+                self.draining.remove(id);
             }
         }
     }

@@ -23,9 +23,10 @@
 
 use std::time::Duration;
 use yadkv_proto::time::{Moment, Now};
+use yadkv_proto::ts::Ts;
 
 /// Logical timestamps in one physical millisecond.
-pub const LOGICAL_MAX: u64 = 1 << 18;
+pub const LOGICAL_MAX: u64 = Ts::PER_MS;
 /// The distance by which a new bound leads the clock. The next leader starts there, so a larger one
 /// would expire live locks at a failover.
 pub const AHEAD_MAX_MS: u64 = 500;
@@ -49,6 +50,12 @@ pub enum Allocation {
     Wait,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Anchor {
+    at: Moment,
+    physical: u64,
+}
+
 /// The timestamp oracle of one leader term.
 #[derive(Debug)]
 pub struct Oracle {
@@ -61,7 +68,7 @@ pub struct Oracle {
     /// The proposed bound, at least `bound_ms`.
     proposed_ms: u64,
     /// The moment and value at which the physical part last followed the clock, for the rate limit.
-    anchor: (Moment, u64),
+    anchor: Anchor,
 }
 
 impl Oracle {
@@ -73,7 +80,10 @@ impl Oracle {
             logical: 0,
             bound_ms,
             proposed_ms: bound_ms,
-            anchor: (now.moment, physical),
+            anchor: Anchor {
+                at: now.moment,
+                physical,
+            },
         }
     }
 
@@ -90,13 +100,16 @@ impl Oracle {
         if now.wall_ms > physical {
             physical = now.wall_ms;
             logical = 0;
-            anchor = (now.moment, physical);
+            anchor = Anchor {
+                at: now.moment,
+                physical,
+            };
         } else if logical + count > LOGICAL_MAX {
-            physical = physical + 1;
+            physical += 1;
             logical = 0;
         }
-        let elapsed = now.moment.since(anchor.0) + Duration::from_millis(1);
-        let paced = anchor.1 + u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX / 2);
+        let elapsed = now.moment.since(anchor.at) + Duration::from_millis(1);
+        let paced = anchor.physical + u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX / 2);
         if physical >= self.bound_ms || physical > paced {
             return Allocation::Wait;
         }
@@ -118,7 +131,10 @@ impl Oracle {
             // The bound has not been raised recently, but the time below it has still passed.
             self.physical = reached;
             self.logical = 0;
-            self.anchor = (now.moment, reached);
+            self.anchor = Anchor {
+                at: now.moment,
+                physical: reached,
+            };
         }
         self.physical.min(self.bound_ms)
     }

@@ -21,7 +21,7 @@ pub(super) async fn list(http: Http) -> Reply {
     Ok(Json(json!({
         "service_gc_safe_points": Vec::from_iter(services),
         "min_service_gc_safe_point": gc.barriers.iter().map(|barrier| barrier.barrier_ts).min().unwrap_or(0),
-        "gc_safe_point": gc.safe_point,
+        "gc_safe_point": gc.safe_point.0,
     })))
 }
 

@@ -107,11 +107,11 @@ async fn list(http: Http, uri: Uri) -> Reply {
         let is_on = settings.enables(scheduler);
         let pause = overview.tuning.pause(scheduler, overview.wall_ms);
         let time = |ms| format_time(Duration::from_millis(ms));
-        shown.extend(match (status.as_deref(), with_times) {
-            (None, false) => is_on.then(|| json!(name)),
-            (Some("disabled"), false) => (!is_on).then(|| json!(name)),
-            (Some("paused"), false) => pause.map(|_| json!(name)),
-            (Some("paused"), true) => {
+        shown.extend(match status.as_deref() {
+            None if !with_times => is_on.then(|| json!(name)),
+            Some("disabled") if !with_times => (!is_on).then(|| json!(name)),
+            Some("paused") if !with_times => pause.map(|_| json!(name)),
+            Some("paused") => {
                 pause.map(|pause| json!({ "name": name, "paused_at": time(pause.since_ms), "resume_at": time(pause.until_ms) }))
             }
             _ => return Err(invalid("the status is paused or disabled, and only paused has timestamps")),
