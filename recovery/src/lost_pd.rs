@@ -15,14 +15,14 @@ use yadkv_proto::metapb::StoreState;
 use yadkv_proto::recoverypb::{Inventory, Metadata};
 
 /// A recovery that has inspected the stores, and has changed nothing yet.
-pub struct Recovery {
+pub struct PdRecovery {
     stores: Stores,
     addresses: Vec<String>,
     lost: Vec<u64>,
     wall_ms: u64,
 }
 
-impl Recovery {
+impl PdRecovery {
     /// Inspects the stores at `addresses`. `wall_ms` is this machine's clock.
     pub async fn inspect(
         runtime: Arc<dyn Runtime>,

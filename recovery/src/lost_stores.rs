@@ -27,12 +27,12 @@ const LEADER_POLL: Duration = Duration::from_millis(250);
 
 /// Returns the plan without changing anything.
 pub async fn dry_run(client: &Client, lost: &[u64]) -> Result<Report> {
-    Ok(Recovery::inspect(client, lost).await?.report())
+    Ok(QuorumRecovery::inspect(client, lost).await?.report())
 }
 
 /// Applies the confirmed plan, or finishes it after an interruption. Returns once its ranges are served.
 pub async fn apply(client: &Client, lost: &[u64], confirmation: &Confirmation) -> Result<Report> {
-    let mut recovery = Recovery::inspect(client, lost).await?;
+    let mut recovery = QuorumRecovery::inspect(client, lost).await?;
     if recovery.stores.all_serve() {
         let report = recovery.report();
         let mut lost = report
@@ -59,7 +59,7 @@ pub async fn apply(client: &Client, lost: &[u64], confirmation: &Confirmation) -
     Ok(report)
 }
 
-struct Recovery {
+struct QuorumRecovery {
     admin: AdminClient,
     lost: Vec<u64>,
     metadata: Metadata,
@@ -68,7 +68,7 @@ struct Recovery {
     stores: Stores,
 }
 
-impl Recovery {
+impl QuorumRecovery {
     async fn inspect(client: &Client, lost: &[u64]) -> Result<Self> {
         let admin = client.admin();
         let runtime = client.runtime();

@@ -25,5 +25,5 @@ pub mod routes;
 pub mod store;
 mod table;
 
-pub use rights::{Need, Refusal, Rights, Tenant};
+pub use rights::{Refusal, Requirement, Rights, Tenant};
 pub use table::{Credential, Table};

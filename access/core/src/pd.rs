@@ -3,7 +3,7 @@
 //! Every certificate gets timestamps and routes, even without a grant or after its revocation. The store then
 //! refuses its first request with the reason, whereas TiKV's clients retry an error of PD until they time out.
 
-use crate::{Need, Refusal, Rights};
+use crate::{Refusal, Requirement, Rights};
 use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::backuppb::Job;
@@ -19,7 +19,7 @@ const BARRIER_MS_MAX: u64 = 24 * 3_600_000;
 const GC_WORKER: &[u8] = b"gc_worker";
 
 /// Returns what a request needs, apart from the checks of its content.
-pub fn need(request: &PdRequest) -> Need {
+pub fn need(request: &PdRequest) -> Requirement {
     use PdRequest as R;
     match request {
         R::GetMembers(_)
@@ -38,24 +38,26 @@ pub fn need(request: &PdRequest) -> Need {
         | R::LoadKeyspace(_)
         | R::LookupKeyspace(_)
         | R::GetGcSafePoint(_)
-        | R::GetGcState(_) => Need::Certificate,
+        | R::GetGcState(_) => Requirement::Certificate,
         R::LoadKeyspaceById(_) | R::GetAllKeyspaces(_) | R::GetMetadata(_) | R::GetJobs(_) => {
-            Need::Client
+            Requirement::Client
         }
         // PD moves the safe point itself, so these calls only report it.
         R::UpdateGcSafePoint(_)
         | R::GetAllKeyspacesGcStates(_)
         | R::AdvanceTxnSafePoint(_)
-        | R::AdvanceGcSafePoint(_) => Need::Client,
-        R::UpdateServiceGcSafePoint(update) if update.service_id == GC_WORKER => Need::Client,
+        | R::AdvanceGcSafePoint(_) => Requirement::Client,
+        R::UpdateServiceGcSafePoint(update) if update.service_id == GC_WORKER => {
+            Requirement::Client
+        }
         // A tenant's own backups and restores need these.
         R::AllocId(_) | R::SaveJob(_) | R::SplitRegions(_) | R::SplitAndScatterRegions(_) => {
-            Need::Client
+            Requirement::Client
         }
         R::UpdateServiceGcSafePoint(_) | R::SetGcBarrier(_) | R::DeleteGcBarrier(_) => {
-            Need::Barrier
+            Requirement::Barrier
         }
-        R::GetOperator(_) => Need::Operator,
+        R::GetOperator(_) => Requirement::Operator,
         R::ScatterRegion(_)
         | R::MakeKeyspace(_)
         | R::UpdateKeyspaceState(_)
@@ -66,8 +68,8 @@ pub fn need(request: &PdRequest) -> Need {
         | R::SetSchedule(_)
         | R::ClaimV1(_)
         | R::SyncMetadata(_)
-        | R::RemoveLostStore(_) => Need::Admin,
-        R::GetAccess(_) | R::ChangeAccess(_) => Need::PolicyAdmin,
+        | R::RemoveLostStore(_) => Requirement::Admin,
+        R::GetAccess(_) | R::ChangeAccess(_) => Requirement::PolicyAdmin,
         R::Bootstrap(_)
         | R::PutStore(_)
         | R::StoreHeartbeat(_)
@@ -76,7 +78,7 @@ pub fn need(request: &PdRequest) -> Need {
         | R::ReportBatchSplit(_)
         | R::ReportWaits(_)
         | R::ReportResolved(_)
-        | R::JoinMember(_) => Need::Node,
+        | R::JoinMember(_) => Requirement::Node,
     }
 }
 
@@ -88,11 +90,11 @@ pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<()
         .header()
         .is_some_and(RequestHeader::speaks_for_a_store)
     {
-        rights.has(Need::Admin)?;
+        rights.has(Requirement::Admin)?;
     }
     let split = |keys: &[Bytes]| {
         if keys.is_empty() {
-            rights.has(Need::Admin)
+            rights.has(Requirement::Admin)
         } else {
             keys.iter()
                 .try_for_each(|key| rights.check_split_key(key.clone()))
@@ -101,12 +103,12 @@ pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<()
     match request {
         _ if rights.is_admin() => Ok(()),
         PdRequest::AllocId(alloc) if alloc.count > 1 || !rights.has_data() => {
-            rights.has(Need::Admin)
+            rights.has(Requirement::Admin)
         }
         PdRequest::SaveJob(save) => check_job(rights, save.job.as_ref()),
         PdRequest::SplitRegions(request) => split(&request.split_keys),
         PdRequest::SplitAndScatterRegions(request) => split(&request.split_keys),
-        PdRequest::LoadKeyspaceById(_) => rights.has(Need::Operator),
+        PdRequest::LoadKeyspaceById(_) => rights.has(Requirement::Operator),
         PdRequest::UpdateServiceGcSafePoint(update) if update.service_id != GC_WORKER => {
             check_barrier(
                 &update.service_id,
@@ -204,7 +206,7 @@ pub fn confine(principal: &str, request: &mut PdRequest) {
 
 /// Removes from a response what a principal that is not an admin may not see.
 pub fn filter(rights: &Rights, principal: &str, response: &mut PdResponse) {
-    let is_operator = rights.has(Need::Operator).is_ok();
+    let is_operator = rights.has(Requirement::Operator).is_ok();
     let keep_own_barriers = |state: &mut GcState| {
         let is_own = |name: &str| tenant::of_barrier(name) == Some(principal);
         let barriers = &mut state.gc_barriers;

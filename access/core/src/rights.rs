@@ -12,7 +12,7 @@ use yadkv_proto::yadkvpb::DataKind;
 
 /// The least that a caller must be, apart from its grants on keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum Requirement {
     /// Nothing, as for health probes.
     Nothing,
     /// Any certificate, even a revoked one, for the calls that lead a client to a store. TiKV's clients
@@ -32,7 +32,7 @@ pub enum Need {
 /// The reason why a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    Lacks(Need),
+    Lacks(Requirement),
     Revoked,
     /// The caller has no grant for this key. It is the user key within the keyspace, or a key of API V1.
     Key {
@@ -47,7 +47,10 @@ pub enum Refusal {
 impl Refusal {
     /// Returns whether the refusal holds even while the policy is not enforced.
     pub fn holds_in_every_mode(&self) -> bool {
-        matches!(self, Self::Lacks(Need::Node | Need::PolicyAdmin))
+        matches!(
+            self,
+            Self::Lacks(Requirement::Node | Requirement::PolicyAdmin)
+        )
     }
 
     fn of_key(role: Role, kind: DataKind, mut key: Bytes) -> Self {
@@ -178,16 +181,16 @@ impl Rights {
         self.is_admin
     }
 
-    pub fn has(&self, need: Need) -> Result<(), Refusal> {
+    pub fn has(&self, need: Requirement) -> Result<(), Refusal> {
         let has = match need {
-            Need::Nothing | Need::Certificate => true,
-            Need::Node => self.is_node,
-            Need::PolicyAdmin => self.is_admin,
+            Requirement::Nothing | Requirement::Certificate => true,
+            Requirement::Node => self.is_node,
+            Requirement::PolicyAdmin => self.is_admin,
             _ if self.is_revoked => return Err(Refusal::Revoked),
-            Need::Client => true,
-            Need::Barrier => self.is_admin || self.sets_barriers,
-            Need::Operator => self.is_admin || self.is_operator,
-            Need::Admin => self.is_admin,
+            Requirement::Client => true,
+            Requirement::Barrier => self.is_admin || self.sets_barriers,
+            Requirement::Operator => self.is_admin || self.is_operator,
+            Requirement::Admin => self.is_admin,
         };
         has.then_some(()).ok_or(Refusal::Lacks(need))
     }
@@ -226,7 +229,7 @@ impl Rights {
         space: Space,
         range: &KeyRange,
     ) -> Result<(), Refusal> {
-        self.has(Need::Client)?;
+        self.has(Requirement::Client)?;
         let (kind, all) = keys::scope(space.txn, space.keyspace, b"");
         let prefixed = |key: &Bytes| Bytes::from([&all.start[..], key].concat());
         let end = if range.end.is_empty() {
@@ -295,7 +298,7 @@ impl Rights {
     }
 
     /// Returns whether the principal may write every key in the space of a transactional key.
-    pub(crate) fn writes_all_around(&self, key: &[u8]) -> bool {
+    pub(crate) fn writes_whole_space_of(&self, key: &[u8]) -> bool {
         let kind = keys::kind_of_key(DataKind::TxnV1Data, key);
         self.is_admin || self.whole_spaces.contains(&keys::keyspace_of(kind, key))
     }
@@ -305,6 +308,6 @@ impl Rights {
     pub fn may_resolve(&self, key: &[u8], primary: &[u8], is_async_commit: bool) -> bool {
         self.writes_txn_key(key)
             && self.writes_txn_key(primary)
-            && (!is_async_commit || self.writes_all_around(key))
+            && (!is_async_commit || self.writes_whole_space_of(key))
     }
 }

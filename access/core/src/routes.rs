@@ -1,7 +1,7 @@
 //! Classifies HTTP routes and gRPC paths. An HTTP route needs the operator role to read and the admin
 //! role to change anything, unless it is named here.
 
-use crate::Need;
+use crate::Requirement;
 
 /// The gRPC services whose handlers authorize each request by its content.
 const CHECKED_BY_HANDLER: [&str; 7] = [
@@ -27,32 +27,32 @@ const DISCOVERY: [&str; 5] = [
 ];
 
 /// Returns what a gRPC call needs before its handler runs, or `None` if the path is no gRPC method.
-pub fn grpc(path: &str) -> Option<Need> {
+pub fn grpc(path: &str) -> Option<Requirement> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     Some(match (service, method) {
         ("yadkvpb.Transport", _)
         | ("yadkvpb.Operations", "Witness")
         | ("yadkvpb.Placement", "Announce")
-        | ("pdpb.PD", "RegionHeartbeat") => Need::Node,
-        ("yadkvpb.Operations", "Recover" | "RunTask") => Need::Admin,
-        ("etcdserverpb.KV" | "etcdserverpb.Cluster", _) => Need::Certificate,
-        ("grpc.health.v1.Health", _) => Need::Nothing,
-        _ if CHECKED_BY_HANDLER.contains(&service) => Need::Nothing,
+        | ("pdpb.PD", "RegionHeartbeat") => Requirement::Node,
+        ("yadkvpb.Operations", "Recover" | "RunTask") => Requirement::Admin,
+        ("etcdserverpb.KV" | "etcdserverpb.Cluster", _) => Requirement::Certificate,
+        ("grpc.health.v1.Health", _) => Requirement::Nothing,
+        _ if CHECKED_BY_HANDLER.contains(&service) => Requirement::Nothing,
         // Clients fall back to older calls after `UNIMPLEMENTED`, but not after a refusal.
-        _ if service.contains('.') => Need::Certificate,
+        _ if service.contains('.') => Requirement::Certificate,
         _ => return None,
     })
 }
 
 /// Returns what an HTTP request needs. `is_read` is true for `GET` and `HEAD`.
-pub fn http(is_read: bool, path: &str) -> Need {
+pub fn http(is_read: bool, path: &str) -> Requirement {
     match path {
-        "/access" => Need::PolicyAdmin,
-        _ if path.starts_with("/pd/api/v1/access") => Need::PolicyAdmin,
-        _ if path.starts_with("/pd/api/v1/quotas") && !is_read => Need::PolicyAdmin,
-        _ if !is_read || path.starts_with("/debug/") => Need::Admin,
-        _ if PROBES.contains(&path) => Need::Nothing,
-        _ if DISCOVERY.contains(&path) => Need::Certificate,
-        _ => Need::Operator,
+        "/access" => Requirement::PolicyAdmin,
+        _ if path.starts_with("/pd/api/v1/access") => Requirement::PolicyAdmin,
+        _ if path.starts_with("/pd/api/v1/quotas") && !is_read => Requirement::PolicyAdmin,
+        _ if !is_read || path.starts_with("/debug/") => Requirement::Admin,
+        _ if PROBES.contains(&path) => Requirement::Nothing,
+        _ if DISCOVERY.contains(&path) => Requirement::Certificate,
+        _ => Requirement::Operator,
     }
 }

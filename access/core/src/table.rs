@@ -1,6 +1,6 @@
 //! The policy and the keyspaces, compiled for the request path.
 
-use crate::rights::{Need, Refusal, Rights};
+use crate::rights::{Refusal, Requirement, Rights};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -197,9 +197,9 @@ impl Table {
     /// Says what a principal lacks, without naming any key.
     pub fn lack(&self, refusal: &Refusal) -> String {
         match refusal {
-            Refusal::Lacks(Need::Node) => "it is not in this server's tls.node_names".into(),
-            Refusal::Lacks(Need::Barrier) => "it lacks the barrier role".into(),
-            Refusal::Lacks(Need::Operator) => "it lacks the operator role".into(),
+            Refusal::Lacks(Requirement::Node) => "it is not in this server's tls.node_names".into(),
+            Refusal::Lacks(Requirement::Barrier) => "it lacks the barrier role".into(),
+            Refusal::Lacks(Requirement::Operator) => "it lacks the operator role".into(),
             Refusal::Lacks(_) => "it lacks the admin role".into(),
             Refusal::Revoked => "its certificate or token has been revoked".into(),
             Refusal::Key { role, keyspace, .. } => {

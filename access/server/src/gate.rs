@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
-use yadkv_access::{Credential, Need, Refusal, Rights, Table, Tenant};
+use yadkv_access::{Credential, Refusal, Requirement, Rights, Table, Tenant};
 use yadkv_admin_api::access::Enforcement;
 use yadkv_metrics::IntCounter;
 use yadkv_proto::access::REFUSED;
@@ -182,7 +182,7 @@ impl Session<'_> {
     /// Returns the principal's name, or an empty one if it has no grant or its credential is revoked.
     pub fn granted_name(&self) -> &str {
         let name = &self.principal.name;
-        if self.table.knows(name) && self.rights.has(Need::Client).is_ok() {
+        if self.table.knows(name) && self.rights.has(Requirement::Client).is_ok() {
             name
         } else {
             ""
@@ -198,7 +198,7 @@ impl Session<'_> {
     }
 
     /// Checks that the principal has a role, as [`Self::decide`] does.
-    pub fn require(&self, action: &str, need: Need) -> Result<(), String> {
+    pub fn require(&self, action: &str, need: Requirement) -> Result<(), String> {
         self.decide(action, self.rights.has(need))
     }
 

@@ -13,7 +13,7 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::Value;
 use tonic::Status;
-use yadkv_access::{Credential, Need, routes};
+use yadkv_access::{Credential, Requirement, routes};
 use yadkv_tls::Caller;
 use yadkv_tls::admit::admit;
 
@@ -76,7 +76,7 @@ async fn check(
     if is_checked && let Err(reason) = gate.session(&principal).require(&action, need) {
         return refuse(
             of_grpc.is_some(),
-            gate.has_policy() || need == Need::Node,
+            gate.has_policy() || need == Requirement::Node,
             reason,
         );
     }
@@ -85,7 +85,7 @@ async fn check(
         .insert(FORWARDED_FOR, principal.to_header());
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(principal.clone());
-    if is_checked && of_grpc.is_none() && (!is_read || need == Need::Admin) {
+    if is_checked && of_grpc.is_none() && (!is_read || need == Requirement::Admin) {
         audited(&gate, &principal, &action, request, next).await
     } else {
         admit(request, next).await

@@ -14,14 +14,14 @@ const LINES_MAX: u32 = 60;
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     /// By principal, action and reason.
-    entries: BTreeMap<(Arc<str>, String, String), Entry>,
+    entries: BTreeMap<(Arc<str>, String, String), Tally>,
     /// The start of the current interval, and the lines in it.
     interval_start_ms: u64,
     lines: u32,
 }
 
 #[derive(Debug, Default)]
-struct Entry {
+struct Tally {
     count: u64,
     last_ms: u64,
     logged_ms: u64,
@@ -48,7 +48,7 @@ impl Refusals {
         let entry = self.entries.entry(what).or_default();
         let is_due = now_ms.abs_diff(entry.logged_ms) >= LOG_INTERVAL_MS
             || entry.was_enforced != was_enforced;
-        *entry = Entry {
+        *entry = Tally {
             count: entry.count + 1,
             last_ms: now_ms,
             example,
@@ -68,7 +68,7 @@ impl Refusals {
     }
 
     pub(crate) fn to_json(&self) -> Vec<Verbatim<Refusal>> {
-        let show = |((principal, action, _), entry): (&(Arc<str>, String, String), &Entry)| {
+        let show = |((principal, action, _), entry): (&(Arc<str>, String, String), &Tally)| {
             Verbatim::from(Refusal {
                 principal: principal.to_string(),
                 action: action.clone(),

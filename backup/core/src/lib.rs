@@ -33,6 +33,6 @@ pub mod undelete;
 pub mod verify;
 
 pub use error::{Error, Result};
-pub use limits::Limits;
+pub use limits::JobLimits;
 #[doc(hidden)]
 pub use yadkv_planted as planted;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct JobLimits {
     /// The size of the keys and values in a data file. A task holds one file in memory.
     pub file_bytes: u64,
     /// The size of a change file. A smaller one has fewer keys that a reader of a range does not need.
@@ -26,12 +26,12 @@ pub struct Limits {
     pub fence_wait: Duration,
 }
 
-impl Limits {
+impl JobLimits {
     /// The largest `retry_time`. Pruning assumes that no commit takes a day.
     pub const RETRY_TIME_MAX: Duration = Duration::from_secs(12 * 3600);
 }
 
-impl Default for Limits {
+impl Default for JobLimits {
     fn default() -> Self {
         Self {
             file_bytes: 16 << 20,

@@ -18,7 +18,7 @@ use super::memory::Memory;
 use super::output::Output;
 use super::position::Stage;
 use super::settings::Settings;
-use super::spans::{Progress, Span, Spans};
+use super::spans::{Progress, Spans, WatchSpan};
 use super::start::Start;
 use crate::error::Error;
 use crate::planted::{self, Planted};
@@ -291,14 +291,14 @@ impl Merger {
         let latest = self
             .spans
             .iter()
-            .map(Span::position)
+            .map(WatchSpan::position)
             .fold(item.ts, u64::max);
         let Some(span) = self.spans.at_mut(start) else {
             return Ok(Subscriptions::Kept);
         };
         let range = span.range.clone();
         if self.phase == Phase::Starting {
-            *span = Span::new(range, Origin::Now, span.position());
+            *span = WatchSpan::new(range, Origin::Now, span.position());
             return Ok(Subscriptions::Kept);
         }
         if !self.settings.snapshot {
@@ -320,7 +320,7 @@ impl Merger {
         self.phase = Phase::Snapshot;
         self.not_before = self.not_before.max(latest);
         if is_own_snapshot || planted::is(Planted::ResetOfOneSpan) {
-            *span = Span::new(range.clone(), Origin::Snapshot, 0);
+            *span = WatchSpan::new(range.clone(), Origin::Snapshot, 0);
             // A range deletion may also concern other spans, and its release skips this one.
             let is_replaced =
                 |item: &Item| item.kind() == ItemKind::Change && range.contains(&item.key);
@@ -328,7 +328,7 @@ impl Merger {
             self.to_reset.push(range);
             return Ok(Subscriptions::Kept);
         }
-        let whole = Span::new(self.range.clone(), Origin::Snapshot, 0);
+        let whole = WatchSpan::new(self.range.clone(), Origin::Snapshot, 0);
         self.spans = [whole].into_iter().collect();
         self.buffer = Buffer::default();
         self.to_reset = vec![self.range.clone()];
@@ -425,7 +425,7 @@ impl Merger {
             return Ok(());
         }
         for item in due {
-            let lacks = |span: &&Span| span.origin == Origin::Cursor && span.base < item.ts;
+            let lacks = |span: &&WatchSpan| span.origin == Origin::Cursor && span.base < item.ts;
             if item.kind() == ItemKind::DeleteRange {
                 let deleted = deleted_range(&item);
                 let spans = self.spans.iter().filter(lacks);

@@ -5,7 +5,7 @@ use super::cursor::{Cursor, ResumePoint};
 use super::event::{Event, Previous, Update};
 use super::position::{Part, Position, Scope, Stage};
 use super::settings::Settings;
-use super::spans::{Span, Spans};
+use super::spans::{Spans, WatchSpan};
 use crate::error::Error;
 use crate::tso::Timestamp;
 use bytes::Bytes;
@@ -130,8 +130,8 @@ impl Output {
     }
 
     /// Returns the spans with which a watch would continue after the events so far.
-    fn delivered(&self, spans: &Spans) -> Vec<Span> {
-        let mut delivered: Vec<Span> = Vec::new();
+    fn delivered(&self, spans: &Spans) -> Vec<WatchSpan> {
+        let mut delivered: Vec<WatchSpan> = Vec::new();
         for span in spans.iter() {
             let mut rest = span.clone();
             let first = rest.cut(self.scope.space);
@@ -150,7 +150,7 @@ impl Output {
     }
 
     /// Returns `None` if the spans have no safe description of a bounded size yet.
-    fn parts(&self, spans: &[Span], stage: Stage) -> Option<Vec<Part>> {
+    fn parts(&self, spans: &[WatchSpan], stage: Stage) -> Option<Vec<Part>> {
         let mut parts: Vec<Part> = Vec::new();
         let mut bytes = 0;
         for (number, span) in spans.iter().enumerate() {
@@ -174,7 +174,7 @@ impl Output {
             let rest = &spans[number..];
             let mut ts = None;
             if stage != Stage::Snapshot {
-                ts = rest.iter().map(Span::position).min();
+                ts = rest.iter().map(WatchSpan::position).min();
             } else if rest
                 .iter()
                 .any(|span| span.origin == Origin::Cursor && span.resolved == 0)

@@ -30,7 +30,7 @@ pub(super) struct Progress {
 }
 
 #[derive(Clone)]
-pub(super) struct Span {
+pub(super) struct WatchSpan {
     /// Routing keys.
     pub(super) range: KeyRange,
     /// The way in which the next subscription starts.
@@ -45,7 +45,7 @@ pub(super) struct Span {
     pub(super) is_live: bool,
 }
 
-impl Span {
+impl WatchSpan {
     pub(super) fn new(range: KeyRange, origin: Origin, base: u64) -> Self {
         Self {
             range,
@@ -116,10 +116,10 @@ fn next_key(space: Space, key: &[u8]) -> Bytes {
 }
 
 /// Spans by start key. They cover the range exactly once.
-pub(super) struct Spans(BTreeMap<Bytes, Span>);
+pub(super) struct Spans(BTreeMap<Bytes, WatchSpan>);
 
-impl FromIterator<Span> for Spans {
-    fn from_iter<I: IntoIterator<Item = Span>>(spans: I) -> Self {
+impl FromIterator<WatchSpan> for Spans {
+    fn from_iter<I: IntoIterator<Item = WatchSpan>>(spans: I) -> Self {
         let mut all = Self(BTreeMap::new());
         for span in spans {
             all.insert(span);
@@ -129,30 +129,30 @@ impl FromIterator<Span> for Spans {
 }
 
 impl Spans {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Span> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &WatchSpan> {
         self.0.values()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Span> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut WatchSpan> {
         self.0.values_mut()
     }
 
     /// Returns the span that contains a key of the watched range.
-    pub(super) fn at(&self, key: &[u8]) -> Option<&Span> {
+    pub(super) fn at(&self, key: &[u8]) -> Option<&WatchSpan> {
         let mut before = self
             .0
             .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         before.next_back().map(|(_, span)| span)
     }
 
-    pub(super) fn at_mut(&mut self, key: &[u8]) -> Option<&mut Span> {
+    pub(super) fn at_mut(&mut self, key: &[u8]) -> Option<&mut WatchSpan> {
         let mut before = self
             .0
             .range_mut::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         before.next_back().map(|(_, span)| span)
     }
 
-    fn insert(&mut self, span: Span) {
+    fn insert(&mut self, span: WatchSpan) {
         self.0.insert(span.range.start.clone(), span);
     }
 
@@ -172,7 +172,7 @@ impl Spans {
     /// merged regions and of cuts do not accumulate.
     pub(super) fn unsubscribed(&mut self, is_lossy: bool) -> Vec<KeyRange> {
         let free = self.0.extract_if(.., |_, span| !span.is_subscribed);
-        let mut free: Vec<Span> = free.map(|(_, span)| span).collect();
+        let mut free: Vec<WatchSpan> = free.map(|(_, span)| span).collect();
         free.dedup_by(|next, joined| joined.join(next, is_lossy));
         let ranges = free.iter().map(|span| span.range.clone()).collect();
         for span in free {
@@ -182,7 +182,7 @@ impl Spans {
     }
 
     /// Splits `range` off the start of an unsubscribed span, and returns that part.
-    pub(super) fn subscribe(&mut self, range: &KeyRange) -> Option<&Span> {
+    pub(super) fn subscribe(&mut self, range: &KeyRange) -> Option<&WatchSpan> {
         let span = self.0.get_mut(&range.start)?;
         // The spans may have changed while the range was being located.
         if span.is_subscribed || !span.range.covers(range) {

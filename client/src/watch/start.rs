@@ -4,7 +4,7 @@ use super::CALL;
 use super::event::WatchError;
 use super::position::{self, Position, Scope, Stage};
 use super::settings::Settings;
-use super::spans::Span;
+use super::spans::WatchSpan;
 use crate::error::{Error, quote};
 use crate::options::Api;
 use crate::routing::retry::{Backoff, Effect, Retry};
@@ -30,7 +30,7 @@ pub(super) struct Start {
     pub(super) scope: Scope,
     /// The routing keys of the scope.
     pub(super) range: KeyRange,
-    pub(super) spans: Vec<Span>,
+    pub(super) spans: Vec<WatchSpan>,
     pub(super) is_in_snapshot: bool,
     /// A timestamp from after the consumer's last watch.
     pub(super) now: u64,
@@ -85,7 +85,7 @@ impl Start {
         };
         start
             .spans
-            .push(Span::new(start.range.clone(), origin, now));
+            .push(WatchSpan::new(start.range.clone(), origin, now));
         start.is_in_snapshot = settings.snapshot;
         Ok(start)
     }
@@ -166,8 +166,8 @@ impl Start {
             }
             let range = router.keyspace.routing_range(&range);
             self.spans.push(match part.ts {
-                Some(ts) => Span::new(range, Origin::Cursor, ts),
-                None => Span::new(range, Origin::Snapshot, 0),
+                Some(ts) => WatchSpan::new(range, Origin::Cursor, ts),
+                None => WatchSpan::new(range, Origin::Snapshot, 0),
             });
         }
     }

@@ -20,7 +20,7 @@ use crate::metrics::{self, Metrics};
 use crate::online::{self, Settings};
 use crate::service::etcd::Etcd;
 use crate::service::heartbeats::Streams;
-use crate::service::{Dispatcher, Service};
+use crate::service::{LeaderDispatcher, Service};
 use crate::transport::{Incoming, Outgoing};
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -155,7 +155,7 @@ pub async fn run(
         handle.clone(),
         stop.clone(),
     ));
-    let dispatcher = Dispatcher {
+    let dispatcher = LeaderDispatcher {
         shares: Arc::default(),
         handle,
         forwarder: Arc::new(Forwarder::new(tls.clone())),

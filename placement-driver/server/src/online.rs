@@ -10,7 +10,7 @@
 
 use crate::config::Config;
 use crate::handle::Handle;
-use crate::service::Dispatcher;
+use crate::service::LeaderDispatcher;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,11 +72,11 @@ pub fn is_shared(name: &str) -> bool {
 }
 
 /// Creates the state and access rule of the `/config` endpoint.
-pub fn endpoint_state(config: &Config, dispatcher: &Dispatcher) -> (Settings, LocalOnly) {
+pub fn endpoint_state(config: &Config, dispatcher: &LeaderDispatcher) -> (Settings, LocalOnly) {
     (settings(config, dispatcher.clone()), local_only(config))
 }
 
-fn settings(config: &Config, dispatcher: Dispatcher) -> Settings {
+fn settings(config: &Config, dispatcher: LeaderDispatcher) -> Settings {
     let validate = |config: &Config| config.validate().map_err(|error| error.to_string());
     let tell = move |config: Config,
                      names: Vec<String>|
@@ -104,7 +104,7 @@ async fn configure(member: &Handle, config: Config) -> Result<(), ChangeError> {
 async fn share(
     config: &Config,
     names: &[String],
-    dispatcher: &Dispatcher,
+    dispatcher: &LeaderDispatcher,
 ) -> Result<&'static str, ChangeError> {
     let rows = flatten(config).map_err(|error| ChangeError::Busy(error.to_string()))?;
     let wanted = rows

@@ -12,9 +12,9 @@ mod spans;
 mod tests;
 
 use crate::keys;
-use crate::{Need, Refusal, Rights};
+use crate::{Refusal, Requirement, Rights};
 use bytes::Bytes;
-use spans::Span;
+use spans::KeyOrRange;
 use std::ops::RangeInclusive;
 use yadkv_proto::accesspb::Role;
 use yadkv_proto::api::StoreRequest;
@@ -36,7 +36,7 @@ pub enum Effect {
     /// the keyspace's state and quota apply only to the records that it adds for keys without a lock.
     Finish,
     /// Touches no keys in particular.
-    Other(Need),
+    Other(Requirement),
 }
 
 pub fn effect(request: &StoreRequest) -> Effect {
@@ -83,14 +83,14 @@ pub fn effect(request: &StoreRequest) -> Effect {
         | R::KvTxnHeartBeat(_)
         | R::KvPessimisticRollback(_) => Effect::Finish,
         R::KvScanLock(_) | R::SplitRegion(_) | R::GetStoreSafeTs(_) | R::GetHealthFeedback(_) => {
-            Effect::Other(Need::Client)
+            Effect::Other(Requirement::Client)
         }
         R::MvccGetByStartTs(_)
         | R::CheckRegion(_)
         | R::RunTask(_)
         | R::Recover(_)
-        | R::UnsafeDestroyRange(_) => Effect::Other(Need::Admin),
-        R::Sweep(_) | R::Witness(_) => Effect::Other(Need::Node),
+        | R::UnsafeDestroyRange(_) => Effect::Other(Requirement::Admin),
+        R::Sweep(_) | R::Witness(_) => Effect::Other(Requirement::Node),
     }
 }
 
@@ -98,8 +98,8 @@ pub fn effect(request: &StoreRequest) -> Effect {
 pub fn authorize(rights: &Rights, request: &mut StoreRequest) -> Result<(), Refusal> {
     let (need, role) = match effect(request) {
         Effect::Other(need) => (need, Role::Write),
-        Effect::Read => (Need::Client, Role::Read),
-        Effect::Put | Effect::Change | Effect::Finish => (Need::Client, Role::Write),
+        Effect::Read => (Requirement::Client, Role::Read),
+        Effect::Put | Effect::Change | Effect::Finish => (Requirement::Client, Role::Write),
     };
     if let StoreRequest::GetStoreSafeTs(safe_ts) = request {
         // The result for a foreign range would show where its regions end. That for all keys is a bound too.
@@ -119,7 +119,7 @@ pub fn authorize(rights: &Rights, request: &mut StoreRequest) -> Result<(), Refu
             let fence = request.fence.clone().unwrap_or_default();
             // V1 keys can lie in a keyspace's regions.
             if fence.action() == FenceAction::Raise && !keys::is_v2(fence.kind()) {
-                return rights.has(Need::Admin);
+                return rights.has(Requirement::Admin);
             }
             rights.check_owned(&KeyRange::new(fence.start, fence.end))
         }
@@ -128,8 +128,8 @@ pub fn authorize(rights: &Rights, request: &mut StoreRequest) -> Result<(), Refu
         }
         _ => {
             spans::visit(request, &mut |kind, span| match span {
-                Span::Key(key) => rights.check_key(role, kind, key),
-                Span::Range(start, end) => {
+                KeyOrRange::Key(key) => rights.check_key(role, kind, key),
+                KeyOrRange::Range(start, end) => {
                     keys::close(kind, start, end);
                     rights.check_range(role, kind, &KeyRange::new(start.clone(), end.clone()))
                 }
@@ -155,8 +155,8 @@ pub fn names_v1_key(request: &mut StoreRequest) -> bool {
     }
     let search = spans::visit(request, &mut |kind, span| {
         let is_v1 = match span {
-            Span::Key(key) => !keys::is_v2(keys::kind_of_key(kind, key)),
-            Span::Range(start, end) => !keys::is_v2(kind) && (end.is_empty() || start < end),
+            KeyOrRange::Key(key) => !keys::is_v2(keys::kind_of_key(kind, key)),
+            KeyOrRange::Range(start, end) => !keys::is_v2(kind) && (end.is_empty() || start < end),
         };
         if is_v1 { Err(()) } else { Ok(()) }
     });
@@ -218,8 +218,8 @@ pub fn keyspaces(request: &mut StoreRequest) -> Option<RangeInclusive<u32>> {
     }
     let mut found: Option<RangeInclusive<u32>> = None;
     let first_key = spans::visit(request, &mut |kind, span| match span {
-        Span::Key(key) => Err(keys::keyspace_of(keys::kind_of_key(kind, key), key)),
-        Span::Range(start, end) => {
+        KeyOrRange::Key(key) => Err(keys::keyspace_of(keys::kind_of_key(kind, key), key)),
+        KeyOrRange::Range(start, end) => {
             let both = [found.take(), of_range(kind, start, end)]
                 .into_iter()
                 .flatten();
@@ -242,5 +242,5 @@ pub fn may_encounter_foreign_lock(rights: &Rights, request: &StoreRequest) -> bo
         StoreRequest::KvPessimisticLock(lock) => Some(&lock.primary_lock),
         _ => None,
     };
-    key.is_some_and(|key| !rights.writes_all_around(key))
+    key.is_some_and(|key| !rights.writes_whole_space_of(key))
 }

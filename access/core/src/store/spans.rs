@@ -8,7 +8,7 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::yadkvpb::DataKind;
 
-pub(super) enum Span<'a> {
+pub(super) enum KeyOrRange<'a> {
     Key(&'a [u8]),
     /// The inclusive lower and the exclusive upper bound, whatever the direction. An empty one is open.
     Range(&'a mut Bytes, &'a mut Bytes),
@@ -21,11 +21,11 @@ fn is_v2(context: &Option<Box<Context>>) -> bool {
 }
 
 /// A reverse scan starts at its upper bound.
-fn scan<'a>(is_reverse: bool, start: &'a mut Bytes, end: &'a mut Bytes) -> Span<'a> {
+fn scan<'a>(is_reverse: bool, start: &'a mut Bytes, end: &'a mut Bytes) -> KeyOrRange<'a> {
     if is_reverse {
-        Span::Range(end, start)
+        KeyOrRange::Range(end, start)
     } else {
-        Span::Range(start, end)
+        KeyOrRange::Range(start, end)
     }
 }
 
@@ -37,7 +37,7 @@ fn mutated(mutations: &[Mutation]) -> impl Iterator<Item = &Bytes> {
 /// secondary keys, and a resolver acts on those, so they count as written.
 pub(super) fn visit<E>(
     request: &mut StoreRequest,
-    visitor: &mut impl FnMut(DataKind, Span<'_>) -> Result<(), E>,
+    visitor: &mut impl FnMut(DataKind, KeyOrRange<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     use StoreRequest as R;
     let raw = false;
@@ -45,7 +45,7 @@ pub(super) fn visit<E>(
     macro_rules! keys {
         ($is_txn:expr, $request:ident, $keys:expr) => {{
             let kind = DataKind::of($is_txn, is_v2(&$request.context));
-            IntoIterator::into_iter($keys).try_for_each(|key| visitor(kind, Span::Key(key)))
+            IntoIterator::into_iter($keys).try_for_each(|key| visitor(kind, KeyOrRange::Key(key)))
         }};
     }
     macro_rules! ranges {

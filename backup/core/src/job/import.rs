@@ -1,17 +1,17 @@
 //! The coordinator of a bulk import, which loads sorted pieces into the range that they span.
 
 use super::claim::Claim;
-use super::load::{self, Part, Target};
+use super::ingest::{self, Part, Target};
 use crate::error::Result;
 use crate::repository::coverage::range_of;
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use std::sync::Arc;
 use yadkv_proto::backuppb::{LoadSpec, Piece, Slice, State};
 use yadkv_proto::key::KeyRange;
 
 pub(super) async fn run(
     claim: &Claim,
-    tasks: &Dispatcher,
+    tasks: &TaskDispatcher,
     spec: LoadSpec,
     pieces: &[Piece],
 ) -> Result<()> {
@@ -37,8 +37,8 @@ pub(super) async fn run(
         .flat_map(|target| target.parts(&state))
         .collect();
     let bytes = pieces.iter().map(|piece| piece.bytes).sum();
-    load::precheck(claim, &targets, spec.replace, |_| bytes).await?;
-    let token = load::begin(claim, &targets, spec.replace).await?;
-    load::ingest(claim, tasks, &parts, token, false).await?;
-    load::finish(claim).await
+    ingest::precheck(claim, &targets, spec.replace, |_| bytes).await?;
+    let token = ingest::begin(claim, &targets, spec.replace).await?;
+    ingest::write_parts(claim, tasks, &parts, token, false).await?;
+    ingest::finish(claim).await
 }

@@ -3,13 +3,13 @@
 use super::claim::Claim;
 use crate::error::Result;
 use crate::repository::{Repository, timeline};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use crate::{copy, prune, repair, undelete, verify};
 use futures::{FutureExt, TryFutureExt};
 use yadkv_proto::backuppb::task_request::Task;
 use yadkv_proto::backuppb::{PruneSpec, RepairSpec, UndeleteSpec, VerifySpec};
 
-pub(super) async fn verify(claim: &Claim, tasks: &Dispatcher, spec: VerifySpec) -> Result<()> {
+pub(super) async fn verify(claim: &Claim, tasks: &TaskDispatcher, spec: VerifySpec) -> Result<()> {
     let verifier = verify::Verifier {
         repository: &tasks.repository,
         check_piece: &|piece| tasks.run(0, Task::Verify(piece)).map_ok(drop).boxed(),
@@ -27,7 +27,7 @@ pub(super) async fn verify(claim: &Claim, tasks: &Dispatcher, spec: VerifySpec) 
     report.result()
 }
 
-pub(super) async fn prune(claim: &Claim, tasks: &Dispatcher, spec: PruneSpec) -> Result<()> {
+pub(super) async fn prune(claim: &Claim, tasks: &TaskDispatcher, spec: PruneSpec) -> Result<()> {
     let request = prune::Request {
         spec,
         schedules: prune::Schedules::read(&claim.client).await?,
@@ -40,19 +40,23 @@ pub(super) async fn prune(claim: &Claim, tasks: &Dispatcher, spec: PruneSpec) ->
     Ok(())
 }
 
-pub(super) async fn undelete(claim: &Claim, tasks: &Dispatcher, spec: UndeleteSpec) -> Result<()> {
+pub(super) async fn undelete(
+    claim: &Claim,
+    tasks: &TaskDispatcher,
+    spec: UndeleteSpec,
+) -> Result<()> {
     let now_ms = claim.now_ms().await?;
     claim.note(undelete::run(&tasks.repository, spec.backup_id, now_ms).await?);
     claim.update(|job| job.backup_id = spec.backup_id);
     Ok(())
 }
 
-pub(super) async fn repair(claim: &Claim, tasks: &Dispatcher, spec: RepairSpec) -> Result<()> {
+pub(super) async fn repair(claim: &Claim, tasks: &TaskDispatcher, spec: RepairSpec) -> Result<()> {
     claim.note_all(repair::run(&tasks.repository, spec.dry_run).await?);
     Ok(())
 }
 
-pub(super) async fn copy(claim: &Claim, tasks: &Dispatcher, target: &Repository) -> Result<()> {
+pub(super) async fn copy(claim: &Claim, tasks: &TaskDispatcher, target: &Repository) -> Result<()> {
     let target = target.retrying(&tasks.retries);
     let transfer = copy::Transfer {
         source: &tasks.repository,

@@ -7,9 +7,9 @@
 
 use super::barrier::Barrier;
 use super::claim::Claim;
-use super::load::{self, RowLimit, Target, check_key};
+use super::ingest::{self, RowLimit, Target, check_key};
 use crate::error::{Error, Result};
-use crate::limits::Limits;
+use crate::limits::JobLimits;
 use crate::task::restore::Expected;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -41,7 +41,7 @@ pub(super) async fn run(
     claim: &Claim,
     source: &Source,
     spec: LoadSpec,
-    limits: &Limits,
+    limits: &JobLimits,
 ) -> Result<JobState> {
     let space = spec.space.unwrap_or_default();
     let targets = Target::new("the target", space, &KeyRange::default());
@@ -52,7 +52,7 @@ pub(super) async fn run(
             "the source and the target are the same keyspace of one cluster".into(),
         ));
     }
-    load::precheck(claim, &targets, spec.replace, |_| 0).await?;
+    ingest::precheck(claim, &targets, spec.replace, |_| 0).await?;
     let ts = source.client.timestamp().await?;
     // A source that refuses the scan must do so before the target is fenced or cleared.
     let first = rows(claim, source, space.txn, ts).await?.try_next().await?;
@@ -63,7 +63,7 @@ pub(super) async fn run(
         }
         check_source(claim, source, space, row_limit, limits).await?;
     }
-    let token = load::begin(claim, &targets, spec.replace).await?;
+    let token = ingest::begin(claim, &targets, spec.replace).await?;
     claim.update(|job| {
         job.rows = 0;
         job.bytes = 0;
@@ -94,7 +94,7 @@ pub(super) async fn run(
         "this pass wrote or deleted {differences} keys, and verified the copy"
     ));
     if source.is_final {
-        load::finish(claim).await.map(|()| JobState::Succeeded)
+        ingest::finish(claim).await.map(|()| JobState::Succeeded)
     } else {
         Ok(JobState::Paused)
     }
@@ -103,7 +103,7 @@ pub(super) async fn run(
 /// Refuses to replace keys with an empty source, which usually means that the wrong key space was named.
 async fn check_nothing_to_delete(claim: &Claim, targets: &[Target]) -> Result<()> {
     for target in targets {
-        if load::may_have_keys(&claim.client, target).await {
+        if ingest::may_have_keys(&claim.client, target).await {
             return Err(Error::Refused(format!(
                 "the source has no such keys, so --replace would only delete {}: check --kind, --from-api and \
                  --from-keyspace",
@@ -129,7 +129,7 @@ async fn check_source(
     source: &Source,
     space: Space,
     row_limit: RowLimit,
-    limits: &Limits,
+    limits: &JobLimits,
 ) -> Result<()> {
     let source = &Source {
         client: source.client.clone(),

@@ -9,7 +9,7 @@ mod backup;
 mod barrier;
 mod claim;
 mod import;
-mod load;
+mod ingest;
 mod maintain;
 mod metadata;
 mod migrate;
@@ -17,14 +17,14 @@ mod restore;
 
 pub use barrier::Barrier;
 pub use claim::Claim;
-pub use load::{RowLimit, check_key};
+pub use ingest::{RowLimit, check_key};
 pub use metadata::check_keyspaces;
 pub use migrate::Source;
 
 use crate::error::{Error, Result};
-use crate::limits::Limits;
+use crate::limits::JobLimits;
 use crate::repository::Repository;
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::FutureExt;
 use futures::future::{Either, select};
 use std::pin::pin;
@@ -41,13 +41,13 @@ const PROBLEM_INTERVAL: Duration = Duration::from_millis(500);
 /// The data that a job works on.
 pub enum Input {
     /// The repository of a backup or restore, or the one to maintain.
-    Repository(Dispatcher),
+    Repository(TaskDispatcher),
     /// The source and the target of a copy.
-    Copy(Dispatcher, Repository),
+    Copy(TaskDispatcher, Repository),
     /// The sorted rows of a bulk import.
-    Sorted(Dispatcher, Vec<Piece>),
+    Sorted(TaskDispatcher, Vec<Piece>),
     /// The cluster that a migration copies.
-    Cluster(Source, Limits),
+    Cluster(Source, JobLimits),
     /// The reason why there is no input. Such a job can still be cancelled, and fails otherwise.
     Missing(Error),
 }
@@ -146,7 +146,9 @@ async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
 async fn attempt(claim: &Claim, input: &Input) -> Result<JobState> {
     let job = claim.job();
     let work = match (job.kind(), input) {
-        _ if job.phase() == Phase::Finishing && !job.fenced.is_empty() => load::lift(claim).boxed(),
+        _ if job.phase() == Phase::Finishing && !job.fenced.is_empty() => {
+            ingest::lift(claim).boxed()
+        }
         (Some(Kind::Backup(spec)), Input::Repository(tasks)) => {
             backup::run(claim, tasks, spec).boxed()
         }
@@ -189,7 +191,7 @@ async fn clean_up(claim: &Claim, input: &Input, error: Error) -> Result<JobState
             claim.save().await?;
             backup::abandon(claim, input.repository()).await
         }
-        _ => match load::abandon(claim, error == Error::Cancelled).await {
+        _ => match ingest::abandon(claim, error == Error::Cancelled).await {
             Ok(has_finished) => has_finished,
             // The job keeps its fence. The first error says more than this one.
             Err(Error::Unavailable(reason)) if error != Error::Cancelled => {

@@ -57,7 +57,7 @@ fn is_alias(name: &str, id: u32) -> bool {
 
 /// A complete backup.
 #[derive(Clone)]
-pub struct Entry {
+pub struct ListedBackup {
     pub backup: Backup,
     /// Its metadata, or the reason why that cannot be read.
     pub metadata: Result<Arc<ClusterMetadata>, String>,
@@ -65,7 +65,7 @@ pub struct Entry {
     pub times: BTreeMap<KeySpace, TimeSet>,
 }
 
-impl Entry {
+impl ListedBackup {
     /// Returns an entry whose times [`Inventory`] fills in.
     pub fn new(backup: Backup, metadata: Result<Arc<ClusterMetadata>, String>) -> Self {
         Self {
@@ -101,13 +101,13 @@ pub struct Period {
 
 pub struct Inventory {
     /// A damaged continuous backup can have a second entry, from an earlier manifest.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<ListedBackup>,
     pub lives: BTreeMap<u32, Life>,
     pub clock: Clock,
 }
 
 impl Inventory {
-    pub fn new(entries: Vec<Entry>) -> Self {
+    pub fn new(entries: Vec<ListedBackup>) -> Self {
         let mut inventory = Self {
             entries: Vec::new(),
             lives: BTreeMap::new(),
@@ -122,7 +122,7 @@ impl Inventory {
     }
 
     /// Adds an entry whose keyspaces are known already.
-    pub(super) fn add(&mut self, mut entry: Entry) {
+    pub(super) fn add(&mut self, mut entry: ListedBackup) {
         entry.times = self.times(&entry);
         for (key_space, times) in &entry.times {
             if let KeySpace::Keyspace(id) = key_space
@@ -165,7 +165,7 @@ impl Inventory {
         }
     }
 
-    fn learn_lives(&mut self, entries: &[Entry]) {
+    fn learn_lives(&mut self, entries: &[ListedBackup]) {
         let mut hashes = BTreeSet::new();
         for entry in entries {
             let Ok(metadata) = &entry.metadata else {
@@ -196,7 +196,7 @@ impl Inventory {
         }
     }
 
-    fn times(&self, entry: &Entry) -> BTreeMap<KeySpace, TimeSet> {
+    fn times(&self, entry: &ListedBackup) -> BTreeMap<KeySpace, TimeSet> {
         let backup = &entry.backup;
         let mut listed = timeline::decode(&backup.windows);
         let mut take = |name: Option<&String>| {

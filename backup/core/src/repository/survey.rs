@@ -16,7 +16,7 @@
 
 use super::catalog::chain;
 use super::coverage::range_of;
-use super::inventory::{Entry, Inventory, KeySpace, Period};
+use super::inventory::{Inventory, KeySpace, ListedBackup, Period};
 use super::state::Contents;
 use super::time_set::{TimeRange, TimeSet};
 use super::{Repository, Sizes, object_name};
@@ -83,7 +83,7 @@ impl<'a> Survey<'a> {
             if metadata.is_err() {
                 entries.extend(objects.earlier_entry(backup).await?);
             }
-            entries.push(Entry::new(backup.clone(), metadata));
+            entries.push(ListedBackup::new(backup.clone(), metadata));
         }
         Ok(Self {
             inventory: Inventory::new(entries),
@@ -201,7 +201,7 @@ impl<'a> Survey<'a> {
         let problem = finding.record_problem.as_ref();
         if let Some(problem) = problem.or(finding.file_problems.values().next()) {
             tracing::warn!(backup = entry.backup.id, problem, "a backup is damaged");
-            let is_it = |other: &&Entry| other.backup.id == entry.backup.id;
+            let is_it = |other: &&ListedBackup| other.backup.id == entry.backup.id;
             if self.inventory.entries.iter().filter(is_it).count() == 1
                 && let Some(earlier) = self.objects.earlier_entry(&entry.backup).await?
             {
@@ -215,7 +215,7 @@ impl<'a> Survey<'a> {
     /// Returns the listed times of an entry that some contents can restore.
     fn covered(
         &self,
-        entry: &Entry,
+        entry: &ListedBackup,
         metadata: &ClusterMetadata,
         contents: &Contents,
     ) -> BTreeMap<KeySpace, TimeSet> {
@@ -357,7 +357,7 @@ impl<'a> Objects<'a> {
     }
 
     /// Returns the newest earlier entry of a continuous backup whose objects are all there.
-    async fn earlier_entry(&mut self, backup: &Backup) -> Result<Option<Entry>> {
+    async fn earlier_entry(&mut self, backup: &Backup) -> Result<Option<ListedBackup>> {
         // Every entry has the first index.
         let first = backup.indexes.first().filter(|_| backup.continuous);
         let Some(first) = first else {
@@ -393,7 +393,7 @@ impl<'a> Objects<'a> {
             }
             let metadata = self.metadata(earlier).await?;
             if metadata.is_ok() {
-                return Ok(Some(Entry::new(earlier.clone(), metadata)));
+                return Ok(Some(ListedBackup::new(earlier.clone(), metadata)));
             }
         }
         Ok(None)

@@ -22,7 +22,7 @@ const STORAGE_ATTEMPTS_MIN: u32 = 3;
 /// The backoff grows by this much with each attempt.
 const BACKOFF: Duration = Duration::from_millis(200);
 
-pub struct Dispatcher {
+pub struct TaskDispatcher {
     /// The coordinator's own access to the cluster, and to a repository that fails at once.
     pub(crate) worker: Worker,
     /// The same repository, but its requests wait out an outage.
@@ -37,7 +37,7 @@ pub struct Dispatcher {
     stores: Mutex<Vec<Store>>,
 }
 
-impl Dispatcher {
+impl TaskDispatcher {
     /// Runs up to `tasks` tasks in this process.
     pub fn local(worker: Worker, tasks: usize) -> Self {
         let retries = Retries::new(worker.client.runtime().clone(), worker.limits.retry_time);

@@ -1,7 +1,7 @@
 //! Tasks: the work of a job on one key range.
 //!
 //! A [`Worker`] runs a task as a client of the cluster, so any store can run any task. The coordinator's
-//! [`Dispatcher`] prefers the store that leads the range, which saves a network hop. Every task can be
+//! [`TaskDispatcher`] prefers the store that leads the range, which saves a network hop. Every task can be
 //! repeated.
 
 mod backup;
@@ -12,12 +12,12 @@ mod rate_limit;
 pub(crate) mod restore;
 mod streams;
 
-pub use dispatcher::Dispatcher;
+pub use dispatcher::TaskDispatcher;
 pub use rate_limit::RateLimit;
 pub use streams::Streams;
 
 use crate::error::{Error, Result};
-use crate::limits::Limits;
+use crate::limits::JobLimits;
 use crate::repository::Repository;
 use crate::repository::catalog::removed;
 use crate::repository::pieces::PieceOptions;
@@ -36,7 +36,7 @@ pub struct Worker {
     pub rate_limit: Arc<RateLimit>,
     /// The watches that the tasks of this process keep open.
     pub streams: Arc<Streams>,
-    pub limits: Limits,
+    pub limits: JobLimits,
 }
 
 impl Worker {

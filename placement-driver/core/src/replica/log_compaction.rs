@@ -44,7 +44,7 @@ const ENTRY_BYTES: u64 = 32;
 
 /// A run of consecutive entries.
 #[derive(Clone, Copy, Debug, Default)]
-struct Span {
+struct EntryRun {
     last: Index,
     entries: u64,
     bytes: u64,
@@ -54,7 +54,7 @@ struct Span {
 #[derive(Debug, Default)]
 pub(super) struct LogCompaction {
     /// The applied entries that are still in the log, oldest first.
-    spans: VecDeque<Span>,
+    spans: VecDeque<EntryRun>,
     entries: u64,
     bytes: u64,
     /// The time of the outstanding flush request.
@@ -79,11 +79,11 @@ impl LogCompaction {
     }
 
     pub(super) fn on_applied(&mut self, config: &LogConfig, entry: &LogEntry) {
-        let full = |span: &Span| {
+        let full = |span: &EntryRun| {
             span.entries * SPANS >= config.keep_entries || span.bytes * SPANS >= config.keep_bytes
         };
         if self.spans.back().is_none_or(full) {
-            self.spans.push_back(Span::default());
+            self.spans.push_back(EntryRun::default());
         }
         let bytes = (entry.data.len() + entry.context.len()) as u64 + ENTRY_BYTES;
         if let Some(span) = self.spans.back_mut() {

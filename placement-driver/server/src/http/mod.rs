@@ -53,7 +53,7 @@ mod summary;
 use crate::member_status::advice;
 use crate::metrics::cluster::Cluster;
 use crate::online::Settings;
-use crate::service::Dispatcher;
+use crate::service::LeaderDispatcher;
 use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
@@ -85,7 +85,7 @@ const LIVENESS_RETRY: Duration = Duration::from_millis(50);
 /// The state shared by all endpoints.
 #[derive(Clone)]
 pub struct Http {
-    pub dispatcher: Dispatcher,
+    pub dispatcher: LeaderDispatcher,
     /// The id of this member.
     pub own: PeerId,
     pub meters: Meters,

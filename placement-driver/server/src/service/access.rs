@@ -3,7 +3,7 @@
 //! The first member authorizes a request, and so does the leader if it is forwarded. A follower with an
 //! older policy can therefore not let a revoked client in.
 
-use super::Dispatcher;
+use super::LeaderDispatcher;
 use tonic::{Request, Status};
 use yadkv_access::{Credential, pd};
 use yadkv_access_server::{Principal, now_ms};
@@ -28,7 +28,7 @@ pub(crate) fn on_behalf<T>(principal: &Principal, message: T) -> Request<T> {
     request
 }
 
-impl Dispatcher {
+impl LeaderDispatcher {
     /// Returns the request that the local member may execute.
     pub(super) fn authorize(
         &self,

@@ -4,7 +4,7 @@
 //! after 99 s without a response. Newer ones do not start without `Cluster/MemberList`, which any
 //! member serves. See the start-up probes in `proto/README.md`.
 
-use super::Dispatcher;
+use super::LeaderDispatcher;
 use super::access::principal_of;
 use tonic::{Request, Response, Status};
 use yadkv_placement_core::MemberAddress;
@@ -19,7 +19,7 @@ use yadkv_proto::pdpb::{GetGcSafePointRequest, GetGcSafePointResponse, RequestHe
 /// The etcd shims of a member. Cheap to clone.
 #[derive(Clone)]
 pub struct Etcd {
-    pub dispatcher: Dispatcher,
+    pub dispatcher: LeaderDispatcher,
     pub member_id: u64,
 }
 

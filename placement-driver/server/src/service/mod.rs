@@ -1,4 +1,4 @@
-//! The gRPC services, which pass requests to the core through a [`Dispatcher`].
+//! The gRPC services, which pass requests to the core through a [`LeaderDispatcher`].
 //!
 //! Errors map to the status codes in `proto/README.md`, and unsupported methods return
 //! `UNIMPLEMENTED`.
@@ -32,7 +32,7 @@ use yadkv_proto::api::{PdRequest, PdResponse};
 
 /// Dispatches requests to the local member or the leader. Cheap to clone.
 #[derive(Clone)]
-pub struct Dispatcher {
+pub struct LeaderDispatcher {
     pub handle: Handle,
     pub forwarder: Arc<Forwarder>,
     pub metrics: Metrics,
@@ -43,7 +43,7 @@ pub struct Dispatcher {
 /// The state of the gRPC services. Cheap to clone.
 #[derive(Clone)]
 pub struct Service {
-    pub dispatcher: Dispatcher,
+    pub dispatcher: LeaderDispatcher,
     pub discovery: Discovery,
     pub streams: heartbeats::Streams,
     /// The tasks of open streams.
@@ -79,7 +79,7 @@ fn describe(result: &Result<PdResponse, Status>) -> String {
     error.map_or("ok".into(), |error| error.message.clone())
 }
 
-impl Dispatcher {
+impl LeaderDispatcher {
     /// Sends a streamed request to the local member, and records its latency.
     pub fn request(
         &self,

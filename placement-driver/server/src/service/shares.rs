@@ -1,6 +1,6 @@
 //! Each tenant's share of PD's queues and timestamps. A tenant that exceeds it waits, and delays nobody else.
 
-use super::Dispatcher;
+use super::LeaderDispatcher;
 use crate::clock;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Share {
     }
 }
 
-impl Dispatcher {
+impl LeaderDispatcher {
     /// Waits until a request fits into its caller's share, and returns the permit if that is a tenant.
     pub(super) async fn admit(
         &self,

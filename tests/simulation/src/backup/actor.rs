@@ -16,14 +16,14 @@ use std::time::Duration;
 use yadkv_backup::job::{self, Claim, Input};
 use yadkv_backup::repository::Repository;
 use yadkv_backup::storage::memory::Memory;
-use yadkv_backup::task::{Dispatcher, RateLimit, Worker};
-use yadkv_backup::{Limits, prune};
+use yadkv_backup::task::{RateLimit, TaskDispatcher, Worker};
+use yadkv_backup::{JobLimits, prune};
 use yadkv_client::{Client, Options};
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Job, JobSpec, PruneSpec};
 
 /// Files of about ten raw rows and pages of two or three, so that a region has several of each.
-pub(super) const LIMITS: Limits = Limits {
+pub(super) const LIMITS: JobLimits = JobLimits {
     file_bytes: 300,
     change_file_bytes: 3000,
     page_bytes: 200,
@@ -173,12 +173,12 @@ impl Actor {
             rate_limit: Arc::new(RateLimit::new(*self.shared.rate.lock())),
             streams: Arc::default(),
             // Without retries, the job itself meets the object store's failures.
-            limits: Limits {
+            limits: JobLimits {
                 retry_time: LIMITS.retry_time * (self.client.runtime().random() % 2) as u32,
                 ..LIMITS
             },
         };
-        let input = Input::Repository(Dispatcher::local(worker, 2));
+        let input = Input::Repository(TaskDispatcher::local(worker, 2));
         select(
             pin!(job::run(&claim, &input)),
             pin!(self.sleep_up_to(20_000)),

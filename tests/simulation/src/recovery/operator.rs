@@ -114,7 +114,7 @@ async fn attempt(
         .map(|number| Machine::Store(*number).address())
         .collect();
     let recovery =
-        lost_pd::Recovery::inspect(client.runtime().clone(), addresses, lost, wall_ms).await?;
+        lost_pd::PdRecovery::inspect(client.runtime().clone(), addresses, lost, wall_ms).await?;
     let confirmation = confirm(recovery.plan()?.0)?;
     let (_, state) = recovery
         .apply(&confirmation, &Machine::Pd(0).address())

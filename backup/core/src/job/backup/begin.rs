@@ -1,8 +1,8 @@
 //! Creates a backup's entry in the catalog, or finds the one that a predecessor has created.
 
-use super::copier::record;
-use super::entry::{Entry, removed};
 use super::job_barrier;
+use super::scheduler::record;
+use super::writer::{BackupWriter, removed};
 use crate::error::{Error, Result};
 use crate::job::barrier::Barrier;
 use crate::job::claim::Claim;
@@ -12,7 +12,7 @@ use crate::planted::{self, Planted};
 use crate::repository::catalog::chain;
 use crate::repository::coverage::spaces;
 use crate::repository::inventory::KeySpace;
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
 use yadkv_client::Client;
@@ -28,9 +28,9 @@ const WATCHES: usize = 16;
 
 pub(super) async fn run<'a>(
     claim: &'a Claim,
-    tasks: &'a Dispatcher,
+    tasks: &'a TaskDispatcher,
     spec: &BackupSpec,
-) -> Result<Entry<'a>> {
+) -> Result<BackupWriter<'a>> {
     let client = &claim.client;
     let id = claim.job().id;
     let repository = &tasks.repository;
@@ -68,11 +68,11 @@ pub(super) async fn run<'a>(
         job.ts = backup.ts;
         job.read_ts = backup.start_ts;
     });
-    Entry::load(claim, tasks, catalog, backup).await
+    BackupWriter::load(claim, tasks, catalog, backup).await
 }
 
 /// Returns the catalog. This comes before the backup takes its timestamp, because it may wait for the destination.
-async fn open(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) -> Result<Manifest> {
+async fn open(claim: &Claim, tasks: &TaskDispatcher, spec: &BackupSpec) -> Result<Manifest> {
     let client = &claim.client;
     // A successor leaves out a keyspace that was deleted after the backup began.
     if claim.job().backup_id == 0 {
@@ -108,7 +108,10 @@ fn visible_selection(claim: &Claim, metadata: &ClusterMetadata) -> Result<Select
 
 /// Finds the entry of a continuous backup that has become restorable. If it is gone, the destination may
 /// only be unmounted, so the job waits for it instead of starting a new repository.
-pub(super) async fn resume<'a>(claim: &'a Claim, tasks: &'a Dispatcher) -> Result<Entry<'a>> {
+pub(super) async fn resume<'a>(
+    claim: &'a Claim,
+    tasks: &'a TaskDispatcher,
+) -> Result<BackupWriter<'a>> {
     let id = claim.job().id;
     let gone = |reason: &str| {
         Error::Storage(format!(
@@ -134,13 +137,13 @@ pub(super) async fn resume<'a>(claim: &'a Claim, tasks: &'a Dispatcher) -> Resul
             "the destination's recipients have changed, so this backup ends, and its schedule starts a full one".into(),
         ));
     }
-    Entry::load(claim, tasks, catalog, backup).await
+    BackupWriter::load(claim, tasks, catalog, backup).await
 }
 
 /// Returns a new entry, whose history is protected from GC.
 async fn prepare(
     claim: &Claim,
-    tasks: &Dispatcher,
+    tasks: &TaskDispatcher,
     spec: &BackupSpec,
     metadata: &ClusterMetadata,
     catalog: &Manifest,

@@ -11,11 +11,11 @@
 //! A schedule starts a new job for each full backup. The previous one ends once it has passed that backup's
 //! timestamp, so their windows overlap, and pruning can remove each of them whole.
 
-use super::entry::Entry;
 use super::history::Retention;
 use super::lane::{Lane, last_ts};
 use super::merge::{Merge, Merged};
 use super::omission::{self, Fences};
+use super::writer::BackupWriter;
 use super::{job_barrier, prune};
 use crate::error::{Error, Result};
 use crate::job::claim::Claim;
@@ -24,7 +24,7 @@ use crate::repository::coverage::spaces;
 use crate::repository::inventory::KeySpace;
 use crate::repository::time_set::{TimeRange, TimeSet};
 use crate::repository::timeline::{self, Windows};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::future::{BoxFuture, Either, select as first_of};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -48,7 +48,7 @@ enum Completion<'a> {
 }
 
 struct Coordinator<'a> {
-    entry: Entry<'a>,
+    writer: BackupWriter<'a>,
     spec: &'a BackupSpec,
     retention: Retention<'a>,
     running: FuturesUnordered<BoxFuture<'a, Completion<'a>>>,
@@ -61,17 +61,17 @@ struct Coordinator<'a> {
 }
 
 /// Returns when the schedule no longer needs the job.
-pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()> {
-    let claim = entry.claim;
-    let runtime = entry.claim.client.runtime();
-    let interval = entry.tasks.worker.limits.stream_interval;
-    let started = copied_until(&entry, &BTreeSet::new())
+pub(super) async fn run<'a>(writer: BackupWriter<'a>, spec: &'a BackupSpec) -> Result<()> {
+    let claim = writer.claim;
+    let runtime = writer.claim.client.runtime();
+    let interval = writer.tasks.worker.limits.stream_interval;
+    let started = copied_until(&writer, &BTreeSet::new())
         .into_iter()
         .filter(|ts| !ts.is_zero());
     let oldest = started.min().unwrap_or(Ts::ZERO);
     let mut coordinator = Coordinator {
         retention: Retention::new(claim, spec, oldest),
-        entry,
+        writer,
         spec,
         running: FuturesUnordered::new(),
         spaces: BTreeSet::new(),
@@ -81,7 +81,7 @@ pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()
     };
     let mut has_ended = coordinator.commit().await?;
     // From now on the job outlasts any outage, and must notice meanwhile if its schedule is removed.
-    coordinator.entry.tasks.retries.stop_waiting();
+    coordinator.writer.tasks.retries.stop_waiting();
     job_barrier(claim).release().await;
     coordinator.start_pruning(Duration::ZERO);
     while !has_ended {
@@ -90,7 +90,7 @@ pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()
         let mut due = runtime.now().after(interval * 2);
         while let Some(completion) = coordinator.next_before(due).await {
             coordinator.handle(completion).await?;
-            if coordinator.entry.pending != Index::default() {
+            if coordinator.writer.pending != Index::default() {
                 due = due.min(runtime.now().after(interval / 5).max(earliest));
             }
         }
@@ -100,14 +100,14 @@ pub(super) async fn run<'a>(entry: Entry<'a>, spec: &'a BackupSpec) -> Result<()
 }
 
 /// Returns how far each range is copied, among those whose later changes the backup still needs.
-fn copied_until(entry: &Entry<'_>, fenced: &BTreeSet<KeySpace>) -> Vec<Ts> {
+fn copied_until(writer: &BackupWriter<'_>, fenced: &BTreeSet<KeySpace>) -> Vec<Ts> {
     let mut times = Vec::new();
-    for space in spaces(&entry.metadata) {
+    for space in spaces(&writer.metadata) {
         if fenced.contains(&KeySpace::of(space)) {
             continue;
         }
-        let end = last_ts(&entry.metadata, space).unwrap_or(Ts::MAX);
-        for part in entry.coverage.progress(space, &KeyRange::default()) {
+        let end = last_ts(&writer.metadata, space).unwrap_or(Ts::MAX);
+        for part in writer.coverage.progress(space, &KeyRange::default()) {
             if part.copied_until < end {
                 times.push(part.copied_until);
             }
@@ -117,13 +117,13 @@ fn copied_until(entry: &Entry<'_>, fenced: &BTreeSet<KeySpace>) -> Vec<Ts> {
 }
 
 /// Returns the windows of a backup, in which those of the deleted keyspaces end at their last timestamps.
-fn windows(entry: &Entry<'_>) -> Windows {
+fn windows(writer: &BackupWriter<'_>) -> Windows {
     let mut windows = timeline::compute(
-        &entry.coverage,
-        &entry.metadata,
-        TimeRange::new(Ts(entry.backup.ts), Ts::MAX),
+        &writer.coverage,
+        &writer.metadata,
+        TimeRange::new(Ts(writer.backup.ts), Ts::MAX),
     );
-    for keyspace in entry
+    for keyspace in writer
         .metadata
         .keyspaces
         .iter()
@@ -140,9 +140,9 @@ fn windows(entry: &Entry<'_>) -> Windows {
 }
 
 /// Returns the timestamp up to which the key spaces that can advance are restorable.
-fn reached_ts(entry: &Entry<'_>, windows: &Windows) -> Option<Ts> {
-    let omitted = entry.backup.omitted.clone().unwrap_or_default();
-    let deleted = entry
+fn reached_ts(writer: &BackupWriter<'_>, windows: &Windows) -> Option<Ts> {
+    let omitted = writer.backup.omitted.clone().unwrap_or_default();
+    let deleted = writer
         .metadata
         .keyspaces
         .iter()
@@ -188,7 +188,7 @@ pub(super) async fn schedule_status(claim: &Claim, reached_ts: Ts) -> Result<Sch
 }
 
 /// Returns the problem of an object that the job's backup has lost.
-async fn find_damage(claim: &Claim, tasks: &Dispatcher) -> Result<Option<Error>> {
+async fn find_damage(claim: &Claim, tasks: &TaskDispatcher) -> Result<Option<Error>> {
     let check = async || {
         let backups = tasks.repository.catalog().await?.backups;
         let own = Vec::from_iter(backups.iter().filter(|backup| backup.id == claim.job().id));
@@ -206,7 +206,7 @@ async fn find_damage(claim: &Claim, tasks: &Dispatcher) -> Result<Option<Error>>
 
 impl<'a> Coordinator<'a> {
     async fn next_before(&mut self, due: Moment) -> Option<Completion<'a>> {
-        let runtime = self.entry.claim.client.runtime();
+        let runtime = self.writer.claim.client.runtime();
         let left = Some(due.since(runtime.now())).filter(|left| !left.is_zero())?;
         match first_of(self.running.next(), runtime.sleep(left)).await {
             Either::Left((completion, _)) => completion,
@@ -218,9 +218,9 @@ impl<'a> Coordinator<'a> {
         match completion {
             Completion::Lane(lane, result) => {
                 match result {
-                    Ok(index) => self.entry.add(index),
+                    Ok(index) => self.writer.add(index),
                     Err(error) => {
-                        tracing::warn!(job = self.entry.backup.id, %error, "retrying a part of the continuous backup");
+                        tracing::warn!(job = self.writer.backup.id, %error, "retrying a part of the continuous backup");
                         self.problem = Some(error);
                     }
                 }
@@ -229,16 +229,16 @@ impl<'a> Coordinator<'a> {
             Completion::Merge(result) => {
                 self.is_merging = false;
                 match result {
-                    Ok(merged) => merged.commit(&mut self.entry).await?,
+                    Ok(merged) => merged.commit(&mut self.writer).await?,
                     // The times after a corrupt file cannot be restored, so a new full backup must follow.
                     Err(error @ Error::Corrupt(_)) => return Err(error),
                     Err(error @ Error::Refused(_)) => {
-                        self.entry
+                        self.writer
                             .claim
                             .warn(format!("merging has failed: {error}"));
                     }
                     Err(error) => {
-                        tracing::warn!(job = self.entry.backup.id, %error, "retrying a merge after the next commit");
+                        tracing::warn!(job = self.writer.backup.id, %error, "retrying a merge after the next commit");
                     }
                 }
             }
@@ -248,12 +248,12 @@ impl<'a> Coordinator<'a> {
                     // As after a merge's corrupt file, a new full backup must follow.
                     Ok(Some(damage)) => return Err(damage),
                     Err(error @ (Error::Corrupt(_) | Error::Refused(_) | Error::Denied(_))) => {
-                        self.entry
+                        self.writer
                             .claim
                             .warn(format!("pruning has failed: {error}"));
                     }
                     Err(error) => {
-                        tracing::warn!(job = self.entry.backup.id, %error, "retrying the pruning in an hour");
+                        tracing::warn!(job = self.writer.backup.id, %error, "retrying the pruning in an hour");
                     }
                 }
                 self.start_pruning(PRUNE_INTERVAL);
@@ -263,12 +263,12 @@ impl<'a> Coordinator<'a> {
     }
 
     fn start_lane(&mut self, lane: Lane<'a>) {
-        if lane.has_ended(&self.entry.coverage, &self.entry.metadata) {
+        if lane.has_ended(&self.writer.coverage, &self.writer.metadata) {
             return;
         }
         let step = lane.step(
-            &self.entry.coverage,
-            self.entry.backup.metadata.unwrap_or_default(),
+            &self.writer.coverage,
+            self.writer.backup.metadata.unwrap_or_default(),
         );
         self.running.push(
             step.map(|(lane, result)| Completion::Lane(Box::new(lane), result))
@@ -277,8 +277,8 @@ impl<'a> Coordinator<'a> {
     }
 
     fn start_pruning(&mut self, delay: Duration) {
-        let claim = self.entry.claim;
-        let tasks = self.entry.tasks;
+        let claim = self.writer.claim;
+        let tasks = self.writer.tasks;
         let work = async move {
             claim.client.runtime().sleep(delay).await;
             Completion::Prune(match find_damage(claim, tasks).await {
@@ -291,43 +291,43 @@ impl<'a> Coordinator<'a> {
 
     /// Commits the lanes' results and any new keyspaces, and starts what is due. Returns whether the job has ended.
     async fn commit(&mut self) -> Result<bool> {
-        let client = &self.entry.claim.client;
-        let entry = &mut self.entry;
+        let client = &self.writer.claim.client;
+        let writer = &mut self.writer;
         // All pending results are older than this reading, so none has the removal of a keyspace that it lists.
         let found = cluster_metadata(client).await?;
         let now = Ts(client.timestamp().await?.version());
         let selection = self.spec.selection.clone().unwrap_or_default();
         let mut metadata = select(found.metadata.clone().unwrap_or_default(), &selection);
-        keep_deleted(&mut metadata, &entry.metadata, now, found.wall_ms);
-        let mut next = entry.backup.clone();
-        if metadata != entry.metadata {
-            entry.metadata = metadata;
-            entry.write_metadata(&mut next).await?;
+        keep_deleted(&mut metadata, &writer.metadata, now, found.wall_ms);
+        let mut next = writer.backup.clone();
+        if metadata != writer.metadata {
+            writer.metadata = metadata;
+            writer.write_metadata(&mut next).await?;
         }
-        let wait = entry.tasks.worker.limits.fence_wait;
+        let wait = writer.tasks.worker.limits.fence_wait;
         let mut fenced = self.fences.lasting(&found, client.runtime().now(), wait);
         // The full backup or a predecessor has waited for these already.
-        let known = entry.backup.omitted.clone().unwrap_or_default();
+        let known = writer.backup.omitted.clone().unwrap_or_default();
         fenced.extend(metadata::fenced(&found).into_iter().filter(|key_space| {
-            let own = selection_of(&entry.metadata, &[*key_space].into());
+            let own = selection_of(&writer.metadata, &[*key_space].into());
             !known.is_all() && known.includes(&own)
         }));
-        let omitted = selection_of(&entry.metadata, &fenced);
+        let omitted = selection_of(&writer.metadata, &fenced);
         next.omitted = (!omitted.is_all()).then_some(omitted);
-        let index = std::mem::take(&mut entry.pending);
-        let objects = entry.write_index(&mut next, index).await?;
+        let index = std::mem::take(&mut writer.pending);
+        let objects = writer.write_index(&mut next, index).await?;
         next.recent.extend(objects);
-        let windows = windows(entry);
+        let windows = windows(writer);
         next.windows = timeline::encode(&windows);
-        if next != entry.backup {
-            entry.commit(next, None).await?;
+        if next != writer.backup {
+            writer.commit(next, None).await?;
         }
-        omission::report(entry.claim, &entry.backup);
+        omission::report(writer.claim, &writer.backup);
         let now = Ts(client.timestamp().await?.version());
-        let oldest = copied_until(entry, &fenced).into_iter().min();
+        let oldest = copied_until(writer, &fenced).into_iter().min();
         self.retention.advance(oldest.unwrap_or(now), now).await?;
-        let reached_ts = reached_ts(entry, &windows).unwrap_or(now);
-        let status = schedule_status(entry.claim, reached_ts).await?;
+        let reached_ts = reached_ts(writer, &windows).unwrap_or(now);
+        let status = schedule_status(writer.claim, reached_ts).await?;
         self.report(status.now_ms, now.since(reached_ts));
         self.start_due_work().await?;
         Ok(status.is_replaced)
@@ -335,31 +335,31 @@ impl<'a> Coordinator<'a> {
 
     /// Records the progress in the job. Timestamps can lead PD's clock, so `lag` is subtracted from its time.
     fn report(&mut self, now_ms: u64, lag: Duration) {
-        let backup = &self.entry.backup;
-        if lag <= self.entry.tasks.worker.limits.stream_interval * 2 {
+        let backup = &self.writer.backup;
+        if lag <= self.writer.tasks.worker.limits.stream_interval * 2 {
             self.problem = None;
         }
         let restorable_ms = now_ms.saturating_sub(lag.as_millis() as u64);
-        self.entry.claim.update(|job| {
+        self.writer.claim.update(|job| {
             job.rows = backup.rows;
             job.bytes = backup.bytes;
             job.total_bytes = 0;
             job.restorable_ms = job.restorable_ms.max(restorable_ms).max(1);
         });
-        self.entry.claim.set_problem(self.problem.as_ref());
+        self.writer.claim.set_problem(self.problem.as_ref());
     }
 
     async fn start_due_work(&mut self) -> Result<()> {
-        let tasks = self.entry.tasks;
+        let tasks = self.writer.tasks;
         tasks.prepare().await?;
-        for space in spaces(&self.entry.metadata) {
+        for space in spaces(&self.writer.metadata) {
             if self.spaces.insert(space) {
                 let lanes = Lane::divide(tasks, space).await?;
                 lanes.into_iter().for_each(|lane| self.start_lane(lane));
             }
         }
         if !self.is_merging
-            && let Some(merge) = Merge::due(&self.entry.backup, tasks.worker.limits.merge_fan_in)
+            && let Some(merge) = Merge::due(&self.writer.backup, tasks.worker.limits.merge_fan_in)
         {
             self.is_merging = true;
             self.running

@@ -3,10 +3,10 @@
 //! All keys of a lane are normally copied until the same timestamp, and one watch on one store
 //! follows them. After a takeover or a new base they differ, and the lane first brings them level.
 
-use super::copier::{Copier, Place, span};
+use super::scheduler::{Assignment, RangeScheduler, joined_range};
 use crate::error::Result;
 use crate::repository::coverage::{Coverage, RangeProgress};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use yadkv_proto::backuppb::{ClusterMetadata, Index, Object, Space};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
@@ -24,20 +24,20 @@ pub(super) fn last_ts(metadata: &ClusterMetadata, space: Space) -> Option<Ts> {
 }
 
 pub(super) struct Lane<'a> {
-    tasks: &'a Dispatcher,
+    tasks: &'a TaskDispatcher,
     space: Space,
     range: KeyRange,
     /// The store that has last followed the lane.
     store: u64,
     /// The work towards the next timestamp.
-    copier: Option<Copier<'a>>,
+    scheduler: Option<RangeScheduler<'a>>,
     /// The watch that has reached the end of the lane's last interval.
-    kept: Option<Place>,
+    kept: Option<Assignment>,
 }
 
 impl<'a> Lane<'a> {
     /// Divides a space into lanes with about the same number of regions.
-    pub(super) async fn divide(tasks: &'a Dispatcher, space: Space) -> Result<Vec<Self>> {
+    pub(super) async fn divide(tasks: &'a TaskDispatcher, space: Space) -> Result<Vec<Self>> {
         let regions = tasks
             .worker
             .client
@@ -52,9 +52,9 @@ impl<'a> Lane<'a> {
         let lanes = groups.map(|group| Self {
             tasks,
             space,
-            range: span(group),
+            range: joined_range(group),
             store: group[0].leader_store,
-            copier: None,
+            scheduler: None,
             kept: None,
         });
         Ok(lanes.collect())
@@ -77,7 +77,7 @@ impl<'a> Lane<'a> {
         metadata: Object,
     ) -> impl Future<Output = (Self, Result<Index>)> + use<'a> {
         let progress = self
-            .copier
+            .scheduler
             .is_none()
             .then(|| coverage.progress(self.space, &self.range));
         async move {
@@ -99,19 +99,23 @@ impl<'a> Lane<'a> {
         progress: Option<Vec<RangeProgress>>,
         metadata: Object,
     ) -> Result<Index> {
-        let mut copier = match self.copier.take() {
-            Some(copier) => copier,
+        let mut scheduler = match self.scheduler.take() {
+            Some(scheduler) => scheduler,
             None => self.plan(progress.unwrap_or_default(), metadata).await?,
         };
-        let index = copier.next().await?;
-        match copier.remaining() {
-            0 => self.kept = copier.kept,
-            _ => self.copier = Some(copier),
+        let index = scheduler.next().await?;
+        match scheduler.remaining() {
+            0 => self.kept = scheduler.kept,
+            _ => self.scheduler = Some(scheduler),
         }
         Ok(index.unwrap_or_default())
     }
 
-    async fn plan(&mut self, progress: Vec<RangeProgress>, metadata: Object) -> Result<Copier<'a>> {
+    async fn plan(
+        &mut self,
+        progress: Vec<RangeProgress>,
+        metadata: Object,
+    ) -> Result<RangeScheduler<'a>> {
         let worker = &self.tasks.worker;
         let kept = self.kept.take();
         let now = Ts(worker.client.timestamp().await?.version());
@@ -119,28 +123,34 @@ impl<'a> Lane<'a> {
             .iter()
             .map(|part| part.copied_until)
             .fold(now, Ts::max);
-        let mut copier = Copier::new(self.tasks, metadata, self.tasks.tasks_per_store());
+        let mut scheduler = RangeScheduler::new(self.tasks, metadata, self.tasks.tasks_per_store());
         match progress[..] {
             [RangeProgress { copied_until, .. }] if !copied_until.is_zero() => {
                 // All lanes aim at the same timestamps, so that one commit takes their results.
                 let interval = Ts::ZERO.after(worker.limits.stream_interval).0;
                 let target = Ts((newest.0 / interval + 1).saturating_mul(interval));
-                let place = kept.unwrap_or(Place {
+                let assignment = kept.unwrap_or(Assignment {
                     store: self.store,
                     stream: 0,
                 });
-                self.store = place.store;
-                copier.follow(self.space, self.range.clone(), copied_until, target, place);
+                self.store = assignment.store;
+                scheduler.follow(
+                    self.space,
+                    self.range.clone(),
+                    copied_until,
+                    target,
+                    assignment,
+                );
             }
             _ => {
                 for part in progress
                     .into_iter()
                     .filter(|part| part.copied_until < newest)
                 {
-                    copier.advance(self.space, part.range, part.copied_until, newest);
+                    scheduler.advance(self.space, part.range, part.copied_until, newest);
                 }
             }
         }
-        Ok(copier)
+        Ok(scheduler)
     }
 }

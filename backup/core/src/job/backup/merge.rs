@@ -6,11 +6,11 @@
 //!
 //! Without the private key, only the indexes of an encrypted backup are merged.
 
-use super::entry::Entry;
+use super::writer::BackupWriter;
 use crate::error::Result;
 use crate::repository::coverage::{Coverage, range_of};
 use crate::repository::partition::partition;
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use yadkv_proto::backuppb::task_request::Task;
@@ -54,7 +54,7 @@ impl Merge {
         })
     }
 
-    pub(super) async fn run(self, tasks: &Dispatcher) -> Result<Merged> {
+    pub(super) async fn run(self, tasks: &TaskDispatcher) -> Result<Merged> {
         let mut index = tasks.repository.read_indexes(&self.indexes).await?;
         let inputs = index.all_pieces().cloned().collect();
         index.intervals = Coverage::of(&index).intervals();
@@ -111,15 +111,15 @@ impl Merge {
 
 impl Merged {
     /// Replaces the indexes in the catalog, and leaves the old objects to pruning.
-    pub(super) async fn commit(self, entry: &mut Entry<'_>) -> Result<()> {
-        let mut next = entry.backup.clone();
+    pub(super) async fn commit(self, writer: &mut BackupWriter<'_>) -> Result<()> {
+        let mut next = writer.backup.clone();
         for piece in &self.inputs {
             let stored_bytes = piece.file.map_or(0, |file| file.size);
             next.rows = next.rows.saturating_sub(piece.rows);
             next.bytes = next.bytes.saturating_sub(piece.bytes);
             next.stored_bytes = next.stored_bytes.saturating_sub(stored_bytes);
         }
-        let objects = entry.write_index(&mut next, self.index).await?;
+        let objects = writer.write_index(&mut next, self.index).await?;
         let (from, to) = if self.merge.is_second {
             (&mut next.merged, &mut next.indexes)
         } else {
@@ -130,8 +130,8 @@ impl Merged {
         let list = ObjectList {
             objects: self.replaced,
         };
-        let id = entry.claim.client.runtime().random();
-        let list = entry.repository().put_record(next.id, id, &list).await?;
-        entry.commit(next, Some(list)).await
+        let id = writer.claim.client.runtime().random();
+        let list = writer.repository().put_record(next.id, id, &list).await?;
+        writer.commit(next, Some(list)).await
     }
 }

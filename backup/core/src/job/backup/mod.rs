@@ -1,7 +1,7 @@
 //! The coordinator of a backup.
 //!
 //! 1. It chooses the parent of an incremental backup, sets a GC barrier, and commits an incomplete backup.
-//! 2. It [brings every key range](fill) to the backup's timestamp, with changes where the history reaches
+//! 2. It [brings every key range](snapshot) to the backup's timestamp, with changes where the history reaches
 //!    back far enough and with a base elsewhere. It commits the results from time to time, so that a
 //!    successor can skip them. It [leaves out](omission) the key spaces that stay fenced.
 //! 3. It checks that everything is restorable and that all files exist, and marks the backup complete.
@@ -9,14 +9,14 @@
 
 mod begin;
 mod continuous;
-mod copier;
 mod end;
-mod entry;
-mod fill;
 mod history;
 mod lane;
 mod merge;
 mod omission;
+mod scheduler;
+mod snapshot;
+mod writer;
 
 pub(super) use end::{abandon, release};
 
@@ -26,12 +26,12 @@ use crate::error::Result;
 use crate::planted::{self, Planted};
 use crate::prune::{self, DAY_MS, Schedules};
 use crate::repository::timeline;
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Backup, BackupSpec, PruneSpec};
 use yadkv_proto::ts::Ts;
 
-pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) -> Result<()> {
+pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &BackupSpec) -> Result<()> {
     if claim.job().has_streamed() {
         tasks.retries.stop_waiting();
         let status = continuous::schedule_status(claim, Ts::ZERO).await?;
@@ -40,20 +40,20 @@ pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) ->
         }
         return continuous::run(begin::resume(claim, tasks).await?, spec).await;
     }
-    let mut entry = begin::run(claim, tasks, spec).await?;
-    if !entry.backup.complete {
+    let mut writer = begin::run(claim, tasks, spec).await?;
+    if !writer.backup.complete {
         let barrier = job_barrier(claim);
         let ttl = tasks.worker.limits.barrier_ttl;
         if planted::is(Planted::BarrierOmitted) {
-            fill::run(&mut entry).await?
+            snapshot::run(&mut writer).await?
         } else {
-            let ts = begin::protect(&barrier, &entry.backup, ttl).await?;
-            barrier.hold(ts, ttl, fill::run(&mut entry)).await?;
+            let ts = begin::protect(&barrier, &writer.backup, ttl).await?;
+            barrier.hold(ts, ttl, snapshot::run(&mut writer)).await?;
         }
     }
     let Backup {
         ts, rows, bytes, ..
-    } = entry.backup;
+    } = writer.backup;
     claim.update(|job| {
         job.ts = ts;
         job.rows = rows;
@@ -61,9 +61,9 @@ pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &BackupSpec) ->
         job.total_bytes = bytes;
     });
     if spec.continuous {
-        return continuous::run(entry, spec).await;
+        return continuous::run(writer, spec).await;
     }
-    omission::report(claim, &entry.backup);
+    omission::report(claim, &writer.backup);
     history::keep_for_next(claim, spec).await?;
     if spec.keep_ms != 0 {
         match prune(claim, tasks).await {
@@ -87,7 +87,7 @@ fn job_barrier(claim: &Claim) -> Barrier<'_> {
 }
 
 /// Prunes the backups of the job's schedule. Without a retention time, it only deletes what nothing needs.
-async fn prune(claim: &Claim, tasks: &Dispatcher) -> Result<prune::Report> {
+async fn prune(claim: &Claim, tasks: &TaskDispatcher) -> Result<prune::Report> {
     let job = claim.job();
     let schedules = Schedules::read(&claim.client).await?;
     let keep_ms = match (&schedules, job.kind()) {

@@ -3,11 +3,11 @@
 use super::plan::Plan;
 use crate::error::{Error, Result};
 use crate::job::claim::Claim;
-use crate::job::load::{self, RowLimit, Target};
+use crate::job::ingest::{self, RowLimit, Target};
 use crate::repository::coverage::range_of;
 use crate::repository::pieces::identity_required;
 use crate::repository::state::{StateReader, pieces, slice_range};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeMap;
 use yadkv_client::Client;
@@ -24,7 +24,7 @@ type Measured = BTreeMap<u64, u64>;
 
 pub(super) async fn run(
     claim: &Claim,
-    tasks: &Dispatcher,
+    tasks: &TaskDispatcher,
     spec: &RestoreSpec,
     plan: &Plan,
 ) -> Result<()> {
@@ -50,7 +50,7 @@ pub(super) async fn run(
         )));
     }
     let targets: Vec<Target> = plan.targets().map(|(target, _)| target).collect();
-    load::precheck(claim, &targets, spec.replace, |id| plan.least_bytes(id)).await?;
+    ingest::precheck(claim, &targets, spec.replace, |id| plan.least_bytes(id)).await?;
     check_disk_space(&claim.client, &pieces, spec.replace).await?;
     let limit = RowLimit::of(&claim.client).await?;
     let concurrency = tasks.prepare().await?;
@@ -72,7 +72,7 @@ pub(super) async fn run(
 }
 
 /// Reads a file, preferably on a given store.
-async fn read(tasks: &Dispatcher, store: u64, piece: Piece) -> Result<Measured> {
+async fn read(tasks: &TaskDispatcher, store: u64, piece: Piece) -> Result<Measured> {
     let id = piece.file.unwrap_or_default().id;
     let response = tasks.run(store, Task::Verify(piece)).await?;
     if response.lacks_identity {
@@ -84,7 +84,7 @@ async fn read(tasks: &Dispatcher, store: u64, piece: Piece) -> Result<Measured> 
 }
 
 /// Checks that every store can read the destination, and has the private key for each set of recipients.
-async fn check_access(tasks: &Dispatcher, pieces: &[&Piece]) -> Result<()> {
+async fn check_access(tasks: &TaskDispatcher, pieces: &[&Piece]) -> Result<()> {
     let mut samples = BTreeMap::new();
     for piece in pieces {
         let Some(file) = piece.file else {
@@ -109,7 +109,7 @@ async fn check_access(tasks: &Dispatcher, pieces: &[&Piece]) -> Result<()> {
 /// Refuses a row that the cluster cannot take. A file's largest row may be overwritten later or lie outside the
 /// range, so the keys of such a file are read as the restore would read them.
 async fn check_rows(
-    tasks: &Dispatcher,
+    tasks: &TaskDispatcher,
     plan: &Plan,
     limit: RowLimit,
     measured: &Measured,

@@ -392,7 +392,7 @@ impl Chooser<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::repository::inventory::Entry;
+    use crate::repository::inventory::ListedBackup;
     use std::sync::Arc;
     use yadkv_proto::backuppb::{Backup, ClockReading, ClusterMetadata, Keyspace, Object, Window};
 
@@ -400,7 +400,7 @@ mod tests {
     type Row = (u32, &'static str, u64, u64);
 
     /// Returns a backup as 0.3 has written it, without the times of creations and deletions.
-    fn entry(id: u64, continuous: bool, rows: &[Row]) -> Entry {
+    fn entry(id: u64, continuous: bool, rows: &[Row]) -> ListedBackup {
         let mut backup = Backup {
             id,
             continuous,
@@ -429,11 +429,11 @@ mod tests {
             });
         }
         metadata.keyspaces.dedup();
-        Entry::new(backup, Ok(Arc::new(metadata)))
+        ListedBackup::new(backup, Ok(Arc::new(metadata)))
     }
 
     /// Returns the keyspace ids and the seconds that a restore takes, or its refusal.
-    fn choose(entries: &[Entry], keyspaces: &[&str], at_ms: u64, exact: bool) -> String {
+    fn choose(entries: &[ListedBackup], keyspaces: &[&str], at_ms: u64, exact: bool) -> String {
         let spec = RestoreSpec {
             selection: Some(Selection {
                 keyspaces: keyspaces.iter().map(ToString::to_string).collect(),

@@ -2,7 +2,7 @@
 //!
 //! 1. It [chooses](choose) a time for each key space, and [finds](select) the backups that have all its objects.
 //! 2. It makes a [`Plan`], announces it, and [checks] everything that could stop it. A dry run ends here.
-//! 3. It creates the keyspaces, and loads the pieces behind a fence ([`super::load`]).
+//! 3. It creates the keyspaces, and loads the pieces behind a fence ([`super::ingest`]).
 
 mod checks;
 mod choose;
@@ -14,17 +14,17 @@ mod rules;
 mod select;
 
 use super::claim::Claim;
-use super::load::{self, Part, Target};
+use super::ingest::{self, Part, Target};
 use super::until;
 use crate::error::{Error, Result};
 use crate::planted::{self, Planted};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use pins::Pins;
 use plan::Plan;
 use select::Selected;
 use yadkv_proto::backuppb::{Phase, RestoreSpec};
 
-pub(super) async fn run(claim: &Claim, tasks: &Dispatcher, spec: &RestoreSpec) -> Result<()> {
+pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &RestoreSpec) -> Result<()> {
     plan::check_spec(spec)?;
     if spec.dry_run {
         let selected = select::run(claim, &tasks.repository, spec).await?;
@@ -68,7 +68,7 @@ fn advise_verify(error: Error) -> Error {
 
 async fn restore(
     claim: &Claim,
-    tasks: &Dispatcher,
+    tasks: &TaskDispatcher,
     spec: &RestoreSpec,
     selected: Selected,
 ) -> Result<()> {
@@ -82,13 +82,13 @@ async fn restore(
     }
     keyspaces::create(&claim.client, &mut plan).await?;
     let targets: Vec<Target> = plan.targets().map(|(target, _)| target).collect();
-    let token = load::begin(claim, &targets, spec.replace).await?;
+    let token = ingest::begin(claim, &targets, spec.replace).await?;
     rules::apply(claim, spec, &plan).await?;
     let parts: Vec<Part> = plan
         .targets()
         .flat_map(|(target, state)| target.parts(state))
         .collect();
     let keeps_ttl = spec.remaining_ttl || planted::is(Planted::TtlExtended);
-    load::ingest(claim, tasks, &parts, token, keeps_ttl).await?;
-    load::finish(claim).await
+    ingest::write_parts(claim, tasks, &parts, token, keeps_ttl).await?;
+    ingest::finish(claim).await
 }

@@ -3,7 +3,7 @@
 use super::select::{Selected, Source};
 use crate::error::{Error, Result};
 use crate::job::claim::{Claim, listing};
-use crate::job::load::{Target, v1_conflict};
+use crate::job::ingest::{Target, v1_conflict};
 use crate::job::metadata::cluster_metadata;
 use crate::repository::inventory::KeySpace;
 use crate::repository::state::pieces;

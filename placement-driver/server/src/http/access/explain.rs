@@ -11,7 +11,7 @@ use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Deserialize;
-use yadkv_access::{Credential, Need};
+use yadkv_access::{Credential, Requirement};
 use yadkv_admin_api::access::{Check, Explanation};
 use yadkv_proto::accesspb::Role;
 use yadkv_proto::key::KeyRange;
@@ -90,9 +90,9 @@ async fn explain(
     let checks = [
         ("read", data(Role::Read)),
         ("write", data(Role::Write)),
-        ("set GC barriers", role(Need::Barrier)),
-        ("inspect the cluster", role(Need::Operator)),
-        ("administer the cluster", role(Need::Admin)),
+        ("set GC barriers", role(Requirement::Barrier)),
+        ("inspect the cluster", role(Requirement::Operator)),
+        ("administer the cluster", role(Requirement::Admin)),
     ];
     let grants = policy
         .grants

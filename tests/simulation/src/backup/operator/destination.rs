@@ -15,8 +15,8 @@ use yadkv_backup::repository::catalog::chain;
 use yadkv_backup::repository::{Repository, timeline};
 use yadkv_backup::storage::memory::Memory;
 use yadkv_backup::storage::{Decrypt, Encrypt, Listing, Storage};
-use yadkv_backup::task::{Dispatcher, Worker};
-use yadkv_backup::{Error, Limits, Result};
+use yadkv_backup::task::{TaskDispatcher, Worker};
+use yadkv_backup::{Error, JobLimits, Result};
 use yadkv_client::Client;
 use yadkv_client::runtime::Runtime;
 use yadkv_proto::backuppb::{Backup, Manifest};
@@ -92,12 +92,12 @@ impl Destination {
             },
             rate_limit: Arc::default(),
             streams: Arc::default(),
-            limits: Limits {
+            limits: JobLimits {
                 fence_wait: Duration::from_secs(2),
                 ..LIMITS
             },
         };
-        Input::Repository(Dispatcher::local(worker, 4))
+        Input::Repository(TaskDispatcher::local(worker, 4))
     }
 
     pub(super) fn key(&self) -> u8 {

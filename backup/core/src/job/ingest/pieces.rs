@@ -4,7 +4,7 @@ use super::presplit;
 use super::target::Part;
 use crate::error::Result;
 use crate::job::claim::Claim;
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_proto::backuppb::task_request::Task;
@@ -18,9 +18,9 @@ const LANES: usize = 16;
 
 /// Writes and verifies the parts, which are in key order within each space. With `keeps_ttl`, each key
 /// gets the TTL that it had left at its part's timestamp.
-pub(in crate::job) async fn ingest(
+pub(in crate::job) async fn write_parts(
     claim: &Claim,
-    tasks: &Dispatcher,
+    tasks: &TaskDispatcher,
     parts: &[Part],
     token: u64,
     keeps_ttl: bool,

@@ -4,9 +4,9 @@
 //! timestamp then moves past all of them, and each gets the changes up to it. Transactional keys come last,
 //! because they can be read at any timestamp.
 
-use super::copier::Copier;
-use super::entry::Entry;
 use super::omission::{self, Fences};
+use super::scheduler::RangeScheduler;
+use super::writer::BackupWriter;
 use crate::error::{Error, Result};
 use crate::job::metadata::cluster_metadata;
 use crate::planted::{self, Planted};
@@ -38,15 +38,15 @@ struct UncoveredRange {
     copied_until: Ts,
 }
 
-pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
-    let client = &entry.claim.client;
-    let mut ts = Ts(entry.backup.ts);
+pub(super) async fn run(writer: &mut BackupWriter<'_>) -> Result<()> {
+    let client = &writer.claim.client;
+    let mut ts = Ts(writer.backup.ts);
     let mut moves = 0;
     let mut fences = Fences::default();
     loop {
-        let mut uncovered = uncovered(entry, ts);
+        let mut uncovered = uncovered(writer, ts);
         let Some(newest) = uncovered.iter().map(|one| one.copied_until).max() else {
-            return complete(entry, ts).await;
+            return complete(writer, ts).await;
         };
         if newest > ts {
             let now = Ts(client.timestamp().await?.version());
@@ -57,13 +57,13 @@ pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
         if uncovered.iter().any(|one| !one.space.txn) {
             uncovered.retain(|one| !one.space.txn);
         }
-        match copy(entry, &mut fences, uncovered, ts, moves >= MOVES_MAX).await {
+        match copy(writer, &mut fences, uncovered, ts, moves >= MOVES_MAX).await {
             // If GC is not the cause, a restore or a range deletion has replaced the keys with their history.
             Err(Error::TooOld(reason))
                 if moves < MOVES_MAX && Ts(client.admin().gc_safe_point().await?) <= ts =>
             {
                 tracing::info!(
-                    job = entry.backup.id,
+                    job = writer.backup.id,
                     reason,
                     "the backup takes a later timestamp"
                 );
@@ -75,10 +75,10 @@ pub(super) async fn run(entry: &mut Entry<'_>) -> Result<()> {
     }
 }
 
-fn uncovered(entry: &Entry<'_>, ts: Ts) -> Vec<UncoveredRange> {
+fn uncovered(writer: &BackupWriter<'_>, ts: Ts) -> Vec<UncoveredRange> {
     let mut uncovered = Vec::new();
-    for space in spaces(&entry.metadata) {
-        for part in entry.coverage.uncovered(space, &KeyRange::default(), ts) {
+    for space in spaces(&writer.metadata) {
+        for part in writer.coverage.uncovered(space, &KeyRange::default(), ts) {
             uncovered.push(UncoveredRange {
                 space,
                 range: part.range,
@@ -92,28 +92,28 @@ fn uncovered(entry: &Entry<'_>, ts: Ts) -> Vec<UncoveredRange> {
 /// Brings the ranges to `ts`, or to a base after it. If `is_last`, such a base stands in for the one at `ts`.
 /// It returns early once a key space is left out.
 async fn copy(
-    entry: &mut Entry<'_>,
+    writer: &mut BackupWriter<'_>,
     fences: &mut Fences,
     uncovered: Vec<UncoveredRange>,
     ts: Ts,
     is_last: bool,
 ) -> Result<()> {
-    let claim = entry.claim;
-    let tasks = entry.tasks;
-    let runtime = entry.claim.client.runtime();
-    let mut copier = Copier::new(
+    let claim = writer.claim;
+    let tasks = writer.tasks;
+    let runtime = writer.claim.client.runtime();
+    let mut scheduler = RangeScheduler::new(
         tasks,
-        entry.backup.metadata.unwrap_or_default(),
+        writer.backup.metadata.unwrap_or_default(),
         tasks.prepare().await?,
     );
     for one in uncovered {
-        copier.advance(one.space, one.range, one.copied_until, ts);
+        scheduler.advance(one.space, one.range, one.copied_until, ts);
     }
     claim.update(|job| {
-        job.rows = entry.backup.rows;
-        job.bytes = entry.backup.bytes;
+        job.rows = writer.backup.rows;
+        job.bytes = writer.backup.bytes;
     });
-    let earlier_bytes = entry.backup.bytes;
+    let earlier_bytes = writer.backup.bytes;
     let mut done = 0;
     let mut committed_at = runtime.now();
     let mut pending_bytes = 0;
@@ -121,14 +121,14 @@ async fn copy(
     let mut next_check = runtime.now().after(check_interval);
     loop {
         if runtime.now() >= next_check {
-            if leave_out_unreadable(entry, fences, ts).await? {
+            if leave_out_unreadable(writer, fences, ts).await? {
                 break;
             }
             next_check = runtime.now().after(check_interval);
         }
-        // The copier keeps its tasks if the wait for their results is dropped.
+        // The scheduler keeps its tasks if the wait for their results is dropped.
         let timer = runtime.sleep(next_check.since(runtime.now()));
-        let result = match select(pin!(copier.next()), timer).await {
+        let result = match select(pin!(scheduler.next()), timer).await {
             Either::Left((result, _)) => result?,
             Either::Right(_) => continue,
         };
@@ -142,49 +142,53 @@ async fn copy(
                 job.bytes += piece.bytes;
             }
             job.total_bytes =
-                job.bytes + (job.bytes - earlier_bytes) / done * copier.remaining() as u64;
+                job.bytes + (job.bytes - earlier_bytes) / done * scheduler.remaining() as u64;
         });
-        note_bases(entry, &mut index, ts, is_last);
+        note_bases(writer, &mut index, ts, is_last);
         pending_bytes += index.encoded_len();
-        entry.add(index);
+        writer.add(index);
         let is_due = runtime.now().since(committed_at) >= tasks.worker.limits.checkpoint_interval;
         if is_due || pending_bytes >= INDEX_BYTES {
-            checkpoint(entry, ts).await?;
+            checkpoint(writer, ts).await?;
             committed_at = runtime.now();
             pending_bytes = 0;
         }
     }
-    drop(copier);
-    checkpoint(entry, ts).await
+    drop(scheduler);
+    checkpoint(writer, ts).await
 }
 
 /// Leaves out the deleted keyspaces, and the fenced ones that are not copied yet. Returns whether there were any.
-async fn leave_out_unreadable(entry: &mut Entry<'_>, fences: &mut Fences, ts: Ts) -> Result<bool> {
-    let client = &entry.claim.client;
+async fn leave_out_unreadable(
+    writer: &mut BackupWriter<'_>,
+    fences: &mut Fences,
+    ts: Ts,
+) -> Result<bool> {
+    let client = &writer.claim.client;
     let found = match cluster_metadata(client).await {
         Ok(found) => found,
         Err(error) => {
-            tracing::warn!(job = entry.backup.id, %error, "cannot look for fences");
+            tracing::warn!(job = writer.backup.id, %error, "cannot look for fences");
             return Ok(false);
         }
     };
-    let wait = entry.tasks.worker.limits.fence_wait;
+    let wait = writer.tasks.worker.limits.fence_wait;
     let mut fenced = fences.lasting(&found, client.runtime().now(), wait);
     if !fenced.is_empty() {
-        let unfinished = uncovered(entry, ts).into_iter();
+        let unfinished = uncovered(writer, ts).into_iter();
         let unfinished = BTreeSet::from_iter(unfinished.map(|one| KeySpace::of(one.space)));
         fenced.retain(|key_space| unfinished.contains(key_space));
     }
-    omission::leave_out(entry.claim, &mut entry.metadata, &found, &fenced)
+    omission::leave_out(writer.claim, &mut writer.metadata, &found, &fenced)
 }
 
 /// Tells the operator about bases that are not what the backup was meant to have.
-fn note_bases(entry: &Entry<'_>, index: &mut Index, ts: Ts, is_last: bool) {
-    if entry.backup.parent != 0 && index.pieces.iter().any(|base| base.rows > 0) {
-        entry.claim.warn(format!(
+fn note_bases(writer: &BackupWriter<'_>, index: &mut Index, ts: Ts, is_last: bool) {
+    if writer.backup.parent != 0 && index.pieces.iter().any(|base| base.rows > 0) {
+        writer.claim.warn(format!(
             "some regions were copied whole, because they are new or the cluster has not kept their changes \
              since backup {}: see --keep-history",
-            entry.backup.parent
+            writer.backup.parent
         ));
     }
     for base in index
@@ -195,64 +199,64 @@ fn note_bases(entry: &Entry<'_>, index: &mut Index, ts: Ts, is_last: bool) {
         base.ts = ts.0;
         base.exact = false;
         let note = "some raw keys were read after the backup's timestamp, because their region keeps losing its history";
-        entry.claim.warn(note.into());
+        writer.claim.warn(note.into());
     }
 }
 
-async fn checkpoint(entry: &mut Entry<'_>, ts: Ts) -> Result<()> {
-    let index = std::mem::take(&mut entry.pending);
+async fn checkpoint(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
+    let index = std::mem::take(&mut writer.pending);
     let count = (index.pieces.len() + index.intervals.len()) as u64;
     if index != Index::default() {
         let mut next = Backup {
             ts: ts.0,
-            ..entry.backup.clone()
+            ..writer.backup.clone()
         };
-        let objects = entry.write_index(&mut next, index).await?;
+        let objects = writer.write_index(&mut next, index).await?;
         next.indexes.extend(objects);
-        entry.commit(next, None).await?;
-        entry.claim.update(|job| job.pieces_done += count);
+        writer.commit(next, None).await?;
+        writer.claim.update(|job| job.pieces_done += count);
     }
     Ok(())
 }
 
-async fn complete(entry: &mut Entry<'_>, ts: Ts) -> Result<()> {
-    checkpoint(entry, ts).await?;
+async fn complete(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
+    checkpoint(writer, ts).await?;
     // A keyspace that still exists now had all its keys while they were read.
-    let found = cluster_metadata(&entry.claim.client).await?;
-    omission::leave_out(entry.claim, &mut entry.metadata, &found, &BTreeSet::new())?;
-    let index = entry.repository().index(&[&entry.backup]).await?;
+    let found = cluster_metadata(&writer.claim.client).await?;
+    omission::leave_out(writer.claim, &mut writer.metadata, &found, &BTreeSet::new())?;
+    let index = writer.repository().index(&[&writer.backup]).await?;
     let pieces = Vec::from_iter(index.all_pieces());
-    let errors = entry.repository().check_sizes(&pieces).await?;
+    let errors = writer.repository().check_sizes(&pieces).await?;
     if let Some(error) = errors
         .into_iter()
         .find(|_| !planted::is(Planted::UploadUnconfirmed))
     {
         return Err(error);
     }
-    entry.claim.update(|job| {
+    writer.claim.update(|job| {
         job.ts = ts.0;
         job.set_phase(Phase::Finishing);
     });
-    entry.claim.save().await?;
-    let from_ts = if entry.backup.parent == 0 {
+    writer.claim.save().await?;
+    let from_ts = if writer.backup.parent == 0 {
         ts
     } else {
-        Ts(entry.backup.start_ts)
+        Ts(writer.backup.start_ts)
     };
     let windows = timeline::compute(
-        &entry.coverage,
-        &entry.metadata,
+        &writer.coverage,
+        &writer.metadata,
         TimeRange::new(from_ts, ts),
     );
     let mut next = Backup {
         ts: ts.0,
         complete: true,
         windows: timeline::encode(&windows),
-        omitted: omission::omitted(&entry.metadata),
-        ..entry.backup.clone()
+        omitted: omission::omitted(&writer.metadata),
+        ..writer.backup.clone()
     };
-    if entry.repository().metadata(&next).await? != entry.metadata {
-        entry.write_metadata(&mut next).await?;
+    if writer.repository().metadata(&next).await? != writer.metadata {
+        writer.write_metadata(&mut next).await?;
     }
-    entry.commit(next, None).await
+    writer.commit(next, None).await
 }

@@ -8,7 +8,7 @@
 //! caller must then ask for a later timestamp.
 
 use crate::error::{Error, Result};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, TryStreamExt};
@@ -26,7 +26,7 @@ const REGIONS_PER_TASK: usize = 16;
 
 /// The store that should run a task, and the watch that it has kept open or 0.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct Assignment {
     pub(super) store: u64,
     pub(super) stream: u64,
 }
@@ -40,7 +40,7 @@ struct Work {
     copied_until: Ts,
     /// The timestamp to reach.
     target: Ts,
-    place: Place,
+    assignment: Assignment,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,11 +65,11 @@ enum Step {
 struct Outcome {
     index: Index,
     next: Vec<Work>,
-    kept: Option<Place>,
+    kept: Option<Assignment>,
 }
 
-pub(super) struct Copier<'a> {
-    tasks: &'a Dispatcher,
+pub(super) struct RangeScheduler<'a> {
+    tasks: &'a TaskDispatcher,
     /// The backup's metadata object.
     metadata: Object,
     concurrency: usize,
@@ -77,7 +77,7 @@ pub(super) struct Copier<'a> {
     queue: VecDeque<Work>,
     running: FuturesUnordered<BoxFuture<'a, Result<Outcome>>>,
     /// The watch that has reached the end of the followed interval.
-    pub(super) kept: Option<Place>,
+    pub(super) kept: Option<Assignment>,
 }
 
 /// Makes the regions of a raw range record their changes, which they then do until GC has passed this moment.
@@ -91,8 +91,8 @@ pub(super) async fn record(client: &Client, space: Space, range: KeyRange) -> Re
     }
 }
 
-impl<'a> Copier<'a> {
-    pub(super) fn new(tasks: &'a Dispatcher, metadata: Object, concurrency: usize) -> Self {
+impl<'a> RangeScheduler<'a> {
+    pub(super) fn new(tasks: &'a TaskDispatcher, metadata: Object, concurrency: usize) -> Self {
         Self {
             tasks,
             metadata,
@@ -117,7 +117,7 @@ impl<'a> Copier<'a> {
             range,
             copied_until,
             target,
-            place: Place::default(),
+            assignment: Assignment::default(),
         });
     }
 
@@ -128,7 +128,7 @@ impl<'a> Copier<'a> {
         range: KeyRange,
         copied_until: Ts,
         target: Ts,
-        place: Place,
+        assignment: Assignment,
     ) {
         self.queue.push_back(Work {
             step: Step::Follow,
@@ -136,7 +136,7 @@ impl<'a> Copier<'a> {
             range,
             copied_until,
             target,
-            place,
+            assignment,
         });
     }
 
@@ -160,7 +160,7 @@ impl<'a> Copier<'a> {
             self.kept = outcome.kept;
             // A watch that waits to be continued expires, so it goes first.
             match &outcome.next[..] {
-                [work] if work.place.stream != 0 => self.queue.push_front(work.clone()),
+                [work] if work.assignment.stream != 0 => self.queue.push_front(work.clone()),
                 _ => self.queue.extend(outcome.next),
             }
             if outcome.index != Index::default() {
@@ -171,7 +171,7 @@ impl<'a> Copier<'a> {
 }
 
 impl Work {
-    async fn run(mut self, tasks: &Dispatcher, metadata: Object) -> Result<Outcome> {
+    async fn run(mut self, tasks: &TaskDispatcher, metadata: Object) -> Result<Outcome> {
         let client = &tasks.worker.client;
         match self.step {
             Step::Divide { regions } => {
@@ -197,7 +197,7 @@ impl Work {
                 };
                 let mut outcome = Outcome::default();
                 outcome.index.pieces = tasks
-                    .run(self.place.store, Task::Backup(task))
+                    .run(self.assignment.store, Task::Backup(task))
                     .await?
                     .pieces;
                 Ok(outcome)
@@ -214,8 +214,8 @@ impl Work {
         let parts = client.space(self.space).regions(&self.range).await?;
         let work = |group: &[RegionPart]| Self {
             step: step(group.len()),
-            range: span(group),
-            place: Place {
+            range: joined_range(group),
+            assignment: Assignment {
                 store: group[0].leader_store,
                 stream: 0,
             },
@@ -227,7 +227,7 @@ impl Work {
         })
     }
 
-    async fn changes(mut self, tasks: &Dispatcher, metadata: Object) -> Result<Outcome> {
+    async fn changes(mut self, tasks: &TaskDispatcher, metadata: Object) -> Result<Outcome> {
         let mut interval = Interval {
             space: Some(self.space),
             range: Some(self.range.clone().into()),
@@ -238,9 +238,11 @@ impl Work {
             metadata: Some(metadata),
             interval: Some(interval.clone()),
             follows: self.step == Step::Follow,
-            stream: self.place.stream,
+            stream: self.assignment.stream,
         };
-        let response = tasks.run(self.place.store, Task::Changes(task)).await?;
+        let response = tasks
+            .run(self.assignment.store, Task::Changes(task))
+            .await?;
         let mut outcome = Outcome::default();
         outcome.index.change_files = response.pieces;
         interval.to_ts = response.reached_ts;
@@ -248,7 +250,7 @@ impl Work {
             self.copied_until = Ts(interval.to_ts);
             outcome.index.intervals.push(interval);
         }
-        self.place = Place {
+        self.assignment = Assignment {
             store: response.store_id,
             stream: response.stream,
         };
@@ -263,14 +265,14 @@ impl Work {
         if self.copied_until < self.target {
             outcome.next.push(self)
         } else {
-            outcome.kept = (self.step == Step::Follow).then_some(self.place);
+            outcome.kept = (self.step == Step::Follow).then_some(self.assignment);
         }
         Ok(outcome)
     }
 }
 
 /// Returns the keys of some consecutive parts, of which there must be at least one.
-pub(super) fn span(parts: &[RegionPart]) -> KeyRange {
+pub(super) fn joined_range(parts: &[RegionPart]) -> KeyRange {
     KeyRange::new(
         parts[0].range.start.clone(),
         parts[parts.len() - 1].range.end.clone(),

@@ -6,7 +6,7 @@ use crate::job::metadata::cluster_metadata;
 use crate::repository::catalog::chain;
 use crate::repository::coverage::Coverage;
 use crate::repository::{Repository, clock, timeline};
-use crate::task::Dispatcher;
+use crate::task::TaskDispatcher;
 use std::time::Duration;
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Garbage, Index, Manifest, Object};
 use yadkv_proto::time::Moment;
@@ -15,9 +15,9 @@ use yadkv_proto::ts::Ts;
 /// The time for which a commit may build on the last manifest without listing the newer ones.
 const CATALOG_AGE_MAX: Duration = Duration::from_secs(600);
 
-pub(super) struct Entry<'a> {
+pub(super) struct BackupWriter<'a> {
     pub(super) claim: &'a Claim,
-    pub(super) tasks: &'a Dispatcher,
+    pub(super) tasks: &'a TaskDispatcher,
     /// The backup as this coordinator has last committed it.
     pub(super) backup: Backup,
     pub(super) metadata: ClusterMetadata,
@@ -36,10 +36,10 @@ pub(super) fn removed() -> Error {
     )
 }
 
-impl<'a> Entry<'a> {
+impl<'a> BackupWriter<'a> {
     pub(super) async fn load(
         claim: &'a Claim,
-        tasks: &'a Dispatcher,
+        tasks: &'a TaskDispatcher,
         catalog: Manifest,
         backup: Backup,
     ) -> Result<Self> {

@@ -16,7 +16,7 @@ mod quota;
 mod row_limit;
 mod target;
 
-pub(super) use pieces::ingest;
+pub(super) use pieces::write_parts;
 pub use row_limit::RowLimit;
 pub use target::check_key;
 pub(super) use target::{Part, Target};
