@@ -32,6 +32,7 @@ impl Barrier<'_> {
         };
         let admin = self.client.admin();
         let response: UpdateServiceGcSafePointResponse = admin.ask("GC barrier", request).await?;
+        // PD reports a barrier below the safe point by this value, and not as an error.
         Ok(Ts(response.min_safe_point) <= ts)
     }
 
@@ -57,6 +58,7 @@ impl Barrier<'_> {
                 match self.set(ts, ttl).await {
                     Ok(true) => {}
                     Ok(false) => return too_old(),
+                    // The barrier outlasts several missed renewals.
                     Err(error) => tracing::warn!(self.name, %error, "cannot renew a GC barrier"),
                 }
             }

@@ -25,6 +25,7 @@ pub struct Claim {
 impl Claim {
     /// Claims a job that has no coordinator. It fails if the job has changed since it was read.
     pub async fn take(client: Client, mut job: Job, store_id: u64) -> Result<Self> {
+        // PD issues a timestamp only once, so no two claims have the same owner.
         let owner = client.timestamp().await?.version();
         job.owner = owner;
         job.store_id = store_id;
@@ -134,6 +135,8 @@ impl Claim {
                 omitted: stored.omitted,
                 ..sent
             };
+            // Otherwise a cancellation or an earlier save has changed the revision first, and the
+            // next round builds on that.
             if stored == expected {
                 return Ok(());
             }

@@ -72,7 +72,9 @@ pub async fn run(claim: &Claim, input: &Input) -> Result<Job> {
         until(work, claim.renew(true)).await
     };
     let outcome = match outcome {
+        // The successor continues from this state, so nothing may be cleaned up.
         Err(Error::Superseded) => return Err(Error::Superseded),
+        // A cancellation must not interrupt the clean-up that it has asked for.
         Err(error) => until(clean_up(claim, input, error), claim.renew(false)).await,
         done => done,
     };
@@ -84,6 +86,7 @@ pub async fn run(claim: &Claim, input: &Input) -> Result<Job> {
         Err(error) => claim.fail(&error),
     }
     claim.save().await?;
+    // Until the final state is saved, a successor could need the barriers and the files.
     if let Some(Kind::Backup(_)) = claim.job().kind() {
         backup::release(claim, input.repository()).await;
     }
@@ -146,6 +149,8 @@ async fn attempts(claim: &Claim, input: &Input) -> Result<JobState> {
 async fn attempt(claim: &Claim, input: &Input) -> Result<JobState> {
     let job = claim.job();
     let work = match (job.kind(), input) {
+        // Clients may already be writing to the ranges whose fence is lifted, so no earlier step
+        // may run again.
         _ if job.phase() == Phase::Finishing && !job.fenced.is_empty() => {
             ingest::lift(claim).boxed()
         }

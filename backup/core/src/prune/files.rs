@@ -28,6 +28,7 @@ impl Due {
         now_ms: u64,
     ) -> Result<Self> {
         let pins = repository.pins(now_ms).await?;
+        // A restore pins one backup, but reads its whole chain.
         let pinned = with_ancestors(catalog, pins.pinned);
         let mut backups = BTreeSet::new();
         for removal in &catalog.removals {
@@ -55,6 +56,10 @@ impl Due {
     /// Deletes their files, the expired pins and the unreferenced objects. Returns the size of all that.
     pub(super) async fn delete(&self, repository: &Repository, catalog: &Manifest) -> Result<u64> {
         let mut bytes = 0;
+        assert!(
+            self.backups.is_disjoint(&self.pinned),
+            "a pinned backup keeps its files"
+        );
         for name in &self.expired_pins {
             repository.storage.delete(name).await?;
         }
@@ -75,7 +80,9 @@ async fn delete_garbage(repository: &Repository, list: Object) -> Result<u64> {
         Err(Error::Corrupt(_)) => return Ok(0),
         read => read?.objects,
     };
+    // Only this backup's pins were checked, so a list may not reach into another folder.
     objects.retain(|object| object.backup_id == list.backup_id);
+    // The list goes last, so that the next run can finish an interrupted deletion.
     for object in objects.iter().chain([&list]) {
         repository.storage.delete(&object_name(object)).await?;
     }
@@ -101,6 +108,8 @@ async fn delete_unreferenced(
     let folders = repository.storage.list(DATA).await?.folders;
     for id in folders.iter().filter_map(|name| name.parse::<u64>().ok()) {
         let referenced = match catalog.backups.iter().find(|backup| backup.id == id) {
+            // The files that a merge has replaced are unreferenced too, but a restore may still
+            // read them.
             _ if pinned.contains(&id) || has_garbage(id) => continue,
             Some(backup) if backup.complete => match referenced_by(repository, backup).await {
                 // Verification reports the corruption, and the files may still be of use.
@@ -115,10 +124,12 @@ async fn delete_unreferenced(
                 referenced => referenced?,
             },
             None if catalog.removals.iter().all(|one| one.backup_id != id) => BTreeSet::new(),
+            // An incomplete backup may yet name its files, and a removed one may be undeleted.
             _ => continue,
         };
         for object in repository.storage.list(&folder(id)).await?.objects {
             let name = format!("{}/{}", folder(id), object.name);
+            // Every file is unreferenced between its upload and its commit.
             if object.modified_ms.saturating_add(DAY_MS) <= now_ms && !referenced.contains(&name) {
                 repository.storage.delete(&name).await?;
                 bytes += object.size;

@@ -9,6 +9,16 @@
 //! 4. A commit forgets them.
 //!
 //! A full destination has no room for the first commit. Pruning then deletes first, and commits afterwards.
+//!
+//! Backups 1 and 2 have expired, and the grace period is a day:
+//!
+//! | time | event | backup 1 | backup 2 |
+//! |---|---|---|---|
+//! | Monday | Pruning runs. | removed, with its files | removed, with its files |
+//! | Monday | An operator undeletes backup 2. | the same | listed |
+//! | Tuesday | Pruning dies during step 3. | marked, with some files | listed |
+//! | Tuesday | An operator tries to undelete backup 1. | refused, because of the mark | listed |
+//! | Wednesday | Pruning runs. | deleted and forgotten | listed |
 
 mod files;
 mod retention;
@@ -84,6 +94,8 @@ pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
     let first_sequence = oldest_recent_manifest(repository, &catalog, now_ms).await?;
     let mut removed = BTreeSet::new();
     let mut remove_expired = |catalog: &mut Manifest| {
+        // Each round of the commit asks again, because a new backup may have chosen an expired one
+        // as its parent.
         for backup_id in expiry.removable(catalog, &pinned) {
             remove(catalog, backup_id, now_ms);
             removed.insert(backup_id);
@@ -101,9 +113,12 @@ pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
         }
         committed => committed?,
     };
+    // A round that has lost its race may have removed more than the one that was committed.
     removed.retain(|id| catalog.backups.iter().all(|backup| backup.id != *id));
     report.removed.extend(removed);
 
+    // This lists the pins again. A restore that has read the catalog before the removal has written
+    // its pin before that, so it is found now.
     let mut due = Due::find(repository, &catalog, grace_ms, now_ms).await?;
     let mark = |catalog: &mut Manifest| {
         let removals = catalog.removals.iter_mut();
@@ -121,6 +136,7 @@ pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
     let is_marked = |id: &u64| catalog.removals.iter().any(|one| one.backup_id == *id);
     due.backups.retain(is_marked);
     report.deleted_bytes += due.delete(repository, &catalog).await?;
+    // The removals outlast their files, so that the next run finishes an interrupted deletion.
     let forget = |catalog: &mut Manifest| {
         catalog.garbage.retain(|one| !due.garbage.contains(one));
         catalog
@@ -129,6 +145,7 @@ pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
         Ok(())
     };
     let catalog = repository.commit(cluster_id, forget).await?;
+    // `first_sequence` is committed by now, so a verification does not report these as lost.
     for sequence in repository.sequences().await? {
         if sequence < catalog.first_sequence {
             repository.storage.delete(&manifest_name(sequence)).await?;
@@ -167,6 +184,7 @@ pub(crate) fn remove(catalog: &mut Manifest, backup_id: u64, at_ms: u64) {
         .backups
         .extract_if(.., |backup| backup.id == backup_id)
         .last();
+    // An incomplete backup cannot be undeleted. Its id alone stops a late coordinator.
     let backup = backup.filter(|backup| backup.complete);
     if catalog
         .removals

@@ -10,6 +10,9 @@
 //! | Among the backups of its schedule, it has the newest time of a deleted keyspace. | from the deletion |
 //! | It is the newest backup of the whole cluster, or of a schedule that exists. | for ever |
 //! | It is pinned, or a backup that stays continues it. | for as long as that lasts |
+//!
+//! With a retention time of 7 days, a full backup that is 10 days old stays while an incremental one of
+//! 5 days continues it. If no further backup succeeds, both stay for ever, because they have the newest time.
 
 use crate::error::Result;
 use crate::planted::{self, Planted};
@@ -83,6 +86,7 @@ impl Rules<'_> {
         match self.schedules {
             _ if name.is_empty() => None,
             Some(schedules) => schedules.keep_ms(name),
+            // The schedules are unknown, so this one may keep its backups for ever.
             None => Some(u64::MAX),
         }
     }
@@ -118,6 +122,7 @@ impl Expiry {
         let schedules = request.schedules.as_ref();
         let rules = Rules {
             request,
+            // Another cluster's schedule of the same name says nothing about these backups.
             schedules: schedules.filter(|known| known.cluster_id == catalog.cluster_id),
         };
         let mut expiry = Self {
@@ -129,6 +134,7 @@ impl Expiry {
             let has_expired = if backup.complete {
                 rules.is_over(since_ms, rules.keep_ms(&backup.schedule))
             } else {
+                // A running job renews this time with each commit.
                 rules.is_over(backup.updated_ms, DAY_MS)
             };
             if has_expired {
@@ -140,6 +146,7 @@ impl Expiry {
                 expiry.kept_by_schedules.push(backup.id);
             }
         }
+        // By age alone, a cluster whose backups have stopped would lose its last one.
         if expiry.expired.values().any(|backup| backup.complete) {
             let newest = newest_backups(repository, catalog, &rules).await?;
             expiry.expired.retain(|id, _| !newest.contains(id));
@@ -198,6 +205,7 @@ async fn newest_backups(
             // The missing objects of the newest one may yet be put back.
             let newest = listed.iter().max_by_key(|period| period.to);
             kept.extend(newest.map(|period| entries[period.entry].backup.id));
+            // Until then, an older backup is the newest one that can be restored.
             if let Some(found) = survey.find(key_space, Ts::ZERO, Ts::MAX, is_member).await? {
                 kept.insert(survey.inventory.entries[found.entry].backup.id);
             }

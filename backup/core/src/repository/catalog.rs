@@ -3,6 +3,18 @@
 //! A writer commits by creating the manifest with the next sequence number. The object store lets only
 //! one such creation succeed, and the loser starts again from the winner's manifest. Each manifest is
 //! complete, so an older one still describes the older backups if the newest is lost.
+//!
+//! ```text
+//! a backup                            pruning
+//! reads manifest 7                    reads manifest 7
+//! creates 8, with a new entry
+//!                                     cannot create 8
+//! reads 8, finds its entry: done      reads 8, and decides again
+//!                                     creates 9, with both changes
+//! ```
+//!
+//! The head is written after its manifest, so it may lag but never leads. A head without its manifest
+//! therefore proves a loss.
 
 use super::Repository;
 use crate::error::{Error, Result};
@@ -44,6 +56,7 @@ impl Repository {
             create().await?;
         }
         check_owner(self.read_header().await.map_err(advise_repair)?, cluster_id)?;
+        // The header exists by now, so a destination that honours the condition refuses this.
         if create().await? {
             Err(Error::Refused(
                 "the destination ignores conditional writes (If-None-Match), so concurrent jobs \
@@ -64,6 +77,8 @@ impl Repository {
     pub(crate) async fn read_catalog(&self) -> Result<Manifest> {
         let head = self.read_head().await;
         let manifest = self.newest(*head.as_ref().unwrap_or(&0)).await?;
+        // A repository without a commit may have no head. In any other, a lost manifest could go
+        // unnoticed without it.
         match manifest.sequence {
             0 => Ok(manifest),
             _ => head.map(|_| manifest),
@@ -102,6 +117,7 @@ impl Repository {
             Err(error) => return Err(error),
         }
         let listed = self.sequences().await?.pop().unwrap_or(0);
+        // Readers take the highest number, so the repair must outrank every damaged or lost one.
         manifest.sequence = listed.max(self.intact_head().await?.unwrap_or(0));
         if manifest.sequence >= u64::MAX - 1 {
             let name = manifest_name(manifest.sequence);
@@ -138,9 +154,15 @@ impl Repository {
             }
             let mut next = current.clone();
             change(&mut next)?;
+            assert_eq!(
+                next.sequence, current.sequence,
+                "only a commit numbers a manifest"
+            );
             if next == current {
                 return Ok(current);
             }
+            // The result is not needed. The next round reads the winner, and ends if that has the
+            // change.
             self.create_after(&mut next).await?;
         }
         Err(Error::Unavailable(
@@ -162,6 +184,7 @@ impl Repository {
                 "{name} has disappeared from the destination"
             )));
         }
+        // An error may only mean that `known` is stale. The full commit reports it if it persists.
         if change(&mut known).is_ok() && self.create_after(&mut known).await? {
             self.write_head(known.sequence).await?;
             return Ok(known);
@@ -192,6 +215,7 @@ impl Repository {
 
     /// Returns the newest manifest, which must have at least the sequence number `head`.
     async fn newest(&self, head: u64) -> Result<Manifest> {
+        // The listing alone would silently fall back to an older catalog if the newest one is lost.
         let sequence = self.sequences().await?.pop().unwrap_or(0).max(head);
         if sequence == 0 && self.storage.get(HEADER, SMALL_BYTES_MAX).await?.is_none() {
             let reason = "the destination holds no backup repository: check its path";

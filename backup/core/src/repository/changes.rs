@@ -92,6 +92,8 @@ impl<'a> ChangeWriter<'a> {
             file.add_change(change).map_err(Error::Refused)?;
             first_ts = first_ts.min(change.ts);
             ts = ts.max(change.ts);
+            // Readers choose files by their key range, so it must include every key that is
+            // deleted.
             if let Effect::DeleteRange { end: deleted } = &change.effect
                 && !end.is_empty()
                 && (deleted.is_empty() || *deleted > end)
@@ -217,6 +219,12 @@ impl<'a> ChangeReader<'a> {
         self.compact(&mut pass.changes);
         pass.changes.reverse();
         self.ready = pass.changes;
+        if let Some(limit) = &pass.limit {
+            assert!(
+                (&limit.key, limit.ts) > (&start.key, start.ts),
+                "every pass advances"
+            );
+        }
         self.rest = pass.limit;
         Ok(())
     }
@@ -230,6 +238,7 @@ impl<'a> ChangeReader<'a> {
                 continue;
             };
             let is_below = |bound: &Position| change.position() < (&bound.key, bound.ts);
+            // Files are read again in each pass, but every change belongs to exactly one.
             if is_below(start) || !pass.limit.as_ref().is_none_or(is_below) {
                 continue;
             }
@@ -237,6 +246,7 @@ impl<'a> ChangeReader<'a> {
             pass.changes.push(detached(change));
             if pass.memory > self.memory_max {
                 self.compact(&mut pass.changes);
+                // Without the spare quarter, each further change would cause another sort.
                 pass.shrink(self.memory_max / 4 * 3);
             }
         }
@@ -245,6 +255,7 @@ impl<'a> ChangeReader<'a> {
 
     /// Returns the part of a change that the caller wants.
     fn select(&self, mut change: Change) -> Option<Change> {
+        // A deletion that begins before the range can still reach into it.
         if let Effect::DeleteRange { .. } = change.effect {
             let KeyRange { start, end } = change.keys().intersect(&self.range);
             change.key = start;
@@ -261,6 +272,8 @@ impl<'a> ChangeReader<'a> {
         sort(changes);
         if self.versions != Versions::All {
             changes.dedup_by(|newer, kept| {
+                // A newer change of its first key does not replace a range deletion, which has
+                // other keys too.
                 let replaces =
                     newer.key == kept.key && !matches!(kept.effect, Effect::DeleteRange { .. });
                 if replaces {

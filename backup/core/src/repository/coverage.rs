@@ -3,6 +3,16 @@
 //! A key is **restorable** at T if it has a base at T, or an exact base before T and unbroken intervals of
 //! changes from there to T. Bases and intervals name key ranges rather than regions. They may overlap and
 //! come in any order, so the answer does not depend on splits, merges, leader changes or repeated tasks.
+//!
+//! ```text
+//! timestamp    10        20        30        40        50        60
+//! keys a..m    B─────────────────────────────────────────────────┤
+//! keys m..z              B─────────┤         ├─────────B─────────┤
+//! all keys               ├─────────┤                   ├─────────┤
+//! ```
+//!
+//! `B` is an exact base, and a line is an interval. The changes of `m..z` from 40 to 50 restore nothing,
+//! because the state to which they apply is unknown.
 
 use super::range_map::RangeMap;
 use super::time_set::{TimeRange, TimeSet};
@@ -45,6 +55,7 @@ impl History {
         let changes = if planted::is(Planted::HoleIgnored) {
             self.changes.intervals().last().copied()
         } else {
+            // Only the interval that reaches back to the base counts. A later one follows a hole.
             self.changes.around(base.ts)
         };
         match changes {
@@ -55,6 +66,8 @@ impl History {
 
     /// Returns the timestamp of the newest base from which `ts` can be restored.
     fn base_for(&self, ts: Ts) -> Option<Ts> {
+        // The newest base needs the fewest changes. If it is inexact, an older one may reach
+        // further.
         let earlier = self.bases.range(..=Base { ts, is_exact: true }).rev();
         let mut windows = earlier.map(|base| self.window(*base));
         windows
@@ -136,6 +149,7 @@ impl Coverage {
         range: &KeyRange,
         property: impl Fn(&History) -> T,
     ) -> Vec<(KeyRange, T)> {
+        // A space that no index mentions is uncovered, and must not pass for one without keys.
         let empty = RangeMap::default();
         let parts = self.0.get(&space).unwrap_or(&empty).parts(range);
         let parts = parts.into_iter().map(|(part, one)| (part, property(one)));

@@ -34,6 +34,8 @@ impl Repository {
         let mut objects = Vec::new();
         while index != Index::default() {
             let mut budget = OBJECT_BYTES;
+            // Intervals come last, so that the objects before a lost one promise no changes whose
+            // files they do not name.
             let part = Index {
                 pieces: take_within(&mut index.pieces, &mut budget),
                 change_files: take_within(&mut index.change_files, &mut budget),

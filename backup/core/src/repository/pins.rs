@@ -41,6 +41,7 @@ impl Repository {
                     pinned.insert(backup_id);
                 }
                 (Some(Ok(_)), Some(Ok(_))) => expired.push(format!("{PINS}/{}", object.name)),
+                // An object with any other name is not a pin, and is left alone.
                 _ => {}
             }
         }

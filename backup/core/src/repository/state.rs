@@ -2,6 +2,12 @@
 //!
 //! A key's value is that of its base, unless a later put, delete or range deletion has replaced it. Only
 //! that final value is returned, so a restore writes each key once.
+//!
+//! | key | base at 10 | at 12 | at 14 | at 16 | at 22 | state at 20 |
+//! |---|---|---|---|---|---|---|
+//! | `a` | 1 | put 2 | | | put 3 | 2 |
+//! | `b` | 1 | put 2 | `b..d` is deleted | | | absent |
+//! | `c` | | | `b..d` is deleted | put 4 | | 4 |
 
 use super::Repository;
 use super::changes::{ChangeReader, Versions};
@@ -76,6 +82,7 @@ impl Contents {
             let own = overlapping(base).filter(|(_, base_ts)| *base_ts == Ts(base.ts));
             slices.extend(own.map(|(part, _)| (part.intersect(&range_of(base)), base)));
         }
+        // A file matters only if it can have a change after some key's base and up to `ts`.
         let is_needed = |file: &&Piece| {
             Ts(file.first_ts) <= ts
                 && overlapping(file).any(|(_, base_ts)| *base_ts < Ts(file.ts).min(ts))
@@ -184,6 +191,7 @@ impl<'a> StateReader<'a> {
                 continue;
             };
             let changed = self.changes.peek().await?.map(|change| &change.key);
+            // A later key must be compared with its own base, which can have another timestamp.
             let changed = changed.filter(|key| base.range.end.is_empty() || **key < base.range.end);
             let stored = base.row.as_ref().map(|row| &row.key);
             let Some(key) = stored.into_iter().chain(changed).min().cloned() else {
@@ -233,6 +241,7 @@ impl<'a> StateReader<'a> {
                     effect: Effect::DeleteRange { end },
                     ..
                 } => self.deletions.push(RangeDeletion { ts, end }),
+                // A file can have changes from before the base, which must not undo it.
                 change if change.ts > newest.ts => {
                     newest.ts = change.ts;
                     newest.row = change.into_row();
@@ -240,6 +249,8 @@ impl<'a> StateReader<'a> {
                 _ => {}
             }
         }
+        // Only the newest deletion that covers the key matters. Keys ascend, so one that has ended
+        // can go for good once it comes to the top.
         let has_ended = |one: &RangeDeletion| !one.end.is_empty() && one.end <= *key;
         while self.deletions.peek().is_some_and(has_ended) {
             self.deletions.pop();

@@ -322,6 +322,7 @@ impl<'a> Objects<'a> {
                 match read {
                     Ok(index) => all.append(Index::clone(&index)),
                     Err(problem) => {
+                        // The intervals of the later indexes may rely on this one's files.
                         finding.record_problem.get_or_insert(problem);
                         break;
                     }
@@ -349,6 +350,8 @@ impl<'a> Objects<'a> {
                 let known = finding.file_problems.entry(key_space);
                 known.or_insert(problem.to_string());
             }
+            // Leaving out a base takes its times away. The intervals would still vouch for a lost
+            // change file, so they must be cut.
             if !is_base {
                 lost.push(piece);
             }
@@ -374,6 +377,7 @@ impl<'a> Objects<'a> {
             .buffered(READS)
             .boxed();
         'manifests: while let Some(manifest) = manifests.next().await {
+            // Each manifest stands alone, so an older one can serve in place of a corrupt one.
             let Ok(manifest) = readable(manifest)? else {
                 continue;
             };

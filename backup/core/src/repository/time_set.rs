@@ -43,6 +43,8 @@ impl TimeSet {
             if one.from < from {
                 rest.push(TimeRange::new(one.from, one.to.min(from.prev())));
             }
+            // An interval has the changes after its start, so a base at `to` needs none of the
+            // removed ones.
             if one.to > to {
                 rest.push(TimeRange::new(one.from.max(to), one.to));
             }
@@ -82,6 +84,10 @@ impl FromIterator<TimeRange> for TimeSet {
         let mut sorted = Vec::from_iter(intervals);
         sorted.sort_unstable();
         sorted.into_iter().for_each(|interval| set.insert(interval));
+        debug_assert!(
+            set.0.is_sorted_by(|left, right| left.to < right.from),
+            "the intervals are sorted and disjoint"
+        );
         set
     }
 }

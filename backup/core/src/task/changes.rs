@@ -50,6 +50,8 @@ pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskRespon
                 stream.checkpoint = Ts(cursor.timestamp().version())
             }
             Ok(Some(event)) => {
+                // A watch that stays open does not deliver a change twice, so the next interval
+                // relies on this task's files for those that arrive early.
                 let is_wanted = |change: &Change| task.follows || change.ts <= to_ts;
                 if let Some(change) = change_of(event).filter(is_wanted) {
                     worker.pay(&mut unpaid, change.bytes()).await;
@@ -71,6 +73,8 @@ pub(super) async fn run(worker: &Worker, task: ChangesTask) -> Result<TaskRespon
         too_old,
         ..TaskResponse::default()
     };
+    // The watch is kept only now that its files are durable. After a failure, the next task opens a
+    // new one at the start of its interval.
     if !too_old && (task.follows || Ts(response.reached_ts) < to_ts) {
         response.stream = worker.streams.park(worker.client.runtime(), stream);
     }

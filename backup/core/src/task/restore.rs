@@ -103,6 +103,7 @@ pub(super) async fn run(worker: &Worker, task: RestoreTask) -> Result<TaskRespon
             in_flight.try_next().await?;
         }
     }
+    // The checksum must see every batch.
     while in_flight.try_next().await?.is_some() {}
     expected.verify(&space, range, task.token).await?;
     Ok(TaskResponse {

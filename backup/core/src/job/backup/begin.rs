@@ -62,6 +62,7 @@ pub(super) async fn run<'a>(
         };
         catalog = repository.commit(cluster_id, add).await?;
     }
+    // Two coordinators may each have prepared an entry. Both go on with the committed one.
     let backup = find(&catalog, id)?.ok_or_else(removed)?.clone();
     claim.update(|job| {
         job.backup_id = id;
@@ -184,6 +185,8 @@ async fn prepare(
                 backup.parent = parent.id;
                 backup.start_ts = parent.ts;
                 backup.clock.extend(parent.clock.last());
+                // The backup must include every acknowledged raw write, and a chain is valid only
+                // if its timestamps rise.
                 let stamp = last_stamp(client, metadata, tasks.worker.limits.fence_wait).await?;
                 backup.ts = now.max(Ts(parent.ts).next()).max(stamp).0;
             }
@@ -195,6 +198,8 @@ async fn prepare(
         job.ts = backup.ts;
         job.read_ts = backup.start_ts;
     });
+    // The barrier comes before the commit of the entry, which binds every successor to these
+    // timestamps.
     if !planted::is(Planted::BarrierOmitted) {
         let barrier = job_barrier(claim);
         let ttl = tasks.worker.limits.barrier_ttl;
@@ -213,6 +218,8 @@ async fn prepare(
 /// Returns the oldest timestamp of a backup that GC has not passed, as far as it can tell.
 pub(super) async fn protect(barrier: &Barrier<'_>, backup: &Backup, ttl: Duration) -> Result<Ts> {
     let start_ts = Ts(backup.start_ts);
+    // If GC has passed the parent, the changed regions get new bases, which need only the backup's
+    // own timestamp.
     let is_held = !start_ts.is_zero() && barrier.set(start_ts, ttl).await?;
     Ok(if is_held { start_ts } else { Ts(backup.ts) })
 }
@@ -273,6 +280,8 @@ async fn last_stamp(
     let checkpoints = stream::iter(raw).map(|space| record(client, space, KeyRange::default()));
     let checkpoints = checkpoints.buffer_unordered(WATCHES);
     let newest = checkpoints.try_fold(Ts::ZERO, async |last, ts| Ok(ts.max(last)));
+    // A fence that is raised after that look-up would block a watch too. The job's next attempt
+    // skips it.
     let new_fence = async {
         loop {
             client.runtime().sleep(fence_wait).await;
@@ -287,6 +296,7 @@ async fn last_stamp(
 }
 
 fn find(catalog: &Manifest, id: u64) -> Result<Option<&Backup>> {
+    // Its files are due for deletion, so a late coordinator must not list it again.
     if catalog.removals.iter().any(|one| one.backup_id == id) {
         Err(removed())
     } else {

@@ -10,6 +10,14 @@
 //!
 //! A schedule starts a new job for each full backup. The previous one ends once it has passed that backup's
 //! timestamp, so their windows overlap, and pruning can remove each of them whole.
+//!
+//! Two lanes of one keyspace, after a full backup at 100:
+//!
+//! | commit | lane `a..m` | lane `m..z` | window | GC barrier |
+//! |---|---|---|---|---|
+//! | 1 | 110 | 110 | 100 to 110 | 110 |
+//! | 2 | 120 | 110, because its task has failed | 100 to 110 | 110 |
+//! | 3 | 130 | 130 | 100 to 130 | 130 |
 
 use super::history::Retention;
 use super::lane::{Lane, last_ts};
@@ -82,15 +90,18 @@ pub(super) async fn run<'a>(writer: BackupWriter<'a>, spec: &'a BackupSpec) -> R
     let mut has_ended = coordinator.commit().await?;
     // From now on the job outlasts any outage, and must notice meanwhile if its schedule is removed.
     coordinator.writer.tasks.retries.stop_waiting();
+    // The first commit has set the barrier that takes over from this one.
     job_barrier(claim).release().await;
     coordinator.start_pruning(Duration::ZERO);
     while !has_ended {
-        // A commit waits a moment for the results of the other lanes. Without any, it renews the barrier.
+        // Each commit writes a manifest, so lanes that are catching up must not set the pace.
         let earliest = runtime.now().after(interval / 2);
+        // Even without results, a commit renews the barrier and notices new keyspaces.
         let mut due = runtime.now().after(interval * 2);
         while let Some(completion) = coordinator.next_before(due).await {
             coordinator.handle(completion).await?;
             if coordinator.writer.pending != Index::default() {
+                // The lanes aim at the same timestamp, so the others are about to finish too.
                 due = due.min(runtime.now().after(interval / 5).max(earliest));
             }
         }
@@ -174,6 +185,8 @@ pub(super) async fn schedule_status(claim: &Claim, reached_ts: Ts) -> Result<Sch
     let mut schedules = table.schedules.iter();
     let is_scheduled = schedules.any(|one| one.name == own.schedule && one.is_continuous());
     let has_successor = table.jobs.iter().any(|job| {
+        // A job that ends before its successor's first time leaves a gap. That is accepted only
+        // from one that has stalled.
         let is_far_ahead = job.restorable_ms > own.restorable_ms.saturating_add(HANDOVER_MAX_MS);
         job.schedule == own.schedule
             && job.id > own.id
@@ -224,14 +237,18 @@ impl<'a> Coordinator<'a> {
                         self.problem = Some(error);
                     }
                 }
+                // The lane plans from the coverage, which a failure has not advanced, so it skips
+                // nothing.
                 self.start_lane(*lane);
             }
             Completion::Merge(result) => {
+                assert!(self.is_merging, "only a running merge can end");
                 self.is_merging = false;
                 match result {
                     Ok(merged) => merged.commit(&mut self.writer).await?,
                     // The times after a corrupt file cannot be restored, so a new full backup must follow.
                     Err(error @ Error::Corrupt(_)) => return Err(error),
+                    // The catalog still names the inputs of a failed merge, so no time is lost.
                     Err(error @ Error::Refused(_)) => {
                         self.writer
                             .claim
@@ -317,6 +334,8 @@ impl<'a> Coordinator<'a> {
         let index = std::mem::take(&mut writer.pending);
         let objects = writer.write_index(&mut next, index).await?;
         next.recent.extend(objects);
+        // The coverage includes the pending results. `next` now has all of them, so its windows
+        // promise nothing that its indexes lack.
         let windows = windows(writer);
         next.windows = timeline::encode(&windows);
         if next != writer.backup {
@@ -324,6 +343,12 @@ impl<'a> Coordinator<'a> {
         }
         omission::report(writer.claim, &writer.backup);
         let now = Ts(client.timestamp().await?.version());
+        // A successor starts from the catalog, and must still find all later changes in the
+        // cluster.
+        assert!(
+            writer.pending == Index::default(),
+            "the barrier passes only committed changes"
+        );
         let oldest = copied_until(writer, &fenced).into_iter().min();
         self.retention.advance(oldest.unwrap_or(now), now).await?;
         let reached_ts = reached_ts(writer, &windows).unwrap_or(now);
@@ -358,6 +383,7 @@ impl<'a> Coordinator<'a> {
                 lanes.into_iter().for_each(|lane| self.start_lane(lane));
             }
         }
+        // A second merge would take the same indexes.
         if !self.is_merging
             && let Some(merge) = Merge::due(&self.writer.backup, tasks.worker.limits.merge_fan_in)
         {

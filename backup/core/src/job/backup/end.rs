@@ -13,13 +13,16 @@ pub(in crate::job) async fn abandon(claim: &Claim, repository: Option<&Repositor
     let (Some(repository), Phase::Finishing) = (repository, job.phase()) else {
         return false;
     };
+    // A continuous backup keeps the times that it has reached.
     if job.has_streamed() {
         return false;
     }
     // A commit may be in flight. Once the removal is committed, that one cannot succeed.
     match remove_if_incomplete(claim, repository).await {
         Ok(catalog) if catalog.backups.iter().any(|backup| backup.id == job.id) => return true,
+        // Leaving the finishing phase allows `release` to delete the files.
         Ok(_) => claim.update(|job| job.set_phase(Phase::Starting)),
+        // The phase stays, and with it the files.
         Err(error) => {
             tracing::warn!(job = job.id, %error, "cannot tell whether the backup is complete")
         }

@@ -88,6 +88,7 @@ impl<'a> Retention<'a> {
     /// Moves the barrier up to `oldest`. If that history is lost or too long, it protects the new bases instead.
     pub(super) async fn advance(&mut self, oldest: Ts, now: Ts) -> Result<()> {
         self.ts = self.ts.max(oldest);
+        // The TTL shrinks as the lag grows, so the limit also holds if the coordinator dies.
         let left = self.lag_max.saturating_sub(now.since(self.ts));
         if left < TTL_MIN || !self.barrier.set(self.ts, left).await? {
             tracing::warn!(

@@ -82,6 +82,7 @@ impl<'a> Lane<'a> {
             .then(|| coverage.progress(self.space, &self.range));
         async move {
             let result = self.next(progress, metadata).await;
+            // The coordinator restarts the lane at once, so the backoff is here.
             if result.is_err() {
                 let worker = &self.tasks.worker;
                 worker
@@ -117,6 +118,8 @@ impl<'a> Lane<'a> {
         metadata: Object,
     ) -> Result<RangeScheduler<'a>> {
         let worker = &self.tasks.worker;
+        // A watch is continued at most once. After a failure it may have passed changes whose files
+        // no index names.
         let kept = self.kept.take();
         let now = Ts(worker.client.timestamp().await?.version());
         let newest = progress

@@ -5,6 +5,12 @@
 //! of those results. Every change is thus written three times.
 //!
 //! Without the private key, only the indexes of an encrypted backup are merged.
+//!
+//! ```text
+//! commit 1   a ─────────── z   100 to 110             a ─── h   100 to 130
+//! commit 2   a ─────────── z   110 to 120     ──▶     h ─── q   100 to 130
+//! commit 3   a ─────────── z   120 to 130             q ─── z   100 to 130
+//! ```
 
 use super::writer::BackupWriter;
 use crate::error::Result;
@@ -57,6 +63,7 @@ impl Merge {
     pub(super) async fn run(self, tasks: &TaskDispatcher) -> Result<Merged> {
         let mut index = tasks.repository.read_indexes(&self.indexes).await?;
         let inputs = index.all_pieces().cloned().collect();
+        // A merge keeps every version, so the same times stay restorable.
         index.intervals = Coverage::of(&index).intervals();
         let mut spaces = BTreeMap::<Space, Vec<Piece>>::new();
         for file in index.change_files.drain(..) {
@@ -125,8 +132,10 @@ impl Merged {
         } else {
             (&mut next.recent, &mut next.merged)
         };
+        // The commits during the merge have added further indexes, which must stay.
         from.retain(|index| !self.merge.indexes.contains(index));
         to.extend(objects);
+        // A running restore may still read the replaced objects. Pruning respects its pin.
         let list = ObjectList {
             objects: self.replaced,
         };

@@ -6,6 +6,18 @@
 //!    successor can skip them. It [leaves out](omission) the key spaces that stay fenced.
 //! 3. It checks that everything is restorable and that all files exist, and marks the backup complete.
 //! 4. A [`continuous`] backup then keeps adding changes.
+//!
+//! An incremental backup from 100 to 200, whose first coordinator dies:
+//!
+//! | step | the catalog lists | GC is held at |
+//! |---|---|---|
+//! | The parent has ended. | the parent | 100, by the [history] barrier |
+//! | Store 1 begins. | also an incomplete backup | 100, also by the job's barrier |
+//! | It commits the changes of `a..m`. | an index for `a..m` | 100 |
+//! | It uploads those of `m..z`, and dies. | the same, so pruning will delete these files | 100 |
+//! | Store 2 finds `m..z` uncovered, and copies it. | an index for `m..z` | 100 |
+//! | It completes the backup. | the window from 100 to 200 | 100 |
+//! | It moves the history barrier, and ends. | the same | 200 |
 
 mod begin;
 mod continuous;
@@ -34,6 +46,7 @@ use yadkv_proto::ts::Ts;
 pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &BackupSpec) -> Result<()> {
     if claim.job().has_streamed() {
         tasks.retries.stop_waiting();
+        // This needs only PD, so the job can end while its destination is down.
         let status = continuous::schedule_status(claim, Ts::ZERO).await?;
         if status.is_replaced {
             return Ok(());
@@ -41,6 +54,7 @@ pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &BackupSpec
         return continuous::run(begin::resume(claim, tasks).await?, spec).await;
     }
     let mut writer = begin::run(claim, tasks, spec).await?;
+    // A predecessor may have completed the backup, and died before it could end the job.
     if !writer.backup.complete {
         let barrier = job_barrier(claim);
         let ttl = tasks.worker.limits.barrier_ttl;
@@ -64,6 +78,7 @@ pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &BackupSpec
         return continuous::run(writer, spec).await;
     }
     omission::report(claim, &writer.backup);
+    // The job's own barrier is released only afterwards, so GC cannot slip in between.
     history::keep_for_next(claim, spec).await?;
     if spec.keep_ms != 0 {
         match prune(claim, tasks).await {

@@ -6,6 +6,10 @@
 //!
 //! A raw base has the timestamp at which its region was read, which is usually after the wanted one. The
 //! caller must then ask for a later timestamp.
+//!
+//! For example, 16 regions are copied until 100 and must reach 200. One watch covers them all, and fails
+//! because a restore has replaced the history of one at 150. Each region then gets a watch of its own.
+//! Fifteen reach 200 with their changes, and only the last one is copied whole.
 
 use crate::error::{Error, Result};
 use crate::task::TaskDispatcher;
@@ -184,6 +188,8 @@ impl Work {
                     // A snapshot is stable only once PD has passed its timestamp.
                     self.target.min(Ts(client.timestamp().await?.version()))
                 } else {
+                    // Recording begins before the base is read, or the changes that directly follow
+                    // the base would be missing.
                     record(client, self.space, self.range.clone()).await?
                 };
                 self.divide(client, 1, |_| Step::Base).await
@@ -228,6 +234,7 @@ impl Work {
     }
 
     async fn changes(mut self, tasks: &TaskDispatcher, metadata: Object) -> Result<Outcome> {
+        assert!(!self.copied_until.is_zero(), "changes continue a base");
         let mut interval = Interval {
             space: Some(self.space),
             range: Some(self.range.clone().into()),
@@ -245,11 +252,14 @@ impl Work {
             .await?;
         let mut outcome = Outcome::default();
         outcome.index.change_files = response.pieces;
+        // The task may have stopped early. Its files can have later changes, but are complete only
+        // up to its last checkpoint, so the interval promises no more.
         interval.to_ts = response.reached_ts;
         if interval.to_ts > interval.from_ts {
             self.copied_until = Ts(interval.to_ts);
             outcome.index.intervals.push(interval);
         }
+        // The task may have run on another store, and only that one has the open watch.
         self.assignment = Assignment {
             store: response.store_id,
             stream: response.stream,
@@ -259,6 +269,8 @@ impl Work {
                 tracing::info!(space = ?self.space, self.position = self.copied_until.0, "copying a region whole, because its changes are gone");
                 self.step = Step::Rebase;
             } else {
+                // One region without its history fails the watch of the whole group. Asking each
+                // alone spares the others a new base.
                 self.step = Step::Divide { regions: 1 };
             }
         }

@@ -1,8 +1,20 @@
-//! Fills an incomplete backup, until all its keys are restorable at one timestamp.
+//! Takes a full or incremental backup: copies keys until all are restorable at one timestamp.
 //!
 //! Raw keys have no versions, so a raw base has the timestamp at which its region is read. The backup's
 //! timestamp then moves past all of them, and each gets the changes up to it. Transactional keys come last,
 //! because they can be read at any timestamp.
+//!
+//! A full backup that begins at 100, with two raw regions:
+//!
+//! | round | timestamp | raw `a..m` | raw `m..z` | transactional keys |
+//! |---|---|---|---|---|
+//! | 1 | 100 | base at 104 | base at 109 | wait |
+//! | 2 | moves to 112 | | | wait |
+//! | 3 | 112 | changes from 104 to 112 | changes from 109 to 112 | wait |
+//! | 4 | 112 | covered | covered | bases at 112 |
+//!
+//! Each round derives its work from the coverage alone. A successor therefore needs only the committed
+//! indexes, and it does not matter how the regions have split or merged since.
 
 use super::omission::{self, Fences};
 use super::scheduler::RangeScheduler;
@@ -49,11 +61,15 @@ pub(super) async fn run(writer: &mut BackupWriter<'_>) -> Result<()> {
             return complete(writer, ts).await;
         };
         if newest > ts {
+            // Changes only lead forward, so a base after `ts` can never restore it. A raw stamp can
+            // lead PD's time, so the present alone may not be late enough.
             let now = Ts(client.timestamp().await?.version());
             ts = now.max(newest);
             moves += 1;
             continue;
         }
+        // A raw base can move the timestamp again, and transactional keys that were copied before
+        // that would need their changes too.
         if uncovered.iter().any(|one| !one.space.txn) {
             uncovered.retain(|one| !one.space.txn);
         }
@@ -120,6 +136,7 @@ async fn copy(
     let check_interval = tasks.worker.limits.fence_wait / FENCE_CHECKS;
     let mut next_check = runtime.now().after(check_interval);
     loop {
+        // Tasks cannot read a fenced key space, so their results alone would not end this wait.
         if runtime.now() >= next_check {
             if leave_out_unreadable(writer, fences, ts).await? {
                 break;
@@ -147,6 +164,7 @@ async fn copy(
         note_bases(writer, &mut index, ts, is_last);
         pending_bytes += index.encoded_len();
         writer.add(index);
+        // This bounds the work that a successor repeats, and the memory of the pending results.
         let is_due = runtime.now().since(committed_at) >= tasks.worker.limits.checkpoint_interval;
         if is_due || pending_bytes >= INDEX_BYTES {
             checkpoint(writer, ts).await?;
@@ -168,6 +186,7 @@ async fn leave_out_unreadable(
     let found = match cluster_metadata(client).await {
         Ok(found) => found,
         Err(error) => {
+            // The look-up is repeated, and `complete` does not go on without one.
             tracing::warn!(job = writer.backup.id, %error, "cannot look for fences");
             return Ok(false);
         }
@@ -175,6 +194,7 @@ async fn leave_out_unreadable(
     let wait = writer.tasks.worker.limits.fence_wait;
     let mut fenced = fences.lasting(&found, client.runtime().now(), wait);
     if !fenced.is_empty() {
+        // A key space that was copied before its fence was raised is whole, and stays.
         let unfinished = uncovered(writer, ts).into_iter();
         let unfinished = BTreeSet::from_iter(unfinished.map(|one| KeySpace::of(one.space)));
         fenced.retain(|key_space| unfinished.contains(key_space));
@@ -196,6 +216,8 @@ fn note_bases(writer: &BackupWriter<'_>, index: &mut Index, ts: Ts, is_last: boo
         .iter_mut()
         .filter(|base| is_last && Ts(base.ts) > ts)
     {
+        // The base has writes from after `ts`. No changes continue an inexact base, so this error
+        // cannot spread to later times.
         base.ts = ts.0;
         base.exact = false;
         let note = "some raw keys were read after the backup's timestamp, because their region keeps losing its history";
@@ -211,6 +233,8 @@ async fn checkpoint(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
             ts: ts.0,
             ..writer.backup.clone()
         };
+        // Files, index and manifest are written in this order, so no reference is ever ahead of its
+        // object.
         let objects = writer.write_index(&mut next, index).await?;
         next.indexes.extend(objects);
         writer.commit(next, None).await?;
@@ -224,6 +248,12 @@ async fn complete(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
     // A keyspace that still exists now had all its keys while they were read.
     let found = cluster_metadata(&writer.claim.client).await?;
     omission::leave_out(writer.claim, &mut writer.metadata, &found, &BTreeSet::new())?;
+    debug_assert!(
+        uncovered(writer, ts).is_empty(),
+        "a complete backup can restore all its keys"
+    );
+    // The stores have written the files. This reads the committed indexes back, and confirms that
+    // the destination really lists what they name.
     let index = writer.repository().index(&[&writer.backup]).await?;
     let pieces = Vec::from_iter(index.all_pieces());
     let errors = writer.repository().check_sizes(&pieces).await?;
@@ -233,6 +263,8 @@ async fn complete(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
     {
         return Err(error);
     }
+    // The clean-up after a failure deletes the files of a job in any other phase. PD must therefore
+    // have this one before a commit can make the backup complete.
     writer.claim.update(|job| {
         job.ts = ts.0;
         job.set_phase(Phase::Finishing);
@@ -255,6 +287,7 @@ async fn complete(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
         omitted: omission::omitted(&writer.metadata),
         ..writer.backup.clone()
     };
+    // Key spaces may have been left out since the metadata was written.
     if writer.repository().metadata(&next).await? != writer.metadata {
         writer.write_metadata(&mut next).await?;
     }

@@ -1,4 +1,13 @@
 //! A coordinator's view of its backup, and the commits that change it.
+//!
+//! A commit is a compare-and-swap on the backup's entry in the catalog. A deposed coordinator and its
+//! successor may both still be writing:
+//!
+//! | coordinator | expects | finds | result |
+//! |---|---|---|---|
+//! | deposed | index 1 | index 1 | It commits indexes 1 and 2, which are valid whoever wrote them. |
+//! | successor | index 1 | indexes 1 and 2 | It fails, and its next attempt loads both. |
+//! | successor | indexes 1 and 2 | indexes 1 and 2 | It commits indexes 1 to 3. |
 
 use crate::error::{Error, Result};
 use crate::job::claim::Claim;
@@ -85,7 +94,15 @@ impl<'a> BackupWriter<'a> {
     /// Replaces the backup's entry, unless another coordinator has changed it. Its windows would otherwise
     /// not match its indexes.
     pub(super) async fn commit(&mut self, mut next: Backup, garbage: Option<Object>) -> Result<()> {
+        assert_eq!(next.id, self.backup.id, "a writer has one backup");
+        assert!(next.ts >= self.backup.ts, "its timestamp never falls");
+        assert!(
+            next.complete || !self.backup.complete,
+            "a complete backup stays complete"
+        );
         let client = &self.claim.client;
+        // Two timestamps bracket the wall time, so that a slow response is not taken for a step of
+        // the clock.
         let before = Ts(client.timestamp().await?.version());
         let wall_ms = cluster_metadata(client).await?.wall_ms;
         let after = Ts(client.timestamp().await?.version());
@@ -94,6 +111,7 @@ impl<'a> BackupWriter<'a> {
         let replace = |catalog: &mut Manifest| {
             let entry = catalog.backups.iter_mut().find(|one| one.id == next.id);
             match entry.ok_or_else(removed)? {
+                // An earlier round of this commit has succeeded.
                 entry if *entry == next => return Ok(()),
                 entry if *entry == self.backup => entry.clone_from(&next),
                 _ => {
@@ -102,6 +120,7 @@ impl<'a> BackupWriter<'a> {
                 }
             }
             catalog.backups.sort_by_key(|backup| backup.ts);
+            // Objects become garbage in the same manifest that stops naming them.
             catalog.garbage.extend(garbage.map(|list| Garbage {
                 list: Some(list),
                 at_ms: next.updated_ms,
@@ -110,6 +129,8 @@ impl<'a> BackupWriter<'a> {
         };
         let now = client.runtime().now();
         let known = self.catalog.clone();
+        // Pruning deletes old manifests. After a long pause, the number that follows the known one
+        // could be free again, and no reader would find a commit under it.
         let catalog = if now.since(self.catalog_at) < CATALOG_AGE_MAX {
             self.repository().commit_after(known, replace).await?
         } else {

@@ -9,6 +9,17 @@
 //!
 //! Each step has its own fencing token, so a delayed request of one step cannot disturb the next. A
 //! failed job stays fenced, because an application would take an empty range for a new installation.
+//!
+//! A restore whose first coordinator is paused, as one region sees it:
+//!
+//! | request | token | result |
+//! |---|---|---|
+//! | Store 1 raises the fence. | 10 | Clients are refused. |
+//! | Store 1 clears the range. | 20 | The job records 20 as the timestamp of its rows. |
+//! | Store 1 raises the fence again, and writes some rows. | 30 | A late copy of the clearing is now rejected. |
+//! | Store 2 takes over, raises the fence, and writes the rest. | 40 | A repeated row is the same version again. |
+//! | Store 2 lifts the fence. | 50 | Clients write. |
+//! | Store 1 wakes up, and sends a batch. | 30 | It is rejected, so the clients' writes stay. |
 
 mod pieces;
 mod presplit;
@@ -52,6 +63,7 @@ pub(super) async fn precheck(
     bytes_of: impl Fn(u32) -> u64,
 ) -> Result<()> {
     let client = &claim.client;
+    // An earlier attempt has passed these checks, and its own fence would now fail them.
     if !claim.job().fenced.is_empty() {
         return Ok(());
     }
@@ -117,20 +129,28 @@ pub(super) async fn begin(claim: &Claim, targets: &[Target], replace: bool) -> R
     {
         claim_v1(client, target.space.txn).await?;
     }
+    // PD learns the ranges before any region is fenced, so that a successor or a cancellation finds
+    // every fence.
     register(claim, targets).await?;
+    // A successor skips the parts that the job counts as done, so it must not clear them.
     if claim.job().phase() != Phase::Ingesting {
         let fence_token = raise(claim, targets).await?;
+        // The fence admits no new locks, but the transactions that hold some can still commit. They
+        // must end before the range is judged or cleared.
         for target in targets.iter().filter(|target| target.space.txn) {
             client
                 .space(target.space)
                 .resolve_locks(&target.range)
                 .await?;
         }
+        // A client may have written since the precheck. Behind the fence, the answer is final.
         if claim.job().phase() == Phase::Starting && !replace {
             for target in targets {
                 check_empty(client, target, fence_token).await?;
             }
         }
+        // Taking the next token saves this phase before anything is deleted. A failure then leaves
+        // the fence up, and no client sees a half-cleared range.
         claim.update(|job| job.set_phase(Phase::Clearing));
         // Every read that the ranges have served is below this timestamp, so the new versions above it
         // change no snapshot.
@@ -149,6 +169,12 @@ pub(super) async fn begin(claim: &Claim, targets: &[Target], replace: bool) -> R
 
 /// Opens the ranges to clients. All their data must be verified.
 pub(super) async fn finish(claim: &Claim) -> Result<()> {
+    assert_eq!(
+        claim.job().phase(),
+        Phase::Ingesting,
+        "only loaded ranges are opened"
+    );
+    // `lift` saves this phase before it opens a range, so no successor writes over a client.
     claim.update(|job| job.set_phase(Phase::Finishing));
     lift(claim).await
 }
@@ -171,6 +197,7 @@ pub(super) async fn abandon(claim: &Claim, is_cancelled: bool) -> Result<bool> {
     match job.phase() {
         _ if job.fenced.is_empty() => return Ok(job.phase() == Phase::Finishing),
         Phase::Clearing | Phase::Ingesting if !is_cancelled => return Ok(false),
+        // The old keys are lost either way, and a part of the new ones could pass for all of them.
         Phase::Clearing | Phase::Ingesting => {
             change_all(claim, claim.new_token().await?, FenceAction::Clear).await?;
         }
@@ -200,6 +227,7 @@ async fn register(claim: &Claim, targets: &[Target]) -> Result<()> {
     }
     let ranges: Vec<Range> = ranges.into_iter().map(Range::from).collect();
     let known = claim.job().fenced;
+    // Replacing the recorded ranges would leave fences that nothing lifts.
     if !known.is_empty() && known != ranges {
         return Err(Error::Refused(
             "the job's key ranges have changed: cancel it".into(),
@@ -207,6 +235,8 @@ async fn register(claim: &Claim, targets: &[Target]) -> Result<()> {
     }
     claim.update(|job| job.fenced = ranges);
     let saved = claim.save().await;
+    // The ranges may be another job's, whose fences this job's clean-up must not lift. After any
+    // other error, PD may have recorded them.
     if matches!(saved, Err(Error::Refused(_))) {
         claim.update(|job| job.fenced = known);
     }
@@ -274,6 +304,7 @@ async fn first_key(client: &Client, target: &Target, token: u64) -> Result<Optio
             token,
             ..ExportOptions::default()
         };
+        // A page without rows does not end the range.
         let mut export = space.export(range, options);
         while found.is_none()
             && let Some(page) = export.next().await?

@@ -8,7 +8,7 @@ use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_proto::backuppb::task_request::Task;
-use yadkv_proto::backuppb::{RestoreTask, Space};
+use yadkv_proto::backuppb::{Phase, RestoreTask, Space};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
 
@@ -35,6 +35,11 @@ pub(in crate::job) async fn write_parts(
         }
     });
     let job = claim.job();
+    assert_eq!(
+        job.phase(),
+        Phase::Ingesting,
+        "the ranges are fenced and cleared"
+    );
     if job.pieces_done == 0 {
         presplit::run(&claim.client, parts, tasks.worker.limits.balance_wait).await?;
     }
@@ -57,11 +62,14 @@ pub(in crate::job) async fn write_parts(
             space: Some(part.space),
             range: Some(part.range.clone().into()),
             token,
+            // Every attempt writes at this timestamp, so a repeated part adds no versions.
             ts: job.ts,
             extend_ms: if keeps_ttl { age_ms } else { 0 },
         };
         tasks.run(store, Task::Restore(task)).await
     });
+    // The results come in the order of the parts. `pieces_done` therefore counts a prefix, which is
+    // what a successor skips.
     let mut results = results.buffered(tasks.prepare().await?);
     while let Some(response) = results.try_next().await? {
         claim.update(|job| {

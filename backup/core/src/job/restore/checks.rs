@@ -99,6 +99,7 @@ async fn check_access(tasks: &TaskDispatcher, pieces: &[&Piece]) -> Result<()> {
         }
     }
     for piece in samples.into_values() {
+        // Any store can get any task, and would otherwise fail it after the range is cleared.
         for store in tasks.store_ids() {
             read(tasks, store, piece.clone()).await?;
         }
@@ -115,6 +116,7 @@ async fn check_rows(
     measured: &Measured,
 ) -> Result<()> {
     let largest_row = |piece: &Piece| match measured.get(&piece.file.unwrap_or_default().id) {
+        // Neither the index nor the store knows the largest row, so it may be the whole file.
         Some(0) if piece.row_bytes_max == 0 => piece.bytes.saturating_add(KEY_GROWTH_MAX),
         found => piece.row_bytes_max.max(found.copied().unwrap_or(0)),
     };

@@ -10,6 +10,9 @@
 //! | follows a full or incremental backup, its deletion, or a fence | the time before, or a refusal with `exact` |
 //! | follows any other end of a continuous backup | a refusal, because such a backup promises every time |
 //! | precedes its first backup | a refusal if it was named or with `exact`, and otherwise it is left out |
+//!
+//! With a full backup at 10, and a continuous one from 20 to 40 and from 50 to 60, a request for 30 gets 30,
+//! and one for 15 gets 10 with a warning. Requests for 45 and for 61 are refused.
 
 use crate::error::{Error, Result};
 use crate::job::claim::listing;
@@ -120,12 +123,14 @@ impl Chooser<'_> {
             self.at = (at_ts != 0).then_some(Ts(at_ts));
             return Ok(());
         }
+        // A time that names a whole second must also find a backup from within that second.
         self.slack = self.spec.at_precision_ms.max(1).saturating_mul(Ts::PER_MS) - 1;
         let candidates = self.inventory.clock.timestamps(at_ms);
         let key_spaces = self.inventory.key_spaces().into_iter();
         let periods = Vec::from_iter(key_spaces.flat_map(|key_space| self.periods(key_space)));
         let mut covered = candidates.clone();
         covered.retain(|ts| periods.iter().any(|period| self.has(period, *ts)));
+        // The two moments have different data, and only the operator knows which one is meant.
         if let [first, .., last] = covered[..] {
             return Err(Error::Refused(format!(
                 "{} is ambiguous, because the clock was set back and has shown it twice: pass timestamp {first} \
@@ -168,6 +173,7 @@ impl Chooser<'_> {
 
     fn holder(&self, ids: &[u32]) -> Option<u32> {
         let mut ids = ids.iter().copied();
+        // Ids rise, so this is the last keyspace that had taken the name by then.
         ids.rfind(|id| self.has_begun(&self.inventory.lives[id]))
     }
 
@@ -337,6 +343,8 @@ impl Chooser<'_> {
                 "{time} is in a gap of the continuous backup of {label}: the nearest restorable times are {last} and {}",
                 clock.describe(next)
             ),
+            // A fenced or deleted key space takes no writes from clients. Any other may have
+            // changed since the window ended.
             None if backup.continuous && !is_fenced && !is_deleted => format!(
                 "the continuous backup has not reached {time} for {label}: its newest restorable time is {last}"
             ),

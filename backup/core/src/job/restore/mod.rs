@@ -3,6 +3,11 @@
 //! 1. It [chooses](choose) a time for each key space, and [finds](select) the backups that have all its objects.
 //! 2. It makes a [`Plan`], announces it, and [checks] everything that could stop it. A dry run ends here.
 //! 3. It creates the keyspaces, and loads the pieces behind a fence ([`super::ingest`]).
+//!
+//! For example, `--keyspace shop --replace` finds backup 7, whose window ends at 200. The job pins it and
+//! records "backup 7 at 200". It then reads every file that it needs, and a corrupt one ends it while the
+//! cluster still has its keys. Only then does it fence and clear `shop`. If a successor takes over after the
+//! window has grown to 230, it still loads 200, or the keyspace would be a mix of two times.
 
 mod checks;
 mod choose;
@@ -73,6 +78,7 @@ async fn restore(
     selected: Selected,
 ) -> Result<()> {
     let mut plan = Plan::new(claim, spec, selected).await?;
+    // The checks protect the old keys. In a later phase, their deletion has already begun.
     if claim.job().phase() == Phase::Starting {
         checks::run(claim, tasks, spec, &plan).await?;
     }
@@ -81,8 +87,13 @@ async fn restore(
         return Ok(());
     }
     keyspaces::create(&claim.client, &mut plan).await?;
+    assert!(
+        plan.keyspaces.iter().all(|one| one.id.is_some()),
+        "the targets include every keyspace of the plan"
+    );
     let targets: Vec<Target> = plan.targets().map(|(target, _)| target).collect();
     let token = ingest::begin(claim, &targets, spec.replace).await?;
+    // The rules come before the rows, because an empty region is cheap to move.
     rules::apply(claim, spec, &plan).await?;
     let parts: Vec<Part> = plan
         .targets()

@@ -65,6 +65,7 @@ impl<'a> Pins<'a> {
     async fn renew(&self, backup_id: u64) -> Result<()> {
         let now_ms = self.claim.now_ms().await?;
         let id = self.claim.client.runtime().random();
+        // The new pin is written before the old one goes, so that the backup always has one.
         let name = self.repository.pin(backup_id, now_ms, id).await?;
         let previous = self.names.lock().insert(backup_id, Some(name));
         if let Some(previous) = previous.flatten() {

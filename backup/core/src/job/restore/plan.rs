@@ -87,6 +87,8 @@ impl Plan {
             if owner == V1Owner::Nobody || owner == source.found.metadata.v1_owner() {
                 self.v1 = Some(V1Plan { space, state });
             } else if pieces(&state).any(|piece| piece.rows > 0) {
+                // The owner of the API V1 key space never changes. That matters only if there are
+                // rows.
                 return Err(v1_conflict(owner));
             }
         }

@@ -52,6 +52,8 @@ pub(super) async fn record(
     let fits = points.iter().map(Message::encoded_len).sum::<usize>() <= POINTS_BYTES_MAX;
     let is_upgraded = claim.client.admin().job_table(true).await?.is_upgraded;
     if !fits || !is_upgraded {
+        // Without the list, a successor derives the choice from one backup and one timestamp. That
+        // must give the same key spaces.
         let implied = implied(spec, inventory, main_backup, oldest_ts);
         if implied.len() != wanted.len() || !wanted.iter().all(|one| implied.contains(one)) {
             let limit = if fits {

@@ -74,6 +74,7 @@ pub(super) async fn run(
     let mut search = Search::new(&claim.job(), repository, spec).await?;
     let sources = search.find_all(spec).await?;
     let inventory = &search.survey.inventory;
+    // The settings and rules come from a backup of the whole cluster, if there is one.
     let rank = |source: &&Source| {
         let backup = &inventory.entries[source.found.entry].backup;
         (backup.is_whole(), source.wanted.ts, backup.id)
@@ -120,6 +121,7 @@ impl<'a> Search<'a> {
         let (catalog, damage) = match repository.read_catalog().await {
             Ok(catalog) => (catalog, None),
             Err(Error::Corrupt(problem)) => match repository.salvage_catalog().await {
+                // No earlier manifest helps, and the first problem is the one to repair.
                 Err(Error::Corrupt(_)) => return Err(Error::Corrupt(problem)),
                 salvaged => (salvaged?, Some(problem)),
             },
@@ -143,6 +145,7 @@ impl<'a> Search<'a> {
         }
         let range = spec.range.clone().unwrap_or_default().into();
         let survey = Survey::new(repository, backups, range).await?;
+        // An earlier attempt may have loaded rows, and a new choice could have a newer time.
         if let Some(wanted) = points::recorded(job, &spec, &survey.inventory) {
             return Ok(Self {
                 survey,
@@ -191,6 +194,10 @@ impl<'a> Search<'a> {
                 lost.push(wanted);
                 continue;
             };
+            assert!(
+                (earliest..=latest).contains(&found.ts),
+                "a restore takes only a time that it has asked for"
+            );
             if found.ts < latest {
                 let problem = self.survey.problem(key_space, latest);
                 earlier.entry(problem).or_default().push(wanted.label());
