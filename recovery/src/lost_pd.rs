@@ -68,6 +68,7 @@ impl PdRecovery {
         let generation = metadata.version().0 + 1;
         plan.lost_stores = self.lost.clone();
         plan.generation = generation;
+        // The last ids of the lost PD are unknown, so each generation has a range of its own.
         assign_ids(&mut plan, first_id(generation)..);
         let state = State::new(metadata, &plan, kept, self.wall_ms);
         Ok((
@@ -84,6 +85,8 @@ impl PdRecovery {
     /// Moves the stores to a new generation, whose first member the caller must start at `pd`.
     pub async fn apply(mut self, confirmation: &Confirmation, pd: &str) -> Result<(Report, State)> {
         let (report, _) = self.plan()?;
+        // An unconfirmed plan should not pause the stores. If some are frozen already, the command
+        // goes on, so that it can thaw them.
         if self.stores.all_serve() {
             confirmed(report, confirmation)?;
         }
@@ -93,6 +96,8 @@ impl PdRecovery {
 
     async fn run_frozen(&mut self, confirmation: &Confirmation) -> Result<(Report, State)> {
         self.stores.freeze().await?;
+        // Some stores may have executed an earlier plan. The others must follow, before their
+        // inventories fit together again.
         if self.stores.decided().is_some() {
             self.stores.execute().await?;
             self.stores.freeze().await?;
@@ -138,6 +143,8 @@ impl PdRecovery {
                     "store {id} responds at two addresses: correct --stores"
                 ));
             }
+            // The planner would take an unlisted store for lost, and give up the writes that it
+            // has.
             if !is_gone && responses == 0 {
                 if store.address.is_empty() {
                     absent.push(format!("store {id}"));

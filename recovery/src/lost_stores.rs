@@ -92,6 +92,7 @@ impl QuorumRecovery {
             .iter()
             .filter(|store| store.state() != StoreState::Tombstone);
         let (gone, live): (Vec<_>, Vec<_>) = members.partition(|store| lost.contains(&store.id));
+        // A store that still runs could serve the old regions beside the rebuilt ones.
         let probed = join_all(
             gone.iter()
                 .map(|store| stores::probe(&**runtime, &store.address)),
@@ -106,6 +107,8 @@ impl QuorumRecovery {
                 "store {id} is not lost, because it responds"
             )));
         }
+        // The map is read before the inventories. A newer one would have regions that seem to have
+        // no replicas.
         let map: Vec<_> = region_map(&admin)
             .await?
             .into_iter()
@@ -181,6 +184,7 @@ impl QuorumRecovery {
             }
             report = rest;
         }
+        // The stores have served until the freeze, so this plan may lose more than the dry run's.
         let mut report = report.confirmed_by(confirmation)?;
         let ids = self.allocate_ids(2 * report.plan.regions.len()).await?;
         assign_ids(&mut report.plan, ids);
@@ -236,6 +240,7 @@ async fn wait_for_leaders(client: &Client, plan: &Plan) -> Result<()> {
         .first()
         .and_then(|new| version(new.descriptor()));
     let rebuilt: RangeSet = plan.regions.iter().map(NewRegion::range).collect();
+    // PD may still list an old region with its lost leader, so a leader alone proves nothing.
     let is_pending = |found: &pdpb::Region| {
         let region = found
             .region

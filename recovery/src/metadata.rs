@@ -26,6 +26,7 @@ pub(crate) fn newest_metadata(stores: &[Inventory]) -> Metadata {
         .drain(..)
         .map(|store| (store.id, store))
         .collect();
+    // A store that has joined after the copy was made must be accounted for too.
     let named = regions
         .flat_map(|region| &region.peers)
         .map(|peer| peer.store_id);
@@ -41,6 +42,8 @@ pub(crate) fn newest_metadata(stores: &[Inventory]) -> Metadata {
             .replicas
             .iter()
             .filter_map(|replica| Some(replica.applied?.safe_point));
+        // GC may have deleted versions up to any replica's safe point, and timestamps may have been
+        // issued up to any ceiling. The new PD must not start below either.
         cluster.safe_point = safe_points.fold(cluster.safe_point, u64::max);
         cluster.tso_bound_ms = cluster.tso_bound_ms.max(store.ceiling_ms);
         cluster.cluster_id = store.cluster_id;

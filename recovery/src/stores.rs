@@ -3,6 +3,14 @@
 //! A plan is **decided** once every store has staged it, and no store executes it before that. A later
 //! coordinator therefore either finds the plan decided and finishes it, or may replace it. Its higher
 //! ballot stops the earlier coordinator.
+//!
+//! The coordinator of plan P dies, and the next one finds:
+//!
+//! | store 1 | store 2 | conclusion |
+//! |---|---|---|
+//! | staged P | frozen | No store can have executed P, so a new plan replaces it. |
+//! | staged P | staged P | P is decided, and PD may have removed its lost stores. It is finished. |
+//! | executed P | staged P | Store 1 has deleted its retired replicas, so only P fits. It is finished. |
 
 use crate::report::{Error, Result};
 use futures::future::{join_all, try_join_all};
@@ -41,6 +49,7 @@ pub(crate) async fn probe(runtime: &dyn Runtime, address: &str) -> Option<Identi
     let response = runtime
         .store(address, RecoverRequest::default().into(), PROBE_TIMEOUT)
         .await;
+    // A failure is the expected answer, because the store is said to be lost.
     let inventory = RecoverResponse::try_from(response.ok()?).ok()?.inventory?;
     Some(Identity {
         cluster_id: inventory.cluster_id,
@@ -74,6 +83,7 @@ fn decided_plan<'a>(records: &[&'a RecoveryRecord]) -> Option<&'a Plan> {
     if is_cancellation(plan) {
         return None;
     }
+    // A store drops its plan when it thaws, but its execution proves that all had staged it.
     let is_executed = records.iter().any(|record| record.executed == plan.ballot);
     let is_staged = records
         .iter()
@@ -174,6 +184,7 @@ impl Stores {
                 },
             )
         };
+        // One failure must not keep the other stores frozen. The earliest error is reported.
         let thawed = join_all((0..self.addresses.len()).map(thaw)).await;
         match thawed.into_iter().fold(result, |result, thawed| {
             result.and_then(|value| thawed.map(|_| value))
@@ -204,6 +215,8 @@ impl Stores {
             store_id,
             ..
         } = &self.inventories[number];
+        // The ids bind the step to the store that was inspected, in case another one takes its
+        // address.
         let request = RecoverRequest {
             cluster_id: *cluster_id,
             store_id: *store_id,

@@ -7,6 +7,21 @@
 //!
 //! Rebuilding more than necessary loses nothing. If a quorum survives, its most up-to-date log has every
 //! committed entry (Raft paper, section 5.4.1).
+//!
+//! # Example
+//!
+//! Stores 4 and 5 are lost. Region B has split off from C, but store 2 has not received that split, so its
+//! replica of C still has the keys `g..z`.
+//!
+//! | region | keys | voters | round 1 | round 2 | result |
+//! |---|---|---|---|---|---|
+//! | A | `a..g` | 1, 3, 4 | kept | kept | It keeps running. |
+//! | B | `g..m` | 2, 4, 5 | rebuilt | | It is rebuilt from store 2, and may lose writes. |
+//! | C | `m..z` | 2, 3, 4 | kept | rebuilt | It is rebuilt from store 3, and is complete. |
+//!
+//! Stores 4 and 5 were a quorum of B, so they can have committed writes that no survivor has. Rebuilding B
+//! retires the replica on store 2, which leaves C with one voter. C loses nothing, because each of its
+//! quorums has included store 2 or store 3, and store 3 has the more recent log.
 
 mod segments;
 #[cfg(test)]
@@ -42,6 +57,7 @@ pub(crate) fn plan(stores: &[Inventory], map: &[Region]) -> Planned {
     let mut kept: Vec<&[Segment]> = segments.chunk_by(same_region).collect();
     let mut rebuilt = Vec::new();
     let mut ranges = RangeSet::default();
+    // A run only ever moves from `kept` to `rebuilt`, so this ends.
     loop {
         let known = rebuilt.len();
         rebuilt.extend(kept.extract_if(.., |run| !planner.can_keep(run, &ranges)));
@@ -59,6 +75,11 @@ pub(crate) fn plan(stores: &[Inventory], map: &[Region]) -> Planned {
         .iter()
         .filter_map(|run| run[0].newest.cloned())
         .collect();
+    assert!(
+        kept.iter()
+            .all(|region| !ranges.overlaps(&KeyRange::of(region))),
+        "no key is both kept and rebuilt"
+    );
     let plan = Plan {
         regions: rebuilt
             .iter()
@@ -83,7 +104,10 @@ pub(crate) fn assign_ids(plan: &mut Plan, ids: impl IntoIterator<Item = u64>) {
         .filter_map(|new| new.region.as_mut());
     let slots = regions
         .flat_map(|Region { id, peers, .. }| peers.iter_mut().map(|peer| &mut peer.id).chain([id]));
-    slots.zip(ids).for_each(|(slot, id)| *slot = id);
+    let mut ids = ids.into_iter();
+    for slot in slots {
+        *slot = ids.next().expect("the caller has two ids for each region");
+    }
 }
 
 /// The last entry of a Raft log. The greater of two belongs to the more up-to-date log.
@@ -157,6 +181,8 @@ impl Planner {
             .newest
             .filter(|region| KeyRange::of(region) == range_of(run))?;
         let copies = run.iter().flat_map(|segment| &segment.copies);
+        // A membership change at the end of a log may have been committed without this store
+        // knowing. The lost stores could then have been a quorum of the new voters.
         let later = copies.map(|copy| copy.survivor.descriptor());
         let later = later.filter(|other| {
             other.id == region.id && epoch_of(other).conf_ver > epoch_of(region).conf_ver
@@ -174,11 +200,15 @@ impl Planner {
         };
         let descriptor_of = |peer: &Peer| {
             let copies = run.iter().flat_map(|segment| &segment.copies);
+            // A salvaged log may have forgotten a vote, and a replica that reaches into a rebuilt
+            // range is about to be retired. Neither counts towards a quorum.
             let usable = copies.filter(|copy| {
                 copy.store_id == peer.store_id
                     && !copy.log_salvaged
                     && !rebuilt.overlaps(&extent(copy.replica))
             });
+            // The store may only have an earlier, removed peer of the region, which cannot vote for
+            // this one.
             usable
                 .map(|copy| copy.replica.descriptor())
                 .find(|local| local.peers.iter().any(|own| own.id == peer.id))
@@ -234,6 +264,7 @@ impl Planner {
         let survivor = copy.survivor;
         let log_end = LogEnd::of(survivor);
         if self.log_ends.get(&survivor.log_id) != Some(&log_end) {
+            // This tail may never have been committed, so only the committed descriptor counts.
             let version = epoch_of(copy.replica.descriptor()).version;
             return Recency { version, log_end };
         }
@@ -253,11 +284,13 @@ impl Planner {
     fn choose<'a>(&self, segment: &Segment<'a>) -> Option<StoreCopy<'a>> {
         let rank = |copy: &&StoreCopy| {
             (
+                // An older copy lacks only the latest writes, whereas a corrupt file can have any.
                 !copy.survivor.corrupt,
                 // Its elections make it look recent, although it lacks all writes since its snapshot.
                 !copy.is_diverged,
                 self.recency(copy),
                 !copy.log_salvaged,
+                // The report's id includes the store, so a tie must end as it did in the dry run.
                 copy.store_id,
             )
         };
@@ -306,6 +339,7 @@ impl Planner {
             };
             let range = match chosen {
                 Some(copy) if planted::is(Planted::SurvivorNotClipped) => copy.survivor.range(),
+                // A stale survivor can have further keys, which belong to other regions by now.
                 _ => range_of(part),
             };
             let corrupt = chosen.is_some_and(|copy| copy.survivor.corrupt);
@@ -316,6 +350,7 @@ impl Planner {
             });
             let is_diverged = chosen.is_some_and(|copy| copy.is_diverged);
             let other_branch = copies().find(|copy| copy.is_diverged && !is_diverged);
+            // The operator learns from this which writes may be lost, so the oldest part decides.
             let applied_ms = applied.map(|applied| applied.clock_ms).min().unwrap_or(0);
             let any_store = self.live.get(number % self.live.len().max(1)).copied();
             let store_id = chosen.map(|copy| copy.store_id).or(any_store).unwrap_or(0);
@@ -346,6 +381,7 @@ impl Planner {
                 newer_corrupt_store: newer.map_or(0, |copy| copy.store_id),
             }
         };
+        // A recovery moves no data between stores, so each source becomes a region of its own.
         run.chunk_by(|left, right| source(left) == source(right))
             .map(new_region)
             .collect()
@@ -354,6 +390,7 @@ impl Planner {
 
 fn retirements(stores: &[Inventory], kept: &[Region], rebuilt: &RangeSet) -> Vec<Retirement> {
     let ranges_of = |store: &Inventory| {
+        // All replicas of a store share its log, so any of them may have forgotten a vote.
         if is_log_salvaged(store) {
             RangeSet::from_iter([KeyRange::default()])
         } else {

@@ -2,6 +2,13 @@
 //!
 //! The stores' descriptors come from different times, so they overlap. Within one **segment**, all keys
 //! have the same descriptors.
+//!
+//! ```text
+//! store 2, version 1    g ───────────────────── z
+//! store 3, version 2                m ───────── z
+//! PD, version 2         g ───────── m ───────── z
+//! segments              │ store 2   │ stores 2, 3
+//! ```
 
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -63,6 +70,7 @@ pub(super) fn divide<'a>(stores: &'a [Inventory], map: &'a [Region]) -> Vec<Segm
         copies: Vec::new(),
     };
     let mut segments: Vec<_> = starts.iter().zip(ends).map(segment).collect();
+    // The survivors' descriptors add only boundaries, because they may never have been committed.
     for region in committed {
         for segment in within(&mut segments, KeyRange::of(region)) {
             if segment
@@ -83,6 +91,8 @@ pub(super) fn divide<'a>(stores: &'a [Inventory], map: &'a [Region]) -> Vec<Segm
     for store in stores {
         for survivor in &store.survivors {
             for segment in within(&mut segments, survivor.range()) {
+                // An uncommitted split or merge gives a survivor other bounds than its replica, so
+                // the two are matched by key.
                 let after = store
                     .replicas
                     .partition_point(|one| one.descriptor().start_key <= segment.range.start);
