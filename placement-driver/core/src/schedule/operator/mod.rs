@@ -12,6 +12,23 @@
 //! A region has at most one operator, and a merge target has none. Proposers enforce the store
 //! limits in [`super::store_limit`]. The last [`HISTORY_MAX`] finished operators, and each region's last
 //! successful one, are kept for diagnostics.
+//!
+//! # Example
+//!
+//! An operator moves a replica from store 3 to store 4:
+//!
+//! | the heartbeat shows | current step | PD responds |
+//! |---|---|---|
+//! | voters 1, 2, 3 | `AddLearner` | Add a learner on 4. |
+//! | learner 4, lagging | `Exchange` | Nothing. |
+//! | learner 4, caught up | `Exchange` | Promote 4 and demote 3. |
+//! | 4 incoming, 3 demoting | `LeaveJoint` | Leave the joint state. |
+//! | voters 1, 2, 4 and learner 3 | `Remove` | Remove 3. |
+//! | voters 1, 2, 4 | none | Nothing: the operator has succeeded. |
+//!
+//! Only a heartbeat advances an operator, so a lost response costs only time. The region has three voters
+//! after every step, so an operator can end anywhere and needs no undo. The replica checker deals with a
+//! learner or a joint state that it leaves behind.
 
 pub mod rates;
 pub mod step;
@@ -130,6 +147,7 @@ impl Operator {
     /// A learner added by a later step gets a fresh id: other peers may have come and gone on its
     /// store in the meantime, and the store would reject an older id.
     fn advance(&mut self, ids: &mut IdAllocator, now: Moment) -> bool {
+        assert!(self.done < self.steps.len(), "a step is running");
         if let Some(Step::AddLearner(Peer { id: old, .. })) = self.steps.get(self.done + 1) {
             let old = *old;
             let Some(new) = ids.allocate(1) else {
@@ -222,7 +240,8 @@ impl Operators {
         operator.step_started = now;
         self.recent.record(&operator.steps, now);
         self.changed.push(operator.region);
-        self.running.insert(operator.region, operator);
+        let replaced = self.running.insert(operator.region, operator);
+        assert!(replaced.is_none(), "a region has at most one operator");
         true
     }
 
@@ -286,12 +305,14 @@ impl Operators {
         // A merge needs every replica, so repair takes priority while one is unhealthy.
         let is_blocked =
             operator.is_merging() && !operator.is_manual && !reported.unhealthy.is_empty();
+        // The steps were chosen for a key range that the region no longer has.
         if version != operator.version || is_blocked {
             self.finish(region, Status::Cancel);
             return None;
         }
         let mut conf_changed = operator.conf_ver != conf_ver;
         operator.conf_ver = conf_ver;
+        // One heartbeat can show several steps as done.
         while let Some(step) = operator.step() {
             match step.progress(reported) {
                 // The learner may have been added and removed, and its id must not be reused.
@@ -299,7 +320,9 @@ impl Operators {
                     self.finish(region, Status::Cancel);
                     return None;
                 }
+                // The finished step explains the new `conf_ver`.
                 Progress::Done if operator.advance(ids, now) => conf_changed = false,
+                // There is no id for the next learner yet, so a later heartbeat tries again.
                 Progress::Done => return None,
                 Progress::Send(ask) => {
                     operator.last_sent = now;
@@ -334,6 +357,7 @@ impl Operators {
     /// Times out overdue operators, and forgets the changes of more than a minute ago.
     pub fn expire(&mut self, config: &ScheduleConfig, now: Moment) {
         self.recent.expire(now);
+        // A stuck operator would keep the checkers from repairing its region.
         let overdue =
             |operator: &&Operator| now.since(operator.step_started) > operator.timeout(config);
         let regions: Vec<_> = self

@@ -122,6 +122,7 @@ impl Step {
                 }
                 let votes = reported.peer(to.id).is_some_and(stays_voter);
                 let may = votes && !reported.is_unhealthy(to.id);
+                // If leadership has moved elsewhere meanwhile, the reason for the transfer is gone.
                 if may && reported.leader.store_id == from.0 {
                     Progress::Send(Instruction::Transfer(*to))
                 } else {
@@ -132,6 +133,7 @@ impl Step {
                 let peers = &reported.region.peers;
                 match peers.iter().find(|known| known.store_id == peer.store_id) {
                     Some(known) if known.id == peer.id => Progress::Done,
+                    // A store has at most one replica of a region.
                     Some(_) => Progress::Impossible,
                     None if reported.is_unpromotable(peer) => Progress::Impossible,
                     None => change(ConfChangeType::AddLearnerNode, *peer),
@@ -142,6 +144,8 @@ impl Step {
                 Some(PeerRole::Voter) => Progress::Done,
                 Some(PeerRole::IncomingVoter) => Progress::Wait,
                 Some(PeerRole::Learner) if reported.is_unpromotable(peer) => Progress::Impossible,
+                // A lagging voter would count towards the quorum's size without helping to reach
+                // it.
                 Some(PeerRole::Learner) if reported.is_unhealthy(peer.id) => Progress::Wait,
                 Some(PeerRole::Learner) => change(ConfChangeType::AddNode, *peer),
             },
@@ -157,6 +161,7 @@ impl Step {
                 let outgoing = peers
                     .clone()
                     .find(|peer| peer.role() == PeerRole::DemotingVoter);
+                // Leaving makes the demoting voter a learner, so it must not be the leader by then.
                 if peers.clone().any(joint) {
                     reported.change_or_transfer(outgoing.map_or(0, |peer| peer.id), Vec::new())
                 } else {
@@ -171,6 +176,8 @@ impl Step {
                 }
             },
             Self::Merge(target) => match reported.map.by_id(*target) {
+                // A merge moves no data: each store joins its own two replicas. The target may have
+                // moved or split since the operator began.
                 Some(target)
                     if stores_of(target) == stores_of(reported.region)
                         && are_neighbours(target, reported.region) =>
@@ -233,6 +240,7 @@ pub fn replacement(
             Step::Remove(remove),
         ];
     }
+    // Learners do not vote, so the quorum stays as it is.
     if remove.role() == PeerRole::Learner {
         return vec![Step::AddLearner(add), Step::Remove(remove)];
     }
@@ -277,15 +285,19 @@ fn exchange(reported: &Reported<'_>, add: Peer, remove: Peer) -> Progress {
     let role = |peer: Peer| reported.peer(peer.id).map(Peer::role);
     match (role(add), role(remove)) {
         (None, _) => Progress::Impossible,
+        // An exchange changes both roles at once, so something else has promoted the learner.
         (Some(PeerRole::Voter | PeerRole::IncomingVoter), Some(PeerRole::Voter)) => {
             Progress::Impossible
         }
         (Some(PeerRole::Voter | PeerRole::IncomingVoter), _) => Progress::Done,
         (Some(PeerRole::Learner), _) if reported.is_unpromotable(&add) => Progress::Impossible,
+        // The old voter stays until the new one has the data.
         (Some(PeerRole::Learner), Some(PeerRole::Voter)) if reported.is_unhealthy(add.id) => {
             Progress::Wait
         }
         (Some(PeerRole::Learner), Some(PeerRole::Voter)) => {
+            // Two separate changes would pass through one voter more or less. With four voters, the
+            // loss of a zone that has both the old and the new one would cost the quorum.
             let changes = vec![
                 change_peer(ConfChangeType::AddNode, add),
                 change_peer(ConfChangeType::AddLearnerNode, remove),
