@@ -15,6 +15,21 @@
 //!
 //! The deadlock detector does not see a prewrite that backs off. A transaction that holds locks
 //! therefore limits its own waits ([`Committer::lock_wait_limit`]).
+//!
+//! # Example
+//!
+//! A transaction that started at 10 writes its primary `a` and, in another region, `z`. The last column
+//! is what a [lock resolver](super::lock_resolver) does if the client dies after the step.
+//!
+//! | protocol | step | once the TTL is over |
+//! |---|---|---|
+//! | 2PC | Lock `a`, and then `z`. | It rolls back both, because `a` is not committed. |
+//! | | Get 20 from PD, and commit `a`. The call returns. | It commits `z` at 20. |
+//! | async commit | Lock `a`, which lists `z`. The store answers 15. | It rolls back both, because `z` has no lock. |
+//! | | Lock `z`, whose region was read at 17. The store answers 18, and the call returns. | It commits both at 18. |
+//!
+//! The prewrites of an async commit run concurrently. Its timestamp is the greatest answer, so the reader
+//! at 17 was right not to see the new `z`.
 
 use super::change::Change;
 use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
@@ -95,6 +110,8 @@ impl Transaction {
             writes.end()
         };
         let Locks { primary, keys } = locks.lock().clone();
+        // A key that was only locked is prewritten too. That checks that its lock has lasted, and
+        // lets the commit remove it.
         for key in keys.keys() {
             changes.entry(key.clone()).or_insert(Change::Lock);
         }
@@ -105,6 +122,7 @@ impl Transaction {
         if mutations.is_empty() {
             return self.start().await;
         }
+        // Pessimistic locks already name a primary, at which resolvers look for the outcome.
         let is_primary = |one: &Mutation| primary.as_ref() == Some(&one.key);
         let first = mutations.iter().position(is_primary).unwrap_or(0);
         mutations.swap(0, first);
@@ -126,12 +144,16 @@ impl Transaction {
             .with_heartbeats(committer.run(mutations, view.get().is_some()))
             .await;
         match &ended {
+            // 1PC leaves no locks. An undetermined transaction may be committed, and a rollback of
+            // its remaining locks would then tear it apart.
             Ok(Committed::OnePhase(_)) | Err(TransactionError::Undetermined { .. }) => {}
             Ok(Committed::Async(commit)) => committer.finish_locks(keys, Some(*commit)),
             // The first key is the primary, which is already committed.
             Ok(Committed::TwoPhase(commit)) => {
                 committer.finish_locks(keys[1..].to_vec(), Some(*commit))
             }
+            // The error is returned below. A prewrite without a response may have locked its keys,
+            // so all are rolled back.
             Err(_) => committer.finish_locks(keys, None),
         }
         match ended? {
@@ -183,6 +205,7 @@ struct AsyncCommit {
 
 impl Committer {
     async fn run(&self, mutations: Vec<Mutation>, has_read: bool) -> TransactionResult<Committed> {
+        debug_assert_eq!(mutations[0].key, self.primary, "the primary comes first");
         let keys_bytes: usize = mutations.iter().map(|one| one.key.len()).sum();
         if mutations.len() > KEYS_MAX || keys_bytes > KEYS_BYTES_MAX {
             return self
@@ -190,6 +213,8 @@ impl Committer {
                 .await
                 .map(Committed::TwoPhase);
         }
+        // No commit timestamp comes from PD here, so this bound must be above every commit that has
+        // returned before. Without a read, the start timestamp is that recent itself.
         let min_commit_ts = if has_read {
             self.shared.tso.timestamp().await?.version()
         } else {
@@ -215,6 +240,7 @@ impl Committer {
         };
         match ended {
             Ok(Some(ended)) => Ok(ended),
+            // All keys are locked, but a store has fallen back to 2PC, so nothing is committed yet.
             Ok(None) => self.commit_primary().await.map(Committed::TwoPhase),
             // A prewrite whose response was lost may still commit the transaction.
             Err(TransactionError::Client(Error::Unavailable { last, .. }))
@@ -257,6 +283,8 @@ impl Committer {
                     let commit = Timestamp::from_version(response.one_pc_commit_ts);
                     return Ok(OnePhase::Committed(Committed::OnePhase(commit)));
                 }
+                // The store has written async-commit locks instead. This request had all keys, so
+                // the set of locks is complete.
                 if response.min_commit_ts != 0 {
                     let commit = Timestamp::from_version(response.min_commit_ts);
                     return Ok(OnePhase::Committed(Committed::Async(commit)));
@@ -276,6 +304,7 @@ impl Committer {
         async_commit: &AsyncCommit,
     ) -> TransactionResult<Option<Committed>> {
         let times = self.prewrite(budget, mutations, Some(async_commit)).await?;
+        // A resolver applies the same rule to the locks, so both reach the same timestamp.
         let committed = !times.contains(&0);
         let commit = times.into_iter().max().filter(|_| committed);
         Ok(commit.map(|commit| Committed::Async(Timestamp::from_version(commit))))
@@ -373,6 +402,7 @@ impl Committer {
             min_commit_ts: async_commit
                 .map_or(self.start + 1, |async_commit| async_commit.min_commit_ts),
             use_async_commit: async_commit.is_some(),
+            // A resolver gets from any lock to the primary, and from there to all others.
             secondaries: match async_commit.filter(|_| has_primary) {
                 Some(async_commit) => async_commit.secondaries.clone(),
                 None => Vec::new(),
@@ -421,6 +451,7 @@ impl Committer {
                 } else {
                     self.handle_key_errors(budget, &mut others, response.errors, false)
                         .await?;
+                    // Only the blocked request is repeated. The other keys keep their locks.
                     again.extend(sent);
                 }
             }
@@ -433,6 +464,8 @@ impl Committer {
     async fn commit_primary(&self) -> TransactionResult<Timestamp> {
         let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
         loop {
+            // All keys are locked before PD issues this timestamp, so a reader above it meets
+            // either a lock or the committed version.
             let commit = self.shared.tso.timestamp().await?;
             let request = |context| CommitRequest {
                 context: Some(context),
@@ -515,6 +548,7 @@ impl Committer {
                 });
             sent.await
         };
+        // The outcome is decided, so a failure only leaves locks for a resolver.
         self.shared.in_background(finish_locks);
     }
 }

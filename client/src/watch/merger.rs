@@ -4,6 +4,15 @@
 //! changes until the frontier passes them. So does a watch that starts now, until its first checkpoint, and it
 //! drops the changes before that. Its regions start at different moments, but the consumer sees one.
 //!
+//! An ordered watch of two spans, both resolved up to 10:
+//!
+//! | item | `a..m` | `m..z` | frontier | the consumer gets |
+//! |---|---|---|---|---|
+//! | `b` changes at 14. | 10 | 10 | 10 | nothing |
+//! | `a..m` is resolved up to 20. | 20 | 10 | 10 | nothing, because `m..z` may have an earlier change |
+//! | `x` changes at 12 and at 17. | 20 | 10 | 10 | nothing |
+//! | `m..z` is resolved up to 15. | 20 | 15 | 15 | `x` at 12, `b` at 14, and a checkpoint at 15 |
+//!
 //! # Resets
 //!
 //! A consumer may apply a reset, fail before the keys have come back, and resume from its earlier position. It
@@ -160,6 +169,8 @@ impl Merger {
             },
             ..Subscription::default()
         };
+        // No store has accepted this position yet. Whether it is too old must not depend on the
+        // replica that is asked.
         if span.origin == Origin::Cursor && span.resolved == 0 {
             wanted.decide_at = self.decide_at;
             wanted.safe_point = self.safe_point;
@@ -214,6 +225,8 @@ impl Merger {
         {
             self.on_too_large(oldest, capacity)?;
         }
+        // The changes above the limit are dropped, so no span may claim to have them. A checkpoint
+        // would otherwise skip them.
         let limit = self.buffer.limit();
         for span in self.spans.iter_mut() {
             span.resolved = span.resolved.min(limit);
@@ -258,11 +271,14 @@ impl Merger {
                 if planted::is(Planted::SnapshotStartsOver) {
                     self.to_reset.push(span.range.clone());
                 }
+                // Every reset must precede the first row, or it would wipe that row out.
                 for range in self.to_reset.drain(..) {
                     self.output.reset(&range);
                 }
             }
             ItemKind::Started => {
+                // The span now has a state to continue from, so its next subscription needs only
+                // changes.
                 if span.origin != Origin::Cursor {
                     span.origin = Origin::Cursor;
                     span.base = item.ts;
@@ -271,6 +287,8 @@ impl Merger {
                 self.has_caught_up = true;
             }
             ItemKind::Resolved => {
+                // A new subscription can report less than the last one, and the buffer has ignored
+                // the changes above its limit.
                 span.resolved = span.resolved.max(item.ts.min(self.buffer.limit()));
                 span.progress.take_if(|progress| progress.ts <= item.ts);
                 self.has_caught_up |= !span.is_live;
@@ -298,6 +316,7 @@ impl Merger {
         };
         let range = span.range.clone();
         if self.phase == Phase::Starting {
+            // The consumer has got nothing yet, so the watch can simply start later.
             *span = WatchSpan::new(range, Origin::Now, span.position());
             return Ok(Subscriptions::Kept);
         }
@@ -318,6 +337,7 @@ impl Merger {
         // A span that no store has accepted yet comes from the consumer's own position.
         let is_own_snapshot = self.phase == Phase::Snapshot && span.resolved != 0;
         self.phase = Phase::Snapshot;
+        // The snapshot must not take the consumer back behind a position that it has reached.
         self.not_before = self.not_before.max(latest);
         if is_own_snapshot || planted::is(Planted::ResetOfOneSpan) {
             *span = WatchSpan::new(range.clone(), Origin::Snapshot, 0);
@@ -365,6 +385,7 @@ impl Merger {
         }
         let is_sorting = self.settings.ordered || self.phase == Phase::Starting;
         if !is_sorting {
+            // Immediate mode has buffered only while it was starting, and owes no order.
             self.release(u64::MAX)?;
         }
         let has_caught_up = std::mem::take(&mut self.has_caught_up);
@@ -379,6 +400,8 @@ impl Merger {
         if limit == u64::MAX || (is_sorting && self.frontier < limit) {
             return Ok(Subscriptions::Kept);
         }
+        // Everything up to the limit is delivered. The stores have already sent the ignored
+        // changes, and repeat them only for new subscriptions.
         self.buffer.lift_limit();
         let starts: Vec<Bytes> = self
             .spans
@@ -392,6 +415,13 @@ impl Merger {
     }
 
     fn deliver_checkpoint(&mut self, ts: u64) {
+        debug_assert!(ts >= self.checkpoint, "checkpoints never go back");
+        debug_assert!(
+            self.spans
+                .iter()
+                .all(|span| span.origin == Origin::Cursor && span.base == ts),
+            "a checkpoint is one state of all keys"
+        );
         self.phase = Phase::Following;
         self.checkpoint = ts;
         // Only a part of a large transaction is worth a resume point beyond the checkpoint.
@@ -421,12 +451,15 @@ impl Merger {
                     .is_none_or(|span| span.origin != Origin::Snapshot)
         };
         let due = self.buffer.take(ts, is_due);
+        // These changes precede the first checkpoint, at which the watch begins.
         if self.phase == Phase::Starting {
             return Ok(());
         }
         for item in due {
             let lacks = |span: &&WatchSpan| span.origin == Origin::Cursor && span.base < item.ts;
             if item.kind() == ItemKind::DeleteRange {
+                // The deletion is cut to the spans that lack it. In one with a newer snapshot, it
+                // would remove keys that were written after it.
                 let deleted = deleted_range(&item);
                 let spans = self.spans.iter().filter(lacks);
                 for span in spans.filter(|span| span.range.overlaps(&deleted)) {

@@ -7,6 +7,15 @@
 //! failure if such a check fails. Only a secondary key that is already committed or rolled back decides early.
 //!
 //! The primary is resolved first and the other keys in the background, so that the next resolver finds the status at once.
+//!
+//! For example, the expired primary `a` has a `min_commit_ts` of 15, and lists `m` and `z`:
+//!
+//! | `m` | `z` | decision |
+//! |---|---|---|
+//! | locked with 18 | locked with 16 | It is committed at 18, which its client may have reported. |
+//! | committed at 18 | locked with 16 | It is committed at 18. |
+//! | locked with 18 | nothing | It is rolled back. Its client cannot have reported a success. |
+//! | locked with 18 | locked without async commit | The primary decides, as in 2PC. |
 
 use super::{Caller, Resolution, resolve_request};
 use crate::error::{Error, Result};
@@ -42,6 +51,11 @@ impl Shared {
         primary: &LockInfo,
         is_expired: bool,
     ) -> Result<AsyncStatus> {
+        debug_assert!(
+            primary.use_async_commit,
+            "only async commit lets the secondaries decide"
+        );
+        // The check rolls back a key that is not locked yet, which would abort a live transaction.
         let status = if is_expired {
             self.check_secondaries(primary).await?
         } else if !budget.has_waited() {
@@ -183,6 +197,8 @@ impl Shared {
             if let Some(error) = response.error {
                 return Err(budget.refused(format!("cannot check the secondary locks: {error:?}")));
             }
+            // A key without its lock is committed or rolled back. One commit record proves the
+            // commit, so it outranks a 0.
             if response.locks.len() < keys.len() {
                 ended = ended.max(Some(response.commit_ts));
             }

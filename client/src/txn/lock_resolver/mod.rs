@@ -9,6 +9,16 @@
 //! A status applies only to the locks that name the same primary key, because another client can use the same
 //! start timestamp. A lock whose primary can never decide it, such as a key that is too long or one that names
 //! yet another primary, is rolled back after its TTL. Otherwise it would hold back GC for ever.
+//!
+//! For example, a reader at 30 meets a lock on `z`, whose transaction started at 10 with the primary `a`:
+//!
+//! | state of `a` | result |
+//! |---|---|
+//! | committed at 20 | `z` is committed at 20, and the reader sees it. |
+//! | locked within its TTL | The transaction must now commit above 30, and the reader takes the older version. |
+//! | locked beyond its TTL | `a` is rolled back first, so that its client can no longer commit. Then `z` is. |
+//! | nothing, within the TTL of `z` | The reader waits, because the prewrite of `a` may be in flight. |
+//! | nothing, beyond that TTL | `a` gets a rollback record, which stops a late prewrite. Then `z` is rolled back. |
 
 mod async_commit;
 mod status_cache;
@@ -86,6 +96,7 @@ impl Shared {
         lock: &LockInfo,
         caller: Caller,
     ) -> Result<Resolution> {
+        // Only the status of an ended transaction is cached, and that never changes.
         let commit = match self.statuses.get(lock) {
             Some(commit) => commit,
             None => match self.determine_status(budget, lock, caller).await? {
@@ -115,6 +126,11 @@ impl Shared {
         lock: &LockInfo,
         keys: Vec<Bytes>,
     ) -> Result<()> {
+        debug_assert_eq!(
+            lock.lock_type(),
+            Op::PessimisticLock,
+            "a prewritten lock follows its primary"
+        );
         let request = |context| PessimisticRollbackRequest {
             context: Some(verified(context, lock, &keys)),
             start_version: lock.lock_version,
@@ -153,6 +169,7 @@ impl Shared {
         };
         match self.is_still_locked(budget, lock).await {
             Ok(false) => Ok(false),
+            // If the look-up has failed too, the store's rejection is the more useful error.
             _ => Err(budget.refused(format!("cannot resolve a lock: {error:?}"))),
         }
     }
@@ -164,6 +181,7 @@ impl Shared {
         lock: &LockInfo,
         caller: Caller,
     ) -> Result<std::result::Result<u64, Resolution>> {
+        // A TTL counts from a timestamp of PD, so this machine's clock must not judge it.
         let mut now = self.tso.timestamp().await?.version();
         if ts_elapsed(lock.lock_version, now) > LIFE_MAX {
             // The transaction has expired regardless of its heartbeats.
@@ -201,6 +219,7 @@ impl Shared {
         Ok(match status {
             Status::Ended(commit) => Ok(commit),
             Status::Alive(resolution) => Err(resolution),
+            // With `force_2pc` this status does not occur, and waiting is always safe.
             Status::AsyncCommit(_) => Err(Resolution::Alive),
         })
     }
@@ -225,6 +244,8 @@ impl Shared {
             rollback_if_not_exist: has_expired(lock, now),
             force_sync_commit: force_2pc,
             resolving_pessimistic_lock: is_pessimistic(lock),
+            // A stale lock can name a key that is a secondary by now. Rolling that back could undo
+            // a part of a committed transaction.
             verify_is_primary: true,
             ..Default::default()
         };
@@ -238,7 +259,9 @@ impl Shared {
             return self.status_after_error(budget, lock, read_ts, now, &error);
         }
         Ok(match response.lock_info {
+            // Such a transaction can be committed while its primary is still locked.
             Some(primary) if primary.use_async_commit && !force_2pc => Status::AsyncCommit(primary),
+            // A push helps only a reader. A writer needs the lock to go.
             Some(_) if action == Action::MinCommitTsPushed && read_ts != 0 => {
                 Status::Alive(Resolution::Pushed)
             }
