@@ -64,7 +64,7 @@ pub fn explain(view: &View<'_>, id: RegionId, now: Moment) -> Option<Explanation
         let score = score_transfer(view, id, region.leader, *to);
         let rejection = filter_transfer(view, &region, *to);
         let shortfall = score.and_then(|score| view.leaders.shortfall(*to, 1.0, score));
-        describe_move(true, (region.leader, *to), score, rejection, shortfall)
+        describe_move(true, region.leader, *to, score, rejection, shortfall)
     });
     let live = inputs
         .stores

@@ -139,7 +139,8 @@ pub struct ProjectedLoad {
     regions: BTreeMap<RegionId, Box<ProjectedRegion>>,
     stores: BTreeMap<StoreId, ProjectedStore>,
     /// The number and total size of the regions whose size is known.
-    measured: (usize, u64),
+    measured_regions: usize,
+    measured_bytes: u64,
     /// The regions whose projection may be out of date.
     dirty: BTreeSet<RegionId>,
     none: ProjectedStore,
@@ -242,8 +243,8 @@ impl ProjectedLoad {
             }
         };
         if projection.bytes.is_some() {
-            change(&mut self.measured.0);
-            change_sum(&mut self.measured.1, bytes);
+            change(&mut self.measured_regions);
+            change_sum(&mut self.measured_bytes, bytes);
         }
         for store in &projection.stores {
             let totals = self.stores.entry(*store).or_default();
@@ -297,9 +298,9 @@ impl ProjectedLoad {
 
     /// Returns the mean region size, which stands in for unknown sizes.
     fn mean_bytes(&self) -> f64 {
-        match self.measured {
-            (0, _) => 0.0,
-            (regions, bytes) => bytes as f64 / regions as f64,
+        match self.measured_regions {
+            0 => 0.0,
+            regions => self.measured_bytes as f64 / regions as f64,
         }
     }
 
@@ -337,7 +338,9 @@ impl ProjectedLoad {
             let two = other.regions.get(id);
             return Some(format!("region {}: {one:?} and {two:?}", id.0));
         }
-        let same = self.stores == other.stores && self.measured == other.measured;
+        let same = self.stores == other.stores
+            && self.measured_regions == other.measured_regions
+            && self.measured_bytes == other.measured_bytes;
         (!same).then(|| format!("stores: {:?} and {:?}", self.stores, other.stores))
     }
 }

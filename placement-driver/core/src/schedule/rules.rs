@@ -34,7 +34,11 @@ pub struct ResolvedRule {
 }
 
 /// A role, the number of stores that a rule requires for it, and the test for a matching store.
-type Demand<'a> = (&'static str, u32, &'a dyn Fn(StoreId) -> bool);
+struct Demand<'a> {
+    role: &'static str,
+    wanted: u32,
+    matches: &'a dyn Fn(StoreId) -> bool,
+}
 
 impl ResolvedRule {
     fn new(rule: &Rule, stores: &BTreeMap<StoreId, Store>, replicas: u32) -> Self {
@@ -98,17 +102,34 @@ impl ResolvedRule {
     /// Explains why the rule cannot be satisfied without `store`, if the stores in `others` are all that remain.
     pub fn needs(&self, store: StoreId, others: &[StoreId]) -> Option<String> {
         let is_learner = |id| self.learners > 0 && self.allows_learner(id);
-        let demands: [Demand<'_>; 4] = [
-            ("voters", self.replicas, &|id| self.allows_voter(id)),
-            ("learners", self.learners, &is_learner),
-            (
-                "voters and learners",
-                self.replicas + self.learners,
-                &|id| self.allows_voter(id) || is_learner(id),
-            ),
-            ("leaders", 1, &|id| self.prefers_leader(id)),
+        let demands = [
+            Demand {
+                role: "voters",
+                wanted: self.replicas,
+                matches: &|id| self.allows_voter(id),
+            },
+            Demand {
+                role: "learners",
+                wanted: self.learners,
+                matches: &is_learner,
+            },
+            Demand {
+                role: "voters and learners",
+                wanted: self.replicas + self.learners,
+                matches: &|id| self.allows_voter(id) || is_learner(id),
+            },
+            Demand {
+                role: "leaders",
+                wanted: 1,
+                matches: &|id| self.prefers_leader(id),
+            },
         ];
-        demands.into_iter().find_map(|(role, wanted, matches)| {
+        demands.into_iter().find_map(|demand| {
+            let Demand {
+                role,
+                wanted,
+                matches,
+            } = demand;
             let left = others.iter().filter(|id| matches(**id)).count();
             (matches(store) && left < wanted as usize).then(|| {
                 format!(
@@ -188,7 +209,6 @@ pub fn unsatisfiable_reason(
         .count();
     if fit < resolved.replicas as usize {
         let wanted = resolved.replicas;
-        let fit = fit;
         return Some(format!(
             "it requires {wanted} replicas, but only {fit} stores match"
         ));

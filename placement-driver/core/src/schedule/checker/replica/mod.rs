@@ -58,7 +58,7 @@ pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> CheckResult 
         new_id,
     };
     match checker.plan() {
-        Ok(Some((steps, reason))) => {
+        Ok(Some(Plan { steps, reason })) => {
             let mut operator = Operator::new(id, &region.region, steps, reason);
             operator.bytes = checker.bytes();
             if view.is_within_rates(&operator) {
@@ -101,7 +101,17 @@ struct Checker<'a, 'b> {
     new_id: Option<u64>,
 }
 
-type Plan = (Vec<Step>, String);
+/// The steps that repair a region, and the reason that their operator shows.
+struct Plan {
+    steps: Vec<Step>,
+    reason: String,
+}
+
+impl Plan {
+    fn new(steps: Vec<Step>, reason: String) -> Self {
+        Self { steps, reason }
+    }
+}
 
 impl Checker<'_, '_> {
     fn bytes(&self) -> u64 {
@@ -128,7 +138,7 @@ impl Checker<'_, '_> {
         let joint = [PeerRole::IncomingVoter, PeerRole::DemotingVoter];
         if peers.iter().any(|peer| joint.contains(&peer.role())) {
             let reason = "region is still in a joint state".into();
-            return Ok(Some((vec![Step::LeaveJoint], reason)));
+            return Ok(Some(Plan::new(vec![Step::LeaveJoint], reason)));
         }
         if let Some(operator) = self.evict_leader()? {
             return Ok(Some(operator));
@@ -141,8 +151,8 @@ impl Checker<'_, '_> {
             Some((*peer, reason))
         };
         if let Some((lost, reason)) = of_role(PeerRole::Learner).find_map(lost) {
-            let operator = (vec![Step::Remove(lost)], format!("{reason} (learner)"));
-            return Ok(Some(operator));
+            let plan = Plan::new(vec![Step::Remove(lost)], format!("{reason} (learner)"));
+            return Ok(Some(plan));
         }
         let learners: Vec<Peer> = of_role(PeerRole::Learner).copied().collect();
         let spare = self.surplus_learner(&learners);
@@ -160,10 +170,10 @@ impl Checker<'_, '_> {
             Some((one, reason))
                 if lost.len() == 1 && self.replaces_in_place(&one, voters.len()) =>
             {
-                Ok(Some((vec![Step::Remove(one)], reason)))
+                Ok(Some(Plan::new(vec![Step::Remove(one)], reason)))
             }
             Some((one, reason)) if voters.len() > wanted => {
-                Ok(Some((vec![Step::Remove(one)], reason)))
+                Ok(Some(Plan::new(vec![Step::Remove(one)], reason)))
             }
             Some((one, reason)) => self.replace(one, reason, learner).map(Some),
             None if voters.len() < wanted => self.add_voter(learner).map(Some),
@@ -171,7 +181,7 @@ impl Checker<'_, '_> {
             None => match spare {
                 Some(learner) => {
                     let reason = format!("learner {} is not needed", learner.id);
-                    Ok(Some((vec![Step::Remove(learner)], reason)))
+                    Ok(Some(Plan::new(vec![Step::Remove(learner)], reason)))
                 }
                 None => self.improve_placement(&voters, &learners),
             },
@@ -215,7 +225,7 @@ impl Checker<'_, '_> {
             .in_flight
             .allows_transfer(from, self.view.inputs.config)
         {
-            Ok(Some((
+            Ok(Some(Plan::new(
                 vec![Step::TransferLeader { from, to }],
                 format!("rule {}: leader is not on a preferred store", rule.name),
             )))
@@ -255,7 +265,7 @@ impl Checker<'_, '_> {
             add,
             transferee.map(|transferee| (store, transferee)),
         );
-        Ok(Some((steps, reason)))
+        Ok(Some(Plan::new(steps, reason)))
     }
 
     /// Returns a learner in excess of those that the rule requires.
@@ -301,7 +311,7 @@ impl Checker<'_, '_> {
             Some(outgoing) => replacement(region, *outgoing, add, None),
             None => vec![Step::AddLearner(add)],
         };
-        Ok(Some((steps, reason)))
+        Ok(Some(Plan::new(steps, reason)))
     }
 
     /// Returns the first target that the store limits allow.
@@ -347,7 +357,7 @@ impl Checker<'_, '_> {
         };
         let config = self.view.inputs.config;
         if self.view.in_flight.allows_transfer(from, config) {
-            Ok(Some((
+            Ok(Some(Plan::new(
                 vec![Step::TransferLeader { from, to }],
                 format!("store {} {reason}", from.0),
             )))
@@ -364,10 +374,16 @@ impl Checker<'_, '_> {
     ) -> Result<Plan, CheckResult> {
         if let Some(add) = learner {
             let exchange = Step::Exchange { add, remove: lost };
-            return Ok((vec![exchange, Step::LeaveJoint, Step::Remove(lost)], reason));
+            return Ok(Plan::new(
+                vec![exchange, Step::LeaveJoint, Step::Remove(lost)],
+                reason,
+            ));
         }
         let add = self.new_peer(Some(lost))?;
-        Ok((replacement(&self.region.region, lost, add, None), reason))
+        Ok(Plan::new(
+            replacement(&self.region.region, lost, add, None),
+            reason,
+        ))
     }
 
     fn add_voter(&self, learner: Option<Peer>) -> Result<Plan, CheckResult> {
@@ -376,10 +392,13 @@ impl Checker<'_, '_> {
             self.view.replicas(&self.region.region)
         );
         if let Some(learner) = learner {
-            return Ok((vec![Step::Promote(learner)], reason));
+            return Ok(Plan::new(vec![Step::Promote(learner)], reason));
         }
         let new = self.new_peer(None)?;
-        Ok((vec![Step::AddLearner(new), Step::Promote(new)], reason))
+        Ok(Plan::new(
+            vec![Step::AddLearner(new), Step::Promote(new)],
+            reason,
+        ))
     }
 
     /// Removes a surplus follower. In order, it prefers one that violates the rule, whose removal
@@ -412,7 +431,7 @@ impl Checker<'_, '_> {
             "more than {} replicas",
             self.view.replicas(&self.region.region)
         );
-        Some((vec![Step::Remove(*chosen)], reason))
+        Some(Plan::new(vec![Step::Remove(*chosen)], reason))
     }
 
     /// Improves isolation without moving data, by swapping the roles of a learner and a voter.
@@ -443,7 +462,7 @@ impl Checker<'_, '_> {
         });
         let (add, remove) = best.map(|(add, remove)| (*add, *remove))?;
         let reason = format!("{shared}, store {} does not", add.store_id);
-        Some((
+        Some(Plan::new(
             vec![Step::Exchange { add, remove }, Step::LeaveJoint],
             reason,
         ))
@@ -483,7 +502,10 @@ impl Checker<'_, '_> {
         }
         let add = learner(self.new_id.ok_or(CheckResult::Throttled)?, to);
         let steps = replacement(&self.region.region, remove, add, None);
-        Ok(Some((steps, format!("{shared}, store {} does not", to.0))))
+        Ok(Some(Plan::new(
+            steps,
+            format!("{shared}, store {} does not", to.0),
+        )))
     }
 
     /// Returns the candidate stores for a new replica, best first. The arguments are the replica
