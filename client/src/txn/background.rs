@@ -51,8 +51,13 @@ struct Tasks {
     next_id: u64,
     /// Each future completes when its task has ended.
     running: BTreeMap<u64, future::Shared<oneshot::Receiver<()>>>,
-    /// The number of failures that no wait has reported yet, and the latest of them.
-    failures: Option<(usize, Error)>,
+    /// The failures that no wait has reported yet.
+    failures: Option<Failures>,
+}
+
+struct Failures {
+    count: usize,
+    last: Error,
 }
 
 /// Unregisters a task when it ends, even if the runtime drops it unfinished.
@@ -93,8 +98,11 @@ impl Background {
         let tracked = async move {
             if let Err(error) = task.await {
                 let mut tasks = registration.background.0.lock();
-                let earlier = tasks.failures.take().map_or(0, |(count, _)| count);
-                tasks.failures = Some((earlier + 1, error));
+                let earlier = tasks.failures.take().map_or(0, |failures| failures.count);
+                tasks.failures = Some(Failures {
+                    count: earlier + 1,
+                    last: error,
+                });
             }
             drop(registration);
         };
@@ -113,7 +121,10 @@ impl Background {
         let running = awaited.keys().filter(|id| tasks.running.contains_key(id));
         match running.count() {
             0 => match tasks.failures.take() {
-                Some((failed, last)) => Err(BackgroundError::Failed { failed, last }),
+                Some(Failures { count, last }) => Err(BackgroundError::Failed {
+                    failed: count,
+                    last,
+                }),
                 None => Ok(()),
             },
             running => Err(BackgroundError::TimedOut {

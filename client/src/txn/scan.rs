@@ -50,7 +50,8 @@ impl Snapshot {
         scan(
             self.clone(),
             BTreeMap::new(),
-            (start.into(), end.into()),
+            start.into(),
+            end.into(),
             options,
         )
     }
@@ -59,7 +60,8 @@ impl Snapshot {
 pub(super) fn scan(
     snapshot: Snapshot,
     buffered: BTreeMap<Bytes, Change>,
-    (start, end): (Bytes, Bytes),
+    start: Bytes,
+    end: Bytes,
     options: ScanOptions,
 ) -> BoxStream<'static, TransactionResult<Pair>> {
     let range = match range(CALL, start, end) {

@@ -209,10 +209,11 @@ impl Transaction {
             .map(|(key, change)| (key.clone(), change.clone()))
             .collect();
         let this = self.clone();
-        let range = (start.into(), end.into());
+        let start = start.into();
+        let end = end.into();
         let pairs = async move {
             let snapshot = this.snapshot().await?.clone();
-            Ok::<_, TransactionError>(super::scan::scan(snapshot, buffered, range, options))
+            Ok::<_, TransactionError>(super::scan::scan(snapshot, buffered, start, end, options))
         };
         stream::once(pairs).try_flatten().boxed()
     }
