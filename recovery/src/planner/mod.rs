@@ -313,6 +313,7 @@ impl Planner {
             let known = self.known_regions.get(&peer.store_id);
             known.is_some_and(|ids| ids.binary_search(&region.id).is_err())
         };
+        // Two majorities share a voter, so one of these has acknowledged each committed write.
         has_quorum(region, |peer| {
             has_never_existed(peer) || intact().any(|copy| copy.store_id == peer.store_id)
         })
