@@ -7,10 +7,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::job::{self, Claim, Input};
 use yadkv_backup::repository::Repository;
-use yadkv_backup::task::{Dispatcher, RateLimit, Worker};
+use yadkv_backup::task::{RateLimit, TaskDispatcher, Worker};
 use yadkv_client::{AdminClient, Client};
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Job, JobSpec, JobState, Phase};
@@ -25,18 +25,18 @@ pub(super) fn local_tasks(
     repository: Repository,
     rate: u64,
     retry_time: Duration,
-) -> Dispatcher {
+) -> TaskDispatcher {
     let worker = Worker {
         client: client.clone(),
         repository,
         rate_limit: Arc::new(RateLimit::new(rate)),
         streams: Arc::default(),
-        limits: Limits {
+        limits: JobLimits {
             retry_time,
-            ..Limits::default()
+            ..JobLimits::default()
         },
     };
-    Dispatcher::local(worker, LOCAL_TASKS)
+    TaskDispatcher::local(worker, LOCAL_TASKS)
 }
 
 /// Shows a running job: its progress, the reason why it waits, and what a load is about to change.

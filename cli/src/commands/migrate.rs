@@ -6,7 +6,7 @@ use crate::connection::{Endpoints, one_cluster};
 use crate::error::CliResult;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::job::{Input, Source};
 use yadkv_client::TlsFiles;
 use yadkv_proto::backuppb::LoadSpec;
@@ -102,7 +102,7 @@ pub(crate) async fn run(args: MigrateArgs) -> CliResult {
         space: Some(target.own_space(args.kind == KeyKind::Txn)),
         replace: args.replace,
     };
-    let input = Input::Cluster(source, Limits::default());
+    let input = Input::Cluster(source, JobLimits::default());
     job::report(
         &job::run_here(&target, description, Kind::Migrate(spec), input, args.json).await?,
         args.json,

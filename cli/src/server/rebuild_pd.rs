@@ -10,7 +10,7 @@ use std::sync::Arc;
 use yadkv_client::grpc::GrpcRuntime;
 use yadkv_placement_driver::data_dir::{self, StoredMembership};
 use yadkv_placement_driver::{Config, clock, rebuild};
-use yadkv_recovery::lost_pd::Recovery;
+use yadkv_recovery::lost_pd::PdRecovery;
 use yadkv_tls::Tls;
 use yadkv_util::host_and_port;
 
@@ -71,7 +71,7 @@ impl RecoverArgs {
             .iter()
             .map(|one| host_and_port(one.trim()).to_owned())
             .collect();
-        let inspected = Recovery::inspect(
+        let inspected = PdRecovery::inspect(
             runtime,
             addresses,
             &self.loss.lost_stores,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_access_server::cross_site::Guard;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup_storage::Destination;
 use yadkv_client::TlsFiles;
 use yadkv_engine::Statistics;
@@ -205,7 +205,7 @@ impl Default for BackupSection {
         Self {
             destinations: BTreeMap::new(),
             rate: ByteSize::mib(100),
-            retry_time: Limits::default().retry_time,
+            retry_time: JobLimits::default().retry_time,
             tasks: (Machine::detect().cores / 4).clamp(2, 8),
         }
     }
@@ -235,7 +235,7 @@ impl BackupSection {
             "64KiB or more",
         )?;
         check(
-            self.retry_time <= Limits::RETRY_TIME_MAX,
+            self.retry_time <= JobLimits::RETRY_TIME_MAX,
             "backup.retry_time",
             format!("{:?}", self.retry_time),
             "at most 12h",

@@ -7,7 +7,7 @@ use clap::Args;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::job::Input;
 use yadkv_backup::repository::Repository;
 use yadkv_backup::storage::retry::Retries;
@@ -59,7 +59,7 @@ pub(super) struct LocalArgs {
 
 fn parse_retry_time(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    if time > Limits::RETRY_TIME_MAX {
+    if time > JobLimits::RETRY_TIME_MAX {
         return Err("it is at most 12h".into());
     }
     Ok(time)
@@ -87,7 +87,7 @@ impl LocalArgs {
     }
 
     fn retry_time(&self) -> Duration {
-        self.retry_time.unwrap_or(Limits::default().retry_time)
+        self.retry_time.unwrap_or(JobLimits::default().retry_time)
     }
 
     pub(super) fn rate(&self) -> u64 {

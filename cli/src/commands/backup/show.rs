@@ -7,6 +7,7 @@ use crate::table::{self, columns, text};
 use serde_json::{Value, json};
 use yadkv_backup::repository::clock::Clock;
 use yadkv_proto::backuppb::{Backup, Selection, Window};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::GetJobsResponse;
 
 /// A table's column: its header, and the JSON field that it shows in some format.
@@ -71,7 +72,7 @@ pub(super) fn backups(backups: &[Backup], are_removed: bool, json: bool) -> CliR
         json!({
             "id": backup.id,
             "state": if are_removed { "removed" } else if backup.complete { "complete" } else { "incomplete" },
-            "taken_at": clock.wall_ms(backup.ts) / 1000,
+            "taken_at": clock.wall_ms(Ts(backup.ts)) / 1000,
             "ts": backup.ts,
             "kind": backup.kind_name(),
             "parent": (backup.parent != 0).then_some(backup.parent),

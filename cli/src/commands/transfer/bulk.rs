@@ -16,6 +16,7 @@ use yadkv_import::detect_format::Check;
 use yadkv_import::tsv::Records;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{LoadSpec, Row};
+use yadkv_proto::ts::Ts;
 
 /// The size of a sorted piece, which makes a sorted run 64 MiB.
 const FILE_BYTES: u64 = 2 << 20;
@@ -37,7 +38,7 @@ pub(super) async fn run<R: BufRead>(
     let options = PieceOptions {
         backup_id: 0,
         space: client.own_space(keys.kind == KeyKind::Txn),
-        ts: now.version(),
+        ts: Ts(now.version()),
         file_bytes: FILE_BYTES,
         random: &|| client.runtime().random(),
     };

@@ -19,12 +19,13 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::time::Duration;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::job::Barrier;
 use yadkv_client::bulk::ExportOptions;
 use yadkv_client::{Pair, ScanOptions, Timestamp, TransactionError, TransactionResult};
 use yadkv_import::tsv::Record;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::ts::Ts;
 
 /// The number of pairs between updates of the progress bar.
 const BAR_PAIRS: u64 = 1000;
@@ -56,7 +57,9 @@ pub(super) async fn run(keys: &Keys, mut range: Range, file: Option<&Path>) -> C
             name: format!("export-{ts}"),
         };
         let write = async { Ok(export.write(&range, file).await) };
-        let count = barrier.hold(ts, Limits::default().barrier_ttl, write).await;
+        let count = barrier
+            .hold(Ts(ts), JobLimits::default().barrier_ttl, write)
+            .await;
         barrier.release().await;
         (count??, format!(" from the snapshot at timestamp {ts}"))
     } else {
@@ -170,7 +173,7 @@ impl Export<'_> {
     fn records_with_ttl(&self, range: KeyRange) -> BoxStream<'_, TransactionResult<Record>> {
         let client = &self.keys.client;
         let options = ExportOptions {
-            page_bytes: Limits::default().page_bytes,
+            page_bytes: JobLimits::default().page_bytes,
             ..ExportOptions::default()
         };
         let export = client.space(client.own_space(false)).export(range, options);

@@ -6,7 +6,7 @@ use super::Shared;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_backup::job::{self, Claim, Input};
-use yadkv_backup::task::Dispatcher;
+use yadkv_backup::task::TaskDispatcher;
 use yadkv_backup::{Error, Result};
 use yadkv_backup_storage::Access;
 use yadkv_client::Client;
@@ -94,7 +94,7 @@ async fn open(shared: &Shared, spec: JobSpec) -> Result<Input> {
     };
     let worker = shared.worker(&spec.destination, access).await?;
     let tasks_per_store = shared.settings.watch().borrow().backup.tasks;
-    let tasks = Dispatcher::on_stores(worker, spec.destination, tasks_per_store);
+    let tasks = TaskDispatcher::on_stores(worker, spec.destination, tasks_per_store);
     match spec.kind {
         Some(Kind::Copy(copy)) => {
             let target = shared.worker(&copy.to, Access::Create).await?;

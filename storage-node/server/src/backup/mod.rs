@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::task::AbortOnDropHandle;
 use yadkv_backup::task::{RateLimit, Streams, Worker, encode_result};
-use yadkv_backup::{Error, Limits, Result};
+use yadkv_backup::{Error, JobLimits, Result};
 use yadkv_backup_storage::{Access, Connection};
 use yadkv_client::{Client, Options};
 use yadkv_proto::backuppb::task_request::Task;
@@ -173,9 +173,9 @@ impl Shared {
             client: self.client().await?,
             rate_limit: self.rate_limit.clone(),
             streams: self.streams.clone(),
-            limits: Limits {
+            limits: JobLimits {
                 retry_time: settings.retry_time,
-                ..Limits::default()
+                ..JobLimits::default()
             },
         })
     }

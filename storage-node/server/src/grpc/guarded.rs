@@ -6,7 +6,7 @@
 
 use super::{Call, Service};
 use tonic::Status;
-use yadkv_access::{Need, routes};
+use yadkv_access::{Requirement, routes};
 use yadkv_access_server::cross_site::Guard;
 use yadkv_access_server::{Gate, Principal};
 
@@ -21,8 +21,8 @@ pub struct Guarded<S> {
 
 impl<S> Guarded<S> {
     fn authorize(&self, path: &str) -> Result<(), String> {
-        match routes::grpc(path).unwrap_or(Need::Client) {
-            Need::Nothing => Ok(()),
+        match routes::grpc(path).unwrap_or(Requirement::Client) {
+            Requirement::Nothing => Ok(()),
             need => self
                 .gate
                 .session(&self.principal)

@@ -11,16 +11,16 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 use std::sync::Arc;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::repository::Repository;
 use yadkv_backup::repository::coverage::spaces;
 use yadkv_backup::repository::pieces::{PieceOptions, PieceWriter};
-use yadkv_client::Timestamp;
 use yadkv_consensus::LogStore;
 use yadkv_engine::{Engine, journal};
 use yadkv_proto::backuppb::{Backup, ClusterMetadata, Space};
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::storagepb::StoreRecord;
+use yadkv_proto::ts::Ts;
 use yadkv_storage_core::dispatch::v1_owner;
 use yadkv_storage_core::raftstore::snapshot::install::Engines;
 use yadkv_storage_core::recovery::dump::{self, Contents};
@@ -139,12 +139,8 @@ impl Dump {
             let options = PieceOptions {
                 backup_id: Repository::DUMP_ID,
                 space,
-                ts: Timestamp {
-                    physical_ms,
-                    logical: 1,
-                }
-                .version(),
-                file_bytes: Limits::default().file_bytes,
+                ts: Ts::first_of_ms(physical_ms).next(),
+                file_bytes: JobLimits::default().file_bytes,
                 random: &random,
             };
             let mut writer = PieceWriter::new(repository, options, "".into());

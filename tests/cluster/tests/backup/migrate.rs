@@ -5,7 +5,7 @@ use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::job::{self, Claim, Input, Source};
 use yadkv_client::grpc::{GrpcRuntime, Tls};
 use yadkv_client::runtime::{CallError, Runtime};
@@ -107,7 +107,7 @@ async fn migrate(source: &Client, target: &Client, txn: bool, is_final: bool) ->
         is_final,
     };
     let claim = Claim::submit(target.clone(), spec).await.unwrap();
-    let input = Input::Cluster(source, Limits::default());
+    let input = Input::Cluster(source, JobLimits::default());
     job::run(&claim, &input).await.unwrap()
 }
 

@@ -4,6 +4,7 @@ use crate::recovery::bank::Bank;
 use crate::recovery::fixture::*;
 use std::time::Duration;
 use yadkv_backup::job::Barrier;
+use yadkv_proto::ts::Ts;
 use yadkv_test_kit::regions::connect;
 use yadkv_test_kit::{Cluster, eventually};
 
@@ -17,7 +18,9 @@ async fn gc_continues_once_the_barrier_is_removed() {
     };
     let ts = client.timestamp().await.unwrap().version();
     assert_eq!(
-        barrier.set(ts, Duration::from_secs(i64::MAX as u64)).await,
+        barrier
+            .set(Ts(ts), Duration::from_secs(i64::MAX as u64))
+            .await,
         Ok(true)
     );
     let [show, remove] = procedure(

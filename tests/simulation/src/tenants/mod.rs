@@ -29,11 +29,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_access::{Table, Tenant};
-use yadkv_backup::Limits;
+use yadkv_backup::JobLimits;
 use yadkv_backup::job::{self, Claim, Input};
 use yadkv_backup::repository::Repository;
 use yadkv_backup::storage::memory::Memory;
-use yadkv_backup::task::{Dispatcher, RateLimit, Worker};
+use yadkv_backup::task::{RateLimit, TaskDispatcher, Worker};
 use yadkv_client::{Client, DEFAULT_KEYSPACE};
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{
@@ -43,6 +43,7 @@ use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{BackupSpec, JobSpec, JobState, Selection};
 use yadkv_proto::codec;
 use yadkv_proto::pdpb::{SplitRegionsRequest, SplitRegionsResponse};
+use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{MakeKeyspaceRequest, MakeKeyspaceResponse};
 
 const FAULTS: Duration = Duration::from_secs(16);
@@ -221,7 +222,7 @@ fn check_progress(world: &mut World, admin: &Client, shared: &Shared) -> Result<
     let healed_ts = finish(world, "a timestamp", now)?.version();
     let has_collected = |world: &World| {
         let mut members = world.pds.iter().filter_map(|pd| pd.process.as_ref());
-        members.any(|process| process.member.cluster().safe_point() > healed_ts)
+        members.any(|process| process.member.cluster().safe_point() > Ts(healed_ts))
     };
     if !unless_violated(world, |world| world.run_until(PROGRESS, has_collected))? {
         return Err("GC does not advance in a quiet cluster".into());
@@ -248,13 +249,13 @@ async fn back_up(client: Client) -> Result<(), String> {
         repository: Repository::new(Arc::new(Memory::default())),
         rate_limit: Arc::new(RateLimit::new(0)),
         streams: Arc::default(),
-        limits: Limits::default(),
+        limits: JobLimits::default(),
     };
     let failed = |error: &dyn std::fmt::Display| format!("the admin's backup fails: {error}");
     let claim = Claim::submit(client, spec)
         .await
         .map_err(|error| failed(&error))?;
-    let input = Input::Repository(Dispatcher::local(worker, 2));
+    let input = Input::Repository(TaskDispatcher::local(worker, 2));
     let job = job::run(&claim, &input)
         .await
         .map_err(|error| failed(&error))?;

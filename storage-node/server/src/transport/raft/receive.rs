@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::codec::FramedRead;
 use tokio_util::sync::CancellationToken;
-use yadkv_access::Need;
+use yadkv_access::Requirement;
 use yadkv_access_server::{Gate, Principal};
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::yadkvpb::Frame;
@@ -67,7 +67,9 @@ impl RaftReceiver {
         let principal = Principal::of(&connection.caller());
         let (mut reader, mut writer) = tokio::io::split(connection);
         let received = async {
-            self.gate.session(&principal).require("Raft", Need::Node)?;
+            self.gate
+                .session(&principal)
+                .require("Raft", Requirement::Node)?;
             self.receive(&mut reader, &mut writer).await
         };
         let received = tokio::select! {
