@@ -21,7 +21,7 @@
 
 use crate::observer::Observer;
 use std::time::Duration;
-use yadkv_metrics::{Description, HistogramVec, IntCounterVec, Meters, about};
+use yadkv_metrics::{Description, HistogramVec, IntCounterVec, MetricRegistry, about};
 pub use yadkv_metrics::{Error, Registry};
 
 /// The prefix of all client metric names.
@@ -49,10 +49,10 @@ pub struct ClientMetrics {
 impl ClientMetrics {
     /// Registers the metrics. Fails if the registry already has them.
     pub fn new(registry: Registry) -> Result<Self, Error> {
-        Self::in_meters(&Meters::within(PREFIX, registry))
+        Self::in_meters(&MetricRegistry::within(PREFIX, registry))
     }
 
-    fn in_meters(meters: &Meters) -> Result<Self, Error> {
+    fn in_meters(meters: &MetricRegistry) -> Result<Self, Error> {
         let calls = about(
             "call_seconds",
             "Latency of SDK calls, including retries.",
@@ -120,7 +120,7 @@ impl Observer for ClientMetrics {
 /// # Ok::<(), yadkv_client::metrics::Error>(())
 /// ```
 pub fn describe() -> Result<Vec<Description>, Error> {
-    let meters = Meters::new(PREFIX);
+    let meters = MetricRegistry::new(PREFIX);
     ClientMetrics::in_meters(&meters)?;
     Ok(meters.descriptions())
 }

@@ -4,7 +4,7 @@ use crate::Gate;
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 use yadkv_admin_api::certificate::{AmbiguousName, Certificate, Certificates};
-use yadkv_metrics::{Error, IntGauge, Meters, about, gauge_value};
+use yadkv_metrics::{Error, IntGauge, MetricRegistry, about, gauge_value};
 use yadkv_tls::{Identity, Lifetime, Tls};
 
 /// The number of ambiguous names in a response.
@@ -17,7 +17,7 @@ pub struct CertificateMetrics {
 }
 
 impl CertificateMetrics {
-    pub fn new(meters: &Meters) -> Result<Self, Error> {
+    pub fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         Ok(Self {
             seconds_left: meters.gauge(about(
                 "certificate_left_seconds",

@@ -22,7 +22,7 @@ pub async fn send(
     request: Request<Bytes>,
     response_bytes_max: usize,
 ) -> Result<Response<Bytes>, Error> {
-    let connector = tls.pages();
+    let connector = tls.http_connector();
     let address = host_and_port(address);
     let result = exchange(&connector, address, request, response_bytes_max).await;
     // After a TLS rejection the request sees only a closed connection, so prefer the connector's

@@ -77,10 +77,10 @@ impl Measurement {
 type Measure = fn() -> Vec<Measurement>;
 const BENCHMARKS: [(&str, Measure); 25] = [
     ("idle", idle::measure),
-    ("resting", hibernation::measure),
+    ("hibernation", hibernation::measure),
     ("balance", balance::measure),
     ("fleet", fleet::measure),
-    ("million", pd_scale::measure),
+    ("pd-scale", pd_scale::measure),
     ("console", console::measure),
     ("split-stall", split_stall::measure),
     ("expiry", expiry::measure),
@@ -99,8 +99,8 @@ const BENCHMARKS: [(&str, Measure); 25] = [
     ("transactions", transactions::measure),
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
-    ("garbage", gc::measure),
-    ("sweep", gc_impact::measure),
+    ("gc", gc::measure),
+    ("gc-impact", gc_impact::measure),
 ];
 
 /// Runs the benchmarks with these names, or all of them if there is no name.

@@ -21,14 +21,14 @@ use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot};
 use yadkv_engine::journal::{self, Journal, Keys, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
-use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
+use yadkv_engine::{ColumnFamily, Durability, LogEngine, WriteBatch};
 use yadkv_load::Error;
 use yadkv_load::targets::{CallResult, Target, failed};
 use yadkv_load::workload::{Found, Request, Workload};
 
 const NAME: &str = "floor";
 const REPLICAS: usize = 3;
-const FAMILY: Family = Family(0);
+const FAMILY: ColumnFamily = ColumnFamily(0);
 const QUEUE: usize = 4096;
 /// The maximum number of requests per batch.
 const BATCH_REQUESTS_MAX: usize = 256;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Family, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Snapshot};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotHead, SnapshotPair, SnapshotPairs};
 
@@ -39,7 +39,7 @@ pub fn first(head: SnapshotHead) -> SnapshotChunk {
 #[derive(Clone, Debug)]
 pub struct ChunkEncoder {
     /// The ranges that are left to read.
-    rest: VecDeque<(Family, KeyRange)>,
+    rest: VecDeque<(ColumnFamily, KeyRange)>,
     bytes_max: usize,
     /// The number of the next chunk.
     number: u64,
@@ -51,7 +51,7 @@ pub struct ChunkEncoder {
 impl ChunkEncoder {
     /// Starts at chunk 1. A chunk ends with the pair that reaches `bytes_max`, so it has at least
     /// one.
-    pub fn new(families: &'static [Family], range: KeyRange, bytes_max: usize) -> Self {
+    pub fn new(families: &'static [ColumnFamily], range: KeyRange, bytes_max: usize) -> Self {
         Self {
             rest: families
                 .iter()
@@ -65,7 +65,7 @@ impl ChunkEncoder {
     }
 
     /// Adds a range, which must follow all others in column family and key.
-    pub fn push(&mut self, family: Family, range: KeyRange) {
+    pub fn push(&mut self, family: ColumnFamily, range: KeyRange) {
         self.rest.push_back((family, range));
     }
 
@@ -99,7 +99,7 @@ impl ChunkEncoder {
     fn read(
         &mut self,
         view: &dyn Snapshot,
-        family: Family,
+        family: ColumnFamily,
         range: KeyRange,
     ) -> yadkv_engine::Result<Vec<SnapshotPair>> {
         let mut pairs = Vec::new();
@@ -203,15 +203,15 @@ mod tests {
     use yadkv_engine::memory::Memory;
     use yadkv_engine::{Durability, Engine, LogEngine, WriteBatch};
 
-    static FAMILIES: [Family; 3] = [Family(0), Family(1), Family(2)];
+    static FAMILIES: [ColumnFamily; 3] = [ColumnFamily(0), ColumnFamily(1), ColumnFamily(2)];
 
     /// Encodes the keys "b", "c" and "d" in two of three column families.
     fn chunks(bytes_max: usize) -> Vec<SnapshotChunk> {
         let engine = Memory::new(3);
         let mut batch = WriteBatch::new();
         for key in ["a", "b", "c", "d", "e"] {
-            batch.put(Family(0), key, "1");
-            batch.put(Family(2), key, "2");
+            batch.put(ColumnFamily(0), key, "1");
+            batch.put(ColumnFamily(2), key, "2");
         }
         engine.write(batch, Durability::Synced).unwrap();
         let view = engine.snapshot();

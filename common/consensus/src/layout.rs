@@ -21,7 +21,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use yadkv_engine::journal::Keys;
-use yadkv_engine::{Family, Value};
+use yadkv_engine::{ColumnFamily, Value};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::recoverypb::LogSequences;
 use yadkv_proto::yadkvpb::LogEntry;
@@ -29,9 +29,9 @@ use yadkv_proto::yadkvpb::LogEntry;
 /// The key shapes of the engine's column families, in order.
 pub const FAMILIES: &[Keys] = &[Keys::Numbered, Keys::Any];
 /// Log entries.
-pub(crate) const LOG: Family = Family(0);
+pub(crate) const LOG: ColumnFamily = ColumnFamily(0);
 /// Hard states and truncated states.
-pub(crate) const STATE: Family = Family(1);
+pub(crate) const STATE: ColumnFamily = ColumnFamily(1);
 /// Key of the store's format record.
 pub(crate) const FORMAT_KEY: &[u8] = &[0];
 /// Key of the timestamp floor.

@@ -6,13 +6,13 @@ use yadkv_consensus::{
     Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, OpenError, Role, Start, StepError,
 };
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Durability, Family, LogEngine as _, WriteBatch};
+use yadkv_engine::{ColumnFamily, Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-const LOG: Family = Family(0);
-const STATE: Family = Family(1);
+const LOG: ColumnFamily = ColumnFamily(0);
+const STATE: ColumnFamily = ColumnFamily(1);
 
 fn write(disk: &Memory, fill: impl FnOnce(&mut WriteBatch)) {
     let mut batch = WriteBatch::new();

@@ -3,16 +3,16 @@
 //! Operations apply in order, so the last one on a key wins. A batch has no size limit of its own.
 //! The caller must bound it with [`WriteBatch::bytes`].
 
-use crate::Family;
+use crate::ColumnFamily;
 use bytes::Bytes;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    Put(Family, Bytes, Value),
+    Put(ColumnFamily, Bytes, Value),
     /// Removes a key if it exists.
-    Delete(Family, Bytes),
+    Delete(ColumnFamily, Bytes),
     /// Removes every key in `[start, end)`. An empty end is unbounded.
-    DeleteRange(Family, Bytes, Bytes),
+    DeleteRange(ColumnFamily, Bytes, Bytes),
 }
 
 /// The maximum length of the inline prefix of a [`Value`].
@@ -76,7 +76,7 @@ pub struct WriteBatch {
 }
 
 impl Operation {
-    pub fn family(&self) -> Family {
+    pub fn family(&self) -> ColumnFamily {
         match self {
             Self::Put(family, ..) | Self::Delete(family, _) | Self::DeleteRange(family, ..) => {
                 *family
@@ -106,21 +106,26 @@ impl WriteBatch {
         }
     }
 
-    pub fn put(&mut self, family: Family, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+    pub fn put(&mut self, family: ColumnFamily, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.put_value(family, key.into(), Value::from(value.into()));
     }
 
     /// Sets a key to a value that may have two parts.
-    pub fn put_value(&mut self, family: Family, key: Bytes, value: Value) {
+    pub fn put_value(&mut self, family: ColumnFamily, key: Bytes, value: Value) {
         self.push(Operation::Put(family, key, value));
     }
 
-    pub fn delete(&mut self, family: Family, key: impl Into<Bytes>) {
+    pub fn delete(&mut self, family: ColumnFamily, key: impl Into<Bytes>) {
         self.push(Operation::Delete(family, key.into()));
     }
 
     /// Removes `[start, end)`. An empty end is unbounded.
-    pub fn delete_range(&mut self, family: Family, start: impl Into<Bytes>, end: impl Into<Bytes>) {
+    pub fn delete_range(
+        &mut self,
+        family: ColumnFamily,
+        start: impl Into<Bytes>,
+        end: impl Into<Bytes>,
+    ) {
         self.push(Operation::DeleteRange(family, start.into(), end.into()));
     }
 
@@ -136,7 +141,7 @@ impl WriteBatch {
     }
 
     /// Keeps only the operations on one column family.
-    pub fn retain_family(&mut self, family: Family) {
+    pub fn retain_family(&mut self, family: ColumnFamily) {
         self.operations
             .retain(|operation| operation.family() == family);
         self.bytes = self.operations.iter().map(Operation::bytes).sum();

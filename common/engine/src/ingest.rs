@@ -10,7 +10,7 @@
 //!
 //! A missing or corrupt set is reported as [`crate::Error::Corrupt`].
 
-use crate::{Family, Result};
+use crate::{ColumnFamily, Result};
 
 /// An engine that can ingest staged sets of pairs. A set's name consists of ASCII letters, digits
 /// and hyphens.
@@ -33,7 +33,7 @@ pub trait Ingest: Send + Sync {
 pub trait IngestWriter {
     /// Adds a pair. Pairs must strictly ascend by column family and key. They come from another
     /// server, so a violation returns [`crate::Error::Read`] instead of panicking.
-    fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()>;
+    fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> Result<()>;
 
     /// Makes the set durable.
     fn finish(self: Box<Self>) -> Result<()>;
@@ -42,12 +42,12 @@ pub trait IngestWriter {
 /// Enforces the order that [`IngestWriter::put`] requires.
 #[derive(Debug, Default)]
 pub(crate) struct OrderCheck {
-    last: Option<(Family, Vec<u8>)>,
+    last: Option<(ColumnFamily, Vec<u8>)>,
 }
 
 impl OrderCheck {
     /// Checks that this key follows the previous one, and records it.
-    pub(crate) fn check_next(&mut self, family: Family, key: &[u8]) -> Result<()> {
+    pub(crate) fn check_next(&mut self, family: ColumnFamily, key: &[u8]) -> Result<()> {
         if let Some((last_family, last_key)) = &mut self.last {
             if (family, key) <= (*last_family, &last_key[..]) {
                 let reason = format!(

@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 /// A column family, identified by its index in the list that the engine was opened with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Family(pub u8);
+pub struct ColumnFamily(pub u8);
 
 /// The durability of a write when the call returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub enum Error {
 pub struct CorruptFile {
     /// The file name without its directory.
     pub name: String,
-    pub family: Family,
+    pub family: ColumnFamily,
     /// The smallest key in the file.
     pub first: Bytes,
     /// The largest key in the file.
@@ -125,13 +125,13 @@ pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 /// The operations that Raft log storage needs. All methods are thread-safe.
 pub trait LogEngine: Send + Sync {
     /// Returns the value of a key. May block on disk I/O.
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>>;
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Visits the pairs in `[start, end)`. An empty `end` is unbounded. The scan may or may not see
     /// concurrent writes.
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -164,15 +164,19 @@ pub trait LogEngine: Send + Sync {
 /// An ordered key-value engine with snapshots. All methods are thread-safe.
 pub trait Engine: LogEngine {
     /// Looks up a key without disk I/O.
-    fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached>;
+    fn get_cached(&self, family: ColumnFamily, key: &[u8]) -> Result<Cached>;
 
     /// Returns the value that a key would have after a power failure now. May block on disk I/O.
-    fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>>;
+    fn get_durable(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Estimates the size of `[start, end)` without scanning it. An empty `end` is unbounded. The
     /// estimate may omit unflushed data and include recently deleted data. May block on disk I/O.
-    fn approximate_size(&self, family: Family, start: &[u8], end: &[u8])
-    -> Result<ApproximateSize>;
+    fn approximate_size(
+        &self,
+        family: ColumnFamily,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<ApproximateSize>;
 
     /// Returns whether compaction is falling behind, which eventually causes a write stall. Bulk
     /// writers that can wait should do so.
@@ -200,12 +204,12 @@ pub trait Engine: LogEngine {
 
 /// An immutable view of an engine at one point in time.
 pub trait Snapshot {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>>;
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Visits the pairs in `[start, end)`. An empty `end` is unbounded.
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -213,7 +217,7 @@ pub trait Snapshot {
     ) -> Result<()>;
 
     /// Returns whether `[start, end)` has any key.
-    fn has_keys(&self, family: Family, start: &[u8], end: &[u8]) -> Result<bool> {
+    fn has_keys(&self, family: ColumnFamily, start: &[u8], end: &[u8]) -> Result<bool> {
         let mut found = false;
         self.scan(family, start, end, Direction::Forward, &mut |_, _| {
             found = true;

@@ -27,8 +27,8 @@
 
 use crate::ingest::{Ingest, IngestWriter, OrderCheck};
 use crate::{
-    ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Error, Family, LogEngine,
-    Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
+    ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability, Engine, Error,
+    LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -80,7 +80,7 @@ struct Disk {
     cached: bool,
     corruptions: Vec<Corruption>,
     /// The finished ingestion sets, which are durable.
-    staged: BTreeMap<String, Vec<(Family, Bytes, Bytes)>>,
+    staged: BTreeMap<String, Vec<(ColumnFamily, Bytes, Bytes)>>,
 }
 
 #[derive(Clone)]
@@ -220,7 +220,7 @@ impl Memory {
 }
 
 impl LogEngine for Memory {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         let disk = self.disk.lock();
         check_key(&disk.corruptions, family, key)?;
         Ok(disk.family(family).get(key).cloned())
@@ -228,7 +228,7 @@ impl LogEngine for Memory {
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -291,7 +291,7 @@ impl LogEngine for Memory {
 }
 
 impl Engine for Memory {
-    fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached> {
+    fn get_cached(&self, family: ColumnFamily, key: &[u8]) -> Result<Cached> {
         let disk = self.disk.lock();
         if !disk.cached {
             return Ok(Cached::Unknown);
@@ -303,7 +303,7 @@ impl Engine for Memory {
             .map_or(Cached::Missing, |value| Cached::Found(value.clone())))
     }
 
-    fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get_durable(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         let disk = self.disk.lock();
         check_key(&disk.corruptions, family, key)?;
         let map = disk.durable.get(usize::from(family.0));
@@ -312,7 +312,7 @@ impl Engine for Memory {
 
     fn approximate_size(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
     ) -> Result<ApproximateSize> {
@@ -406,11 +406,11 @@ struct MemoryIngestWriter<'a> {
     disk: &'a Memory,
     name: String,
     order: OrderCheck,
-    pairs: Vec<(Family, Bytes, Bytes)>,
+    pairs: Vec<(ColumnFamily, Bytes, Bytes)>,
 }
 
 impl IngestWriter for MemoryIngestWriter<'_> {
-    fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
+    fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> Result<()> {
         self.order.check_next(family, key)?;
         let key = Bytes::copy_from_slice(key);
         let value = Bytes::copy_from_slice(value);
@@ -425,7 +425,7 @@ impl IngestWriter for MemoryIngestWriter<'_> {
 }
 
 impl Disk {
-    fn family(&self, family: Family) -> &Map {
+    fn family(&self, family: ColumnFamily) -> &Map {
         self.visible
             .get(usize::from(family.0))
             .expect("the engine was opened with this column family")
@@ -565,14 +565,14 @@ struct View {
 }
 
 /// Fails if `key` is within the range of a corrupt file.
-fn check_key(damaged: &[Corruption], family: Family, key: &[u8]) -> Result<()> {
+fn check_key(damaged: &[Corruption], family: ColumnFamily, key: &[u8]) -> Result<()> {
     check_range(damaged, family, key, Bound::Included(key))
 }
 
 /// Fails if the range overlaps a corrupt file, and marks that file as detected.
 fn check_range(
     damaged: &[Corruption],
-    family: Family,
+    family: ColumnFamily,
     low: &[u8],
     high: Bound<&[u8]>,
 ) -> Result<()> {
@@ -602,7 +602,7 @@ fn successor(key: &[u8]) -> Bytes {
 }
 
 impl View {
-    fn family(&self, family: Family) -> &Map {
+    fn family(&self, family: ColumnFamily) -> &Map {
         self.families
             .get(usize::from(family.0))
             .expect("the engine was opened with this column family")
@@ -610,14 +610,14 @@ impl View {
 }
 
 impl Snapshot for View {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         check_key(&self.corruptions, family, key)?;
         Ok(self.family(family).get(key).cloned())
     }
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,

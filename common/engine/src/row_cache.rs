@@ -21,7 +21,7 @@
 //! the CLOCK replacement" (Jiang, Chen and Zhang, USENIX 2005).
 
 use crate::{
-    ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Family, Ingest,
+    ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability, Engine, Ingest,
     IngestWriter, LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use bytes::Bytes;
@@ -46,7 +46,7 @@ const ROW_BYTES: usize = 128;
 pub struct RowCache<E, S = RandomState> {
     engine: Arc<E>,
     /// The column families to cache.
-    families: Vec<Family>,
+    families: Vec<ColumnFamily>,
     shards: Vec<Shard<S>>,
     hasher: S,
 }
@@ -78,13 +78,13 @@ struct Rows<S> {
 /// An owned cache key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct RowKey {
-    family: Family,
+    family: ColumnFamily,
     key: Bytes,
 }
 
 /// A borrowed cache key.
 struct RowKeyRef<'a> {
-    family: Family,
+    family: ColumnFamily,
     key: &'a [u8],
 }
 
@@ -178,7 +178,7 @@ impl Touched {
 
 impl<E, S: BuildHasher + Clone> RowCache<E, S> {
     /// Wraps an engine with a cache of about `bytes_max` for the given column families.
-    pub fn new(engine: Arc<E>, families: &[Family], bytes_max: usize, hasher: S) -> Self {
+    pub fn new(engine: Arc<E>, families: &[ColumnFamily], bytes_max: usize, hasher: S) -> Self {
         let bytes = bytes_max / SHARDS;
         let shard = || {
             let rows = Cache::with(
@@ -301,13 +301,13 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
 }
 
 impl<E: LogEngine, S: BuildHasher + Clone + Send + Sync> LogEngine for RowCache<E, S> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         self.engine.get(family, key)
     }
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -341,7 +341,7 @@ impl<E: LogEngine, S: BuildHasher + Clone + Send + Sync> LogEngine for RowCache<
 }
 
 impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCache<E, S> {
-    fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached> {
+    fn get_cached(&self, family: ColumnFamily, key: &[u8]) -> Result<Cached> {
         if !self.families.contains(&family) {
             return self.engine.get_cached(family, key);
         }
@@ -357,13 +357,13 @@ impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCa
         Ok(found)
     }
 
-    fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get_durable(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         self.engine.get_durable(family, key)
     }
 
     fn approximate_size(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
     ) -> Result<ApproximateSize> {
@@ -423,11 +423,16 @@ mod tests {
     use proptest::prelude::*;
     use std::thread;
 
-    const FAMILY: Family = Family(0);
+    const FAMILY: ColumnFamily = ColumnFamily(0);
 
     fn cache(bytes: usize) -> RowCache<Memory> {
         let engine = Arc::new(Memory::new(3));
-        RowCache::new(engine, &[FAMILY, Family(1)], bytes, RandomState::new())
+        RowCache::new(
+            engine,
+            &[FAMILY, ColumnFamily(1)],
+            bytes,
+            RandomState::new(),
+        )
     }
 
     fn put(cache: &RowCache<Memory>, key: &str, value: &str) {
@@ -473,7 +478,10 @@ mod tests {
         assert_eq!(cache.stats().bytes, 0);
         assert_eq!(get(&cache, "a"), found("2"));
         assert_eq!(get(&cache, "b"), Cached::Missing);
-        assert_eq!(cache.get_cached(Family(1), b"a").unwrap(), Cached::Missing);
+        assert_eq!(
+            cache.get_cached(ColumnFamily(1), b"a").unwrap(),
+            Cached::Missing
+        );
     }
 
     #[test]
@@ -509,12 +517,12 @@ mod tests {
     fn other_column_families_bypass_the_cache() {
         let cache = cache(1 << 20);
         let mut batch = WriteBatch::new();
-        batch.put(Family(2), "a", "1");
+        batch.put(ColumnFamily(2), "a", "1");
         let touched = cache.begin_write(batch.operations());
         assert_eq!(touched.0, 0);
         cache.write(batch, Durability::Buffered).unwrap();
         for _ in 0..2 {
-            assert_eq!(cache.get_cached(Family(2), b"a").unwrap(), found("1"));
+            assert_eq!(cache.get_cached(ColumnFamily(2), b"a").unwrap(), found("1"));
         }
         assert_eq!(cache.stats(), RowCacheStats::default());
     }

@@ -12,9 +12,11 @@ use tempfile::{TempDir, tempdir};
 use yadkv_engine::rocks::{
     BlockCache, CompactionFilter, FamilyOptions, FamilyRange, Options, Rocks,
 };
-use yadkv_engine::{Direction, Durability, Engine, Error, Family, Ingest, LogEngine, WriteBatch};
+use yadkv_engine::{
+    ColumnFamily, Direction, Durability, Engine, Error, Ingest, LogEngine, WriteBatch,
+};
 
-const DATA: Family = Family(0);
+const DATA: ColumnFamily = ColumnFamily(0);
 const BLOB: usize = 64 << 10;
 const INLINE: usize = 16 << 10;
 
@@ -113,7 +115,7 @@ fn a_filter_waits_for_older_snapshots_and_spares_other_column_families() {
     flush(&engine, 0..2, 8);
     let older = engine.snapshot();
     let mut batch = WriteBatch::new();
-    batch.put(Family(1), vec![0, 0], "kept");
+    batch.put(ColumnFamily(1), vec![0, 0], "kept");
     engine.write(batch, Durability::Synced).unwrap();
     engine.set_compaction_filter(&drop_below(1), || false);
     engine.compact();
@@ -124,7 +126,7 @@ fn a_filter_waits_for_older_snapshots_and_spares_other_column_families() {
     engine.compact();
     let exists = |(family, key)| engine.get(family, &[0, key]).unwrap().is_some();
     assert_eq!(
-        [(DATA, 0), (DATA, 1), (Family(1), 0)].map(exists),
+        [(DATA, 0), (DATA, 1), (ColumnFamily(1), 0)].map(exists),
         [false, true, true]
     );
 }
@@ -315,7 +317,7 @@ fn a_long_scan_releases_memtables_and_misses_no_key() {
 #[test]
 fn touching_ranges_are_coalesced() {
     let range = |(family, start, end): (u8, &'static str, &'static str)| FamilyRange {
-        family: Family(family),
+        family: ColumnFamily(family),
         start: start.into(),
         end: end.into(),
     };

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use yadkv_engine::journal::{self, Journal, Keys, MARKER_DELAY, Options, SLACK};
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Direction, Durability, Error, Family, LogEngine, Value, WriteBatch};
+use yadkv_engine::{ColumnFamily, Direction, Durability, Error, LogEngine, Value, WriteBatch};
 
-const LOG: Family = Family(0);
-const STATE: Family = Family(1);
+const LOG: ColumnFamily = ColumnFamily(0);
+const STATE: ColumnFamily = ColumnFamily(1);
 const SEGMENT: u64 = 8 << 10;
 /// The maximum file size. A full segment's end record may need an extra block.
 const FILE: u64 = SEGMENT + (4 << 10);
@@ -43,7 +43,7 @@ fn key(group: u64, index: u64) -> Bytes {
 }
 
 /// Returns all pairs in an engine.
-fn all(engine: &dyn LogEngine) -> Vec<(Family, Bytes, Bytes)> {
+fn all(engine: &dyn LogEngine) -> Vec<(ColumnFamily, Bytes, Bytes)> {
     [LOG, STATE]
         .into_iter()
         .flat_map(|family| range(engine, family, b"", b"", Direction::Forward))
@@ -52,11 +52,11 @@ fn all(engine: &dyn LogEngine) -> Vec<(Family, Bytes, Bytes)> {
 
 fn range(
     engine: &dyn LogEngine,
-    family: Family,
+    family: ColumnFamily,
     start: &[u8],
     end: &[u8],
     direction: Direction,
-) -> Vec<(Family, Bytes, Bytes)> {
+) -> Vec<(ColumnFamily, Bytes, Bytes)> {
     let mut pairs = Vec::new();
     let mut visit = |key: &[u8], value: &[u8]| {
         let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));

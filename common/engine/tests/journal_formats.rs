@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use yadkv_engine::journal::{Journal, Keys, Options};
-use yadkv_engine::{Durability, Error, Family, LogEngine, WriteBatch};
+use yadkv_engine::{ColumnFamily, Durability, Error, LogEngine, WriteBatch};
 
-const FAMILY: Family = Family(0);
+const FAMILY: ColumnFamily = ColumnFamily(0);
 const START: usize = 64;
 const BATCH: u32 = 1;
 const MARK: u32 = 2;

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{
-    CorruptFile, Direction, Durability, Engine, Error, Family, LogEngine, WriteBatch,
+    ColumnFamily, CorruptFile, Direction, Durability, Engine, Error, LogEngine, WriteBatch,
 };
 
-const DATA: Family = Family(0);
+const DATA: ColumnFamily = ColumnFamily(0);
 
 fn file(first: &'static str, last: &'static str) -> CorruptFile {
     CorruptFile {

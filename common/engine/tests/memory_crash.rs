@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use yadkv_engine::memory::{Fault, Memory};
 use yadkv_engine::{
-    Cached, Direction, Durability, Engine, Error, Family, LogEngine, Operation, Snapshot,
+    Cached, ColumnFamily, Direction, Durability, Engine, Error, LogEngine, Operation, Snapshot,
     WriteBatch,
 };
 
@@ -54,14 +54,16 @@ fn batch(changes: &[Change]) -> WriteBatch {
     let mut batch = WriteBatch::new();
     for change in changes {
         match *change {
-            Change::Put(family, key, value) => batch.put(Family(family), vec![key], vec![value]),
-            Change::Delete(family, key) => batch.delete(Family(family), vec![key]),
+            Change::Put(family, key, value) => {
+                batch.put(ColumnFamily(family), vec![key], vec![value])
+            }
+            Change::Delete(family, key) => batch.delete(ColumnFamily(family), vec![key]),
             // An end key of 0 means unbounded.
             Change::DeleteRange(family, start, 0) => {
-                batch.delete_range(Family(family), vec![start], vec![]);
+                batch.delete_range(ColumnFamily(family), vec![start], vec![]);
             }
             Change::DeleteRange(family, start, end) => {
-                batch.delete_range(Family(family), vec![start], vec![end]);
+                batch.delete_range(ColumnFamily(family), vec![start], vec![end]);
             }
         }
     }
@@ -89,7 +91,7 @@ fn dump(snapshot: &dyn Snapshot) -> State {
     for family in 0..2u8 {
         snapshot
             .scan(
-                Family(family),
+                ColumnFamily(family),
                 b"",
                 b"",
                 Direction::Forward,
@@ -150,7 +152,7 @@ proptest! {
 
 fn put(key: &str, value: &str) -> WriteBatch {
     let mut batch = WriteBatch::new();
-    batch.put(Family(0), key.to_owned(), value.to_owned());
+    batch.put(ColumnFamily(0), key.to_owned(), value.to_owned());
     batch
 }
 
@@ -164,8 +166,11 @@ fn failed_write_poisons_the_engine_until_restart() {
         assert!(matches!(error, Error::Poisoned(_)));
     }
     assert!(matches!(engine.sync(), Err(Error::Poisoned(_))));
-    assert_eq!(engine.get(Family(0), b"a").unwrap(), Some(Bytes::from("1")));
-    assert_eq!(engine.get(Family(0), b"b").unwrap(), None);
+    assert_eq!(
+        engine.get(ColumnFamily(0), b"a").unwrap(),
+        Some(Bytes::from("1"))
+    );
+    assert_eq!(engine.get(ColumnFamily(0), b"b").unwrap(), None);
     engine.restart();
     engine.write(put("b", "2"), Durability::Synced).unwrap();
 }
@@ -178,7 +183,7 @@ fn a_failed_sync_leaves_the_outcome_to_the_power_loss() {
         engine.write(put("a", "1"), Durability::Synced).unwrap_err();
         assert_eq!(engine.unsynced(), 1);
         engine.power_loss(keep);
-        assert_eq!(engine.get(Family(0), b"a").unwrap(), expected);
+        assert_eq!(engine.get(ColumnFamily(0), b"a").unwrap(), expected);
         engine.sync().unwrap();
     }
 }
@@ -192,7 +197,7 @@ fn a_full_disk_refuses_growth_and_a_later_restart_allows_deletes() {
     assert!(matches!(error, Error::Poisoned(reason) if reason.contains("space")));
     engine.restart();
     let mut delete = WriteBatch::new();
-    delete.delete(Family(0), "a");
+    delete.delete(ColumnFamily(0), "a");
     engine.write(delete, Durability::Synced).unwrap();
     engine.write(put("b", "1"), Durability::Synced).unwrap();
 }
@@ -204,14 +209,20 @@ fn handles_share_one_disk_and_the_cache_can_be_cold() {
     engine.write(put("a", "1"), Durability::Buffered).unwrap();
     drop(engine);
     assert_eq!(
-        other.get_cached(Family(0), b"a").unwrap(),
+        other.get_cached(ColumnFamily(0), b"a").unwrap(),
         Cached::Found(Bytes::from("1"))
     );
-    assert_eq!(other.get_cached(Family(0), b"b").unwrap(), Cached::Missing);
-    assert_eq!(other.get_durable(Family(0), b"a").unwrap(), None);
+    assert_eq!(
+        other.get_cached(ColumnFamily(0), b"b").unwrap(),
+        Cached::Missing
+    );
+    assert_eq!(other.get_durable(ColumnFamily(0), b"a").unwrap(), None);
     other.sync().unwrap();
-    let durable = other.get_durable(Family(0), b"a").unwrap();
+    let durable = other.get_durable(ColumnFamily(0), b"a").unwrap();
     assert_eq!(durable, Some(Bytes::from("1")));
     other.set_cached(false);
-    assert_eq!(other.get_cached(Family(0), b"a").unwrap(), Cached::Unknown);
+    assert_eq!(
+        other.get_cached(ColumnFamily(0), b"a").unwrap(),
+        Cached::Unknown
+    );
 }

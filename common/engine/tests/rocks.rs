@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_engine::rocks::{BlockCache, Compression, FamilyOptions, Options, Rocks};
 use yadkv_engine::{
-    Cached, Direction, Durability, Engine, Error, Family, LogEngine, Snapshot, WriteBatch,
+    Cached, ColumnFamily, Direction, Durability, Engine, Error, LogEngine, Snapshot, WriteBatch,
 };
 
-const A: Family = Family(0);
+const A: ColumnFamily = ColumnFamily(0);
 
 fn options() -> Options {
     let mut families: Vec<_> = ["a", "b"].map(FamilyOptions::new).into();
@@ -43,7 +43,7 @@ fn key(number: usize) -> String {
 
 fn put(number: usize, size: usize) -> WriteBatch {
     let mut batch = WriteBatch::new();
-    for family in [A, Family(1)] {
+    for family in [A, ColumnFamily(1)] {
         batch.put(family, key(number), vec![number as u8; size]);
     }
     batch
@@ -66,7 +66,7 @@ fn copy(from: &Path) -> tempfile::TempDir {
     to
 }
 
-fn count(engine: &Rocks, family: Family) -> usize {
+fn count(engine: &Rocks, family: ColumnFamily) -> usize {
     let mut count = 0;
     engine
         .snapshot()
@@ -176,7 +176,7 @@ fn a_killed_process_leaves_a_prefix() {
         drop(child);
         let left = Rocks::open(directory.path(), &small_memtables()).unwrap();
         let found = count(&left, A);
-        assert_eq!(found, count(&left, Family(1)), "a torn flush");
+        assert_eq!(found, count(&left, ColumnFamily(1)), "a torn flush");
         assert!(found > SYNCED, "{found}");
     }
 }
@@ -222,7 +222,7 @@ fn corrupt_sst_block_is_never_served() {
     let engine = Rocks::open(directory.path(), &options()).unwrap();
     let mut damaged = 0;
     // The file may belong to either column family.
-    let all = [A, Family(1)].into_iter();
+    let all = [A, ColumnFamily(1)].into_iter();
     let all = all.flat_map(|family| (0..1000).map(move |number| (family, number)));
     for (family, number) in all {
         match engine.get(family, key(number).as_bytes()) {
@@ -442,7 +442,7 @@ fn corrupt_sst_file_is_remembered_and_discarded() {
     assert_eq!(engine.corrupt_files().unwrap(), []);
     assert!(!table.exists());
     assert_eq!(engine.get(A, &file.first).unwrap(), None);
-    assert!(engine.get(Family(1), &file.first).unwrap().is_some());
+    assert!(engine.get(ColumnFamily(1), &file.first).unwrap().is_some());
     assert!(engine.get(A, key(203).as_bytes()).unwrap().is_some());
     drop(engine);
     let engine = Rocks::open(&path, &small_memtables()).unwrap();

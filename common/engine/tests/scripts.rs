@@ -17,7 +17,7 @@ use std::error::Error;
 use std::fmt::Write;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Direction, Durability, Engine, Family, Ingest, Snapshot, WriteBatch};
+use yadkv_engine::{ColumnFamily, Direction, Durability, Engine, Ingest, Snapshot, WriteBatch};
 
 trait TestEngine: Engine + Ingest {}
 impl<T: Engine + Ingest> TestEngine for T {}
@@ -135,9 +135,9 @@ impl<H: Host> Runner<H> {
     }
 }
 
-fn parse(key: &str) -> Result<(Family, &str), Box<dyn Error>> {
+fn parse(key: &str) -> Result<(ColumnFamily, &str), Box<dyn Error>> {
     let (family, key) = key.split_once('/').ok_or("a key is FAMILY/KEY")?;
-    Ok((Family(family.parse()?), key))
+    Ok((ColumnFamily(family.parse()?), key))
 }
 
 fn range(text: &str) -> Result<(&str, &str), Box<dyn Error>> {
@@ -149,7 +149,7 @@ fn range(text: &str) -> Result<(&str, &str), Box<dyn Error>> {
 
 fn scan(
     snapshot: &dyn Snapshot,
-    family: Family,
+    family: ColumnFamily,
     (start, end): (&str, &str),
     direction: Direction,
     limit: usize,
@@ -206,7 +206,7 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
                 }
             }
             "delete_range" => {
-                let family = Family(args.next_pos().ok_or("missing column family")?.parse()?);
+                let family = ColumnFamily(args.next_pos().ok_or("missing column family")?.parse()?);
                 while let Some(bounds) = args.next_pos() {
                     let (start, end) = range(bounds)?;
                     self.write(|batch| {
@@ -221,7 +221,7 @@ impl<H: Host> goldenscript::Runner for Runner<H> {
             }
             "scan" => {
                 let limit = args.take_key("limit").map_or(Ok(usize::MAX), str::parse)?;
-                let family = Family(args.next_pos().ok_or("missing column family")?.parse()?);
+                let family = ColumnFamily(args.next_pos().ok_or("missing column family")?.parse()?);
                 let bounds = range(args.next_pos().ok_or("missing range")?)?;
                 let direction = match args.next_pos() {
                     Some(_) => Direction::Backward,

@@ -1,6 +1,6 @@
 //! Prometheus metrics that carry their own documentation.
 //!
-//! Each server and the SDK has one [`Meters`] registry. The metrics reference is generated from its
+//! Each server and the SDK has one [`MetricRegistry`] registry. The metrics reference is generated from its
 //! [descriptions](Meters::descriptions), and the dashboards and alert rules are checked against
 //! them.
 //!
@@ -50,14 +50,14 @@ type Refresh = Box<dyn Fn() + Send + Sync>;
 ///
 /// Registration fails if a name is malformed or already taken, which shows at the first start.
 #[derive(Clone)]
-pub struct Meters {
+pub struct MetricRegistry {
     prefix: &'static str,
     registry: Registry,
     described: Arc<Mutex<Vec<Description>>>,
     refreshes: Arc<Mutex<Vec<Refresh>>>,
 }
 
-impl Meters {
+impl MetricRegistry {
     /// Creates a registry whose names start with `prefix` and an underscore.
     pub fn new(prefix: &'static str) -> Self {
         Self::within(prefix, Registry::new())
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn metrics_are_exported_and_described() {
-        let meters = Meters::new("yadkv_test");
+        let meters = MetricRegistry::new("yadkv_test");
         let put = about("puts_total", "Puts.", "What is asked for?");
         let puts = meters.counters(put, "end").expect("a new name");
         let depth = about("depth", "Puts that wait.", "Is there too much to do?");
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn a_process_shows_what_it_uses() {
-        let meters = Meters::new("yadkv_test");
+        let meters = MetricRegistry::new("yadkv_test");
         meters.add_process().expect("new names");
         let text = meters.text().expect("text");
         for one in meters.descriptions() {

@@ -1,6 +1,6 @@
 //! The standard process metrics from Prometheus's "Writing client libraries".
 
-use crate::{Description, Error, Kind, Meters};
+use crate::{Description, Error, Kind, MetricRegistry};
 use prometheus::process_collector::ProcessCollector;
 
 /// The name, type, help text and question of each metric that `ProcessCollector` exports.
@@ -49,7 +49,7 @@ const PROCESS: [(&str, Kind, &str, &str); 7] = [
     ),
 ];
 
-impl Meters {
+impl MetricRegistry {
     /// Registers the CPU, memory, file descriptor and thread metrics of this process.
     pub fn add_process(&self) -> Result<(), Error> {
         self.registry

@@ -1,9 +1,9 @@
 //! Metrics of the tokio runtime.
 
-use crate::{Error, Meters, about, catch_up_micros, gauge_value};
+use crate::{Error, MetricRegistry, about, catch_up_micros, gauge_value};
 use tokio::runtime::Handle;
 
-impl Meters {
+impl MetricRegistry {
     /// Registers the current runtime's task count, queue depth and busy time. They stay 0 outside a
     /// runtime.
     pub fn add_runtime(&self) -> Result<(), Error> {

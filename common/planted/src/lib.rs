@@ -55,7 +55,7 @@ bugs! {
     /// its own term in between, so the stale result passes the check.
     EngineBeforeDelegate = "engine-before-delegate",
     /// The store host writes to the data engine without updating the row cache.
-    WritePastRows = "write-past-rows",
+    RowCacheBypassed = "row-cache-bypassed",
 
     // The consensus crate.
     /// A voter skips the vote hold after a restart, although it may just have confirmed a lease.
@@ -80,15 +80,15 @@ bugs! {
     /// A store serves from an old copy of its directory.
     OutdatedStoreServes = "outdated-store-serves",
     /// A region hibernates with pending TTLs, which stops its clock.
-    RestsWhileValuesExpire = "rests-while-values-expire",
+    HibernatesWithPendingTtl = "hibernates-with-pending-ttl",
     /// Store liveness heartbeats renew a hibernating leader's lease.
-    BeatsRenewLeases = "beats-renew-leases",
+    LivenessRenewsLease = "liveness-renews-lease",
     /// Any unresponsive store wakes all hibernating regions.
-    SilenceWakesAll = "silence-wakes-all",
+    DeadStoreWakesAll = "dead-store-wakes-all",
     /// A region hibernates only if all its stores are alive.
-    RestsWithAllOnly = "rests-with-all-only",
+    HibernationNeedsAllStores = "hibernation-needs-all-stores",
     /// A partitioned leader keeps hibernating.
-    RestsCutOff = "rests-cut-off",
+    HibernatesWithoutQuorum = "hibernates-without-quorum",
     /// Hibernating peers do not notice that their leader's store has restarted.
     RestartUnnoticed = "restart-unnoticed",
     /// A leader renews its lease while a split is committed but not applied.
@@ -109,7 +109,7 @@ bugs! {
     /// The log reset for a snapshot is not synced before the data is ingested.
     ResetNotSynced = "reset-not-synced",
     /// A membership change does not increment `conf_ver`.
-    MembersUnderOldEpoch = "members-under-old-epoch",
+    ConfVerNotRaised = "conf-ver-not-raised",
     /// A leader serves under its lease while its PrepareMerge is committed.
     LeaseKeptByMerge = "lease-kept-by-merge",
     /// The data engine is not synced before a merge source's log is deleted.
@@ -119,33 +119,33 @@ bugs! {
     /// A consistency check includes writes that follow its entry.
     CheckNotPaused = "check-not-paused",
     /// A corrupt file is discarded while a live replica overlaps it.
-    DamagedFileDiscardedEarly = "damaged-file-discarded-early",
+    CorruptFileDiscardedEarly = "corrupt-file-discarded-early",
     /// A read reports corrupt data as not found.
-    DamageReadAsMissing = "damage-read-as-missing",
+    CorruptionReadAsMissing = "corruption-read-as-missing",
     /// An unknown region size is reported as known.
-    UnknownSizeTold = "unknown-size-told",
+    UnknownSizeReported = "unknown-size-reported",
     /// Latches are released after evaluation, before the outcome is known.
     LatchFreedEarly = "latch-freed-early",
     /// A prewrite ignores its transaction's commit and rollback records.
     RepeatedPrewriteLocks = "repeated-prewrite-locks",
     /// A rollback writes no rollback record.
-    MarkForgotten = "mark-forgotten",
+    RollbackRecordOmitted = "rollback-record-omitted",
     /// A commit ignores the `min_commit_ts` that readers have pushed.
     CommitBelowMinimum = "commit-below-minimum",
     /// A read raises `max_ts` after reading the engine.
-    MarkRaisedLate = "mark-raised-late",
+    MaxTsRaisedLate = "max-ts-raised-late",
     /// Reads ignore in-memory locks.
-    ComingUnseen = "coming-unseen",
+    MemoryLocksIgnored = "memory-locks-ignored",
     /// In-memory locks are released on proposal instead of on apply.
-    ComingDroppedEarly = "coming-dropped-early",
+    MemoryLocksDroppedEarly = "memory-locks-dropped-early",
     /// A new leader uses `max_ts` without syncing it.
-    MarkNotSynced = "mark-not-synced",
+    MaxTsNotSynced = "max-ts-not-synced",
     /// `CheckTxnStatus` rolls back an expired async-commit primary.
     AsyncPrimaryRolledBack = "async-primary-rolled-back",
     /// A command evaluated in one term is proposed in another.
-    VerdictKeptOverTerms = "verdict-kept-over-terms",
+    EvaluationKeptOverTerms = "evaluation-kept-over-terms",
     /// A read-only command result is sent without confirming the lease.
-    VerdictUnconfirmed = "verdict-unconfirmed",
+    ReadOnlyResultUnconfirmed = "read-only-result-unconfirmed",
     /// A region-wide `ResolveLock` reports success after its first page.
     ResolvedOnePage = "resolved-one-page",
     /// `Cleanup` rolls back an async-commit primary.
@@ -157,13 +157,13 @@ bugs! {
     /// Lock waits expire only while their region is awake.
     WaitOutlivesHibernation = "wait-outlives-hibernation",
     /// A cached read loads the version before the lock.
-    StateBeforeLock = "state-before-lock",
+    VersionBeforeLock = "version-before-lock",
     /// `CheckSecondaryLocks` writes no rollback record on an unlocked key.
-    SecondaryUnmarked = "secondary-unmarked",
+    SecondaryNotRolledBack = "secondary-not-rolled-back",
     /// A lock is granted to a transaction that has ended at its key.
     StaleLockDecides = "stale-lock-decides",
     /// A merged region keeps the target's `max_ts` without syncing it.
-    MarkKeptOverMerge = "mark-kept-over-merge",
+    MaxTsKeptOverMerge = "max-ts-kept-over-merge",
     /// Releasing a lock does not wake its waiter.
     WaiterNotWoken = "waiter-not-woken",
     /// A transaction may start below the safe point.
@@ -171,7 +171,7 @@ bugs! {
     /// Reads do not check the safe point.
     ReadBelowSafePoint = "read-below-safe-point",
     /// GC takes no latches.
-    SweepWithoutLatch = "sweep-without-latch",
+    GcWithoutLatch = "gc-without-latch",
     /// Apply accepts an ingest whose token is not that of the current fence.
     IngestIgnoresFence = "ingest-ignores-fence",
     /// Ingested expiry times do not keep the region clock running.

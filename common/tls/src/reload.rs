@@ -254,8 +254,14 @@ impl Tls {
         Connector::new(self.clone(), Protocol::Peers)
     }
 
-    /// Returns a connector for HTTP/1.1.
+    /// The name of [`Self::http_connector`] in 0.3, whose SDK exports this type.
+    #[doc(hidden)]
     pub fn pages(&self) -> Connector {
+        self.http_connector()
+    }
+
+    /// Returns a connector for HTTP/1.1.
+    pub fn http_connector(&self) -> Connector {
         Connector::new(self.clone(), Protocol::Http)
     }
 

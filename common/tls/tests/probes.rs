@@ -49,7 +49,7 @@ async fn beside_grpc(tls: &Tls) -> SocketAddr {
 }
 
 async fn page(tls: &Tls, address: SocketAddr, path: &str) -> Result<String, String> {
-    let connected = tls.pages().dial(&address.to_string()).await;
+    let connected = tls.http_connector().dial(&address.to_string()).await;
     let mut connection = connected.map_err(|error| error.to_string())?;
     let asked = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();

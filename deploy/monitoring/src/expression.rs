@@ -154,10 +154,10 @@ impl ExprVisitor for References {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use yadkv_metrics::{Meters, about};
+    use yadkv_metrics::{MetricRegistry, about};
 
     fn known(name: &'static str) -> Known {
-        let meters = Meters::new("yadkv_test");
+        let meters = MetricRegistry::new("yadkv_test");
         meters
             .latency_by(about(name, "Times.", "Is it slow?"), "call")
             .unwrap();

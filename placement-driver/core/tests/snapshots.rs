@@ -68,7 +68,7 @@ fn assert_same(harness: &mut Harness) {
                 pairs.push((family, key.to_vec(), value.to_vec()));
                 std::ops::ControlFlow::Continue(())
             };
-            let family = yadkv_engine::Family(family);
+            let family = yadkv_engine::ColumnFamily(family);
             let forward = yadkv_engine::Direction::Forward;
             view.scan(family, b"", b"", forward, visit).unwrap();
         }

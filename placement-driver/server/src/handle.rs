@@ -287,11 +287,11 @@ pub fn inbox(metrics: &Metrics) -> (Handle, Inbox, watch::Sender<State>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use yadkv_metrics::Meters;
+    use yadkv_metrics::MetricRegistry;
 
     #[test]
     fn a_full_inbox_drops_and_counts_raft_messages() {
-        let metrics = Metrics::new(&Meters::new("yadkv_test")).expect("new names");
+        let metrics = Metrics::new(&MetricRegistry::new("yadkv_test")).expect("new names");
         let (handle, queues, _) = inbox(&metrics);
         for _ in 0..INBOX + 2 {
             handle.raft(Envelope::default());

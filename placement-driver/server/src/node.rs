@@ -34,7 +34,7 @@ use tonic::transport::Server;
 use yadkv_access_server::cross_site::{Guard, require_grpc};
 use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_access_server::{Gate, Principal};
-use yadkv_metrics::Meters;
+use yadkv_metrics::MetricRegistry;
 use yadkv_placement_core::{Config as CoreConfig, ConfigError, Fatal, Member};
 use yadkv_proto::etcdserverpb::cluster_server::ClusterServer;
 use yadkv_proto::etcdserverpb::kv_server::KvServer;
@@ -191,8 +191,8 @@ pub async fn run(
     ended.and(served)
 }
 
-fn meters() -> Result<(Meters, Metrics, Cluster), yadkv_metrics::Error> {
-    let meters = Meters::new(metrics::PREFIX);
+fn meters() -> Result<(MetricRegistry, Metrics, Cluster), yadkv_metrics::Error> {
+    let meters = MetricRegistry::new(metrics::PREFIX);
     let metrics = Metrics::new(&meters)?;
     let cluster = Cluster::new(&meters)?;
     meters.add_process()?;
@@ -339,7 +339,7 @@ async fn serve(
     core: &CoreConfig,
     service: Service,
     ((meters, cluster), (settings, local_only), more): (
-        (Meters, Cluster),
+        (MetricRegistry, Cluster),
         (Settings, LocalOnly),
         axum::Router,
     ),

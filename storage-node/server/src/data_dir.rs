@@ -23,7 +23,7 @@ use yadkv_consensus::LogStore;
 use yadkv_engine::journal::{self, Journal, MARKER_DELAY};
 use yadkv_engine::rocks::{BlockCache, Compression, FamilyOptions, Options, Rocks};
 use yadkv_engine::row_cache::RowCache;
-use yadkv_engine::{Engine, Family, Ingest};
+use yadkv_engine::{ColumnFamily, Engine, Ingest};
 use yadkv_proto::recovery::BEFORE_ERASING_A_STORE;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::raftstore::snapshot::install::Engines;
@@ -31,7 +31,7 @@ use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::{layout, records};
 
 /// Returns the tuning of a column family.
-fn family_options(family: Family) -> FamilyOptions {
+fn family_options(family: ColumnFamily) -> FamilyOptions {
     let base = FamilyOptions::new(layout::FAMILIES[usize::from(family.0)]);
     // User data dominates the disk, so it gets the least write amplification and best compression.
     let data = FamilyOptions {
@@ -160,7 +160,7 @@ pub(crate) fn lock(
 pub(crate) fn data_options(config: &Config) -> Options {
     let cache = BlockCache::new(config.cache_bytes());
     let families = (0..layout::FAMILIES.len() as u8)
-        .map(Family)
+        .map(ColumnFamily)
         .map(family_options);
     let mut options = Options::new(families.collect(), cache);
     options.compaction_threads = config.store.compaction_threads;
@@ -191,8 +191,8 @@ pub struct DataDir {
     /// The data engine.
     pub kv: Arc<dyn Engine>,
     /// Its SST ingestion interface.
-    pub intake: Arc<dyn Ingest>,
-    /// RocksDB itself, for statistics and maintenance. Writes must go through `kv` and `intake`.
+    pub ingester: Arc<dyn Ingest>,
+    /// RocksDB itself, for statistics and maintenance. Writes must go through `kv` and `ingester`.
     pub rocks: Arc<Rocks>,
     pub rows: Arc<RowCache<Rocks>>,
     pub log: LogStore,
@@ -205,7 +205,7 @@ impl DataDir {
     pub fn engines(&self) -> Engines {
         Engines {
             kv: self.kv.clone(),
-            intake: self.intake.clone(),
+            ingester: self.ingester.clone(),
             log: self.log.clone(),
         }
     }
@@ -222,7 +222,7 @@ impl DataDir {
         let bytes = config.row_bytes();
         let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());
         let rows = Arc::new(rows);
-        let (kv, intake): (Arc<dyn Engine>, Arc<dyn Ingest>) = (rows.clone(), rows.clone());
+        let (kv, ingester): (Arc<dyn Engine>, Arc<dyn Ingest>) = (rows.clone(), rows.clone());
         let record = records::store_record(&*kv)?;
         if record.is_some() && !raft_existed {
             return Err(OpenError::Log {
@@ -245,7 +245,7 @@ impl DataDir {
         }
         Ok(Self {
             kv,
-            intake,
+            ingester,
             rocks,
             rows,
             log,

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use yadkv_client::metrics::{ClientMetrics, Registry};
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{Client, Options};
-use yadkv_metrics::Meters;
+use yadkv_metrics::MetricRegistry;
 use yadkv_monitoring::expression::{selectors, without_variables};
 use yadkv_monitoring::rules::{self, Alert};
 use yadkv_monitoring::{catalogue, dashboards, root};
@@ -36,7 +36,7 @@ impl MetricsEndpoint {
     async fn serve(registry: Registry) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let meters = Meters::within("application", registry);
+        let meters = MetricRegistry::within("application", registry);
         let serving = tokio::spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.unwrap();

@@ -147,7 +147,11 @@ impl Secured {
 /// Sends an HTTP request without a body, and returns the status code and the body. `request` is the method and
 /// the path, and each of `headers` ends with CRLF.
 pub async fn http(tls: &Tls, address: &str, request: &str, headers: &str) -> (u16, String) {
-    let mut stream = tls.pages().dial(address).await.expect("a connection");
+    let mut stream = tls
+        .http_connector()
+        .dial(address)
+        .await
+        .expect("a connection");
     let request =
         format!("{request} HTTP/1.0\r\nHost: server\r\nContent-Length: 0\r\n{headers}\r\n");
     stream

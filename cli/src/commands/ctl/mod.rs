@@ -287,7 +287,7 @@ enum RegionAction {
 
 impl RegionAction {
     /// Returns the operator request for PD, or `None` if the action creates no operator.
-    fn order(&self) -> Option<OperatorBody> {
+    fn operator_body(&self) -> Option<OperatorBody> {
         Some(match *self {
             Self::Split { .. } | Self::Check { .. } | Self::Why { .. } => return None,
             Self::AddPeer { region, store } => OperatorBody::AddPeer {
@@ -347,9 +347,9 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
             action: Some(action),
             ..
         } => match *action {
-            StoreAction::Remove { id } => store::order(pd, id, "Offline").await,
-            StoreAction::Drain { id } => store::order(pd, id, "Draining").await,
-            StoreAction::Keep { id } => store::order(pd, id, "Up").await,
+            StoreAction::Remove { id } => store::set_state(pd, id, "Offline").await,
+            StoreAction::Drain { id } => store::set_state(pd, id, "Draining").await,
+            StoreAction::Keep { id } => store::set_state(pd, id, "Up").await,
             StoreAction::CanStop { id, wait } => {
                 can_stop::run(pd, id, wait.unwrap_or_default(), args.json).await
             }
@@ -372,8 +372,8 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Region {
             action: Some(action),
             ..
-        } => match action.order() {
-            Some(order) => operator::order(pd, &order).await.map(Output::rows),
+        } => match action.operator_body() {
+            Some(body) => operator::create(pd, &body).await.map(Output::rows),
             None => unreachable!("`run` or an earlier arm has handled it"),
         },
         CtlCommand::Region { id: Some(id), .. } => region_detail::show(pd, *id).await,

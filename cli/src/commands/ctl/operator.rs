@@ -12,10 +12,10 @@ use yadkv_admin_api::operator::{OperatorBody, Operators};
 pub(super) const OPERATORS: &str = "/pd/api/v1/operators";
 
 /// Asks PD to create a manual operator for a region.
-pub(super) async fn order(pd: &Endpoints, order: &OperatorBody) -> CliResult<Vec<Value>> {
-    pd_api::send::<IgnoredAny>(pd, Method::POST, OPERATORS, order).await?;
+pub(super) async fn create(pd: &Endpoints, body: &OperatorBody) -> CliResult<Vec<Value>> {
+    pd_api::send::<IgnoredAny>(pd, Method::POST, OPERATORS, body).await?;
     Ok(vec![
-        json!({ "ordered": order.name(), "region": order.region_id() }),
+        json!({ "ordered": body.name(), "region": body.region_id() }),
     ])
 }
 

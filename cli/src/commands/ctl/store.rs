@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use yadkv_admin_api::store::{DrainProgress, StoreInfo, StoreStatus};
 
 /// Asks PD to change a store's state.
-pub(super) async fn order(pd: &Endpoints, id: u64, state: &str) -> CliResult<Output> {
+pub(super) async fn set_state(pd: &Endpoints, id: u64, state: &str) -> CliResult<Output> {
     let path = format!("/pd/api/v1/store/{id}/state?state={state}");
     pd_api::execute(pd, Method::POST, &path).await?;
     Ok(Output::rows(vec![json!({ "store": id, "ordered": state })]))

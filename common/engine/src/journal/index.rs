@@ -5,7 +5,7 @@
 //! keys are kept in memory together with their values.
 
 use super::Keys;
-use super::record::Span;
+use super::record::ValuePosition;
 use crate::Direction;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
@@ -26,7 +26,7 @@ const PAIR_OVERHEAD: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Location {
     pub(super) segment: NonZeroU32,
-    pub(super) span: Span,
+    pub(super) span: ValuePosition,
 }
 
 /// The result of an index lookup.

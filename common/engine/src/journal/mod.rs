@@ -50,14 +50,14 @@ pub use group_commit::{SYNC_GAP, SYNCS_MAX};
 pub use salvage::salvage;
 
 use crate::{
-    Direction, Durability, Error, Family, LogEngine, Operation, Result, Statistics, Visitor,
+    ColumnFamily, Direction, Durability, Error, LogEngine, Operation, Result, Statistics, Visitor,
     WriteBatch,
 };
 use bytes::Bytes;
 use group_commit::GroupCommit;
 use index::{Found, Index, Location};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use record::{Draft, Kind, Span, Stamp};
+use record::{Draft, Kind, Stamp, ValuePosition};
 use segment::{Handles, Segment};
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -91,7 +91,7 @@ pub enum Keys {
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The column families, indexed by [`Family`].
+    /// The column families, indexed by [`ColumnFamily`].
     pub families: Vec<Keys>,
     /// The segment size, at most 1 GiB. A larger batch gets its own segment. Each segment costs two
     /// extra fsyncs, while larger segments take more memory to clean and longer to zero-fill.
@@ -202,7 +202,7 @@ impl Drop for Journal {
 }
 
 impl LogEngine for Journal {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         let found = self.shared.state.lock().lookup(family, key);
         found
             .map(|(found, segment)| value(found, segment))
@@ -211,7 +211,7 @@ impl LogEngine for Journal {
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -282,7 +282,7 @@ impl Shared {
     /// Returns the first [`SCAN_STEP`] pairs of a range, or all of them if there are fewer.
     fn scan_step(
         &self,
-        family: Family,
+        family: ColumnFamily,
         (start, end): (&[u8], &[u8]),
         direction: Direction,
     ) -> Vec<Pair> {
@@ -401,13 +401,13 @@ impl State {
         }
     }
 
-    fn family(&self, family: Family) -> &Index {
+    fn family(&self, family: ColumnFamily) -> &Index {
         self.index
             .get(usize::from(family.0))
             .expect("the engine was opened with this column family")
     }
 
-    fn lookup(&self, family: Family, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
+    fn lookup(&self, family: ColumnFamily, key: &[u8]) -> Option<(Found, Option<Arc<Segment>>)> {
         let found = self.family(family).get(key)?;
         let segment = self.segment_of(&found);
         Some((found, segment))
@@ -458,7 +458,13 @@ impl State {
     }
 
     /// Makes the batch that was written at `offset` of `segment` visible to readers.
-    fn apply(&mut self, batch: &WriteBatch, spans: &[Span], segment: NonZeroU32, offset: u32) {
+    fn apply(
+        &mut self,
+        batch: &WriteBatch,
+        spans: &[ValuePosition],
+        segment: NonZeroU32,
+        offset: u32,
+    ) {
         count_live(&self.segments, segment, spans);
         let mut spans = spans.iter();
         for operation in batch.operations() {
@@ -468,7 +474,7 @@ impl State {
             match operation {
                 Operation::Put(_, key, value) => {
                     let span = *spans.next().expect("every put has a span");
-                    let span = Span {
+                    let span = ValuePosition {
                         offset: offset + span.offset,
                         ..span
                     };
@@ -504,7 +510,7 @@ fn segment_of(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32) -> &Arc<Seg
 }
 
 /// Adds newly written values to a segment's live bytes.
-fn count_live(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32, values: &[Span]) {
+fn count_live(segments: &VecDeque<Arc<Segment>>, number: NonZeroU32, values: &[ValuePosition]) {
     let live = &segment_of(segments, number).live;
     live.fetch_add(values.iter().copied().map(cost).sum(), Ordering::Relaxed);
 }
@@ -518,6 +524,6 @@ fn count_dead(segments: &VecDeque<Arc<Segment>>, old: Option<Location>) {
 }
 
 /// Returns the number of live bytes that a pair accounts for.
-fn cost(value: Span) -> u64 {
+fn cost(value: ValuePosition) -> u64 {
     PAIR_BYTES + u64::from(value.length)
 }

@@ -20,7 +20,7 @@
 //! encoding. Changing it requires a new segment format number.
 
 use super::salt::Salt;
-use crate::{Family, Operation, WriteBatch};
+use crate::{ColumnFamily, Operation, WriteBatch};
 use bytes::Bytes;
 
 /// The size of a record header.
@@ -51,7 +51,7 @@ pub(super) struct Stamp {
 
 /// The position and checksum of a value within its record or file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct ValuePosition {
     pub(super) offset: u32,
     pub(super) length: u32,
     pub(super) crc: u32,
@@ -64,7 +64,7 @@ pub(super) struct Draft<'a> {
     operations: &'a [Operation],
     values: usize,
     /// The value of each put, relative to the start of the record.
-    pub(super) spans: Vec<Span>,
+    pub(super) spans: Vec<ValuePosition>,
 }
 
 impl<'a> Draft<'a> {
@@ -87,7 +87,7 @@ impl<'a> Draft<'a> {
                     begin_change(&mut bytes, PUT, *family, key);
                     let mut crc = crc32fast::Hasher::new();
                     value.parts().iter().for_each(|part| crc.update(part));
-                    let span = Span {
+                    let span = ValuePosition {
                         offset: 0,
                         length: narrow(value.bytes()),
                         crc: crc.finalize(),
@@ -147,7 +147,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-fn begin_change(bytes: &mut Vec<u8>, kind: u8, family: Family, key: &[u8]) {
+fn begin_change(bytes: &mut Vec<u8>, kind: u8, family: ColumnFamily, key: &[u8]) {
     bytes.extend([kind, family.0]);
     bytes.extend(length(key).to_le_bytes());
     bytes.extend_from_slice(key);
@@ -166,9 +166,9 @@ fn narrow(bytes: usize) -> u32 {
 /// A decoded change. Its span refers to the buffer that it was decoded from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    Put(Family, Bytes, Span),
-    Delete(Family, Bytes),
-    DeleteRange(Family, Bytes, Bytes),
+    Put(ColumnFamily, Bytes, ValuePosition),
+    Delete(ColumnFamily, Bytes),
+    DeleteRange(ColumnFamily, Bytes, Bytes),
 }
 
 /// The fields of a record header whose checksum has not been verified.
@@ -246,12 +246,12 @@ impl<'a> Record<'a> {
         let mut changes = Vec::new();
         while !rest.is_empty() {
             let kind = take(&mut rest, 1)?[0];
-            let family = Family(take(&mut rest, 1)?[0]);
+            let family = ColumnFamily(take(&mut rest, 1)?[0]);
             let key = field(&mut rest)?;
             changes.push(match kind {
                 PUT => {
                     let head = take(&mut rest, 8)?;
-                    let span = Span {
+                    let span = ValuePosition {
                         offset: u32::try_from(offset).ok()?,
                         length: read_u32(head, 0),
                         crc: read_u32(head, 4),
@@ -311,9 +311,9 @@ mod tests {
 
     fn batch() -> WriteBatch {
         let mut batch = WriteBatch::new();
-        batch.put(Family(1), "ab", "value");
-        batch.delete(Family(0), "c");
-        batch.delete_range(Family(2), "d", "");
+        batch.put(ColumnFamily(1), "ab", "value");
+        batch.delete(ColumnFamily(0), "c");
+        batch.delete_range(ColumnFamily(2), "d", "");
         batch
     }
 
@@ -360,17 +360,17 @@ mod tests {
         assert_eq!(record.stamp, STAMP);
         assert_eq!(record.end(), bytes.len());
         let changes = record.changes().unwrap();
-        let Change::Put(Family(1), key, span) = &changes[0] else {
+        let Change::Put(ColumnFamily(1), key, span) = &changes[0] else {
             panic!("{changes:?}")
         };
         assert_eq!(key, "ab");
         let place = span.offset as usize..(span.offset + span.length) as usize;
         assert_eq!(&bytes[place], b"value");
         assert_eq!(span.offset - 16, draft.spans[0].offset);
-        assert_eq!(changes[1], Change::Delete(Family(0), "c".into()));
+        assert_eq!(changes[1], Change::Delete(ColumnFamily(0), "c".into()));
         assert_eq!(
             changes[2],
-            Change::DeleteRange(Family(2), "d".into(), Bytes::new())
+            Change::DeleteRange(ColumnFamily(2), "d".into(), Bytes::new())
         );
     }
 

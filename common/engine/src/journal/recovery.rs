@@ -10,7 +10,7 @@
 
 use super::header::{self, FORMAT, Header, START};
 use super::index::{Index, Location};
-use super::record::{Change, Draft, Kind, Record, Span, Stamp};
+use super::record::{Change, Draft, Kind, Record, Stamp, ValuePosition};
 use super::salt::Salt;
 use super::segment::{self, Segment, corruption};
 use super::torn_tail::Gap;
@@ -32,7 +32,7 @@ const CORRUPT_OR_IMITATED: &str = "a record is corrupt or missing, and later one
      empty their directories, and read \"Raft log format\" in the upgrade guide";
 
 /// The state of a recovery in progress.
-struct Recovery {
+struct Replay {
     index: Vec<Index>,
     /// The segments that contain records, in ascending order.
     segments: VecDeque<Arc<Segment>>,
@@ -59,7 +59,7 @@ pub(super) fn open(directory: &Path, options: &Options) -> Result<(State, bool)>
             reason: "an earlier release wrote this Raft log in an unsupported format".into(),
         });
     }
-    let mut recovery = Recovery {
+    let mut recovery = Replay {
         index: options.families.iter().copied().map(Index::new).collect(),
         segments: VecDeque::new(),
         unused: Vec::new(),
@@ -104,7 +104,7 @@ pub(super) fn later_format(directory: &Path, format: u32) -> Error {
     }
 }
 
-impl Recovery {
+impl Replay {
     fn replay_segment(&mut self, segment: Segment, bytes: &[u8]) -> Result<()> {
         let number = segment.number;
         let salt = segment.salt;
@@ -278,7 +278,10 @@ impl Recovery {
 }
 
 /// Returns the puts of a closed segment with the spans of their values, or `None` if it is corrupt.
-pub(super) fn puts(bytes: &[u8], salt: Salt) -> Option<Vec<(crate::Family, Bytes, Span)>> {
+pub(super) fn puts(
+    bytes: &[u8],
+    salt: Salt,
+) -> Option<Vec<(crate::ColumnFamily, Bytes, ValuePosition)>> {
     let mut puts = Vec::new();
     let mut at = START as usize;
     loop {

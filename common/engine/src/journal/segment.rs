@@ -8,7 +8,7 @@
 
 use super::group_commit::SYNCS_MAX;
 use super::header::{self, START};
-use super::record::Span;
+use super::record::ValuePosition;
 use super::salt::Salt;
 use super::tail::{self, Tail};
 use crate::direct::overwrites_in_place;
@@ -220,7 +220,7 @@ impl Segment {
     }
 
     /// Reads a value and verifies its checksum.
-    pub(super) fn value(&self, span: Span) -> Result<Bytes> {
+    pub(super) fn value(&self, span: ValuePosition) -> Result<Bytes> {
         let offset = u64::from(span.offset);
         let length = span.length as usize;
         let is_written = offset + length as u64 <= self.written.load(Ordering::Acquire);

@@ -9,7 +9,7 @@
 //! appear empty. Blob files are apportioned like the SST files that refer to them.
 
 use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Rocks};
-use crate::{ApproximateSize, Error, Family, Result};
+use crate::{ApproximateSize, ColumnFamily, Error, Result};
 use parking_lot::Mutex;
 use rocksdb::{Range, properties};
 
@@ -70,7 +70,7 @@ impl SstTotals {
 impl Rocks {
     pub(super) fn approximate_sst_size(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
     ) -> Result<ApproximateSize> {
@@ -91,7 +91,7 @@ impl Rocks {
         }
     }
 
-    fn sst_totals(&self, family: Family) -> Result<SstTotals> {
+    fn sst_totals(&self, family: ColumnFamily) -> Result<SstTotals> {
         let handle = self.family(family);
         let number = |name| {
             let value = self.db.property_int_value_cf(handle, name);

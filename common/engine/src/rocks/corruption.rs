@@ -16,7 +16,7 @@
 
 use super::Rocks;
 use super::error_location::{corruption_error, is_blob_corruption, sst_name_in};
-use crate::{CorruptFile, Error, Family, Result};
+use crate::{ColumnFamily, CorruptFile, Error, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -102,13 +102,18 @@ impl Rocks {
         written.is_ok_and(|time| time.elapsed().unwrap_or_default() < BLOB_PAUSE)
     }
 
-    pub(super) fn get_error(&self, family: Family, key: &[u8], error: &rocksdb::Error) -> Error {
+    pub(super) fn get_error(
+        &self,
+        family: ColumnFamily,
+        key: &[u8],
+        error: &rocksdb::Error,
+    ) -> Error {
         self.scan_error(family, (key, &[key, &[0]].concat()), error)
     }
 
     pub(super) fn scan_error(
         &self,
-        family: Family,
+        family: ColumnFamily,
         (start, end): (&[u8], &[u8]),
         error: &rocksdb::Error,
     ) -> Error {
@@ -170,7 +175,7 @@ impl Rocks {
             found.push(CorruptFile {
                 name,
                 // There are at most 256 column families.
-                family: Family(u8::try_from(family).unwrap_or(u8::MAX)),
+                family: ColumnFamily(u8::try_from(family).unwrap_or(u8::MAX)),
                 first: Bytes::from(file.start_key.unwrap_or_default()),
                 last: Bytes::from(file.end_key.unwrap_or_default()),
             });

@@ -14,7 +14,7 @@
 use super::Rocks;
 use super::error_location::corruption_error;
 use crate::ingest::{Ingest, IngestWriter, OrderCheck};
-use crate::{Error, Family, Result};
+use crate::{ColumnFamily, Error, Result};
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -114,7 +114,7 @@ struct SstIngestWriter<'a> {
     folder: PathBuf,
     order: OrderCheck,
     /// The SST file that is being written, and its column family.
-    table: Option<(Family, SstFileWriter<'a>)>,
+    table: Option<(ColumnFamily, SstFileWriter<'a>)>,
 }
 
 impl SstIngestWriter<'_> {
@@ -131,7 +131,7 @@ impl SstIngestWriter<'_> {
 }
 
 impl IngestWriter for SstIngestWriter<'_> {
-    fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
+    fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> Result<()> {
         self.order.check_next(family, key)?;
         if self.table.as_ref().is_none_or(|(open, _)| *open != family) {
             self.close()?;

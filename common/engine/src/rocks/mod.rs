@@ -32,8 +32,8 @@ pub use reclaim::FamilyRange;
 pub use stats::RocksStats;
 
 use crate::{
-    ApproximateSize, Cached, CorruptFile, Direction, Durability, Engine, Error, Family, LogEngine,
-    Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
+    ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability, Engine, Error,
+    LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use approximate_size::SstTotalsCache;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ use corruption::CorruptFileList;
 use error_location::{corruption_error, open_error};
 use parking_lot::Mutex;
 use reclaim::ReclaimState;
-use rocksdb::{ColumnFamily, DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
+use rocksdb::{DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
 use snapshot::View;
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ const BLOB_GARBAGE_BYTES: &CStr = c"rocksdb.live-blob-file-garbage-size";
 pub struct Rocks {
     db: DB,
     directory: PathBuf,
-    /// The column family names, indexed by [`Family`].
+    /// The column family names, indexed by [`ColumnFamily`].
     families: Vec<String>,
     options: Options,
     /// The options that the database was opened with, which own its statistics.
@@ -154,13 +154,13 @@ impl Rocks {
         }
     }
 
-    fn handle(&self, name: &str) -> &ColumnFamily {
+    fn handle(&self, name: &str) -> &rocksdb::ColumnFamily {
         self.db
             .cf_handle(name)
             .expect("every column family was opened with the database")
     }
 
-    fn family(&self, family: Family) -> &ColumnFamily {
+    fn family(&self, family: ColumnFamily) -> &rocksdb::ColumnFamily {
         let name = self
             .families
             .get(usize::from(family.0))
@@ -242,7 +242,7 @@ impl Rocks {
 }
 
 impl LogEngine for Rocks {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         self.db
             .get_pinned_cf_opt(self.family(family), key, &self.read)
             .map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
@@ -251,7 +251,7 @@ impl LogEngine for Rocks {
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -301,7 +301,7 @@ impl LogEngine for Rocks {
 }
 
 impl Engine for Rocks {
-    fn get_cached(&self, family: Family, key: &[u8]) -> Result<Cached> {
+    fn get_cached(&self, family: ColumnFamily, key: &[u8]) -> Result<Cached> {
         let found = self
             .db
             .get_pinned_cf_opt(self.family(family), key, &self.read_cached);
@@ -313,7 +313,7 @@ impl Engine for Rocks {
         }
     }
 
-    fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get_durable(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         self.db
             .get_pinned_cf_opt(self.family(family), key, &self.read_durable)
             .map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
@@ -322,7 +322,7 @@ impl Engine for Rocks {
 
     fn approximate_size(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
     ) -> Result<ApproximateSize> {

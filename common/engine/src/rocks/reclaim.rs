@@ -4,7 +4,7 @@
 //! file is known.
 
 use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Options, Rocks};
-use crate::{Error, Family, Operation, Result, WriteBatch};
+use crate::{ColumnFamily, Error, Operation, Result, WriteBatch};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, BottommostLevelCompaction, CompactOptions, properties};
@@ -23,7 +23,7 @@ const IDLE_BYTES_MIN: u64 = 4 << 20;
 /// The keys `[start, end)` of a column family. An empty end is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FamilyRange {
-    pub family: Family,
+    pub family: ColumnFamily,
     pub start: Bytes,
     pub end: Bytes,
 }

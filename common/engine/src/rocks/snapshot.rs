@@ -1,7 +1,7 @@
 //! Snapshots and scans.
 
 use super::Rocks;
-use crate::{Direction, Family, Result, Snapshot, Visitor};
+use crate::{ColumnFamily, Direction, Result, Snapshot, Visitor};
 use bytes::Bytes;
 use rocksdb::ReadOptions;
 use self_cell::self_cell;
@@ -30,7 +30,7 @@ impl<'a> View<'a> {
 }
 
 impl Snapshot for View<'_> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         self.snapshot
             .get_pinned_cf(self.engine.family(family), key)
             .map(|found| found.map(|value| Bytes::copy_from_slice(&value)))
@@ -39,7 +39,7 @@ impl Snapshot for View<'_> {
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,
@@ -107,13 +107,13 @@ pub(super) fn hold(engine: Arc<Rocks>) -> Box<dyn Snapshot + Send> {
 }
 
 impl Snapshot for OwnedSnapshot {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         self.with_dependent(|_, view| view.get(family, key))
     }
 
     fn scan(
         &self,
-        family: Family,
+        family: ColumnFamily,
         start: &[u8],
         end: &[u8],
         direction: Direction,

@@ -88,7 +88,7 @@ async fn echo(mut connection: Connection) -> std::io::Result<()> {
 
 /// Connects and checks one echo.
 pub(crate) async fn talk(tls: &Tls, address: impl ToString) -> Result<(), String> {
-    let connected = tls.pages().dial(&address.to_string()).await;
+    let connected = tls.http_connector().dial(&address.to_string()).await;
     let mut connection = connected.map_err(|error| error.to_string())?;
     let message = vec![7; 100_000];
     let (mut reader, mut writer) = tokio::io::split(&mut connection);

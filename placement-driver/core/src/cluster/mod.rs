@@ -148,7 +148,7 @@ pub struct Cluster {
     stores: BTreeMap<StoreId, Store>,
     sequences: BTreeMap<StoreId, LogSequence>,
     /// The lowest log entry version among the stores, cached for heartbeat responses.
-    entry_version: Option<u32>,
+    entry_level: Option<u32>,
     regions: RegionMap,
     /// The regions that start at a manual split key, and until when that boundary is protected from
     /// merges, in milliseconds since the Unix epoch.
@@ -163,7 +163,7 @@ pub struct Cluster {
     tuning: Tuning,
 }
 
-fn min_entry_version(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
+fn min_entry_level(stores: &BTreeMap<StoreId, Store>) -> Option<u32> {
     let is_live = |store: &&Store| store.state() != StoreState::Tombstone;
     stores.values().filter(is_live).map(release::entries).min()
 }
@@ -215,7 +215,7 @@ impl Cluster {
         let leaders = leaders.into_iter().filter_map(|record| record.leader);
         Ok(Self {
             meta: cluster.ok_or_else(missing)?,
-            entry_version: min_entry_version(&stores),
+            entry_level: min_entry_level(&stores),
             stores,
             sequences,
             regions,
@@ -352,8 +352,8 @@ impl Cluster {
 
     /// Returns the log entry version that all stores can apply, including unresponsive ones.
     /// Returns `None` if there are no stores.
-    pub fn entry_version(&self) -> Option<u32> {
-        self.entry_version
+    pub fn entry_level(&self) -> Option<u32> {
+        self.entry_level
     }
 
     pub fn regions(&self) -> &RegionMap {
@@ -693,7 +693,7 @@ impl Cluster {
         let key = record::id_key(store.id);
         batch.put(record::STORE, key, record::encode(&value));
         self.stores.insert(StoreId(store.id), store);
-        self.entry_version = min_entry_version(&self.stores);
+        self.entry_level = min_entry_level(&self.stores);
     }
 
     fn save_sequences(&mut self, sequences: Vec<LogSequence>, batch: &mut WriteBatch) {

@@ -21,7 +21,7 @@
 use bytes::Bytes;
 use prost::Message;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Engine, Family};
+use yadkv_engine::{ColumnFamily, Direction, Engine};
 use yadkv_proto::placementpb::{
     AccessRecord, ArrivedRecord, ClusterRecord, Entry, JobRecord, KeyspaceRecord, LeaderRecord,
     RegionRecord, RuleRecord, ScheduleRecord, StoreRecord, TuningRecord,
@@ -30,17 +30,17 @@ use yadkv_proto::placementpb::{
 /// The column families of the state engine, in order.
 pub const FAMILIES: &[&str] = &["meta", "store", "region", "leader", "keyspace"];
 /// The cluster record.
-pub(crate) const META: Family = Family(0);
+pub(crate) const META: ColumnFamily = ColumnFamily(0);
 /// Stores by id.
-pub(crate) const STORE: Family = Family(1);
+pub(crate) const STORE: ColumnFamily = ColumnFamily(1);
 /// Region descriptors by id.
-pub(crate) const REGION: Family = Family(2);
+pub(crate) const REGION: ColumnFamily = ColumnFamily(2);
 /// Last known leaders by region id.
-pub(crate) const LEADER: Family = Family(3);
+pub(crate) const LEADER: ColumnFamily = ColumnFamily(3);
 /// Keyspaces by id.
-pub(crate) const KEYSPACE: Family = Family(4);
+pub(crate) const KEYSPACE: ColumnFamily = ColumnFamily(4);
 
-pub(crate) const ALL: [Family; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
+pub(crate) const ALL: [ColumnFamily; 5] = [META, STORE, REGION, LEADER, KEYSPACE];
 
 pub(crate) const CLUSTER_KEY: &[u8] = b"cluster";
 pub(crate) const ACCESS_KEY: &[u8] = b"access";
@@ -78,7 +78,7 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    pub(crate) fn corrupt(family: Family, key: &[u8], reason: impl ToString) -> Self {
+    pub(crate) fn corrupt(family: ColumnFamily, key: &[u8], reason: impl ToString) -> Self {
         Self::Corrupt {
             family: FAMILIES[usize::from(family.0)],
             key: hex(key),
@@ -115,7 +115,7 @@ versioned!(
 );
 
 pub(crate) fn decode<R: Versioned>(
-    family: Family,
+    family: ColumnFamily,
     key: &[u8],
     value: &[u8],
 ) -> Result<R, LoadError> {
@@ -189,7 +189,7 @@ impl Records {
     /// Decodes and adds a record. Returns false if the key is not part of the replicated state.
     pub(crate) fn add(
         &mut self,
-        family: Family,
+        family: ColumnFamily,
         key: &[u8],
         value: &[u8],
     ) -> Result<bool, LoadError> {

@@ -58,7 +58,7 @@ pub(crate) fn raise_level_if_in_use(ctx: &mut Context<'_>) {
 }
 
 fn raise_level(ctx: &mut Context<'_>) {
-    let entry_level = ctx.cluster.entry_version();
+    let entry_level = ctx.cluster.entry_level();
     if !ctx.cluster.limits_each_tenant()
         && ctx.replica.all_members_support(TENANT_LEVEL)
         && entry_level.is_none_or(|level| level >= TENANT_ENTRY_LEVEL)
@@ -89,7 +89,7 @@ fn propose(ctx: &mut Context<'_>, operation: Operation, reply: Reply, response: 
     if members_fit
         && ctx
             .cluster
-            .entry_version()
+            .entry_level()
             .is_none_or(|level| level >= ENTRY_LEVEL)
     {
         ctx.propose(operation, Completion::Access(reply, Box::new(response)))

@@ -122,7 +122,7 @@ fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
 /// Returns whether no server is known to run 0.3. A member that is down does not count, so that its loss does
 /// not prevent a restore.
 pub(crate) fn is_upgraded(ctx: &Context<'_>) -> bool {
-    let entry_level = ctx.cluster.entry_version();
+    let entry_level = ctx.cluster.entry_level();
     ctx.replica.no_member_below(POINTS_LEVEL)
         && entry_level.is_none_or(|level| level >= POINTS_ENTRY_LEVEL)
 }

@@ -31,7 +31,7 @@ pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply
         return reply(Err(RequestError::Invalid(reason)));
     }
     // A log or snapshot may contain entries that this store cannot apply.
-    let wanted = ctx.cluster.entry_version().unwrap_or(0);
+    let wanted = ctx.cluster.entry_level().unwrap_or(0);
     if release::entries(&store) < wanted {
         return reply(Err(RequestError::Invalid(format!(
             "store {} runs release {}, which cannot apply this cluster's log entries: run \
@@ -104,7 +104,7 @@ pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, r
     let cluster_id = ctx.cluster_id();
     let mut response = StoreHeartbeatResponse {
         header: header(cluster_id),
-        cluster_version: release::cluster(env!("CARGO_PKG_VERSION"), entry_version(ctx)),
+        cluster_version: release::cluster(env!("CARGO_PKG_VERSION"), entry_level(ctx)),
         state: NodeState::Serving as i32,
         ..StoreHeartbeatResponse::default()
     };
@@ -118,10 +118,10 @@ pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, r
 
 /// Returns the log entry version that every store can apply. It is 0 while an older PD member
 /// could become leader and admit older stores.
-fn entry_version(ctx: &Context<'_>) -> u32 {
+fn entry_level(ctx: &Context<'_>) -> u32 {
     let reported = ctx.replica.all_members_admitted();
     reported
-        .then(|| ctx.cluster.entry_version())
+        .then(|| ctx.cluster.entry_level())
         .flatten()
         .unwrap_or(0)
 }

@@ -72,7 +72,7 @@ use yadkv_access_server::Principal;
 use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_admin_api::member::{Header, Member, Members};
 use yadkv_admin_api::server::Problems;
-use yadkv_metrics::Meters;
+use yadkv_metrics::MetricRegistry;
 use yadkv_placement_core::{MemberAddress, Overview, RequestError};
 use yadkv_proto::id::PeerId;
 use yadkv_settings::http;
@@ -88,7 +88,7 @@ pub struct Http {
     pub dispatcher: LeaderDispatcher,
     /// The id of this member.
     pub own: PeerId,
-    pub meters: Meters,
+    pub meters: MetricRegistry,
     /// The metrics that only the leader exports.
     pub cluster: Cluster,
     /// Cancelled when graceful shutdown begins.

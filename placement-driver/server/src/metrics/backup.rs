@@ -1,6 +1,6 @@
 //! Metrics of the cluster's backups. They are 0 on a member that is not the leader.
 
-use yadkv_metrics::{Error, IntGauge, Meters, about, gauge_value};
+use yadkv_metrics::{Error, IntGauge, MetricRegistry, about, gauge_value};
 use yadkv_placement_core::Overview;
 
 /// The backup metrics. Cheap to clone.
@@ -16,7 +16,7 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         Ok(Self {
             age: meters.gauge(about(
                 "backup_age_seconds",

@@ -1,6 +1,6 @@
 //! Metrics that compare a member's wall clock with the cluster clock (`yadkv_placement_core::clock`).
 
-use yadkv_metrics::{Error, IntCounter, IntGauge, Meters, about};
+use yadkv_metrics::{Error, IntCounter, IntGauge, MetricRegistry, about};
 use yadkv_placement_core::clock::ClusterClock;
 
 /// The clock metrics of one member.
@@ -11,7 +11,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         Ok(Self {
             offset: meters.gauge(about(
                 "clock_offset_seconds",

@@ -6,7 +6,9 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_metrics::{Error, IntCounterVec, IntGauge, IntGaugeVec, Meters, about, gauge_value};
+use yadkv_metrics::{
+    Error, IntCounterVec, IntGauge, IntGaugeVec, MetricRegistry, about, gauge_value,
+};
 use yadkv_placement_core::Overview;
 use yadkv_placement_core::cluster::reports::StoreStatus;
 use yadkv_placement_core::schedule::operator::{FinishedCounts, Status};
@@ -44,7 +46,7 @@ const STATUSES: [StoreStatus; 6] = [
 ];
 
 impl Cluster {
-    pub fn new(meters: &Meters) -> Result<Self, Error> {
+    pub fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let gauges =
             |name, what, question, label| meters.gauges(about(name, what, question), label);
         Ok(Self {

@@ -10,8 +10,8 @@ pub mod cluster;
 use clock::Clock;
 use yadkv_access_server::certificates::CertificateMetrics;
 use yadkv_metrics::{
-    Description, Error, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, Meters,
-    about, gauge_value,
+    Description, Error, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    MetricRegistry, about, gauge_value,
 };
 use yadkv_placement_core::Member;
 use yadkv_proto::api::PdRequest;
@@ -46,7 +46,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub fn new(meters: &Meters) -> Result<Self, Error> {
+    pub fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let gauge = |name, what, question| meters.gauge(about(name, what, question));
         let state_transfers = meters.counters(
             about(
@@ -137,7 +137,7 @@ impl Metrics {
     }
 }
 
-fn dropped(meters: &Meters) -> Result<IntCounterVec, Error> {
+fn dropped(meters: &MetricRegistry) -> Result<IntCounterVec, Error> {
     let about = about(
         "raft_dropped_messages_total",
         "Raft messages that were dropped, by reason.",
@@ -150,7 +150,7 @@ fn dropped(meters: &Meters) -> Result<IntCounterVec, Error> {
     Ok(dropped)
 }
 
-fn calls(meters: &Meters) -> Result<(HistogramVec, IntCounterVec, IntCounterVec), Error> {
+fn calls(meters: &MetricRegistry) -> Result<(HistogramVec, IntCounterVec, IntCounterVec), Error> {
     let seconds = about(
         "request_seconds",
         "Request latency, by method. Each message on a stream counts as a request.",
@@ -177,7 +177,7 @@ fn calls(meters: &Meters) -> Result<(HistogramVec, IntCounterVec, IntCounterVec)
 
 /// Describes all PD metrics, for the generated docs and dashboards.
 pub fn describe() -> Result<Vec<Description>, Error> {
-    let meters = Meters::new(PREFIX);
+    let meters = MetricRegistry::new(PREFIX);
     Metrics::new(&meters)?;
     cluster::Cluster::new(&meters)?;
     meters.add_process()?;

@@ -20,7 +20,7 @@ use bytes::{Bytes, BytesMut};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use yadkv_access::Tenant;
-use yadkv_engine::{Direction, Engine, Error, Family, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Engine, Error, Snapshot};
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
@@ -211,7 +211,7 @@ impl<'a> Page<'a> {
 /// Scans a range with a visitor that can fail.
 fn scan(
     snapshot: &dyn Snapshot,
-    family: Family,
+    family: ColumnFamily,
     range: &KeyRange,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Error>,
 ) -> Result<(), Error> {

@@ -17,26 +17,26 @@ pub const INTERVAL_MIN: Duration = Duration::from_millis(10);
 
 /// The replica that serves a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Server {
+pub enum ServedBy {
     Local,
     Follower,
 }
 
 /// The times at which the parts of a region's demand lapse.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wanted {
+pub struct DemandExpiry {
     pub local: Moment,
     pub follower: Moment,
     pub history: Moment,
 }
 
 #[derive(Debug, Default)]
-pub struct Demand(Mutex<State>);
+pub struct WatchDemand(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    regions: BTreeMap<RegionId, Wanted>,
-    /// The shortest interval of each kind of [`Server`].
+    regions: BTreeMap<RegionId, DemandExpiry>,
+    /// The shortest interval of each kind of [`ServedBy`].
     intervals: [Shortest; 2],
 }
 
@@ -52,7 +52,7 @@ pub struct Interest {
     pub needs_history: bool,
 }
 
-impl Demand {
+impl WatchDemand {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -60,7 +60,7 @@ impl Demand {
     /// Renews the demand for regions.
     pub fn renew(
         &self,
-        server: Server,
+        server: ServedBy,
         regions: impl Iterator<Item = Interest>,
         interval: Duration,
         now: Moment,
@@ -75,8 +75,8 @@ impl Demand {
         for interest in regions {
             let wanted = state.regions.entry(interest.region).or_default();
             match server {
-                Server::Local => wanted.local = until,
-                Server::Follower => wanted.follower = until,
+                ServedBy::Local => wanted.local = until,
+                ServedBy::Follower => wanted.follower = until,
             }
             if interest.needs_history {
                 wanted.history = until;
@@ -85,7 +85,7 @@ impl Demand {
     }
 
     /// Returns the time between rounds that one kind of server needs.
-    pub fn interval(&self, server: Server, now: Moment) -> Duration {
+    pub fn interval(&self, server: ServedBy, now: Moment) -> Duration {
         let shortest = self.state().intervals[server as usize];
         if now < shortest.until {
             shortest.interval.clamp(INTERVAL_MIN, INTERVAL)
@@ -95,7 +95,7 @@ impl Demand {
     }
 
     /// Returns the watched regions.
-    pub fn regions(&self, now: Moment) -> BTreeMap<RegionId, Wanted> {
+    pub fn regions(&self, now: Moment) -> BTreeMap<RegionId, DemandExpiry> {
         let mut state = self.state();
         state
             .regions

@@ -2,7 +2,7 @@
 //!
 //! `View` is the worker's handle for a replica, which this layer only carries.
 
-use super::replica::Promise;
+use super::replica::ClosedAtIndex;
 use crate::planted::{self, Planted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) type ByStore = BTreeMap<StoreId, Vec<ClosingRegion>>;
 pub(crate) struct Candidate<View> {
     pub(crate) id: u64,
     pub(crate) view: View,
-    pub(crate) promise: Promise,
+    pub(crate) promise: ClosedAtIndex,
     /// The number of confirmations that it still needs.
     missing: usize,
 }
@@ -30,7 +30,7 @@ impl<View> Candidate<View> {
     /// Adds `ask`, the request for confirmation, to the message for each other voter.
     pub(crate) fn new<'a>(
         view: View,
-        promise: Promise,
+        promise: ClosedAtIndex,
         ask: ClosingRegion,
         other_peers: impl Iterator<Item = &'a Peer>,
         asks: &mut ByStore,

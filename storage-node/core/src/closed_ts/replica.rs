@@ -6,7 +6,7 @@
 //! - every raw write with a stamp up to T;
 //! - a version or a lock of every transaction that can commit at or below T.
 //!
-//! Leaders publish [`Promise`]s in [rounds](crate::closed_ts::round). A promise concerns one key
+//! Leaders publish [promises](ClosedAtIndex) in [rounds](crate::closed_ts::round). Each concerns one key
 //! range, so a split or merge starts again at 0.
 //!
 //! A follower that lags gets the promises of several rounds before it can use one:
@@ -28,7 +28,7 @@ use yadkv_proto::ts::{AtomicTs, Ts};
 
 /// States that `ts` is closed on every replica that has applied `index`.
 #[derive(Clone, Copy, Debug)]
-pub struct Promise {
+pub struct ClosedAtIndex {
     pub ts: Ts,
     pub index: Index,
 }
@@ -45,7 +45,7 @@ struct Pending {
     applied: Index,
     /// The oldest and the newest promise beyond the applied index. With only the newest, a replica
     /// that always lags would never advance.
-    promises: [Option<Promise>; 2],
+    promises: [Option<ClosedAtIndex>; 2],
 }
 
 impl ClosedTs {
@@ -60,7 +60,7 @@ impl ClosedTs {
         self.get().max(self.last_stamp.load(Ordering::Acquire))
     }
 
-    pub fn promise(&self, promise: Promise) {
+    pub fn promise(&self, promise: ClosedAtIndex) {
         self.update(|pending| {
             let slot = usize::from(pending.promises[0].is_some());
             pending.promises[slot] = Some(promise);
@@ -77,7 +77,7 @@ impl ClosedTs {
         let pending = &mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         change(pending);
         for slot in &mut pending.promises {
-            let is_due = |one: &mut Promise| {
+            let is_due = |one: &mut ClosedAtIndex| {
                 one.index <= pending.applied || planted::is(Planted::ClosedBeforeApplied)
             };
             if let Some(due) = slot.take_if(is_due) {
@@ -100,7 +100,7 @@ mod tests {
     fn a_replica_that_always_lags_still_advances() {
         let closed = ClosedTs::default();
         for index in 10..100 {
-            closed.promise(Promise {
+            closed.promise(ClosedAtIndex {
                 ts: Ts(index),
                 index: Index(index),
             });

@@ -21,7 +21,7 @@
 //!
 //! Without the floor in the vote, store 3 could stamp a write 91, after a watch has delivered checkpoint 100.
 
-use crate::closed_ts::demand::{Demand, Server, Wanted};
+use crate::closed_ts::demand::{DemandExpiry, ServedBy, WatchDemand};
 use crate::closed_ts::stamp_clock::StampClock;
 use crate::planted::{self, Planted};
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ pub struct ClosingRound {
 /// The regions of a round.
 #[derive(Clone, Debug)]
 pub struct Scope {
-    pub(crate) watched: Arc<BTreeMap<RegionId, Wanted>>,
+    pub(crate) watched: Arc<BTreeMap<RegionId, DemandExpiry>>,
     pub(crate) unwatched: Unwatched,
 }
 
@@ -75,7 +75,7 @@ pub struct Schedule {
 
 impl Schedule {
     /// Returns the round that is due, if any, and the time until the next call.
-    pub fn next(&mut self, demand: &Demand, now: Moment) -> (Option<Scope>, Duration) {
+    pub fn next(&mut self, demand: &WatchDemand, now: Moment) -> (Option<Scope>, Duration) {
         let watched = demand.regions(now);
         let mut unwatched = Unwatched::None;
         if self.next_awake <= now {
@@ -93,8 +93,8 @@ impl Schedule {
         (
             scope,
             demand
-                .interval(Server::Local, now)
-                .min(demand.interval(Server::Follower, now)),
+                .interval(ServedBy::Local, now)
+                .min(demand.interval(ServedBy::Follower, now)),
         )
     }
 }

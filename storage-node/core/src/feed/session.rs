@@ -8,7 +8,7 @@ use super::scan::{Ended, Outcome, PageItem, Scan, Scanned};
 use super::scanner::{Scanner, Turn};
 use super::span::{Check, Delay, Span};
 use super::update::{Update, UpdateKind};
-use crate::closed_ts::demand::{self, Server};
+use crate::closed_ts::demand::{self, ServedBy};
 use crate::planted::{self, Planted};
 use crate::region::store_state::StoreState;
 use crate::request::tenant::conceal_region;
@@ -296,7 +296,7 @@ impl Session {
         }
         let views = self.spans.values().flat_map(|span| &span.views);
         store_state.demand.renew(
-            Server::Local,
+            ServedBy::Local,
             views.map(|view| demand::Interest {
                 region: view.id(),
                 needs_history: self.options.record,

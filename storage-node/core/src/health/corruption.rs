@@ -86,7 +86,7 @@ pub fn discard_files(
 ) -> Result<Vec<CorruptFile>, StoreError> {
     let Corruption { files, regions } = find(kv)?;
     let mut stay = Vec::new();
-    if regions.is_empty() || planted::is(Planted::DamagedFileDiscardedEarly) {
+    if regions.is_empty() || planted::is(Planted::CorruptFileDiscardedEarly) {
         if files.iter().any(|file| !kept.contains(file)) {
             // Deleting a file is immediately durable, so the tombstones must be durable first.
             kv.sync()?;

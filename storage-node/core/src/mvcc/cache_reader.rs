@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use std::cell::Cell;
-use yadkv_engine::{Cached, Direction, Engine, Family, Result, Snapshot, Visitor};
+use yadkv_engine::{Cached, ColumnFamily, Direction, Engine, Result, Snapshot, Visitor};
 
 /// Serves point lookups from the cache. After a miss, all results must be discarded.
 pub(crate) struct CacheReader<'a> {
@@ -26,7 +26,7 @@ impl<'a> CacheReader<'a> {
 }
 
 impl Snapshot for CacheReader<'_> {
-    fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
         Ok(match self.engine.get_cached(family, key)? {
             Cached::Found(value) => Some(value),
             Cached::Missing => None,
@@ -39,7 +39,7 @@ impl Snapshot for CacheReader<'_> {
 
     fn scan(
         &self,
-        _family: Family,
+        _family: ColumnFamily,
         _start: &[u8],
         _end: &[u8],
         _direction: Direction,

@@ -167,7 +167,7 @@ impl MvccReader<'_> {
     /// Visits a key's newest rows with their timestamp suffix, which is 0 for the latest version.
     fn records(
         &self,
-        family: yadkv_engine::Family,
+        family: yadkv_engine::ColumnFamily,
         key: &Bytes,
         start: &Bytes,
         visit: &mut dyn FnMut(Ts, Bytes) -> Result<(), crate::region::layout::RecordError>,

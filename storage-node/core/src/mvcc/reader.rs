@@ -20,7 +20,7 @@ use crate::request::read_result::{Invalid, ReadError, ReadResult};
 use crate::request::region_error;
 use crate::request::responder::Caller;
 use bytes::Bytes;
-use yadkv_engine::{Cached, Error, Family, Snapshot};
+use yadkv_engine::{Cached, ColumnFamily, Error, Snapshot};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
@@ -154,7 +154,7 @@ pub(super) type KeyResult = Result<Option<(Bytes, Ts)>, KeyError>;
 ///
 /// `lookup` returns the current row, so commits may happen between two calls.
 pub fn get_cached(
-    lookup: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
+    lookup: impl Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>,
     region: &RegionView,
     request: &GetRequest,
 ) -> Result<Option<GetResponse>, ReadError> {
@@ -163,12 +163,12 @@ pub fn get_cached(
     let key = keys::stored(Some(context), &request.key)?;
     check_in_region(region, &key)?;
     let is_blocked = |ts| region.concurrency_manager().blocks_key(&key, ts);
-    if planted::is(Planted::MarkRaisedLate)
+    if planted::is(Planted::MaxTsRaisedLate)
         || (request.version != u64::MAX && is_blocked(Ts(request.version)))
     {
         return Ok(None);
     }
-    let early = if planted::is(Planted::StateBeforeLock) {
+    let early = if planted::is(Planted::VersionBeforeLock) {
         Some(lookup(WRITE, &key)?)
     } else {
         None

@@ -14,7 +14,7 @@ use crate::request::read_result::{ReadError, ReadResult};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Family};
+use yadkv_engine::{ColumnFamily, Direction};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     KeyError, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
@@ -270,7 +270,7 @@ impl MvccReader<'_> {
     /// Visits rows until the visitor returns false or fails, or the client stops waiting.
     fn each_row(
         &self,
-        family: Family,
+        family: ColumnFamily,
         range: &KeyRange,
         direction: Direction,
         mut wants_more: impl FnMut(&[u8], Bytes) -> Result<bool, ReadError>,

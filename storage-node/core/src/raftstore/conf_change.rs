@@ -83,7 +83,7 @@ pub fn apply(
         return Err(invalid("the last voter cannot be removed or demoted"));
     }
     let epoch = next.region_epoch.get_or_insert_default();
-    if !planted::is(Planted::MembersUnderOldEpoch) {
+    if !planted::is(Planted::ConfVerNotRaised) {
         epoch.conf_ver += count;
     }
     Ok((next, change))

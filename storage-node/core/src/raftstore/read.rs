@@ -31,7 +31,7 @@ use crate::request::read_result::ReadError;
 use crate::request::region_error;
 use crate::request::responder::{Kind, Responder};
 use std::sync::Arc;
-use yadkv_engine::{Cached, Engine, Error, Family};
+use yadkv_engine::{Cached, ColumnFamily, Engine, Error};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::{StoreId, Term};
 use yadkv_proto::kvrpcpb::Context;
@@ -104,7 +104,7 @@ impl LeaseRead {
     /// Step 2 for a transactional get, with the given cache lookup.
     pub fn evaluate_with(
         &self,
-        lookup: impl Fn(Family, &[u8]) -> Result<Cached, Error>,
+        lookup: impl Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>,
         request: &StoreRequest,
     ) -> Option<StoreResponse> {
         let StoreRequest::KvGet(get) = request else {
@@ -241,7 +241,7 @@ fn evaluate(
     };
     // Raise `max_ts` before taking the snapshot, so that later commits are above this read.
     let manager = region.concurrency_manager();
-    let late = planted::is(Planted::MarkRaisedLate);
+    let late = planted::is(Planted::MaxTsRaisedLate);
     let read_ts = reader::read_ts(request);
     let memory_locks = match read_ts.filter(|_| !late) {
         Some(ts) => manager.check_read(ts),

@@ -2,7 +2,7 @@
 
 use crate::mvcc::keys;
 use crate::raw::keys::KeySpace;
-use crate::region::load::{ReadLoad, Span};
+use crate::region::load::{ReadLoad, RequestKeys};
 use bytes::Bytes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{Context, KvPair};
@@ -41,7 +41,7 @@ fn size(request: &StoreRequest, response: &StoreResponse) -> (u64, u64) {
 
 /// Returns the span that a read found. Missing keys yield `None`, because splitting at them does
 /// not help.
-fn span(request: &StoreRequest, response: &StoreResponse) -> Option<Span> {
+fn span(request: &StoreRequest, response: &StoreResponse) -> Option<RequestKeys> {
     let raw = |context: &Option<Box<Context>>, cf: &str, key: &Bytes| {
         let space = KeySpace::of(context.as_deref()?, cf).ok()?;
         space.stored(key).ok()
@@ -53,21 +53,21 @@ fn span(request: &StoreRequest, response: &StoreResponse) -> Option<Span> {
         let last = stored(&pairs.last()?.key)?;
         // Scans may go backwards.
         let (first, last) = (first.clone().min(last.clone()), first.max(last));
-        Some(Span { first, last })
+        Some(RequestKeys { first, last })
     };
     // The keys of a batch are scattered, so one of them represents it.
     let middle = |pairs: &[KvPair], stored: &dyn Fn(&Bytes) -> Option<Bytes>| {
         let pair = pairs.get(pairs.len() / 2)?;
-        stored(&pair.key).map(Span::of)
+        stored(&pair.key).map(RequestKeys::of)
     };
     match (request, response) {
         (StoreRequest::RawGet(get), StoreResponse::RawGet(found)) => {
             let key = raw(&get.context, &get.cf, &get.key);
-            key.filter(|_| !found.not_found).map(Span::of)
+            key.filter(|_| !found.not_found).map(RequestKeys::of)
         }
         (StoreRequest::KvGet(get), StoreResponse::KvGet(found)) => {
             let key = kv(&get.context, &get.key);
-            key.filter(|_| !found.not_found).map(Span::of)
+            key.filter(|_| !found.not_found).map(RequestKeys::of)
         }
         (StoreRequest::RawBatchGet(get), StoreResponse::RawBatchGet(found)) => {
             middle(&found.pairs, &|key| raw(&get.context, &get.cf, key))
@@ -126,7 +126,7 @@ mod tests {
         reads.start_sampling();
         note(2 * SAMPLE_INTERVAL, &present);
         note(3 * SAMPLE_INTERVAL, &missing);
-        let key = Span::of(codec::encode(b"r\0\0\0a"));
+        let key = RequestKeys::of(codec::encode(b"r\0\0\0a"));
         assert_eq!(reads.finish_sampling(), [key.clone(), key]);
         note(SAMPLE_INTERVAL, &present);
         assert_eq!(reads.finish_sampling(), []);
@@ -149,7 +149,7 @@ mod tests {
             ..RawScanResponse::default()
         };
         let (request, response) = (request.into(), StoreResponse::RawScan(response));
-        let expected = Span {
+        let expected = RequestKeys {
             first: codec::encode(b"r\0\0\0a"),
             last: codec::encode(b"r\0\0\0c"),
         };

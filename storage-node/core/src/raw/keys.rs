@@ -9,7 +9,7 @@
 use crate::region::layout;
 use crate::request::read_result::Invalid;
 use bytes::{Bytes, BytesMut};
-use yadkv_engine::Family;
+use yadkv_engine::ColumnFamily;
 use yadkv_proto::codec;
 use yadkv_proto::key::KEY_BYTES_MAX;
 use yadkv_proto::key::KeyRange;
@@ -50,7 +50,7 @@ impl KeySpace {
         self.space
     }
 
-    pub fn family(self) -> Family {
+    pub fn family(self) -> ColumnFamily {
         layout::family(self.space)
     }
 

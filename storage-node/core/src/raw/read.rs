@@ -112,7 +112,7 @@ impl RawReader<'_> {
         check_in_region(self.region, &key)?;
         let found = match self.snapshot.get(keys.family(), &key) {
             Err(yadkv_engine::Error::Corrupt { .. })
-                if planted::is(Planted::DamageReadAsMissing) =>
+                if planted::is(Planted::CorruptionReadAsMissing) =>
             {
                 None
             }

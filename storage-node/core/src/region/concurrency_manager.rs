@@ -57,7 +57,7 @@ impl ConcurrencyManager {
 
     /// Returns whether commit timestamps may be derived from `max_ts` in `term`.
     pub fn is_synced(&self, term: Term) -> bool {
-        planted::is(Planted::MarkNotSynced) || self.synced_term.load(Ordering::SeqCst) == term.0
+        planted::is(Planted::MaxTsNotSynced) || self.synced_term.load(Ordering::SeqCst) == term.0
     }
 
     /// Syncs `max_ts` with a TSO timestamp that was requested in `term`, under the current key
@@ -80,7 +80,7 @@ impl ConcurrencyManager {
         if self.max_ts.load(Ordering::SeqCst) < ts {
             self.max_ts.fetch_max(ts, Ordering::SeqCst);
         }
-        self.count.load(Ordering::SeqCst) > 0 && !planted::is(Planted::ComingUnseen)
+        self.count.load(Ordering::SeqCst) > 0 && !planted::is(Planted::MemoryLocksIgnored)
     }
 
     /// Raises `max_ts` and returns the in-memory locks that block a read at `ts`.

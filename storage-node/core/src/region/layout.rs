@@ -20,7 +20,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
-use yadkv_engine::{Engine, Family, Snapshot, Value};
+use yadkv_engine::{ColumnFamily, Engine, Snapshot, Value};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::recoverypb::RecoveryRecord;
@@ -30,29 +30,29 @@ use yadkv_proto::storagepb::{
 use yadkv_proto::yadkvpb::{DataKind, Space, TransactFamily};
 
 /// Raw V1 data.
-pub const RAW: Family = Family(0);
+pub const RAW: ColumnFamily = ColumnFamily(0);
 /// Raw V2 data.
-pub const RAW2: Family = Family(1);
+pub const RAW2: ColumnFamily = ColumnFamily(1);
 /// Transactional values.
-pub const DEFAULT: Family = Family(2);
+pub const DEFAULT: ColumnFamily = ColumnFamily(2);
 /// Transactional locks.
-pub const LOCK: Family = Family(3);
+pub const LOCK: ColumnFamily = ColumnFamily(3);
 /// Transactional commit records.
-pub const WRITE: Family = Family(4);
+pub const WRITE: ColumnFamily = ColumnFamily(4);
 /// Store and region metadata.
-pub const META: Family = Family(5);
+pub const META: ColumnFamily = ColumnFamily(5);
 /// The recent changes of watched raw keys.
-pub const HISTORY: Family = Family(6);
+pub const HISTORY: ColumnFamily = ColumnFamily(6);
 /// Column family names, indexed by number.
 pub const FAMILIES: [&str; 7] = ["raw", "raw2", "default", "lock", "write", "meta", "history"];
 
 /// The column families that hold region data.
-pub const DATA: [Family; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
+pub const DATA: [ColumnFamily; 5] = [RAW, RAW2, DEFAULT, LOCK, WRITE];
 
 /// The column families that hold [`RawValue`]s.
-pub const RAW_FAMILIES: [Family; 2] = [RAW, RAW2];
+pub const RAW_FAMILIES: [ColumnFamily; 2] = [RAW, RAW2];
 /// The column families of [`crate::mvcc::format`].
-pub const TRANSACTIONAL: [Family; 3] = [DEFAULT, LOCK, WRITE];
+pub const TRANSACTIONAL: [ColumnFamily; 3] = [DEFAULT, LOCK, WRITE];
 
 /// Format of every record.
 pub const FORMAT: u32 = 1;
@@ -89,7 +89,7 @@ pub enum RecordError {
 }
 
 /// Returns the column family that holds a raw key space.
-pub fn family(space: Space) -> Family {
+pub fn family(space: Space) -> ColumnFamily {
     match space {
         Space::RawV1 => RAW,
         Space::RawV2 => RAW2,
@@ -97,12 +97,12 @@ pub fn family(space: Space) -> Family {
 }
 
 /// Returns the kind of data in one of the [`RAW_FAMILIES`].
-pub fn raw_kind(family: Family) -> DataKind {
+pub fn raw_kind(family: ColumnFamily) -> DataKind {
     DataKind::of(false, family == RAW2)
 }
 
 /// Returns the column family that a log entry names.
-pub fn transact_family(number: i32) -> Option<Family> {
+pub fn transact_family(number: i32) -> Option<ColumnFamily> {
     Some(match TransactFamily::try_from(number).ok()? {
         TransactFamily::Values => DEFAULT,
         TransactFamily::Locks => LOCK,
@@ -227,7 +227,7 @@ pub fn is_live(expires_ms: Option<u64>, clock_ms: u64) -> bool {
 }
 
 /// Returns whether a stored value of any column family has expired by the region clock.
-pub fn is_expired(family: Family, stored: &[u8], clock_ms: u64) -> bool {
+pub fn is_expired(family: ColumnFamily, stored: &[u8], clock_ms: u64) -> bool {
     RAW_FAMILIES.contains(&family) && !is_live(RawValue::expiry(stored), clock_ms)
 }
 

@@ -1,7 +1,7 @@
 //! Read load counters and key samples of a region.
 //!
 //! Each read adds to two counters, which the leader reports in its PD heartbeats. When PD requests
-//! a load-based split, the region also samples key [`Span`]s for
+//! a load-based split, the region also samples key [`RequestKeys`]s for
 //! [`crate::raftstore::split::load_split`].
 
 use bytes::Bytes;
@@ -15,12 +15,12 @@ pub const SPANS_MAX: usize = 128;
 
 /// The first and last stored key of a request, both inclusive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct RequestKeys {
     pub first: Bytes,
     pub last: Bytes,
 }
 
-impl Span {
+impl RequestKeys {
     pub fn of(key: Bytes) -> Self {
         Self {
             first: key.clone(),
@@ -37,12 +37,12 @@ pub struct ReadLoad {
     keys: AtomicU64,
     bytes: AtomicU64,
     is_sampling: AtomicBool,
-    spans: Mutex<Vec<Span>>,
+    spans: Mutex<Vec<RequestKeys>>,
 }
 
 impl ReadLoad {
     /// Counts a read of `count` keys. `span` is called only if the read is sampled.
-    pub fn record(&self, count: u64, bytes: u64, span: impl FnOnce() -> Option<Span>) {
+    pub fn record(&self, count: u64, bytes: u64, span: impl FnOnce() -> Option<RequestKeys>) {
         let before = self.keys.fetch_add(count, Ordering::Relaxed);
         if bytes > 0 {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -69,7 +69,7 @@ impl ReadLoad {
     }
 
     /// Adds a span unless the sample is full.
-    pub fn add(&self, span: Span) {
+    pub fn add(&self, span: RequestKeys) {
         let mut spans = self.spans();
         if spans.len() < SPANS_MAX {
             spans.push(span);
@@ -77,12 +77,12 @@ impl ReadLoad {
     }
 
     /// Stops sampling and returns the sample.
-    pub fn finish_sampling(&self) -> Vec<Span> {
+    pub fn finish_sampling(&self) -> Vec<RequestKeys> {
         self.is_sampling.store(false, Ordering::Relaxed);
         std::mem::take(&mut self.spans())
     }
 
-    fn spans(&self) -> MutexGuard<'_, Vec<Span>> {
+    fn spans(&self) -> MutexGuard<'_, Vec<RequestKeys>> {
         self.spans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

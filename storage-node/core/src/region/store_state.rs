@@ -7,7 +7,7 @@ use super::differences::Differences;
 use super::log_sequence::LogSequences;
 use super::registry::RegionRegistry;
 use super::store_liveness::StoreLiveness;
-use crate::closed_ts::demand::Demand;
+use crate::closed_ts::demand::WatchDemand;
 use crate::closed_ts::stamp_clock::StampClock;
 use arc_swap::ArcSwap;
 use std::sync::atomic::Ordering;
@@ -33,7 +33,7 @@ pub struct StoreState {
     pub differences: Differences,
     pub stamps: Arc<StampClock>,
     pub changes: Arc<ChangeQueue>,
-    pub demand: Demand,
+    pub demand: WatchDemand,
     lock_floor: AtomicTs,
     safe_ts: Mutex<SafeTsCache>,
     /// The regions that still count on a peer which a recovery has retired here.

@@ -145,7 +145,7 @@ impl RegionView {
         let mut next = Self::with_shared(region, self.peer, self.shared.clone());
         next.siblings = siblings;
         next.merged = self.merged.clone();
-        if planted::is(Planted::MarkKeptOverMerge) {
+        if planted::is(Planted::MaxTsKeptOverMerge) {
             next.concurrency_manager()
                 .inherit(self.concurrency_manager());
         }

@@ -431,7 +431,7 @@ impl TxnCommand {
         let WriteResult { rows, response, .. } = result;
         let transact = transact(&self.request, rows, &response);
         let unchanged = transact.rows.is_empty() && transact.end.is_none();
-        if planted::is(Planted::ComingDroppedEarly) {
+        if planted::is(Planted::MemoryLocksDroppedEarly) {
             memory_guard = None;
         }
         if let Some(latches) = &mut self.latches {
@@ -669,7 +669,7 @@ impl Evaluated {
         };
         // A deposed leader could report a lock or a conflict that no longer exists, or miss a commit.
         let confirmed = lease.is_some_and(|lease| lease.confirm(now));
-        if confirmed || planted::is(Planted::VerdictUnconfirmed) {
+        if confirmed || planted::is(Planted::ReadOnlyResultUnconfirmed) {
             write.responder.respond(response);
             return None;
         }

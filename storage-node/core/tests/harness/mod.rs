@@ -198,7 +198,7 @@ impl Cluster {
             seed: id,
             config: self.config.clone(),
             kv: kv.clone(),
-            intake: Arc::new(store.kv.clone()),
+            ingester: Arc::new(store.kv.clone()),
             log,
             store_state: store_state.clone(),
         };
@@ -532,8 +532,8 @@ impl Cluster {
         let mut sending = SnapshotSender::begin(&*view, ClusterId(1), task).unwrap();
         let first = sending.next_chunk().unwrap().unwrap();
         let head = Header::check(first.head.unwrap(), ClusterId(1), StoreId(to)).unwrap();
-        let intake = self.stores[&to].kv.clone();
-        let mut receiving = SnapshotReceiver::begin(&intake, &head).unwrap();
+        let ingester = self.stores[&to].kv.clone();
+        let mut receiving = SnapshotReceiver::begin(&ingester, &head).unwrap();
         while let Some(chunk) = sending.next_chunk().unwrap() {
             receiving.add_chunk(chunk).unwrap();
         }
@@ -543,7 +543,7 @@ impl Cluster {
         let (region, peer, set) = (task.region, PeerId(task.to.id), head.staging_name());
         let notify = Box::new(move |end: SnapshotOutcome| {
             if end != SnapshotOutcome::Stopped {
-                intake.discard(&set).unwrap();
+                ingester.discard(&set).unwrap();
             }
             let arrived = end == SnapshotOutcome::Done;
             responses.lock().unwrap().push((id, region, peer, arrived));

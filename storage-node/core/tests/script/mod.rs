@@ -586,7 +586,7 @@ impl Script {
     }
 }
 
-type Pair = (yadkv_engine::Family, Vec<u8>, Vec<u8>);
+type Pair = (yadkv_engine::ColumnFamily, Vec<u8>, Vec<u8>);
 
 fn pairs(kv: &yadkv_engine::memory::Memory, start: &[u8], end: &[u8]) -> Vec<Pair> {
     let snapshot = kv.snapshot();

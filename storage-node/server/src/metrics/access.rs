@@ -1,7 +1,7 @@
 //! Metrics of access control and quotas.
 
 use yadkv_access_server::certificates::CertificateMetrics;
-use yadkv_metrics::{Error, IntCounter, Meters, about};
+use yadkv_metrics::{Error, IntCounter, MetricRegistry, about};
 
 #[derive(Clone, Debug)]
 pub struct AccessMetrics {
@@ -12,7 +12,7 @@ pub struct AccessMetrics {
 }
 
 impl AccessMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let over_quota = about(
             "over_quota_total",
             "Requests that a keyspace's quota has delayed or rejected, by quota.",

@@ -1,6 +1,8 @@
 //! Metrics of apply and its queue.
 
-use yadkv_metrics::{Counter, CounterVec, Error, Histogram, IntCounter, IntGauge, Meters, about};
+use yadkv_metrics::{
+    Counter, CounterVec, Error, Histogram, IntCounter, IntGauge, MetricRegistry, about,
+};
 
 #[derive(Clone, Debug)]
 pub struct ApplyMetrics {
@@ -16,7 +18,7 @@ pub struct ApplyMetrics {
 }
 
 impl ApplyMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let seconds = about(
             "apply_seconds",
             "Time to apply a batch of entries of many regions. The sum is the busy time of all apply threads.",

@@ -13,7 +13,7 @@ pub mod transactions;
 pub mod watches;
 
 use std::sync::Arc;
-use yadkv_metrics::{Error, Meters};
+use yadkv_metrics::{Error, MetricRegistry};
 use yadkv_storage_core::raftstore::read::LeaseRead;
 
 pub const PREFIX: &str = "yadkv_store";
@@ -39,7 +39,7 @@ impl Metrics {
         }
     }
 
-    pub fn new(meters: &Meters) -> Result<Self, Error> {
+    pub fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         Ok(Self {
             requests: Arc::new(requests::RequestMetrics::new(meters)?),
             access: access::AccessMetrics::new(meters)?,

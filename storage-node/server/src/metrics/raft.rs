@@ -3,7 +3,7 @@
 use std::time::Duration;
 use yadkv_metrics::{
     About, Counter, CounterVec, Error, Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec,
-    Meters, about, gauge_value,
+    MetricRegistry, about, gauge_value,
 };
 use yadkv_storage_core::raftstore::inspect::PendingRequests;
 use yadkv_storage_core::raftstore::stats::RaftStats;
@@ -34,7 +34,7 @@ pub struct RaftMetrics {
 }
 
 impl RaftMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let (write_seconds, sync_seconds) = writes(meters)?;
         let (proposals, commands, committed, commit_seconds) = proposals(meters)?;
         let waiting = about(
@@ -136,7 +136,7 @@ impl RaftMetrics {
     }
 }
 
-fn writes(meters: &Meters) -> Result<(Histogram, Histogram), Error> {
+fn writes(meters: &MetricRegistry) -> Result<(Histogram, Histogram), Error> {
     let write = about(
         "raft_log_write_seconds",
         "Time to append a batch to the Raft log, excluding fsync.",
@@ -160,7 +160,7 @@ fn obsolete() -> About {
 
 type Proposals = (IntCounter, IntCounter, IntCounter, Histogram);
 
-fn proposals(meters: &Meters) -> Result<Proposals, Error> {
+fn proposals(meters: &MetricRegistry) -> Result<Proposals, Error> {
     let proposals = about(
         "raft_proposals_total",
         "Command entries proposed by leaders on this store.",

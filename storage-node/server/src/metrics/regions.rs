@@ -1,6 +1,8 @@
 //! Metrics of snapshots, peer lifecycle, splits, corruption and consistency checks.
 
-use yadkv_metrics::{Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Meters, about};
+use yadkv_metrics::{
+    Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, MetricRegistry, about,
+};
 use yadkv_storage_core::raftstore::consistency_check::report::Report;
 
 #[derive(Clone, Debug)]
@@ -27,7 +29,7 @@ impl Drop for GaugeGuard {
 }
 
 impl RegionMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let metrics = Self {
             snapshots: meters.counters(
                 about(

@@ -4,7 +4,7 @@ use super::activity::{Activity, Rates, Reading, SLOW, SlowRequest};
 use super::transactions::TxnMetrics;
 use crate::clock;
 use std::time::Duration;
-use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, Meters, about, buckets};
+use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, MetricRegistry, about, buckets};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::region_error::{self, KINDS};
 
@@ -20,7 +20,7 @@ pub struct RequestMetrics {
 }
 
 impl RequestMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let seconds = about(
             "request_seconds",
             "Request latency from arrival to response, by RPC.",
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn responses_are_counted_by_rpc_and_error_kind() {
-        let meters = Meters::new("yadkv_test");
+        let meters = MetricRegistry::new("yadkv_test");
         let calls = RequestMetrics::new(&meters).expect("new names");
         let took = Duration::from_millis(3);
         let number = |name: &str| StoreRequest::NAMES.iter().position(|one| *one == name);

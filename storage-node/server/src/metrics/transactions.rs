@@ -1,6 +1,6 @@
 //! Metrics of key errors and MVCC GC.
 
-use yadkv_metrics::{Error, IntCounter, IntCounterVec, Meters, about};
+use yadkv_metrics::{Error, IntCounter, IntCounterVec, MetricRegistry, about};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key_error::{self, KINDS};
 
@@ -11,7 +11,7 @@ pub struct TxnMetrics {
 }
 
 impl TxnMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let key_errors = about(
             "transaction_refusals_total",
             "Key errors returned to transactions, such as locks and write conflicts, by kind.",

@@ -1,6 +1,6 @@
 //! Metrics of watches, closed timestamps and stale reads.
 
-use yadkv_metrics::{Error, IntCounter, IntGauge, Meters, about};
+use yadkv_metrics::{Error, IntCounter, IntGauge, MetricRegistry, about};
 
 #[derive(Clone, Debug)]
 pub struct WatchMetrics {
@@ -15,7 +15,7 @@ pub struct WatchMetrics {
 }
 
 impl WatchMetrics {
-    pub(super) fn new(meters: &Meters) -> Result<Self, Error> {
+    pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         Ok(Self {
             sessions: meters.gauge(about(
                 "watches",

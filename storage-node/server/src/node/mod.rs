@@ -18,7 +18,7 @@ use crate::lifecycle::Lifecycle;
 use crate::lock_resolver;
 use crate::online_config::Settings;
 use crate::pd::transport;
-use crate::recovery::{Recovery, frozen};
+use crate::recovery::{RecoveryService, frozen};
 use crate::router::Router;
 use crate::service::RequestHandler;
 use crate::service::read_pool;
@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use yadkv_access_server::Gate;
 use yadkv_engine::rocks::Rocks;
 use yadkv_engine::{Engine, LogEngine};
-use yadkv_metrics::Meters;
+use yadkv_metrics::MetricRegistry;
 use yadkv_proto::id::ClusterId;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
@@ -171,7 +171,7 @@ async fn admit(
     data: &DataDir,
     listeners: (&TcpListener, Option<&TcpListener>),
     tls: &Tls,
-) -> Result<(StoreRecord, Pd, Recovery), NodeError> {
+) -> Result<(StoreRecord, Pd, RecoveryService), NodeError> {
     let connect = |config: &Config| {
         transport::connect(&config.store.pd, tls.clone())
             .map_err(|error| NodeError::Address(error.to_string()))
@@ -186,7 +186,7 @@ async fn admit(
         register::identity(&pd, &*data.kv, None).await?
     };
     let gate = Gate::new(tls.clone(), &config.store.data_dir);
-    let mut recovery = Recovery::open(config, data, record, &gate)?;
+    let mut recovery = RecoveryService::open(config, data, record, &gate)?;
     while recovery.is_frozen() {
         let served = frozen::serve(&recovery, config, listeners, tls).await;
         served.map_err(|error| NodeError::Serve(error.to_string()))?;
@@ -194,7 +194,7 @@ async fn admit(
         members.retain(|address| !config.store.pd.contains(address));
         config.store.pd.splice(..0, members);
         pd = connect(config)?;
-        recovery = Recovery::open(config, data, record, &gate)?;
+        recovery = RecoveryService::open(config, data, record, &gate)?;
     }
     pd.require_generation(ClusterId(record.cluster_id), recovery.generation());
     pd.require_state(ClusterId(record.cluster_id), &recovery.metadata().copy());
@@ -222,13 +222,13 @@ struct Node {
     router: Router,
     handler: RequestHandler,
     feed: FeedHandle,
-    meters: Meters,
+    meters: MetricRegistry,
     /// Keeps the sources of the scrape-time gauges alive.
     sources: Option<Arc<resources::Sources>>,
     snapshot_progress: SnapshotProgress,
     lifecycle: Lifecycle,
     settings: Settings,
-    recovery: Recovery,
+    recovery: RecoveryService,
     failure: Failure,
     pd_channels: Mutex<Option<PdChannels>>,
     lookups: Mutex<Option<mpsc::Receiver<Box<PendingLookup>>>>,

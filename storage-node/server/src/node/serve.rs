@@ -13,7 +13,7 @@ use crate::pd::metadata_copy;
 use crate::pd::store_heartbeat::{MachineMonitor, Sources};
 use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
-use crate::service::{purge, repeat};
+use crate::service::{foreign_locks, purge};
 use crate::transport::raft::receive::RaftReceiver;
 use crate::transport::snapshot::receive::IncomingSnapshots;
 use crate::transport::snapshot::service::SnapshotService;
@@ -92,7 +92,7 @@ impl Node {
             incoming: IncomingSnapshots {
                 cluster,
                 dispatcher: self.handler.dispatcher.clone(),
-                intake: self.data.intake.clone(),
+                ingester: self.data.ingester.clone(),
                 router: self.router.clone(),
                 slots: Slots::new(self.settings.watch()),
                 regions: Arc::default(),
@@ -243,7 +243,7 @@ impl Node {
         let blocked = self.blocked.lock().take();
         if let Some(blocked) = blocked {
             tokio::join!(
-                repeat::run(&self.handler, clients, blocked),
+                foreign_locks::run(&self.handler, clients, blocked),
                 purge::run(&self.handler)
             );
         }

@@ -8,14 +8,14 @@ use crate::feed::{self, FeedThread, ScanThread};
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
 use crate::pd::StoreAddresses;
-use crate::recovery::Recovery;
+use crate::recovery::RecoveryService;
 use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
 use crate::service::admission::Admission;
 use crate::service::flow_control::FlowControl;
 use crate::service::read_pool::{PoolScheduler, ReadThread};
 use crate::service::response_budget::ResponseBudget;
-use crate::service::{read_pool, repeat};
+use crate::service::{foreign_locks, read_pool};
 use crate::status::resources;
 use crate::threads::apply::{ApplyQueues, ApplyThread};
 use crate::threads::digests::DigestThread;
@@ -36,7 +36,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use yadkv_metrics::Meters;
+use yadkv_metrics::MetricRegistry;
 use yadkv_metrics::gauge_value;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::key::KeyRange;
@@ -119,9 +119,9 @@ impl Node {
         data: DataDir,
         record: StoreRecord,
         (pd, tls): (Arc<Pd>, Tls),
-        recovery: Recovery,
+        recovery: RecoveryService,
     ) -> Result<Self, NodeError> {
-        let meters = Meters::new(metrics::PREFIX);
+        let meters = MetricRegistry::new(metrics::PREFIX);
         let metrics = Metrics::new(&meters).map_err(metrics_error)?;
         let failure = Failure::default();
         let (router, inboxes) = inboxes(config);
@@ -132,7 +132,7 @@ impl Node {
         let flush_requests = FlushRequests::default();
         let (reads, read_jobs) = channel::bounded(read_pool::QUEUE);
         let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
-        let (blocked, blocked_requests) = mpsc::channel(repeat::QUEUE);
+        let (blocked, blocked_requests) = mpsc::channel(foreign_locks::QUEUE);
         let apply = ApplyQueues::new(config.store.apply_threads, config.core().apply_queue_bytes);
         let handler = RequestHandler {
             dispatcher: Arc::new(dispatcher(config, &data, &record, reads.clone())?),
@@ -282,7 +282,7 @@ impl Node {
             seed: boot.moment.0 ^ store.0,
             config: config.core(),
             kv: self.data.kv.clone(),
-            intake: self.data.intake.clone(),
+            ingester: self.data.ingester.clone(),
             log: self.data.log.clone(),
             store_state: self.handler.dispatcher.store_state.clone(),
         }

@@ -70,7 +70,7 @@ impl Dump {
         let log = LogStore::open(raft, config.entry_bytes()).map_err(StoreError::from)?;
         let engines = Engines {
             kv: rocks.clone(),
-            intake: rocks,
+            ingester: rocks,
             log,
         };
         let is_salvaged = !lost.is_empty() || records::recovery_record(&*engines.kv)?.log_salvaged;

@@ -1,6 +1,6 @@
 //! The servers of a frozen store, which answer only the recovery's coordinator, other stores' questions and health probes.
 
-use super::Recovery;
+use super::RecoveryService;
 use crate::config::Config;
 use crate::grpc::guarded::Guarded;
 use crate::grpc::messages::LargeMessageGate;
@@ -22,7 +22,7 @@ const DRAIN_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 struct Service {
-    recovery: Recovery,
+    recovery: RecoveryService,
     principal: Principal,
     gate: LargeMessageGate,
     notice: &'static str,
@@ -31,7 +31,7 @@ struct Service {
 impl grpc::Service for Service {
     fn accept(&self, call: Call) -> Option<impl Future<Output = ()> + Send> {
         let is_witness = call.path() == WITNESS_PATH;
-        if !is_witness && call.path() != Recovery::PATH {
+        if !is_witness && call.path() != RecoveryService::PATH {
             call.reject(Status::unavailable(self.notice));
             return None;
         }
@@ -47,7 +47,7 @@ impl grpc::Service for Service {
 
 /// Serves until the store is thawed. The listeners stay open for the node that starts then.
 pub async fn serve(
-    recovery: &Recovery,
+    recovery: &RecoveryService,
     config: &Config,
     (listener, status): (&TcpListener, Option<&TcpListener>),
     tls: &Tls,
@@ -88,7 +88,10 @@ pub async fn serve(
 }
 
 /// Thaws the store if its coordinator has gone without leaving it a plan to execute.
-async fn thaw_when_abandoned(Recovery { shared, .. }: &Recovery, notice: &str) -> io::Result<()> {
+async fn thaw_when_abandoned(
+    RecoveryService { shared, .. }: &RecoveryService,
+    notice: &str,
+) -> io::Result<()> {
     loop {
         while tokio::time::timeout(FREEZE_TIMEOUT, shared.progress.notified())
             .await

@@ -31,7 +31,7 @@ use yadkv_util::host_and_port;
 
 /// Serves a recovery's coordinator. Cheap to clone.
 #[derive(Clone)]
-pub struct Recovery {
+pub struct RecoveryService {
     shared: Arc<Shared>,
     /// Empty while the store is frozen.
     store_state: Arc<StoreState>,
@@ -52,7 +52,7 @@ struct Shared {
     pd_addresses: Mutex<Vec<String>>,
 }
 
-impl Recovery {
+impl RecoveryService {
     /// The gRPC path of the call.
     pub const PATH: &str = "/yadkvpb.Operations/Recover";
 

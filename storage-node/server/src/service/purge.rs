@@ -6,7 +6,7 @@
 use super::RequestHandler;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use yadkv_engine::{Engine, Family};
+use yadkv_engine::{ColumnFamily, Engine};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::codec;
 use yadkv_proto::key::{KeyRange, RangeSet};
@@ -59,7 +59,7 @@ async fn purge(handler: &RequestHandler, deleted: &RangeSet, txn: bool) {
         overlapping.map(|range| (range.intersect(view.range()), context(view)))
     });
     let mut parts = Vec::from_iter(parts);
-    let families: &[Family] = if txn { &TRANSACTIONAL } else { &[RAW2] };
+    let families: &[ColumnFamily] = if txn { &TRANSACTIONAL } else { &[RAW2] };
     let with_keys = tokio::task::spawn_blocking(move || {
         parts.retain(|(range, _)| families.iter().any(|family| has_keys(&*kv, *family, range)));
         parts
@@ -82,7 +82,7 @@ fn context(view: &RegionView) -> Context {
     }
 }
 
-fn has_keys(kv: &dyn Engine, family: Family, range: &KeyRange) -> bool {
+fn has_keys(kv: &dyn Engine, family: ColumnFamily, range: &KeyRange) -> bool {
     let found = kv.snapshot().has_keys(family, &range.start, &range.end);
     // Unreadable keys exist too.
     found.unwrap_or(true)

@@ -10,7 +10,7 @@ use crate::clock;
 use crate::feed::FeedHandle;
 use crate::grpc::messages::{LargeMessageGate, framed};
 use crate::grpc::{self, Call};
-use crate::recovery::Recovery;
+use crate::recovery::RecoveryService;
 use bytes::Bytes;
 use prost::Message;
 use tonic::Status;
@@ -30,7 +30,7 @@ pub struct Service {
     pub handler: RequestHandler,
     pub destroyer: Destroyer,
     pub backups: Backups,
-    pub recovery: Recovery,
+    pub recovery: RecoveryService,
     pub feed: FeedHandle,
     pub gate: LargeMessageGate,
     /// The health, snapshot and watch services.
@@ -204,7 +204,7 @@ impl Unary {
     fn at(path: &str) -> Option<Self> {
         let served = decoder(path).map(Self::Served);
         served
-            .or_else(|| (path == Recovery::PATH).then_some(Self::Recover))
+            .or_else(|| (path == RecoveryService::PATH).then_some(Self::Recover))
             .or_else(|| unsupported::unary_response(path).map(Self::Unsupported))
     }
 }

@@ -36,7 +36,7 @@ use yadkv_access_server::Gate;
 use yadkv_access_server::cross_site::Guard;
 use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_engine::Engine;
-use yadkv_metrics::Meters;
+use yadkv_metrics::MetricRegistry;
 use yadkv_proto::id::StoreId;
 use yadkv_settings::http;
 use yadkv_storage_core::dispatch::Dispatcher;
@@ -46,7 +46,7 @@ use yadkv_tls::{Caller, Incoming};
 #[derive(Clone)]
 pub struct StatusState {
     pub store: StoreId,
-    pub meters: Meters,
+    pub meters: MetricRegistry,
     pub requests: Arc<RequestMetrics>,
     pub feed: FeedHandle,
     /// Weak, so that an open connection cannot keep the data directory locked.

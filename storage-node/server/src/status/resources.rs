@@ -17,13 +17,13 @@ use yadkv_engine::LogEngine;
 use yadkv_engine::rocks::{Rocks, RocksStats};
 use yadkv_engine::row_cache::{RowCache, RowCacheStats};
 use yadkv_metrics::{
-    Counter, Description, Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Meters, about,
-    catch_up, catch_up_micros, gauge_value,
+    Counter, Description, Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, MetricRegistry,
+    about, catch_up, catch_up_micros, gauge_value,
 };
 
 /// Describes all metrics of a store, including those in [`crate::metrics`].
 pub fn describe() -> Result<Vec<Description>, Error> {
-    let meters = Meters::new(PREFIX);
+    let meters = MetricRegistry::new(PREFIX);
     Metrics::new(&meters)?;
     Gauges::new(&meters)?;
     meters.add_process()?;
@@ -72,7 +72,7 @@ struct Engine {
 }
 
 impl Gauges {
-    pub fn new(meters: &Meters) -> Result<Self, Error> {
+    pub fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let gauges =
             |name, what, question, label| meters.gauges(about(name, what, question), label);
         Ok(Self {
@@ -137,7 +137,7 @@ impl Gauges {
 
     /// Updates the gauges before each scrape. The reference is weak, because the status server may
     /// outlive the node.
-    pub fn register(self, meters: &Meters, sources: &Arc<Sources>) {
+    pub fn register(self, meters: &MetricRegistry, sources: &Arc<Sources>) {
         let sources = Arc::downgrade(sources);
         meters.on_scrape(move || {
             let Some(sources) = sources.upgrade() else {
@@ -264,7 +264,7 @@ impl Gauges {
     }
 }
 
-fn row_lookups(meters: &Meters) -> Result<IntCounterVec, Error> {
+fn row_lookups(meters: &MetricRegistry) -> Result<IntCounterVec, Error> {
     let lookups = about(
         "engine_row_lookups_total",
         "Row cache lookups, by result. A miss reads RocksDB.",
@@ -274,7 +274,7 @@ fn row_lookups(meters: &Meters) -> Result<IntCounterVec, Error> {
 }
 
 impl Engine {
-    fn new(meters: &Meters) -> Result<Self, Error> {
+    fn new(meters: &MetricRegistry) -> Result<Self, Error> {
         let counter = |name, what, question| meters.counter(about(name, what, question));
         let gauge = |name, what, question| meters.gauge(about(name, what, question));
         Ok(Self {

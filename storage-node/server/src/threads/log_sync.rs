@@ -162,7 +162,7 @@ mod tests {
     use super::*;
     use crate::metrics::{Metrics, PREFIX};
     use yadkv_engine::memory::Memory;
-    use yadkv_metrics::Meters;
+    use yadkv_metrics::MetricRegistry;
 
     /// Returns the milliseconds at which syncs start, given their average duration, if none
     /// finishes.
@@ -175,7 +175,7 @@ mod tests {
 
     fn started() -> LogSync {
         let engine: Arc<dyn LogEngine> = Arc::new(Memory::new(1));
-        let metrics = Metrics::new(&Meters::new(PREFIX)).expect("names are fine");
+        let metrics = Metrics::new(&MetricRegistry::new(PREFIX)).expect("names are fine");
         let seconds = metrics.raft.sync_seconds;
         LogSync::start(&engine, &seconds, &Failure::default()).expect("threads")
     }

@@ -4,7 +4,7 @@
 use crate::scheduler::Scheduler;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{CorruptFile, Direction, Engine, Family};
+use yadkv_engine::{ColumnFamily, CorruptFile, Direction, Engine};
 use yadkv_placement_core::FAMILIES;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
@@ -51,7 +51,7 @@ pub fn check_reported_size(
     let pairs = content(kv, peer.view().range())?;
     let there: usize = pairs
         .iter()
-        .filter(|(family, _, value)| !is_expired(Family(*family), value, applied.clock_ms))
+        .filter(|(family, _, value)| !is_expired(ColumnFamily(*family), value, applied.clock_ms))
         .map(|(_, key, value)| key.len() + value.len())
         .sum();
     // The leader may have counted more entries since it built the heartbeat.
@@ -65,7 +65,7 @@ pub fn check_reported_size(
 pub fn placement_state(kv: &Memory) -> Vec<Pair> {
     let mut pairs = Vec::new();
     for family in 0..FAMILIES.len() as u8 {
-        let scanned = scan(kv, Family(family), (&[], &[]), &mut pairs);
+        let scanned = scan(kv, ColumnFamily(family), (&[], &[]), &mut pairs);
         scanned.expect("no fault corrupts PD's disks");
     }
     pairs.retain(|(_, key, _)| key[..] != *b"rolled-back");
@@ -90,7 +90,7 @@ pub fn content(kv: &Memory, range: &KeyRange) -> Option<Vec<Pair>> {
 
 fn scan(
     kv: &dyn Engine,
-    family: Family,
+    family: ColumnFamily,
     (start, end): (&[u8], &[u8]),
     pairs: &mut Vec<Pair>,
 ) -> yadkv_engine::Result<()> {

@@ -204,7 +204,7 @@ impl StoreHost {
             return;
         };
         let batch = std::mem::take(&mut prepared.batch);
-        let written = if planted::is(Planted::WritePastRows) {
+        let written = if planted::is(Planted::RowCacheBypassed) {
             disk.write(batch, Durability::Buffered)
         } else {
             running.rows.write(batch, Durability::Buffered)

@@ -351,7 +351,7 @@ impl StoreHost {
                 ..config()
             },
             kv,
-            intake: rows.clone(),
+            ingester: rows.clone(),
             log,
             store_state: directory.clone(),
         };

@@ -194,14 +194,14 @@ impl StoreHost {
             receiving.add_chunk(chunk)?;
         }
         receiving.finish()?;
-        let (intake, scheduler) = (self.kv.clone(), scheduler.clone());
+        let (ingester, scheduler) = (self.kv.clone(), scheduler.clone());
         let notify = Box::new(move |end: SnapshotOutcome| {
             let mut scheduler = scheduler.lock();
             if scheduler.boot_id(machine) != boot_id {
                 return;
             }
             arriving.lock().remove(&transfer.region);
-            intake.discard(&set).expect("no engine error is injected");
+            ingester.discard(&set).expect("no engine error is injected");
             let end = Message::SnapshotEnd(transfer, end == SnapshotOutcome::Done);
             scheduler.send(machine, transfer.from, end);
         });

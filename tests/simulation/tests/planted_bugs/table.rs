@@ -85,13 +85,13 @@ table! {
     restarted_voter_votes: 0, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 6, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 99, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
-    unknown_size_told: 27, ANY, ["it has"];
-    rests_while_values_expire: 30, ANY, ["had a TTL"];
+    unknown_size_reported: 27, ANY, ["it has"];
+    hibernates_with_pending_ttl: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
-    beats_renew_leases: 3, BUSY, ["two lease holders", "not linearizable"];
-    silence_wakes_all: 6, IDLE, ["and that wakes"];
-    rests_with_all_only: 6, IDLE, ["never hibernate"];
-    rests_cut_off: 6, IDLE, ["leads region"];
+    liveness_renews_lease: 3, BUSY, ["two lease holders", "not linearizable"];
+    dead_store_wakes_all: 6, IDLE, ["and that wakes"];
+    hibernation_needs_all_stores: 6, IDLE, ["never hibernate"];
+    hibernates_without_quorum: 6, IDLE, ["leads region"];
     restart_unnoticed: 6, IDLE, ["followers wait for it"];
     moves_uncounted: 0, ANY, ["wrong scheduler counts"];
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
@@ -115,7 +115,7 @@ table! {
     ];
     old_data_kept: 2, ANY, ["do not converge", "finds a difference", "not linearizable"];
     // A replica that was destroyed because of stale membership may receive entries to apply.
-    members_under_old_epoch: 0, ANY, [
+    conf_ver_not_raised: 0, ANY, [
         "do not converge", "finds a difference", "not linearizable", "panic", "map",
         "not open for apply",
     ];
@@ -128,9 +128,9 @@ table! {
         "apply fails",
     ];
     check_not_paused: 0, ANY, ["finds a difference"];
-    damaged_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
-    damage_read_as_missing: 20, ANY, ["not linearizable"];
-    write_past_rows: 0, ANY, ["not linearizable"];
+    corrupt_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
+    corruption_read_as_missing: 20, ANY, ["not linearizable"];
+    row_cache_bypassed: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
     pd_old_state_kept: 15, ANY, ["has a different state", "cannot open", "do not converge"];
     pd_log_kept_on_resume: 13, ANY, ["cannot open"];
@@ -140,24 +140,24 @@ table! {
     ];
     latch_freed_early: 0, ANY, ["lost update", "finds", "although", "was written", "latches are held"];
     repeated_prewrite_locks: 0, ANY, PARTIAL_COMMIT;
-    mark_forgotten: 1, ANY, PARTIAL_COMMIT;
+    rollback_record_omitted: 1, ANY, PARTIAL_COMMIT;
     commit_below_minimum: 7, ANY, PARTIAL_COMMIT;
-    mark_raised_late: 0, ANY, TORN_READ;
-    coming_unseen: 0, ANY, TORN_READ;
-    coming_dropped_early: 0, ANY, TORN_READ;
-    mark_not_synced: 11, ANY, TORN_READ;
+    max_ts_raised_late: 0, ANY, TORN_READ;
+    memory_locks_ignored: 0, ANY, TORN_READ;
+    memory_locks_dropped_early: 0, ANY, TORN_READ;
+    max_ts_not_synced: 11, ANY, TORN_READ;
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
-    verdict_kept_over_terms: 203, REPLICA_READS, PARTIAL_COMMIT;
-    state_before_lock: 1, ANY, TORN_READ;
-    secondary_unmarked: 4, ANY, PARTIAL_COMMIT;
+    evaluation_kept_over_terms: 203, REPLICA_READS, PARTIAL_COMMIT;
+    version_before_lock: 1, ANY, TORN_READ;
+    secondary_not_rolled_back: 4, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    mark_kept_over_merge: 171, REPLICA_READS, ["although it was read"];
+    max_ts_kept_over_merge: 171, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     read_below_safe_point: 38, ANY, TORN_READ;
-    verdict_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    read_only_result_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
-    sweep_without_latch: 34, ANY, PARTIAL_COMMIT;
+    gc_without_latch: 34, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 2, ANY, PARTIAL_COMMIT;
     resolver_trusted: 9, ANY, PARTIAL_COMMIT;
     pessimistic_lock_decides: 5, CLIENT_GO, ["although"];

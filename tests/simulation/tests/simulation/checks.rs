@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 use yadkv_engine::memory::Memory;
-use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
+use yadkv_engine::{ColumnFamily, Durability, LogEngine, WriteBatch};
 use yadkv_simulation::run::convergence::differences;
 use yadkv_simulation::run::{converge, start};
 use yadkv_simulation::world::World;
@@ -18,7 +18,7 @@ fn settled() -> World {
 }
 
 /// Writes a pair directly to the engine, bypassing Raft.
-fn write_stray_row(disk: &Memory, family: Family) {
+fn write_stray_row(disk: &Memory, family: ColumnFamily) {
     let mut batch = WriteBatch::new();
     batch.put(family, &b"q"[..], &b"smuggled"[..]);
     disk.write(batch, Durability::Synced).unwrap();
@@ -39,7 +39,7 @@ fn diverged_store_is_detected() {
 #[test]
 fn diverged_pd_member_is_detected() {
     let mut world = settled();
-    let leaders = Family(3);
+    let leaders = ColumnFamily(3);
     write_stray_row(&world.pds[1].kv, leaders);
     assert_eq!(differences(&world), ["pd0 and pd1 differ"]);
     // The invariant also fails once the member applies an index that another member has applied.

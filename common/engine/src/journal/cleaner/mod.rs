@@ -19,10 +19,10 @@
 //! Any failure poisons the journal.
 
 use super::index::Location;
-use super::record::{Draft, Kind, Span};
+use super::record::{Draft, Kind, ValuePosition};
 use super::segment::{self, Segment, corruption};
 use super::{Options, SLACK, Shared, State, recovery};
-use crate::{Error, Family, Result, WriteBatch};
+use crate::{ColumnFamily, Error, Result, WriteBatch};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -316,12 +316,12 @@ impl Shared {
     fn rewrite_batch(
         &self,
         bytes: &Bytes,
-        mut pairs: Vec<(Family, Bytes, Location)>,
+        mut pairs: Vec<(ColumnFamily, Bytes, Location)>,
     ) -> Result<()> {
         while !pairs.is_empty() {
             let mut batch = WriteBatch::new();
             for (family, key, location) in &pairs {
-                let Span { offset, length, .. } = location.span;
+                let ValuePosition { offset, length, .. } = location.span;
                 let value = offset as usize..offset as usize + length as usize;
                 batch.put(*family, key.clone(), bytes.slice(value));
             }

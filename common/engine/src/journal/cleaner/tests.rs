@@ -12,7 +12,7 @@ use std::time::Duration;
 
 fn put(size: usize) -> WriteBatch {
     let mut batch = WriteBatch::new();
-    batch.put(Family(0), vec![7; 16], vec![1; size]);
+    batch.put(ColumnFamily(0), vec![7; 16], vec![1; size]);
     batch
 }
 
@@ -57,7 +57,7 @@ fn open_with(directory: &Path, segment_bytes: u64) -> Journal {
 fn fill(journal: &Journal, keys: std::ops::Range<u8>) {
     for key in keys {
         let mut batch = WriteBatch::new();
-        batch.put(Family(0), vec![key], vec![1; 5000]);
+        batch.put(ColumnFamily(0), vec![key], vec![1; 5000]);
         let written = journal.write(batch, Durability::Synced);
         written.expect("a record");
     }
@@ -65,7 +65,7 @@ fn fill(journal: &Journal, keys: std::ops::Range<u8>) {
 
 fn delete_all(journal: &Journal) {
     let mut batch = WriteBatch::new();
-    batch.delete_range(Family(0), vec![0], vec![255]);
+    batch.delete_range(ColumnFamily(0), vec![0], vec![255]);
     let written = journal.write(batch, Durability::Synced);
     written.expect("all deleted");
 }
@@ -99,7 +99,7 @@ fn zero_fills_only_when_syncs_are_small() {
     );
     for key in 0..3 {
         let mut batch = WriteBatch::new();
-        batch.put(Family(0), vec![key], vec![1; 120 << 10]);
+        batch.put(ColumnFamily(0), vec![key], vec![1; 120 << 10]);
         journal.write(batch, Durability::Synced).expect("a record");
     }
     assert!(!journal.shared.state.lock().should_zero_fill());
@@ -161,7 +161,7 @@ fn spare_space_is_counted_and_released() {
     let journal = open_with(directory.path(), SMALL);
     // An oversized record gets its own segment, which keeps its size when it is recycled.
     let mut batch = WriteBatch::new();
-    batch.put(Family(0), vec![0], vec![1; 12_000]);
+    batch.put(ColumnFamily(0), vec![0], vec![1; 12_000]);
     let written = journal.write(batch, Durability::Synced);
     written.expect("a record");
     fill(&journal, 1..40);
@@ -195,7 +195,7 @@ fn spare_space_is_counted_and_released() {
     journal.reclaim().expect("nothing to reclaim");
     drop(journal);
     let journal = open_with(directory.path(), SMALL);
-    let found = journal.get(Family(0), &[39]).expect("readable");
+    let found = journal.get(ColumnFamily(0), &[39]).expect("readable");
     assert_eq!(found.map(|value| value.len()), Some(5000));
 }
 
@@ -262,7 +262,7 @@ fn rotation_succeeds_while_spares_are_released() {
     fill(&journal, 2..10);
     drop(journal);
     let journal = open_with(directory.path(), SMALL);
-    let found = journal.get(Family(0), &[9]).expect("readable");
+    let found = journal.get(ColumnFamily(0), &[9]).expect("readable");
     assert!(found.is_some());
 }
 
@@ -326,7 +326,12 @@ fn a_stalled_rotation_blocks_only_appends() {
                     .is_some()
             );
             scope.spawn(|| journal.write(put(1), Durability::Synced).expect("a record"));
-            assert!(journal.get(Family(0), &[0]).expect("readable").is_some());
+            assert!(
+                journal
+                    .get(ColumnFamily(0), &[0])
+                    .expect("readable")
+                    .is_some()
+            );
             journal.sync().expect("earlier records become durable");
             segment.sync()
         });
@@ -337,7 +342,7 @@ fn a_stalled_rotation_blocks_only_appends() {
     let journal = open_with(directory.path(), SMALL);
     assert!(
         journal
-            .get(Family(0), &[7; 16])
+            .get(ColumnFamily(0), &[7; 16])
             .expect("readable")
             .is_some()
     );

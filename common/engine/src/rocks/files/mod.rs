@@ -39,7 +39,7 @@ extern "C" fn release(_: Box<Buffer>) {}
 #[cfg(test)]
 mod tests {
     use crate::rocks::{BlockCache, FamilyOptions, Options, Rocks};
-    use crate::{Durability, Family, LogEngine, WriteBatch};
+    use crate::{ColumnFamily, Durability, LogEngine, WriteBatch};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     /// The total number of bytes allocated.
@@ -55,11 +55,11 @@ mod tests {
         let value = (0..300_000_u32).map(|number| crc32fast::hash(&number.to_be_bytes()));
         let value: Vec<u8> = value.flat_map(u32::to_be_bytes).collect();
         let mut batch = WriteBatch::new();
-        batch.put(Family(0), "key", value.clone());
+        batch.put(ColumnFamily(0), "key", value.clone());
         let before = ALLOCATED.load(Ordering::Relaxed);
         open().write(batch, Durability::Synced).expect("a table");
         let allocated = ALLOCATED.load(Ordering::Relaxed) - before;
         assert!(allocated >= value.len());
-        assert!(open().get(Family(0), b"key").expect("a read") == Some(value.into()));
+        assert!(open().get(ColumnFamily(0), b"key").expect("a read") == Some(value.into()));
     }
 }

@@ -98,7 +98,7 @@ impl IncomingSnapshot {
         let Some(SnapshotPairs { family, pairs }) = pairs else {
             return Ok(true);
         };
-        let known = |known: &yadkv_engine::Family| u32::from(known.0) == family;
+        let known = |known: &yadkv_engine::ColumnFamily| u32::from(known.0) == family;
         let family = record::ALL.into_iter().find(known);
         let family = family.ok_or("records of an unknown column family: upgrade this member")?;
         for pair in pairs {

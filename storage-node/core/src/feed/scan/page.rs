@@ -2,7 +2,7 @@
 
 use crate::feed::queue::Encoded;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Family, Result, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Result, Snapshot};
 use yadkv_proto::feedpb::Item;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
@@ -64,7 +64,7 @@ impl Page {
     pub(super) fn scan(
         &mut self,
         snapshot: &dyn Snapshot,
-        family: Family,
+        family: ColumnFamily,
         rest: &mut KeyRange,
         mut visit: impl FnMut(&mut Self, &[u8], &[u8]) -> Result<()>,
     ) -> Result<bool> {

@@ -14,7 +14,7 @@ use crate::mvcc::format::is_garbage;
 use crate::planted::{self, Planted};
 use crate::region::layout::{self, RawValue};
 use crate::request::responder::Outcome;
-use yadkv_engine::{Error, Family};
+use yadkv_engine::{ColumnFamily, Error};
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::GapCause;
@@ -150,7 +150,12 @@ fn change_region(
     })
 }
 
-fn mutate_all(staged: &mut Staged, replica: &mut Replica, family: Family, all: Vec<Mutation>) {
+fn mutate_all(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: ColumnFamily,
+    all: Vec<Mutation>,
+) {
     let before = staged.savepoint();
     for mutation in all {
         mutate(staged, replica, family, mutation);
@@ -162,7 +167,7 @@ fn mutate_all(staged: &mut Staged, replica: &mut Replica, family: Family, all: V
 fn mutate(
     staged: &mut Staged,
     replica: &mut Replica,
-    family: Family,
+    family: ColumnFamily,
     Mutation { key, value, ttl_s }: Mutation,
 ) {
     // The region clock gives every replica, and every replay, the same expiry time.
@@ -183,7 +188,12 @@ fn mutate(
     }
 }
 
-fn delete_range(staged: &mut Staged, replica: &mut Replica, family: Family, range: &KeyRange) {
+fn delete_range(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: ColumnFamily,
+    range: &KeyRange,
+) {
     // The engine also has the keys of other regions, which only their own logs may change.
     let range = range.intersect(&replica.range());
     if !range.is_empty() {
@@ -219,7 +229,7 @@ fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> O
 fn swap_unless_corrupt(
     staged: &mut Staged,
     replica: &mut Replica,
-    family: Family,
+    family: ColumnFamily,
     cas: CompareAndSwap,
 ) -> Result<Result<Outcome, Rejection>, ApplyError> {
     if planted::is(Planted::FailedSwapIsChange) {
@@ -251,7 +261,7 @@ fn swap_unless_corrupt(
 fn compare_and_swap(
     staged: &mut Staged,
     replica: &mut Replica,
-    family: Family,
+    family: ColumnFamily,
     cas: CompareAndSwap,
 ) -> Result<Outcome, ApplyError> {
     // An earlier command of this batch may have written the key, and the engine does not have that yet.

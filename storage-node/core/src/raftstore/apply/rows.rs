@@ -6,13 +6,13 @@ use crate::mvcc::keys;
 use crate::raftstore::split::measure::Amount;
 use crate::region::layout::{self, RawValue};
 use bytes::Bytes;
-use yadkv_engine::{Family, Value};
+use yadkv_engine::{ColumnFamily, Value};
 use yadkv_proto::key::KeyRange;
 
 pub(super) fn put(
     staged: &mut Staged,
     replica: &mut Replica,
-    family: Family,
+    family: ColumnFamily,
     key: Bytes,
     value: Value,
 ) {
@@ -24,7 +24,7 @@ pub(super) fn put(
 pub(super) fn put_raw(
     staged: &mut Staged,
     replica: &mut Replica,
-    family: Family,
+    family: ColumnFamily,
     key: Bytes,
     value: Bytes,
     expires_ms: Option<u64>,
@@ -41,7 +41,7 @@ pub(super) fn put_raw(
     put(staged, replica, family, key, value);
 }
 
-pub(super) fn delete(staged: &mut Staged, replica: &mut Replica, family: Family, key: Bytes) {
+pub(super) fn delete(staged: &mut Staged, replica: &mut Replica, family: ColumnFamily, key: Bytes) {
     replica.deleted.keys += 1;
     staged.delete(family, key);
 }

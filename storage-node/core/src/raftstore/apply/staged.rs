@@ -7,7 +7,7 @@ use crate::region::layout::META;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use yadkv_engine::{Engine, Family, Operation, Value, WriteBatch};
+use yadkv_engine::{ColumnFamily, Engine, Operation, Value, WriteBatch};
 use yadkv_proto::key::KeyRange;
 
 pub(super) struct Staged {
@@ -28,7 +28,7 @@ pub(super) struct Savepoint {
 /// The newest staged change of each key.
 #[derive(Default)]
 struct Index {
-    points: BTreeMap<(Family, Bytes), PointWrite>,
+    points: BTreeMap<(ColumnFamily, Bytes), PointWrite>,
     /// Oldest first.
     ranges: Vec<RangeDeletion>,
     /// Operations of the batch that are indexed.
@@ -44,7 +44,7 @@ struct PointWrite {
 
 struct RangeDeletion {
     position: usize,
-    family: Family,
+    family: ColumnFamily,
     range: KeyRange,
 }
 
@@ -60,15 +60,15 @@ impl Staged {
         }
     }
 
-    pub(super) fn put(&mut self, family: Family, key: Bytes, value: Value) {
+    pub(super) fn put(&mut self, family: ColumnFamily, key: Bytes, value: Value) {
         self.batch.put_value(family, key, value);
     }
 
-    pub(super) fn delete(&mut self, family: Family, key: Bytes) {
+    pub(super) fn delete(&mut self, family: ColumnFamily, key: Bytes) {
         self.batch.delete(family, key);
     }
 
-    pub(super) fn delete_range(&mut self, family: Family, start: Bytes, end: Bytes) {
+    pub(super) fn delete_range(&mut self, family: ColumnFamily, start: Bytes, end: Bytes) {
         self.batch.delete_range(family, start, end);
     }
 
@@ -105,7 +105,7 @@ impl Staged {
     /// The value a key would have if everything staged were written.
     pub(super) fn get(
         &mut self,
-        family: Family,
+        family: ColumnFamily,
         key: &Bytes,
     ) -> yadkv_engine::Result<Option<Bytes>> {
         let index = self.index.get_or_insert_default();

@@ -10,7 +10,7 @@ use crate::region::layout::{DATA, is_expired};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
-use yadkv_engine::{Direction, Family, Result, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Result, Snapshot};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::yadkvpb::{DigestPart, DigestScope};
 
@@ -29,7 +29,7 @@ const KEY_BYTES_MAX: usize = 4 << 20;
 /// The hash of consecutive pairs in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digest {
-    pub family: Family,
+    pub family: ColumnFamily,
     /// The first key.
     pub first: Bytes,
     pub pairs: u64,
@@ -57,7 +57,7 @@ impl Digest {
         }
     }
 
-    fn position(&self) -> (Family, &Bytes) {
+    fn position(&self) -> (ColumnFamily, &Bytes) {
         (self.family, &self.first)
     }
 }
@@ -65,7 +65,7 @@ impl Digest {
 /// A key range in one column family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scope {
-    pub family: Family,
+    pub family: ColumnFamily,
     /// An empty end means the end of the region.
     pub range: KeyRange,
 }
@@ -176,7 +176,7 @@ pub fn first_difference(lists: &[&[Digest]]) -> Option<Scope> {
     })
 }
 
-fn data_family(number: u32) -> Option<Family> {
+fn data_family(number: u32) -> Option<ColumnFamily> {
     DATA.into_iter()
         .find(|family| u32::from(family.0) == number)
 }
@@ -188,7 +188,7 @@ struct DigestBuilder {
 }
 
 impl DigestBuilder {
-    fn new(family: Family, first: &[u8]) -> Self {
+    fn new(family: ColumnFamily, first: &[u8]) -> Self {
         Self {
             digest: Digest {
                 family,

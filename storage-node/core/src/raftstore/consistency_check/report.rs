@@ -2,7 +2,7 @@
 
 use crate::region::layout::FAMILIES;
 use bytes::Bytes;
-use yadkv_engine::Family;
+use yadkv_engine::ColumnFamily;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::yadkvpb::{CheckDifference, CheckGroup, CheckRegionResponse, CheckSilence};
@@ -49,7 +49,7 @@ impl Report {
 /// The first difference between the replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
-    pub family: Family,
+    pub family: ColumnFamily,
     pub key: Bytes,
     /// True if `key` itself differs. Otherwise the difference is at or after it.
     pub exact: bool,

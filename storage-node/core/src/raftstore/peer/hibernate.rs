@@ -285,7 +285,7 @@ fn peers_to_hibernate(
             }
             peers.push(*peer);
         } else if contacts.since_last_message(core, id, now) < LEGACY_PEER_WINDOW
-            || planted::is(Planted::RestsWithAllOnly)
+            || planted::is(Planted::HibernationNeedsAllStores)
         {
             return None;
         }
@@ -345,7 +345,7 @@ pub(crate) fn must_wake(core: &PeerCore, now: Moment) -> bool {
     core.is_hibernating()
         && (!has_live_quorum(core, now)
             || core.view.region().peers.iter().any(has_returned)
-            || planted::is(Planted::SilenceWakesAll))
+            || planted::is(Planted::DeadStoreWakesAll))
 }
 
 /// Returns whether a quorum of voters is on live stores.
@@ -356,7 +356,8 @@ fn has_live_quorum(core: &PeerCore, now: Moment) -> bool {
     let alive = |peer: &&metapb::Peer| {
         peer.id == own || core.liveness.is_alive(StoreId(peer.store_id), now)
     };
-    2 * voters.clone().filter(alive).count() > voters.count() || planted::is(Planted::RestsCutOff)
+    2 * voters.clone().filter(alive).count() > voters.count()
+        || planted::is(Planted::HibernatesWithoutQuorum)
 }
 
 /// Returns whether a request must wake this peer. A follower can redirect without waking,

@@ -9,7 +9,7 @@ use crate::raftstore::message::LoadSplitTask;
 use crate::raftstore::split::load_split;
 use crate::raftstore::task::WriteTask;
 use crate::raw::write;
-use crate::region::load::{ReadLoad, SAMPLE_INTERVAL, Span};
+use crate::region::load::{ReadLoad, RequestKeys, SAMPLE_INTERVAL};
 use crate::region::view::RegionView;
 use bytes::Bytes;
 use std::time::Duration;
@@ -53,7 +53,7 @@ impl Load {
         self.written_bytes += task.bytes as u64;
         if self.sampling_since.is_some() && self.writes.is_multiple_of(SAMPLE_INTERVAL) {
             let key = write::point_keys(&task.operation).next();
-            let span = key.cloned().map(Span::of);
+            let span = key.cloned().map(RequestKeys::of);
             span.into_iter().for_each(|span| view.read_load().add(span));
         }
     }

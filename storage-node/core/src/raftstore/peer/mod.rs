@@ -41,7 +41,7 @@ mod tick;
 pub use contacts::LEADER_MISSING_TIMEOUT;
 
 use super::split::size_tracker::SizeTracker;
-use crate::closed_ts::replica::Promise;
+use crate::closed_ts::replica::ClosedAtIndex;
 use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::region::records::ApplyState;
@@ -218,7 +218,7 @@ impl Peer {
 
     /// Returns what this leader can promise once a quorum confirms its term. The floor must be at
     /// least `ts`.
-    pub(crate) fn prepare_promise(&self, ts: Ts) -> Option<Promise> {
+    pub(crate) fn prepare_promise(&self, ts: Ts) -> Option<ClosedAtIndex> {
         assert!(
             self.core.stamps.floor() >= ts,
             "later entries must be stamped above {ts}"
@@ -237,7 +237,7 @@ impl Peer {
             } else {
                 clear
             };
-            Promise {
+            ClosedAtIndex {
                 ts,
                 // The commit index would miss the entries in flight, whose stamps may be below `ts`.
                 index: self.core.node.last_index(),

@@ -81,7 +81,7 @@ impl Peer {
 
     /// Returns the region size if it is known. An empty region reports 1, because 0 means unknown.
     pub fn known_size(&self) -> Option<u64> {
-        let known = if planted::is(Planted::UnknownSizeTold) {
+        let known = if planted::is(Planted::UnknownSizeReported) {
             Some(self.size.estimate())
         } else {
             self.size.known()

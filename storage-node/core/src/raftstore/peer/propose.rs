@@ -86,7 +86,7 @@ impl Queue {
                 break;
             };
             self.bytes -= next.bytes;
-            let kept = planted::is(Planted::VerdictKeptOverTerms);
+            let kept = planted::is(Planted::EvaluationKeptOverTerms);
             if next.term.is_some_and(|evaluated| evaluated != term) && !kept {
                 next.responder.reject(region_error::stale_command());
                 continue;
@@ -232,7 +232,7 @@ impl Writes {
         task: WriteTask,
         config: &Config,
     ) {
-        let kept = planted::is(Planted::VerdictKeptOverTerms);
+        let kept = planted::is(Planted::EvaluationKeptOverTerms);
         // Since the evaluation, another leader or a range deletion may have changed the keys without taking
         // their latches.
         if task.token.is_some() && task.token != core.view.eval_token() && !kept {

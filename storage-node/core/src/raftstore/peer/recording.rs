@@ -6,7 +6,7 @@
 //! from its own first round.
 
 use super::peer_core::PeerCore;
-use crate::closed_ts::demand::Wanted;
+use crate::closed_ts::demand::DemandExpiry;
 use crate::closed_ts::round::ClosingRound;
 use crate::planted::{self, Planted};
 use yadkv_proto::id::{Index, Term};
@@ -34,7 +34,7 @@ impl HistoryRecording {
         &mut self,
         core: &PeerCore,
         round: &ClosingRound,
-        wanted: Option<&Wanted>,
+        wanted: Option<&DemandExpiry>,
         now: Moment,
     ) -> Option<Track> {
         let history = core.applied.history;

@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::raftstore::inspect::PendingRequests;
 use crate::raftstore::message::{Effects, SizeCheckTask};
-use crate::raftstore::split::measure::Limits;
+use crate::raftstore::split::measure::SplitLimits;
 use yadkv_proto::time::{Moment, Now};
 
 /// Maximum size checks per worker round. After a restart every region needs one, and the checker's
@@ -108,7 +108,7 @@ impl Peer {
             && self.contacts.gone_since().is_none()
             && !self.reads.has_held_requests()
             && self.compaction.is_idle(&self.core)
-            && (!expires || planted::is(Planted::RestsWhileValuesExpire))
+            && (!expires || planted::is(Planted::HibernatesWithPendingTtl))
             && !self.size.is_checking()
             && !self.checks.is_comparing()
             && !self.splitting.is_in_progress()
@@ -123,7 +123,9 @@ impl Peer {
         if self.size.is_checking() || effects.size_checks.len() >= CHECKS_PER_ROUND_MAX {
             return;
         }
-        let due = self.size.due(self.is_leader(), &Limits::of(config), now);
+        let due = self
+            .size
+            .due(self.is_leader(), &SplitLimits::of(config), now);
         if let Some(check) = due {
             self.size.begin(&check, self.core.view.version(), now);
             effects.size_checks.push(SizeCheckTask {
@@ -138,6 +140,8 @@ impl Peer {
     /// Returns whether no size check will become due without further writes.
     fn is_size_current(&self, config: &Config) -> bool {
         let whenever = Moment(u64::MAX);
-        self.size.due(true, &Limits::of(config), whenever).is_none()
+        self.size
+            .due(true, &SplitLimits::of(config), whenever)
+            .is_none()
     }
 }

@@ -55,7 +55,7 @@ pub struct LifecycleDone {
 pub struct Engines {
     pub kv: Arc<dyn Engine>,
     /// The data engine's SST ingestion interface.
-    pub intake: Arc<dyn Ingest>,
+    pub ingester: Arc<dyn Ingest>,
     pub log: LogStore,
 }
 
@@ -228,7 +228,7 @@ impl LifecycleJob {
                 (Step::Ingest, Some(Wrote::Log))
             }
             (JobKind::Install(this, _), Step::Ingest) => {
-                engines.intake.ingest(&this.set)?;
+                engines.ingester.ingest(&this.set)?;
                 (Step::Finish, None)
             }
             (JobKind::Install(this, _), Step::Finish) => {
@@ -237,7 +237,7 @@ impl LifecycleJob {
             }
             (JobKind::Install(this, received), Step::CleanUp) => {
                 // Until the normal state is durable, a restart needs the staged files again.
-                engines.intake.discard(&this.set)?;
+                engines.ingester.discard(&this.set)?;
                 match (received.take(), self.rejection.take()) {
                     (Some(received), Some(reason)) => received.reject(reason),
                     (Some(received), None) => received.done(),
@@ -437,9 +437,9 @@ pub(crate) fn delete_log(
 pub fn discard_orphans(engines: &Engines) -> Result<(), StoreError> {
     let records = records::load_regions(&*engines.kv)?;
     let wanted = |set: &String| records.iter().any(|record| record.staged == *set);
-    for set in engines.intake.staged()? {
+    for set in engines.ingester.staged()? {
         if !wanted(&set) {
-            engines.intake.discard(&set)?;
+            engines.ingester.discard(&set)?;
         }
     }
     Ok(())

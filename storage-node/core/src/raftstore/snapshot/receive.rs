@@ -10,7 +10,7 @@ use crate::region::registry::RegionRegistry;
 use crate::region::view::RegionView;
 use std::sync::Arc;
 use yadkv_consensus::{ChunkDecoder, ChunkError};
-use yadkv_engine::{Family, Ingest, IngestWriter};
+use yadkv_engine::{ColumnFamily, Ingest, IngestWriter};
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
@@ -158,10 +158,10 @@ pub struct SnapshotReceiver<'a> {
 
 impl<'a> SnapshotReceiver<'a> {
     /// Begins to stage, after the first chunk.
-    pub fn begin(intake: &'a dyn Ingest, head: &Header) -> Result<Self, ReceiveError> {
+    pub fn begin(ingester: &'a dyn Ingest, head: &Header) -> Result<Self, ReceiveError> {
         Ok(Self {
             range: KeyRange::of(&head.region),
-            stage: intake.stage(&head.staging_name())?,
+            stage: ingester.stage(&head.staging_name())?,
             opener: ChunkDecoder::default(),
         })
     }
@@ -180,7 +180,7 @@ impl<'a> SnapshotReceiver<'a> {
         Ok(false)
     }
 
-    fn put(&mut self, family: Family, pairs: &SnapshotPairs) -> Result<(), ReceiveError> {
+    fn put(&mut self, family: ColumnFamily, pairs: &SnapshotPairs) -> Result<(), ReceiveError> {
         for pair in &pairs.pairs {
             let is_inside = match family {
                 layout::HISTORY => {

@@ -5,7 +5,7 @@
 //! requests hit one key or cross every candidate.
 
 use super::split_key::legal_inside;
-use crate::region::load::Span;
+use crate::region::load::RequestKeys;
 use bytes::Bytes;
 use yadkv_proto::key::KeyRange;
 
@@ -18,7 +18,7 @@ const SPANS_MIN: usize = 32;
 const CROSSING: usize = 4;
 
 /// Returns legal, ascending split keys for up to `parts` regions, each of which has requests.
-pub fn split_keys(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> {
+pub fn split_keys(range: &KeyRange, spans: &[RequestKeys], parts: usize) -> Vec<Bytes> {
     if spans.len() < SPANS_MIN {
         return Vec::new();
     }
@@ -30,7 +30,7 @@ pub fn split_keys(range: &KeyRange, spans: &[Span], parts: usize) -> Vec<Bytes> 
     keys.dedup();
     let before = |key: &Bytes| spans.iter().filter(|span| span.first < *key).count();
     let across = |key: &Bytes| {
-        let crosses = |span: &&Span| span.first < *key && span.last >= *key;
+        let crosses = |span: &&RequestKeys| span.first < *key && span.last >= *key;
         spans.iter().filter(crosses).count()
     };
     let candidates = keys
@@ -71,8 +71,8 @@ mod tests {
         format!("k{number:06}").into()
     }
 
-    fn points(numbers: impl Iterator<Item = u32>) -> Vec<Span> {
-        numbers.map(|number| Span::of(key(number))).collect()
+    fn points(numbers: impl Iterator<Item = u32>) -> Vec<RequestKeys> {
+        numbers.map(|number| RequestKeys::of(key(number))).collect()
     }
 
     fn all() -> KeyRange {
@@ -89,7 +89,7 @@ mod tests {
         edges.extend(split_keys);
         edges.push("l".into());
         for pair in edges.windows(2) {
-            let inside = |span: &&Span| span.first >= pair[0] && span.first < pair[1];
+            let inside = |span: &&RequestKeys| span.first >= pair[0] && span.first < pair[1];
             let count = spans.iter().filter(inside).count();
             assert!((24..=40).contains(&count), "{count} of 128 in {pair:?}");
         }
@@ -108,13 +108,13 @@ mod tests {
     #[test]
     fn split_keys_avoid_scans() {
         // Each scan reads one of four disjoint ranges.
-        let span = |at: u32| Span {
+        let span = |at: u32| RequestKeys {
             first: key(at % 4 * 1000 + at % 7),
             last: key(at % 4 * 1000 + 900),
         };
         let found = split_keys(&all(), &(0..128).map(span).collect::<Vec<_>>(), 4);
         assert_eq!(found, [key(1000), key(2000), key(3000)]);
-        let everything = |at: u32| Span {
+        let everything = |at: u32| RequestKeys {
             first: key(at),
             last: key(5000),
         };
@@ -132,7 +132,7 @@ mod tests {
             let range = KeyRange::new(key(range.0), key(range.1));
             let spans: Vec<_> = spans
                 .into_iter()
-                .map(|(first, more)| Span { first: key(first), last: key(first + more) })
+                .map(|(first, more)| RequestKeys { first: key(first), last: key(first + more) })
                 .collect();
             let split_keys = split_keys(&range, &spans, parts);
             prop_assert!(split_keys.len() < parts.max(1));

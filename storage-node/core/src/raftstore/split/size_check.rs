@@ -7,15 +7,15 @@
 //!
 //! After a split, the statistics only apportion the parent's better estimate.
 
-use super::measure::{Amount, Limits, Measurement, measure};
+use super::measure::{Amount, Measurement, SplitLimits, measure};
 use crate::region::layout::DATA;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use yadkv_engine::{ApproximateSize, Direction, Engine, Family};
+use yadkv_engine::{ApproximateSize, ColumnFamily, Direction, Engine};
 use yadkv_proto::key::KeyRange;
 
 /// The most that an approximate check reads per column family. Every replica runs one at startup.
-const PROBE: Limits = Limits {
+const PROBE: SplitLimits = SplitLimits {
     bytes: 32 << 10,
     keys: 256,
 };
@@ -25,7 +25,7 @@ pub enum SizeCheck {
     /// Estimate the size, as a share of the parent's if one is given.
     Approximate(Option<SplitParent>),
     /// Scan the region, and choose split keys if it exceeds the limits.
-    Exact(Limits),
+    Exact(SplitLimits),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +101,11 @@ fn extent(engine: &dyn Engine, range: &KeyRange) -> yadkv_engine::Result<Amount>
     Ok(amount)
 }
 
-fn sst_size(engine: &dyn Engine, family: Family, range: &KeyRange) -> yadkv_engine::Result<Amount> {
+fn sst_size(
+    engine: &dyn Engine,
+    family: ColumnFamily,
+    range: &KeyRange,
+) -> yadkv_engine::Result<Amount> {
     let ApproximateSize { bytes, keys } =
         engine.approximate_size(family, &range.start, &range.end)?;
     Ok(Amount { bytes, keys })
@@ -124,7 +128,7 @@ fn approximate(engine: &Arc<dyn Engine>, range: &KeyRange) -> yadkv_engine::Resu
 
 fn count_if_few(
     engine: &Arc<dyn Engine>,
-    family: Family,
+    family: ColumnFamily,
     range: &KeyRange,
 ) -> yadkv_engine::Result<Option<Amount>> {
     let mut found = Amount::default();
@@ -191,7 +195,7 @@ mod tests {
         let range = KeyRange::new("b", "c");
         let approximate = check(SizeCheck::Approximate(None), range.clone());
         assert_eq!(approximate, SizeCheckResult::Approximate(amount(20, 2)));
-        let limits = Limits {
+        let limits = SplitLimits {
             bytes: 1000,
             keys: 1000,
         };

@@ -18,7 +18,7 @@
 //! than an eighth of the limit too low. Overwritten, deleted and expired values count until the
 //! next exact check.
 
-use super::measure::{Amount, Limits, Measurement};
+use super::measure::{Amount, Measurement, SplitLimits};
 use super::size_check::{SizeCheck, SizeCheckResult, SplitParent};
 use std::ops::{AddAssign, Sub};
 use std::time::Duration;
@@ -212,7 +212,7 @@ impl SizeTracker {
     }
 
     /// Returns the check that is due, if any.
-    pub(crate) fn due(&self, leads: bool, limits: &Limits, now: Moment) -> Option<SizeCheck> {
+    pub(crate) fn due(&self, leads: bool, limits: &SplitLimits, now: Moment) -> Option<SizeCheck> {
         let exact = match &self.measured {
             Measured::Never => return Some(SizeCheck::Approximate(None)),
             Measured::SplitFrom(parent) => {
@@ -300,7 +300,7 @@ impl SizeTracker {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits = Limits {
+    const LIMITS: SplitLimits = SplitLimits {
         bytes: 800,
         keys: 80,
     };

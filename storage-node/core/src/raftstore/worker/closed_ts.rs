@@ -6,9 +6,9 @@
 
 use super::Worker;
 use crate::closed_ts::demand::Interest;
-use crate::closed_ts::demand::Server;
+use crate::closed_ts::demand::ServedBy;
 use crate::closed_ts::quorum::{ByStore, Candidate, OpenRound};
-use crate::closed_ts::replica::Promise;
+use crate::closed_ts::replica::ClosedAtIndex;
 use crate::closed_ts::round::{ClosingRound, Scope, Unwatched};
 use crate::region::view::RegionView;
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,7 +158,7 @@ impl Worker {
                     // nothing.
                     if let Some(view) = view(region).filter(|view| view.version() == region.version)
                     {
-                        view.closed_ts().promise(Promise {
+                        view.closed_ts().promise(ClosedAtIndex {
                             ts: Ts(ts.0.saturating_sub(region.behind)),
                             index: Index(region.index),
                         });
@@ -171,7 +171,7 @@ impl Worker {
                     needs_history: region.record,
                 });
                 store_state.demand.renew(
-                    Server::Follower,
+                    ServedBy::Follower,
                     regions,
                     Duration::from_millis(message.interval_ms.into()),
                     now,
@@ -220,7 +220,7 @@ impl Worker {
             .shared
             .store_state
             .demand
-            .interval(Server::Local, now)
+            .interval(ServedBy::Local, now)
             .as_millis() as u32;
         for (store, regions) in messages
             .into_iter()

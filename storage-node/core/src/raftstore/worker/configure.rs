@@ -6,18 +6,18 @@
 use super::Worker;
 use crate::config::Config;
 use crate::raftstore::peer::Peer;
-use crate::raftstore::split::measure::Limits;
+use crate::raftstore::split::measure::SplitLimits;
 use yadkv_proto::time::Now;
 
 impl Worker {
     pub(super) fn configure(&mut self, wanted: &Config, now: Now) {
         let config = &mut self.shared.config;
-        let limits = Limits::of(config);
+        let limits = SplitLimits::of(config);
         let interval = config.check_interval;
         if !config.update_online(wanted) {
             return;
         }
-        let sizes = limits != Limits::of(config);
+        let sizes = limits != SplitLimits::of(config);
         let checks = interval != config.check_interval;
         for peer in self.peers.values_mut() {
             if sizes {

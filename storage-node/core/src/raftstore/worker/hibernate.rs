@@ -126,7 +126,7 @@ impl Worker {
         }
         self.tick_hibernating(now);
         self.expire_lock_waits(now.moment);
-        if planted::is(Planted::BeatsRenewLeases) {
+        if planted::is(Planted::LivenessRenewsLease) {
             let hibernating = self.peers.values().filter(|peer| peer.is_hibernating());
             hibernating.for_each(|peer| hibernate::renew_lease_by_liveness(&peer.core, now.moment));
         }

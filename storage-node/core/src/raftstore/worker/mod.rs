@@ -18,11 +18,11 @@ mod configure;
 mod hibernate;
 mod inspect;
 mod liveness;
+mod lost_stores;
 mod merge;
 mod peer_lifecycle;
 mod receive;
 mod recover;
-mod shut_out;
 mod split;
 mod uninitialized;
 mod unsynced;
@@ -66,7 +66,7 @@ pub struct Shared {
     pub config: Config,
     pub kv: Arc<dyn Engine>,
     /// The data engine's SST ingestion interface.
-    pub intake: Arc<dyn Ingest>,
+    pub ingester: Arc<dyn Ingest>,
     pub log: LogStore,
     pub store_state: Arc<StoreState>,
 }
@@ -75,7 +75,7 @@ impl Shared {
     pub fn engines(&self) -> Engines {
         Engines {
             kv: self.kv.clone(),
-            intake: self.intake.clone(),
+            ingester: self.ingester.clone(),
             log: self.log.clone(),
         }
     }
@@ -93,7 +93,7 @@ pub struct Worker {
     unsynced: unsynced::Unsynced,
     effects: Effects,
     pending_votes: split::PendingVotes,
-    shut_out: shut_out::ShutOut,
+    lost_stores: lost_stores::LostStores,
     closing: closed_ts::OpenRounds,
     hibernation: hibernate::HibernationTracker,
     beats: liveness::Beats,
@@ -112,7 +112,7 @@ impl Worker {
     pub fn open(shared: Shared, shard: Shard, now: Now) -> Result<Self, StoreError> {
         shared.store_state.stamps.restore(&shared.log)?;
         let mut worker = Self {
-            shut_out: shut_out::ShutOut::load(&shared)?,
+            lost_stores: lost_stores::LostStores::load(&shared)?,
             closing: closed_ts::OpenRounds::default(),
             shared,
             shard,

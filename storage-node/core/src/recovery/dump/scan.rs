@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Error, Family, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Error, Snapshot};
 use yadkv_proto::key::KeyRange;
 
 const PAGE_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ pub struct Skipped {
 /// skips that one key. Returns the unreadable keys that end the page, and the keys that are left.
 pub(super) fn page(
     snapshot: &dyn Snapshot,
-    family: Family,
+    family: ColumnFamily,
     range: &KeyRange,
     mut visit: impl FnMut(&[u8], Bytes) -> Result<usize, Error>,
 ) -> (Option<Skipped>, Option<KeyRange>) {

@@ -56,7 +56,7 @@ pub(super) fn evaluate(
     } else {
         for (key, is_locked, status) in others {
             match status {
-                TxnStatus::Unknown if planted::is(Planted::SecondaryUnmarked) => {}
+                TxnStatus::Unknown if planted::is(Planted::SecondaryNotRolledBack) => {}
                 TxnStatus::Unknown if commit_ts == Ts::ZERO => {
                     rows.roll_back(&key, start_ts, is_locked)
                 }

@@ -25,7 +25,7 @@ use crate::region::layout::{DEFAULT, RecordError, WRITE};
 use crate::request::read_result::ReadError;
 use bytes::Bytes;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Error, Family, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Error, Snapshot};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
@@ -58,7 +58,7 @@ type Classifier<'a> = dyn FnMut(bool, &[u8], &[u8]) -> Result<Option<bool>, Reco
 /// Scans a column family for garbage. Stops only between keys.
 fn scan_family(
     snapshot: &dyn Snapshot,
-    family: Family,
+    family: ColumnFamily,
     range: &KeyRange,
     classify: &mut Classifier<'_>,
 ) -> Result<Candidates, Error> {
@@ -290,7 +290,7 @@ fn collect_key(
 /// Visits a key's rows between `from` and its oldest timestamp, until the visitor returns false.
 fn for_each_row(
     snapshot: &dyn Snapshot,
-    family: Family,
+    family: ColumnFamily,
     key: &Bytes,
     from: &Bytes,
     direction: Direction,

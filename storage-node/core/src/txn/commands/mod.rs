@@ -108,7 +108,7 @@ pub fn latch_keys(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
         }
         StoreRequest::KvPessimisticLock(lock) => pessimistic::keys(lock),
         StoreRequest::KvPessimisticRollback(rollback) => stored(&rollback.keys),
-        StoreRequest::Sweep(_) if planted::is(Planted::SweepWithoutLatch) => Ok(Vec::new()),
+        StoreRequest::Sweep(_) if planted::is(Planted::GcWithoutLatch) => Ok(Vec::new()),
         StoreRequest::Sweep(sweep) => Ok(sweep.keys.clone()),
         _ => Ok(Vec::new()),
     }
@@ -327,7 +327,7 @@ impl Rows {
         if is_locked {
             self.unlock(key);
         }
-        if !planted::is(Planted::MarkForgotten) {
+        if !planted::is(Planted::RollbackRecordOmitted) {
             self.put_txn_record(key, start_ts, &TxnRecord::RolledBack);
         }
     }

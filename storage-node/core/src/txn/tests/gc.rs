@@ -35,7 +35,7 @@ impl Fixture {
         }
     }
 
-    fn rows(&self, family: yadkv_engine::Family) -> Vec<(Bytes, Bytes)> {
+    fn rows(&self, family: yadkv_engine::ColumnFamily) -> Vec<(Bytes, Bytes)> {
         let mut rows = Vec::new();
         let visit = &mut |key: &[u8], value: &[u8]| {
             rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));

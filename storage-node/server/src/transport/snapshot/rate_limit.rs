@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn mean_covers_only_new_observations() {
-        let meters = yadkv_metrics::Meters::new("test");
+        let meters = yadkv_metrics::MetricRegistry::new("test");
         let about = yadkv_metrics::about("seconds", "Time.", "How long?");
         let times = meters.latency(about).expect("a new name");
         let mut mean = Mean::default();

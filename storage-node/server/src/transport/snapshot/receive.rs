@@ -27,7 +27,7 @@ const CHUNKS_IN_FLIGHT: usize = 4;
 pub struct IncomingSnapshots {
     pub cluster: ClusterId,
     pub dispatcher: Arc<Dispatcher>,
-    pub intake: Arc<dyn Ingest>,
+    pub ingester: Arc<dyn Ingest>,
     pub router: Router,
     pub slots: Slots,
     /// Regions whose snapshot is arriving.
@@ -92,7 +92,7 @@ impl IncomingSnapshots {
         drop(receiving);
         let installing = self.metrics.regions.snapshot("install");
         // Spawn a task, so that this finishes even if the sender disconnects.
-        let intake = self.intake.clone();
+        let ingester = self.ingester.clone();
         let router = self.router.clone();
         let install = tokio::spawn(async move {
             let set = head.staging_name();
@@ -102,7 +102,7 @@ impl IncomingSnapshots {
             router.send(region, Input::Snapshot(received));
             let end = outcome.await.unwrap_or(SnapshotOutcome::Stopped);
             if end != SnapshotOutcome::Stopped {
-                discard(intake, set).await;
+                discard(ingester, set).await;
             }
             drop((guard, installing));
             end
@@ -116,12 +116,12 @@ impl IncomingSnapshots {
         mut chunks: Streaming<SnapshotChunk>,
     ) -> Result<(), String> {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
-        let intake = self.intake.clone();
+        let ingester = self.ingester.clone();
         let head = head.clone();
         let staging = tokio::task::spawn_blocking(move || {
-            let staged = stage(&*intake, &head, &mut receiver);
+            let staged = stage(&*ingester, &head, &mut receiver);
             if staged.is_err() {
-                let _ = intake.discard(&head.staging_name());
+                let _ = ingester.discard(&head.staging_name());
             }
             staged
         });
@@ -147,11 +147,11 @@ impl IncomingSnapshots {
 }
 
 fn stage(
-    intake: &dyn Ingest,
+    ingester: &dyn Ingest,
     head: &Header,
     chunks: &mut mpsc::Receiver<SnapshotChunk>,
 ) -> Result<(), ReceiveError> {
-    let mut receiving = SnapshotReceiver::begin(intake, head)?;
+    let mut receiving = SnapshotReceiver::begin(ingester, head)?;
     while let Some(chunk) = chunks.blocking_recv() {
         if receiving.add_chunk(chunk)? {
             break;
@@ -160,8 +160,8 @@ fn stage(
     receiving.finish()
 }
 
-async fn discard(intake: Arc<dyn Ingest>, set: String) {
-    let discarded = tokio::task::spawn_blocking(move || intake.discard(&set)).await;
+async fn discard(ingester: Arc<dyn Ingest>, set: String) {
+    let discarded = tokio::task::spawn_blocking(move || ingester.discard(&set)).await;
     if let Ok(Err(error)) = discarded {
         tracing::warn!(%error, "cannot discard staged files until the next start");
     }

@@ -4,7 +4,7 @@ use super::OpenSsl;
 use crate::access::{TIMEOUT, assert_fails};
 use prost::Message;
 use yadkv_engine::rocks::{BlockCache, FamilyOptions, Options, Rocks};
-use yadkv_engine::{Durability, Family, LogEngine, WriteBatch};
+use yadkv_engine::{ColumnFamily, Durability, LogEngine, WriteBatch};
 use yadkv_proto::accesspb::{Grant, Mode, Policy, Role};
 use yadkv_proto::placementpb::AccessRecord;
 use yadkv_test_kit::access::Secured;
@@ -84,7 +84,7 @@ fn store_policy_of_0_3(cluster: &mut Secured, grant: Grant) {
         let families = ["meta", "store", "region", "leader", "keyspace"].map(FamilyOptions::new);
         let options = Options::new(families.into(), BlockCache::new(1 << 20));
         let mut batch = WriteBatch::new();
-        batch.put(Family(0), "access", record.encode_to_vec());
+        batch.put(ColumnFamily(0), "access", record.encode_to_vec());
         let engine = Rocks::open(member.data().join("kv"), &options).unwrap();
         engine.write(batch, Durability::Synced).unwrap();
         drop(engine);

@@ -37,7 +37,7 @@ use crate::config::Config;
 use crate::region::layout::{DATA, is_expired};
 use bytes::Bytes;
 use std::ops::{AddAssign, ControlFlow, Sub};
-use yadkv_engine::{Direction, Family, Snapshot};
+use yadkv_engine::{ColumnFamily, Direction, Snapshot};
 use yadkv_proto::key::KeyRange;
 
 /// Samples per limit.
@@ -49,14 +49,14 @@ const SAMPLE_KEY_BYTES_MAX: usize = 16 << 20;
 
 /// The target size of a region. A limit of 0 acts like 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct SplitLimits {
     /// Bytes of keys and values, as they are stored.
     pub bytes: u64,
     /// Pairs, over all families.
     pub keys: u64,
 }
 
-impl Limits {
+impl SplitLimits {
     /// Returns the configured limits.
     pub fn of(config: &Config) -> Self {
         Self {
@@ -115,7 +115,7 @@ pub struct Measurement {
 pub fn measure(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
-    limits: &Limits,
+    limits: &SplitLimits,
     clock_ms: u64,
 ) -> yadkv_engine::Result<Measurement> {
     let mut sampler = Sampler::new(limits);
@@ -185,7 +185,7 @@ impl Sub for Amount {
 
 /// A run of consecutive keys in one column family.
 struct Sample {
-    family: Family,
+    family: ColumnFamily,
     first: Bytes,
     amount: Amount,
 }
@@ -196,12 +196,12 @@ struct Sampler {
     /// The total size of the samples' first keys.
     key_bytes: usize,
     /// The size of a full sample.
-    step: Limits,
+    step: SplitLimits,
     total: Amount,
 }
 
 impl Sampler {
-    fn new(limits: &Limits) -> Self {
+    fn new(limits: &SplitLimits) -> Self {
         Self {
             samples: Vec::new(),
             key_bytes: 0,
@@ -210,7 +210,7 @@ impl Sampler {
         }
     }
 
-    fn visit(&mut self, family: Family, key: &[u8], value: &[u8]) {
+    fn visit(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) {
         let amount = Amount {
             bytes: (key.len() + value.len()) as u64,
             keys: 1,
@@ -229,7 +229,7 @@ impl Sampler {
         }
     }
 
-    fn begin(&mut self, family: Family, key: &[u8], amount: Amount) {
+    fn begin(&mut self, family: ColumnFamily, key: &[u8], amount: Amount) {
         if self.samples.len() >= SAMPLES_MAX || self.key_bytes >= SAMPLE_KEY_BYTES_MAX {
             self.join_neighbours();
         }
@@ -255,7 +255,7 @@ impl Sampler {
     }
 }
 
-fn choose(sampler: Sampler, range: &KeyRange, limits: &Limits) -> Vec<Bytes> {
+fn choose(sampler: Sampler, range: &KeyRange, limits: &SplitLimits) -> Vec<Bytes> {
     let Sampler {
         mut samples, total, ..
     } = sampler;

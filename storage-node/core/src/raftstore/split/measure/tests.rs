@@ -10,7 +10,7 @@ use yadkv_proto::codec;
 const NO_LIMIT: u64 = 1 << 40;
 
 /// Builds an engine from keys and value lengths.
-fn engine(pairs: impl IntoIterator<Item = (Family, Bytes, usize)>) -> Memory {
+fn engine(pairs: impl IntoIterator<Item = (ColumnFamily, Bytes, usize)>) -> Memory {
     let engine = Memory::new(crate::region::layout::FAMILIES.len());
     let mut batch = WriteBatch::new();
     for (family, key, value_len) in pairs {
@@ -23,7 +23,7 @@ fn engine(pairs: impl IntoIterator<Item = (Family, Bytes, usize)>) -> Memory {
 }
 
 fn checked(engine: &Memory, range: &KeyRange, bytes: u64, keys: u64) -> Measurement {
-    let limits = Limits { bytes, keys };
+    let limits = SplitLimits { bytes, keys };
     measure(&*engine.snapshot(), range, &limits, 0).expect("no failure is injected")
 }
 
@@ -61,11 +61,11 @@ fn row(owner: &[u8], number: u64) -> Bytes {
 
 #[test]
 fn splits_only_above_one_and_a_half_limits() {
-    let limits = Limits { bytes: 11, keys: 4 };
+    let limits = SplitLimits { bytes: 11, keys: 4 };
     assert!(!limits.is_over(amount(16, 6)));
     assert!(limits.is_over(amount(17, 0)));
     assert!(limits.is_over(amount(0, 7)));
-    let all = Limits {
+    let all = SplitLimits {
         bytes: u64::MAX,
         keys: u64::MAX,
     };
@@ -258,7 +258,7 @@ fn split_key_count_is_bounded() {
 
 #[test]
 fn samples_are_bounded() {
-    let mut sampler = Sampler::new(&Limits {
+    let mut sampler = Sampler::new(&SplitLimits {
         bytes: 64,
         keys: 64,
     });
@@ -266,7 +266,7 @@ fn samples_are_bounded() {
     let counts = [40_001, 1, 90_003];
     for (family, count) in counts.into_iter().enumerate() {
         for number in 0..count {
-            sampler.visit(Family(family as u8), &user(number), b"");
+            sampler.visit(ColumnFamily(family as u8), &user(number), b"");
             assert!(sampler.samples.len() <= SAMPLES_MAX);
         }
     }
@@ -290,7 +290,7 @@ fn samples_are_bounded() {
 
 #[test]
 fn keys_of_samples_are_bounded() {
-    let mut sampler = Sampler::new(&Limits {
+    let mut sampler = Sampler::new(&SplitLimits {
         bytes: 64,
         keys: 64,
     });
@@ -309,7 +309,7 @@ fn keys_of_samples_are_bounded() {
 }
 
 /// Keys of V1 (plain) or V2, in several families, without rows that must stay together.
-fn pairs() -> impl Strategy<Value = Vec<(Family, Bytes, usize)>> {
+fn pairs() -> impl Strategy<Value = Vec<(ColumnFamily, Bytes, usize)>> {
     let value_len = prop_oneof![9 => 0..200_usize, 1 => 200..6000_usize];
     let pair = (any::<bool>(), 0..5000_u64, value_len);
     proptest::collection::vec(pair, 1..600).prop_map(|pairs| {
@@ -325,7 +325,7 @@ fn pairs() -> impl Strategy<Value = Vec<(Family, Bytes, usize)>> {
 }
 
 /// Rows of few encoded keys and plain keys, in all families.
-fn rows() -> impl Strategy<Value = Vec<(Family, Bytes, usize)>> {
+fn rows() -> impl Strategy<Value = Vec<(ColumnFamily, Bytes, usize)>> {
     let family = prop::sample::select(DATA.to_vec());
     let owner = prop::sample::select(vec![&b""[..], b"a", b"abcdefgh", b"abcdefghi", b"z"]);
     let key = prop_oneof![
@@ -341,7 +341,7 @@ proptest! {
     fn parts_have_their_sizes(pairs in pairs(), keys in 16..200_u64, bytes in 2000..40_000_u64) {
         let everything = KeyRange::default();
         let engine = engine(pairs.iter().cloned());
-        let limits = Limits { bytes, keys };
+        let limits = SplitLimits { bytes, keys };
         let found = checked(&engine, &everything, bytes, keys);
         prop_assert!(found.split_keys.is_empty() || limits.is_over(amount(found.size.bytes, found.size.keys)));
         let sizes = parts(&engine, &everything, &found.split_keys);
@@ -375,7 +375,7 @@ proptest! {
     ) {
         let range = KeyRange::new(start, end);
         let engine = engine(rows.iter().cloned());
-        let limits = Limits { bytes, keys };
+        let limits = SplitLimits { bytes, keys };
         let found = checked(&engine, &range, bytes, keys);
 
         let inside: std::collections::BTreeMap<_, _> = rows

@@ -10,12 +10,12 @@ use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::yadkvpb::Envelope;
 
 /// The results of earlier recoveries. They change only while no worker runs.
-pub(super) struct ShutOut {
+pub(super) struct LostStores {
     lost_stores: BTreeSet<u64>,
     retired_peers: BTreeSet<u64>,
 }
 
-impl ShutOut {
+impl LostStores {
     /// Also publishes what the rest of the store needs from the recovery record.
     pub(super) fn load(shared: &Shared) -> Result<Self, StoreError> {
         let record = records::recovery_record(&*shared.kv)?;
@@ -44,7 +44,7 @@ impl Worker {
     pub(super) fn shuts_out(&mut self, envelope: &Envelope) -> Result<bool, StoreError> {
         let from = envelope.from.unwrap_or_default();
         let to = envelope.to.unwrap_or_default();
-        if self.shut_out.lost_stores.contains(&from.store_id)
+        if self.lost_stores.lost_stores.contains(&from.store_id)
             && !planted::is(Planted::LostStoreAccepted)
         {
             self.effects
@@ -62,7 +62,7 @@ impl Worker {
         }
         let region = RegionId(envelope.region_id);
         let is_retired =
-            self.shut_out.retired_peers.contains(&to.id) && !self.peers.contains_key(&region);
+            self.lost_stores.retired_peers.contains(&to.id) && !self.peers.contains_key(&region);
         if is_retired && envelope.message.as_ref().is_some_and(is_from_leader) {
             self.shared.store_state.report_retired(region);
         }
