@@ -20,10 +20,13 @@ TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-import \
 	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
 
+# The tutorial's workspace. Its lints have their own directory, because CI runs them beside `make test-tutorial`.
+MINIKV := --manifest-path tutorial/minikv/Cargo.toml --locked --target-dir target/tutorial/lint
+
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground check build-tests test test-ecosystem test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground check build-tests test test-tutorial test-ecosystem test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # A quick release build that optimises the request path and omits `yadkv-bench`.
 playground: rocksdb
@@ -42,6 +45,12 @@ build-tests: setup-test
 test: build-tests
 	cargo test --workspace --no-fail-fast -- $(TEST_FLAGS)
 	cargo xtask tidy
+	@$(MAKE) --no-print-directory test-tutorial
+
+# Each step of the tutorial, blank and solved, and the classic mistakes. It needs no RocksDB.
+test-tutorial:
+	@xtask/scripts/install-packages build-essential ca-certificates curl
+	cargo xtask test-tutorial
 
 test-ecosystem: setup-ecosystem build-tests
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS)
@@ -73,6 +82,8 @@ lint-rust: rocksdb
 	cargo clippy --workspace --features planted-bugs --all-targets -- -D warnings
 	cargo clippy --workspace --features planted-bugs --test ecosystem -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+	cargo clippy $(MINIKV) --all-targets -- -D warnings
+	RUSTDOCFLAGS="-D warnings" cargo doc $(MINIKV) --no-deps
 
 setup:
 	@xtask/scripts/install-packages $(PACKAGES)
