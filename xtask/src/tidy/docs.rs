@@ -1,20 +1,17 @@
-//! Checks the manual's includes, links and source paths, and those of the other Markdown files.
+//! Checks the manual's excerpts, links and source paths, and those of the other Markdown files.
 //!
-//! Pages include code by named anchors, never by line numbers. mdBook silently renders nothing for
-//! a missing anchor, so this check reports it, along with unused anchors and pages that
-//! `SUMMARY.md` omits.
+//! It also reports unused anchors, and pages that `SUMMARY.md` omits. With `UPDATE_GOLDENFILES=1`
+//! it first rewrites the stale excerpts.
 //!
 //! The parser knows only fenced blocks, inline code, `[text](target)` links and `#` headings.
 
+use super::anchors;
+use super::excerpts::{self, Anchor};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const PAGES: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
-/// The anchor markers, split so that this file contains none.
-const BEGIN: &str = concat!("ANCHOR", ":");
-const END: &str = concat!("ANCHOR", "_END:");
-const INCLUDE: &str = "{{#include ";
 
 /// File contents by their path from the repository root.
 type Tree = BTreeMap<String, String>;
@@ -22,7 +19,24 @@ type Tree = BTreeMap<String, String>;
 pub(super) fn check(root: &Path, complaints: &mut Vec<String>) {
     let mut tree = Tree::new();
     collect(root, root, &mut tree);
+    if std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
+        rewrite_excerpts(root, &tree, complaints);
+        collect(root, root, &mut tree);
+    }
     inspect(&tree, complaints);
+}
+
+fn rewrite_excerpts(root: &Path, tree: &Tree, complaints: &mut Vec<String>) {
+    for (path, text) in tree.iter().filter(|(path, _)| path.ends_with(".md")) {
+        let refreshed = excerpts::refresh(text, tree);
+        if refreshed.text == *text {
+            continue;
+        }
+        match std::fs::write(root.join(path), refreshed.text) {
+            Ok(()) => eprintln!("{path}: its excerpts have changed, so reread it"),
+            Err(error) => complaints.push(format!("{path}: cannot be rewritten: {error}")),
+        }
+    }
 }
 
 fn inspect(tree: &Tree, complaints: &mut Vec<String>) {
@@ -30,14 +44,18 @@ fn inspect(tree: &Tree, complaints: &mut Vec<String>) {
     let mut linked = BTreeSet::new();
     for (path, text) in tree.iter().filter(|(path, _)| path.ends_with(".md")) {
         let page = Page { tree, path, text };
-        page.check_includes(&mut wanted, complaints);
+        page.check_excerpts(&mut wanted, complaints);
         page.check_links(&mut linked, complaints);
         page.check_paths(complaints);
     }
     for (path, text) in tree.iter().filter(|(path, _)| !path.starts_with(PAGES)) {
-        for name in anchors(path, text, complaints) {
-            if !wanted.contains(&(path.clone(), name.clone())) {
-                complaints.push(format!("{path}: no page includes anchor {name}"));
+        for name in anchors::names(path, text, complaints) {
+            let anchor = Anchor {
+                file: path.clone(),
+                name,
+            };
+            if !wanted.contains(&anchor) {
+                complaints.push(format!("{path}: no page includes anchor {}", anchor.name));
             }
         }
     }
@@ -59,37 +77,12 @@ struct Page<'a> {
 }
 
 impl Page<'_> {
-    /// Checks that every include names an existing anchor, and records it in `wanted`.
-    fn check_includes(
-        &self,
-        wanted: &mut BTreeSet<(String, String)>,
-        complaints: &mut Vec<String>,
-    ) {
-        for (line, text) in numbered(self.text) {
-            for rest in text.split(INCLUDE).skip(1) {
-                let place = format!("{}:{line}", self.path);
-                let Some((target, _)) = rest.split_once("}}") else {
-                    complaints.push(format!("{place}: an include without end"));
-                    continue;
-                };
-                let Some((file, anchor)) = target.trim().split_once(':') else {
-                    complaints.push(format!("{place}: {target}: name an anchor"));
-                    continue;
-                };
-                if !anchor.starts_with(|first: char| first.is_ascii_alphabetic()) {
-                    complaints.push(format!("{place}: {target}: lines move, name an anchor"));
-                    continue;
-                }
-                let file = joined(self.path, file);
-                match self.tree.get(&file) {
-                    None => complaints.push(format!("{place}: {file} does not exist")),
-                    Some(source) if !has_anchor(source, anchor) => {
-                        complaints.push(format!("{place}: {file} has no anchor {anchor}"));
-                    }
-                    Some(_) => {}
-                }
-                wanted.insert((file, anchor.to_owned()));
-            }
+    /// Checks that every excerpt is current, and records its anchor in `wanted`.
+    fn check_excerpts(&self, wanted: &mut BTreeSet<Anchor>, complaints: &mut Vec<String>) {
+        let refreshed = excerpts::refresh(self.text, self.tree);
+        wanted.extend(refreshed.anchors);
+        for complaint in refreshed.complaints {
+            complaints.push(format!("{}:{complaint}", self.path));
         }
     }
 
@@ -105,9 +98,10 @@ impl Page<'_> {
                 }
                 let place = format!("{}:{line}", self.path);
                 let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-                let file = match file.is_empty() {
-                    true => self.path.to_owned(),
-                    false => joined(self.path, file),
+                let file = if file.is_empty() {
+                    self.path.to_owned()
+                } else {
+                    joined(self.path, file)
                 };
                 let is_allowed = file.starts_with(PAGES) || !self.path.starts_with(PAGES);
                 let page = self.tree.get(&file).filter(|_| is_allowed);
@@ -138,44 +132,6 @@ impl Page<'_> {
             }
         }
     }
-}
-
-/// Returns a source's anchor names, and checks that each begins and ends once.
-fn anchors(path: &str, text: &str, complaints: &mut Vec<String>) -> BTreeSet<String> {
-    let mut ended: BTreeMap<String, bool> = BTreeMap::new();
-    for (line, text) in numbered(text) {
-        if let Some(name) = named(text, BEGIN)
-            && ended.insert(name.to_owned(), false).is_some()
-        {
-            complaints.push(format!("{path}:{line}: anchor {name} begins again"));
-        }
-        if let Some(name) = named(text, END)
-            && ended.insert(name.to_owned(), true) != Some(false)
-        {
-            complaints.push(format!(
-                "{path}:{line}: anchor {name} ends without beginning"
-            ));
-        }
-    }
-    for (name, _) in ended.iter().filter(|(_, ended)| !**ended) {
-        complaints.push(format!("{path}: anchor {name} has no end"));
-    }
-    ended.into_keys().collect()
-}
-
-fn has_anchor(text: &str, name: &str) -> bool {
-    let mut lines = text.lines();
-    lines.any(|line| named(line, BEGIN) == Some(name))
-        && lines.any(|line| named(line, END) == Some(name))
-}
-
-/// Returns the anchor name after `mark`, if the line has one.
-fn named<'a>(line: &'a str, mark: &str) -> Option<&'a str> {
-    let (_, rest) = line.split_once(mark)?;
-    let rest = rest.trim_start();
-    let belongs = |letter: char| letter.is_ascii_alphanumeric() || "-_".contains(letter);
-    let end = rest.find(|letter| !belongs(letter)).unwrap_or(rest.len());
-    (end > 0).then_some(&rest[..end])
 }
 
 /// Returns the ids that mdBook gives to a page's headings.
@@ -262,6 +218,7 @@ fn collect(root: &Path, folder: &Path, tree: &mut Tree) {
 
 #[cfg(test)]
 mod tests {
+    use super::anchors::{BEGIN, END};
     use super::*;
 
     fn source(name: &str) -> String {
@@ -279,13 +236,13 @@ mod tests {
         complaints
     }
 
-    fn include(target: &str) -> String {
-        format!("```rust\n{INCLUDE}../../{target}}}}}\n```\n")
+    fn excerpt(target: &str) -> String {
+        format!("<!-- excerpt: {target} -->\n```rust\nfn a() {{}}\n```\n")
     }
 
     #[test]
     fn a_page_that_includes_an_anchor_is_fine() {
-        let page = include("a/b.rs:one");
+        let page = excerpt("a/b.rs:one");
         assert_eq!(
             complaints_about(&page, &source("one")),
             Vec::<String>::new()
@@ -293,32 +250,27 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_include_is_reported() {
-        let gone = complaints_about(&include("a/c.rs:one"), "");
-        assert_eq!(gone, ["docs/one.md:2: a/c.rs does not exist"]);
-        let gone = complaints_about(&include("a/b.rs:one"), "fn a() {}\n");
-        assert_eq!(gone, ["docs/one.md:2: a/b.rs has no anchor one"]);
+    fn a_broken_excerpt_is_reported() {
+        let gone = complaints_about(&excerpt("a/c.rs:one"), "");
+        assert_eq!(gone, ["docs/one.md:1: a/c.rs does not exist"]);
+        let gone = complaints_about(&excerpt("a/b.rs:one"), "fn a() {}\n");
+        assert_eq!(gone, ["docs/one.md:1: a/b.rs has no anchor one"]);
         let half = source("one").replace(END, "");
-        let half = complaints_about(&include("a/b.rs:one"), &half);
+        let half = complaints_about(&excerpt("a/b.rs:one"), &half);
         assert_eq!(
             half,
             [
-                "docs/one.md:2: a/b.rs has no anchor one",
+                "docs/one.md:1: a/b.rs has no anchor one",
                 "a/b.rs: anchor one has no end"
             ]
         );
-        for target in ["a/b.rs", "a/b.rs:1:9"] {
-            let lines = complaints_about(&include(target), "");
-            assert_eq!(lines.len(), 1, "{lines:?}");
-            assert!(lines[0].contains("name an anchor"), "{lines:?}");
-        }
     }
 
     #[test]
     fn an_unused_or_duplicate_anchor_is_reported() {
         let unused = complaints_about("", &source("one"));
         assert_eq!(unused, ["a/b.rs: no page includes anchor one"]);
-        let twice = complaints_about(&include("a/b.rs:one"), &source("one").repeat(2));
+        let twice = complaints_about(&excerpt("a/b.rs:one"), &source("one").repeat(2));
         assert_eq!(twice, ["a/b.rs:4: anchor one begins again"]);
     }
 

@@ -1,7 +1,9 @@
 //! Runs all repository checks and prints their complaints.
 
+mod anchors;
 mod cycles;
 mod docs;
+mod excerpts;
 mod files;
 
 use std::path::{Path, PathBuf};
