@@ -5,13 +5,15 @@
 //!
 //! The parser knows only fenced blocks, inline code, `[text](target)` links and `#` headings.
 
-use super::anchors;
 use super::excerpts::{self, Anchor};
+use super::{anchors, exercises};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const PAGES: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
+/// The page whose routes, such as `access/log`, look like paths in the repository.
+const ROUTES: &str = "docs/reference/http-api.md";
 
 /// File contents by their path from the repository root.
 type Tree = BTreeMap<String, String>;
@@ -24,6 +26,7 @@ pub(super) fn check(root: &Path, complaints: &mut Vec<String>) {
         collect(root, root, &mut tree);
     }
     inspect(&tree, complaints);
+    exercises::check(&tree, complaints);
 }
 
 fn rewrite_excerpts(root: &Path, tree: &Tree, complaints: &mut Vec<String>) {
@@ -119,19 +122,28 @@ impl Page<'_> {
         }
     }
 
-    /// Checks that every source path in inline code exists.
+    /// Checks that every path in inline code exists, if it names a source or starts in a top-level folder.
     fn check_paths(&self, complaints: &mut Vec<String>) {
         for (line, text) in prose(self.text) {
             for code in text.split('`').skip(1).step_by(2) {
-                let names_source = code.contains('/')
-                    && [".rs", ".proto"].iter().any(|end| code.ends_with(end))
-                    && !code.contains(['{', '*', ' ', ':']);
-                if names_source && !self.tree.contains_key(code) {
+                let Some((top, _)) = code.split_once('/') else {
+                    continue;
+                };
+                let is_pattern = code.contains(['{', '*', ' ', ':']);
+                let names_source = code.ends_with(".rs") || code.ends_with(".proto");
+                let is_in_repository = self.path != ROUTES && exists(self.tree, top);
+                if !is_pattern && (names_source || is_in_repository) && !exists(self.tree, code) {
                     complaints.push(format!("{}:{line}: {code} does not exist", self.path));
                 }
             }
         }
     }
+}
+
+/// Returns whether a path is a file, or a folder that has files.
+fn exists(tree: &Tree, path: &str) -> bool {
+    let folder = format!("{}/", path.trim_end_matches('/'));
+    tree.contains_key(path) || tree.keys().any(|file| file.starts_with(&folder))
 }
 
 /// Returns the ids that mdBook gives to a page's headings.
@@ -207,11 +219,11 @@ fn collect(root: &Path, folder: &Path, tree: &mut Tree) {
             None | Some("rs" | "proto" | "toml" | "go" | "java" | "py" | "xml" | "md") => true,
             Some(_) => false,
         };
-        if matches!(extension, Some("png" | "svg")) {
-            // A picture has neither headings nor links.
-            tree.insert(relative, String::new());
-        } else if taken && let Ok(text) = std::fs::read_to_string(&path) {
+        if taken && let Ok(text) = std::fs::read_to_string(&path) {
             tree.insert(relative, text);
+        } else {
+            // Of other files, such as pictures, only the existence matters.
+            tree.insert(relative, String::new());
         }
     }
 }
@@ -287,6 +299,18 @@ mod tests {
                 "docs/one.md:2: docs/one.md has no heading #gone",
                 "docs/one.md:3: ../../a/b.rs is not a page of the manual",
                 "docs/one.md:4: a/c.rs does not exist",
+            ]
+        );
+    }
+
+    #[test]
+    fn a_missing_folder_is_reported() {
+        let page = "`a/` `a/*.txt` `raft/` `/ready` `target/debug`\n`a/b`\n`a/c/`\n";
+        assert_eq!(
+            complaints_about(page, ""),
+            [
+                "docs/one.md:2: a/b does not exist",
+                "docs/one.md:3: a/c/ does not exist"
             ]
         );
     }

@@ -4,6 +4,7 @@ mod anchors;
 mod cycles;
 mod docs;
 mod excerpts;
+mod exercises;
 mod files;
 
 use std::path::{Path, PathBuf};
