@@ -6,19 +6,13 @@
 
 mod search;
 mod table;
+mod tutorial;
 
 use yadkv_simulation::failure_report;
 use yadkv_simulation::fault::plan::Plan;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::{run, run_plan};
 use yadkv_simulation::shrink::{shrink, signature};
-
-/// The pages of the tutorial whose commands inject a bug.
-const TUTORIAL: [&str; 3] = [
-    include_str!("../../../../docs/tutorial/simulation.md"),
-    include_str!("../../../../docs/tutorial/transactions.md"),
-    include_str!("../../../../docs/tutorial/watch.md"),
-];
 
 #[test]
 fn every_bug_has_a_row() {
@@ -28,36 +22,22 @@ fn every_bug_has_a_row() {
     }
 }
 
-/// Returns the word after a flag.
-fn argument<'a>(command: &'a str, flag: &str) -> Option<&'a str> {
-    command.split(' ').skip_while(|word| *word != flag).nth(1)
-}
-
-/// Unlike a pin, a seed in the tutorial must not be stale, because a reader runs it.
+/// The test of each row checks the seeds of these commands.
 #[test]
-fn the_seeds_in_the_tutorial_find_their_bugs() {
-    for page in TUTORIAL {
-        let commands: Vec<_> = page
-            .lines()
-            .filter(|line| line.contains(" --planted "))
-            .collect();
-        assert!(!commands.is_empty(), "a page has lost its commands");
-        for command in commands {
-            println!("{command}");
-            let number = |flag| argument(command, flag).map(|text| text.parse::<u64>().unwrap());
-            let first = number("--seed").unwrap_or(0);
-            let count = number("--seeds").unwrap_or(1);
-            let name = argument(command, "--planted").unwrap().replace('-', "_");
-            table::row(&name).search(first..first + count);
-        }
+fn every_command_in_the_tutorial_names_a_bug() {
+    let _files = search::lock_files();
+    for command in tutorial::commands() {
+        let is_known = Planted::ALL.iter().any(|bug| bug.name() == command.bug);
+        assert!(is_known, "{}: {} is no bug", command.page, command.bug);
     }
 }
 
 #[test]
 fn failing_seed_shrinks_to_a_short_report() {
+    let seed = table::row("fsync_skipped").pin;
     set(Some(Planted::FsyncSkipped));
-    let whole = run(0).failure.expect("seed 0 finds the bug");
-    let shrunk = shrink(0).expect("it fails again");
+    let whole = run(seed).failure.expect("the pin finds the bug");
+    let shrunk = shrink(seed).expect("it fails again");
     let ended = run_plan(&shrunk.plan);
     let text = failure_report::render(&ended, &shrunk.failure);
     set(None);
@@ -73,6 +53,6 @@ fn failing_seed_shrinks_to_a_short_report() {
     let ends = ["loses power", "crashes"];
     assert!(ends.iter().any(|end| text.contains(end)) && text.contains("VIOLATION: "));
     assert!(text.ends_with(&format!("{} --planted fsync-skipped", shrunk.plan)));
-    assert_ne!(shrunk.plan, Plan::of(0));
+    assert_ne!(shrunk.plan, Plan::of(seed));
     assert_eq!(run_plan(&shrunk.plan).failure, None, "without the bug");
 }

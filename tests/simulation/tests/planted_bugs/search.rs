@@ -1,11 +1,13 @@
 //! Finds the seed that exposes an injected bug.
 //!
 //! The pinned seed is tried first. Any change to a core can shift what a seed does, so a stale pin
-//! is no failure: the search then tries all of the row's seeds in order.
+//! is no failure: the search then tries all of the row's seeds in order. The exception is a seed
+//! in the tutorial, because a reader runs it.
 
+use crate::tutorial;
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::{caches, late_commit, run_untraced, watches};
 use yadkv_simulation::{backup, recovery, seed, tenants};
@@ -121,6 +123,13 @@ impl Seeds {
     }
 }
 
+/// Locks the table and the tutorial. The tests run in parallel, and would overwrite each other's pins.
+pub(crate) fn lock_files() -> MutexGuard<'static, ()> {
+    static FILES: Mutex<()> = Mutex::new(());
+    // One row's failure must not fail the other rows.
+    FILES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// A row of the table.
 pub(crate) struct Row {
     /// The bug's name, with underscores.
@@ -137,15 +146,45 @@ impl Row {
 
     /// Asserts that one of the row's seeds finds the bug, and passes without it.
     pub(crate) fn check(&self) {
+        let seed = self.find_seed();
+        let should_update = std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1");
+        let _files = lock_files();
+        if should_update && seed != self.pin {
+            self.rewrite_pin(seed);
+        }
+        let name = self.bug().name();
+        for command in tutorial::commands() {
+            if command.bug != name {
+                continue;
+            }
+            let is_runnable = self.seeds.scenario == Scenario::Cluster;
+            assert!(
+                is_runnable,
+                "the binary does not run the scenario of {name}"
+            );
+            if command.seed != seed {
+                assert!(
+                    should_update,
+                    "{}: {name} needs seed {seed}; run `UPDATE_GOLDENFILES=1 make planted-bugs`",
+                    command.page
+                );
+                command.rewrite_seed(seed);
+            }
+        }
+    }
+
+    /// Returns the pin if it still shows a symptom, and otherwise the first seed that does.
+    fn find_seed(&self) -> u64 {
         let name = self.bug().name();
         let is_searched = self.seeds.iter().any(|seed| seed == self.pin);
         assert!(is_searched, "the pin of {name} is not among its seeds");
         let pinned = self.seeds.scenario.run(self.pin, Some(self.bug()));
-        if pinned
-            .as_ref()
-            .is_some_and(|failure| self.is_expected(failure))
+        if let Some(failure) = &pinned
+            && self.is_expected(failure)
         {
-            return self.seeds.scenario.assert_passes(self.pin);
+            println!("{name} found by seed {}: {failure}", self.pin);
+            self.seeds.scenario.assert_passes(self.pin);
+            return self.pin;
         }
         // A pin that has just passed need not run again.
         let may_fail = |seed: &u64| *seed != self.pin || pinned.is_some();
@@ -154,13 +193,11 @@ impl Row {
             "the pin of {name} is stale: replace {} with {seed}",
             self.pin
         );
-        if std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
-            self.rewrite_pin(seed);
-        }
+        seed
     }
 
     /// Returns the first seed that fails with the bug. It must show a symptom, and pass without the bug.
-    pub(crate) fn search(&self, seeds: impl Iterator<Item = u64>) -> u64 {
+    fn search(&self, seeds: impl Iterator<Item = u64>) -> u64 {
         let name = self.bug().name();
         for seed in seeds {
             let Some(failure) = self.seeds.scenario.run(seed, Some(self.bug())) else {
@@ -188,9 +225,6 @@ impl Row {
         reason = "it edits the test's source, outside any run"
     )]
     fn rewrite_pin(&self, seed: u64) {
-        // The tests run in parallel, and would overwrite each other's pins.
-        static REWRITING: Mutex<()> = Mutex::new(());
-        let _rewriting = REWRITING.lock().unwrap();
         let table = std::fs::read_to_string(TABLE_FILE).unwrap();
         let old = format!(" {}: {},", self.name, self.pin);
         let new = format!(" {}: {seed},", self.name);

@@ -305,6 +305,11 @@ fn killed_placement_driver() {
 }
 
 #[test]
+fn isolated_placement_driver() {
+    run("isolated_placement_driver");
+}
+
+#[test]
 fn clock_steps() {
     run("clock_steps");
 }
