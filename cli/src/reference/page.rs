@@ -25,8 +25,13 @@ pub(super) fn paragraph(text: &str) -> String {
 /// Formats a table row. Every name must have a description.
 pub(super) fn row(name: &str, description: &str) -> String {
     assert!(!description.is_empty(), "add a doc comment to {name}");
-    let [name, description] = [name, &paragraph(description)].map(|cell| cell.replace('|', "\\|"));
-    format!("| `{name}` | {description} |\n")
+    cells(&[&format!("`{name}`"), &paragraph(description)])
+}
+
+/// Formats a table row with any number of cells.
+pub(super) fn cells(texts: &[&str]) -> String {
+    let escaped: Vec<String> = texts.iter().map(|text| text.replace('|', "\\|")).collect();
+    format!("| {} |\n", escaped.join(" | "))
 }
 
 pub(super) fn check(path: &str, body: &str) {
