@@ -105,7 +105,10 @@ fn doc_comment(field: &Field) -> String {
 fn table(section: &str, fields: &Fields, facts: &BTreeMap<String, Facts>) -> String {
     let rows = fields.iter().map(|field| {
         let name = format!("{section}.{}", field.ident.as_ref().unwrap());
-        let meaning = without_default(&page::paragraph(&doc_comment(field)));
+        let mut meaning = page::paragraph(&doc_comment(field));
+        if !BY_MACHINE.contains(&name.as_str()) {
+            meaning = without_default(&meaning);
+        }
         assert!(!meaning.is_empty(), "add a doc comment to {name}");
         let setting = &facts[&name];
         let online = if setting.is_online { "yes" } else { "no" };
