@@ -86,7 +86,7 @@ fn try_copy(from: &std::path::Path, to: &std::path::Path) -> std::io::Result<()>
         if entry.file_type()?.is_dir() {
             try_copy(&entry.path(), &to)?
         } else {
-            drop(std::fs::copy(entry.path(), to)?)
+            std::fs::copy(entry.path(), to)?;
         }
     }
     Ok(())

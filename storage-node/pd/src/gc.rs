@@ -182,7 +182,7 @@ impl GcRate {
 
 async fn collect_garbage(store: &LocalStore, gc_state: &GcState, mut updates: Receiver<()>) {
     while updates.next().await.is_some() {
-        let latest = gc_state.0.lock().clone();
+        let latest = *gc_state.0.lock();
         let safe_point = Ts(latest.safe_point);
         let dispatcher = store.dispatcher.clone();
         let kv = store.kv.clone();

@@ -12,7 +12,7 @@ use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse};
 use yadkv_storage_core::dispatch::{Dispatcher, PendingLookup};
 use yadkv_storage_core::raftstore::message::Input;
-use yadkv_storage_core::raftstore::split::measure::Limits;
+use yadkv_storage_core::raftstore::split::measure::SplitLimits;
 
 /// The store's threads and settings.
 pub trait Host: Send + Sync {
@@ -35,7 +35,7 @@ pub trait Host: Send + Sync {
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>);
 
     /// Returns the size at which a region splits, which can change online.
-    fn split_limits(&self) -> Limits;
+    fn split_limits(&self) -> SplitLimits;
 }
 
 /// A store whose regions are open.

@@ -5,7 +5,7 @@ use crate::LocalStore;
 use futures::future::select;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_proto::accesspb::{Usage, WatchDemand};
+use yadkv_proto::accesspb::{Demand, Usage};
 use yadkv_proto::recoverypb::{MetadataCopy, SyncMetadataRequest, SyncMetadataResponse};
 
 /// A rebuilt PD may lack the changes of this last interval.
@@ -35,7 +35,7 @@ pub trait Holder {
     }
 
     /// Returns the demand on the quotas since the last call.
-    fn take_demand(&self) -> Vec<WatchDemand> {
+    fn take_demand(&self) -> Vec<Demand> {
         Vec::new()
     }
 

@@ -303,6 +303,7 @@ mod tests {
     use super::*;
     use crossbeam::channel;
     use yadkv_proto::id::{Index, Term};
+    use yadkv_proto::ts::Ts;
     use yadkv_proto::yadkvpb::{LogEntry, RaftMessage};
     use yadkv_storage_core::region::records::ApplyState;
 
@@ -363,8 +364,8 @@ mod tests {
                 term: Term(6),
                 clock_ms: 0,
                 latest_expiry_ms: 0,
-                safe_point: 0,
-                restored_ts: 0,
+                safe_point: Ts::ZERO,
+                restored_ts: Ts::ZERO,
                 garbage: 0,
                 fence: Default::default(),
             },

@@ -152,7 +152,7 @@ pub async fn run(
     let store_state = node.handler.dispatcher.store_state.clone();
     let ended = tokio::task::spawn_blocking(move || node.join()).await;
     if matches!(served, Err(NodeError::Register(RegisterError::Outdated))) {
-        mark_outdated(&*kv, store_state.sequences)?;
+        mark_outdated(&*kv, &store_state.sequences)?;
         return Err(NodeError::Frozen);
     }
     match failure.reason() {

@@ -401,8 +401,11 @@ impl Node {
         self.meters.on_scrape(move || {
             let lag = store_state.upgrade().and_then(|store_state| {
                 Some(ts_elapsed(
-                    store_state.regions.lowest_closed_ts(&KeyRange::default())?,
-                    store_state.stamps.stamp(clock::moment()),
+                    store_state
+                        .regions
+                        .lowest_closed_ts(&KeyRange::default())?
+                        .0,
+                    store_state.stamps.stamp(clock::moment()).0,
                 ))
             });
             closed_lag.set(gauge_value(lag.unwrap_or_default().as_secs()));

@@ -10,7 +10,7 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse};
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::raftstore::message::Input;
-use yadkv_storage_core::raftstore::split::measure::Limits;
+use yadkv_storage_core::raftstore::split::measure::SplitLimits;
 use yadkv_storage_node_pd::Host;
 
 pub struct NodeHost {
@@ -51,9 +51,9 @@ impl Host for NodeHost {
         tokio::task::spawn_blocking(work);
     }
 
-    fn split_limits(&self) -> Limits {
+    fn split_limits(&self) -> SplitLimits {
         let region = &self.settings.borrow().region;
-        Limits {
+        SplitLimits {
             bytes: region.split_size.as_u64(),
             keys: region.split_keys,
         }

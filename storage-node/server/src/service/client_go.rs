@@ -68,6 +68,7 @@ fn ignored_error(response: &StoreResponse) -> Option<&str> {
 mod tests {
     use super::*;
     use yadkv_proto::kvrpcpb::{CommitRequest, Context};
+    use yadkv_proto::ts::Ts;
 
     #[test]
     fn only_client_go_gets_a_transport_error_and_only_for_an_unknown_outcome() {
@@ -84,7 +85,7 @@ mod tests {
         let (go, other) = (commit(20_000), commit(0));
         for unknown in [
             region_error::outcome_unknown(),
-            region_error::txn_status_collected(1, 2),
+            region_error::txn_status_collected(Ts(1), Ts(2)),
         ] {
             let response = Kind::KvCommit.rejected(unknown);
             assert!(go.adapt(response.clone()).is_err());

@@ -52,7 +52,7 @@ impl Node for Store<'_> {
         let resolved = async {
             let is_in_keyspace = keys::is_in_keyspace(&codec::encode(&lock.key));
             let resolvers = self.clients.get(is_in_keyspace).await?;
-            resolvers.for_tenants.resolve_or_push(lock, read_ts).await
+            resolvers.for_tenants.resolve_or_push(lock, read_ts.0).await
         };
         resolved.await.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot resolve a lock for a client");

@@ -180,7 +180,7 @@ impl ReclaimThread {
     }
 
     fn load_filter(&self) -> Result<(), StoreError> {
-        let clocks = ExpiryFilter::load(&*self.rocks, &self.store_state)?;
+        let clocks = ExpiryFilter::load(&*self.rocks, &self.store_state.regions)?;
         let filter: CompactionFilter = Arc::new(move |key, stored| clocks.drops(key, stored));
         self.rocks
             .set_compaction_filter(&filter, || self.failure.sleep(SNAPSHOT_POLL));

@@ -18,7 +18,7 @@ use yadkv_proto::pdpb::{GetMembersRequest, RegionHeartbeatRequest, RegionHeartbe
 use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse};
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::raftstore::message::Input;
-use yadkv_storage_core::raftstore::split::measure::Limits;
+use yadkv_storage_core::raftstore::split::measure::SplitLimits;
 use yadkv_storage_node_pd::{Host, Operators, Pd, Transport};
 
 /// The time after which an idle region heartbeat stream checks its member.
@@ -187,7 +187,7 @@ impl Host for ProcessHost {
         work();
     }
 
-    fn split_limits(&self) -> Limits {
-        Limits::of(&config())
+    fn split_limits(&self) -> SplitLimits {
+        SplitLimits::of(&config())
     }
 }

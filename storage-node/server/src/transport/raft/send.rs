@@ -111,8 +111,8 @@ impl SendQueue {
         while bytes < FRAME_BYTES_MAX && count < ENVELOPES_MAX {
             if let Some(envelope) = self.opened.front() {
                 visit(envelope);
-                bytes = bytes + entry_bytes(envelope);
-                count = count + 1;
+                bytes += entry_bytes(envelope);
+                count += 1;
                 self.opened.drain(..1);
             } else if let Ok(bundle) = self.queue.try_recv() {
                 self.opened = bundle.into();

@@ -85,7 +85,7 @@ impl IncomingSnapshots {
         let (_slot, guard) = self.admit(region)?;
         let StoreId(store) = self.dispatcher.store;
         let head = Header::check(head, self.cluster, StoreId(store)).map_err(text)?;
-        head.check_conflicts(&self.dispatcher.registry, crate::clock::moment())
+        head.check_conflicts(&self.dispatcher.store_state.regions, crate::clock::moment())
             .map_err(text)?;
         let receiving = self.metrics.regions.snapshot("receive");
         self.stage(&head, chunks).await?;
