@@ -216,22 +216,11 @@ mod tests {
         );
     }
 
-    /// A linear congruential generator.
-    struct Random(u64);
-
-    impl Random {
-        fn below(&mut self, bound: usize) -> usize {
-            self.0 = self
-                .0
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (self.0 >> 33) as usize % bound
-        }
-
-        fn text(&mut self, parts: &[&str]) -> String {
-            let count = self.below(12);
-            (0..count).map(|_| parts[self.below(parts.len())]).collect()
-        }
+    fn text(random: &mut fastrand::Rng, parts: &[&str]) -> String {
+        let count = random.usize(..12);
+        (0..count)
+            .map(|_| parts[random.usize(..parts.len())])
+            .collect()
     }
 
     #[test]
@@ -248,14 +237,14 @@ mod tests {
         ];
         let code_parts = ["a\n", "\n", "    é\n", "\t/// ```\n", ONE];
         for seed in 0..2000 {
-            let mut random = Random(seed);
-            let code = format!("{{\n{}}}\n", random.text(&code_parts));
+            let mut random = fastrand::Rng::with_seed(seed);
+            let code = format!("{{\n{}}}\n", text(&mut random, &code_parts));
             let mut page = String::new();
             let mut expected = String::new();
-            let count = random.below(4);
+            let count = random.usize(..4);
             for _ in 0..count {
-                let prose = random.text(&prose_parts);
-                page += &(excerpt(&random.text(&code_parts)) + &prose);
+                let prose = text(&mut random, &prose_parts);
+                page += &(excerpt(&text(&mut random, &code_parts)) + &prose);
                 expected += &(excerpt(&code) + &prose);
             }
             let refreshed = refresh(&page, &files(&code));
@@ -282,9 +271,12 @@ mod tests {
             "é",
         ];
         for seed in 0..20_000 {
-            let mut random = Random(seed);
-            let files = files(&random.text(&["é\n", "\n", " ", "\t", "\u{a0}", "`", ONE]));
-            let page = random.text(&parts);
+            let mut random = fastrand::Rng::with_seed(seed);
+            let files = files(&text(
+                &mut random,
+                &["é\n", "\n", " ", "\t", "\u{a0}", "`", ONE],
+            ));
+            let page = text(&mut random, &parts);
             let first = refresh(&page, &files);
             assert!(
                 first.text == page || !first.complaints.is_empty(),
