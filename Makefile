@@ -55,10 +55,12 @@ test-tutorial:
 test-ecosystem: setup-ecosystem build-tests
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS)
 
-# Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation.
+# Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation
+# and the tutorial's exercises.
 test-long: setup-ecosystem build-tests
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS) --ignored mixed_clients:: backup::
 	$(MAKE) planted-bugs
+	xtask/scripts/test-exercises
 
 # Tests the last commit, not the working tree.
 test-install: rocksdb
