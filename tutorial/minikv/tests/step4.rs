@@ -182,6 +182,24 @@ fn task_4_4_the_source_stops_serving_a_released_range() {
 }
 
 #[test]
+fn task_4_4_a_late_release_leaves_the_newer_parcel() {
+    let mut a = source();
+    let first = plan(1, "a", "b");
+    let second = Move {
+        range: range("..f"),
+        ..plan(2, "a", "b")
+    };
+    a.release(first.clone()).unwrap();
+    let parcel = a.release(second.clone()).unwrap();
+    let late = a.release(first);
+    assert_eq!(
+        a.release(second),
+        Ok(parcel),
+        "a late release replaced the only copy of the pairs, with the answer {late:?}"
+    );
+}
+
+#[test]
 fn task_4_5_a_parcel_is_installed_once() {
     let parcel = source().release(plan(1, "a", "b")).unwrap();
     let mut b = Shard::new("b");

@@ -15,7 +15,7 @@ pub(super) struct Mistake {
     pub(super) symptom: &'static str,
 }
 
-pub(super) const MISTAKES: [Mistake; 7] = [
+pub(super) const MISTAKES: [Mistake; 8] = [
     Mistake {
         name: "an unpersisted vote",
         file: "src/raft.rs",
@@ -74,6 +74,14 @@ pub(super) const MISTAKES: [Mistake; 7] = [
         wrong: "",
         test: "task_4_4_the_source_stops_serving_a_released_range",
         symptom: "the source still serves a released range",
+    },
+    Mistake {
+        name: "a release that forgets its number",
+        file: "src/shard.rs",
+        right: "self.last_move = plan.number;",
+        wrong: "",
+        test: "task_4_4_a_late_release_leaves_the_newer_parcel",
+        symptom: "a late release replaced the only copy",
     },
 ];
 
