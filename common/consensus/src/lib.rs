@@ -56,7 +56,7 @@ pub use config::{Config, ConfigError};
 pub use election::Start;
 pub use error::{OpenError, ProposeError, ReadError, StepError, TransferError};
 pub use layout::{FAMILIES, Origin};
-pub use log_store::{FIRST_INDEX, FIRST_TERM, LogStore};
+pub use log_store::{FIRST_INDEX, FIRST_TERM, LogPosition, LogStore};
 pub use membership::{ConfChange, MemberChange, Members};
 pub use message::{
     grants_vote, is_append_ack, is_from_leader, is_heartbeat, is_pre_vote, is_read_index,

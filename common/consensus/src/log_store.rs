@@ -30,6 +30,13 @@ pub const READ_BYTES_MAX: usize = 4 << 20;
 /// The term at [`FIRST_INDEX`].
 pub const FIRST_TERM: Term = Term(5);
 
+/// The index and term that identify a log entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogPosition {
+    pub index: Index,
+    pub term: Term,
+}
+
 /// Logs and hard states of many groups. Cheap to clone.
 #[derive(Clone)]
 pub struct LogStore {
@@ -186,7 +193,7 @@ impl LogStore {
         self.engine.write(batch, Durability::Synced)
     }
 
-    /// Resets the log to start after a snapshot at (`index`, `term`).
+    /// Resets the log to start after a snapshot.
     ///
     /// The same peer keeps its term and vote, whereas an earlier peer's state is discarded. This is
     /// idempotent until the replica is opened.
@@ -194,9 +201,10 @@ impl LogStore {
         &self,
         group: RegionId,
         peer: PeerId,
-        (index, term): (Index, Term),
+        snapshot: LogPosition,
         batch: &mut WriteBatch,
     ) -> Result<(), OpenError> {
+        let LogPosition { index, term } = snapshot;
         let known = self.hard_state(group)?;
         let mut state = known
             .filter(|state| state.peer == peer)
@@ -276,13 +284,14 @@ impl LogStore {
         Ok(last)
     }
 
-    /// Reads the consecutive entries that follow the position (`index`, `term`), within the limits of
+    /// Reads the consecutive entries that follow a position, within the limits of
     /// [`Self::entries`]. They may be uncommitted, and a gap in the log only ends them.
     pub fn entries_after(
         &self,
         group: RegionId,
-        (index, term): (Index, Term),
+        after: LogPosition,
     ) -> Result<Vec<LogEntry>, OpenError> {
+        let LogPosition { index, term } = after;
         let mut entries = self
             .scan(group, index.next(), Index(index.0.saturating_add(READ_MAX)))?
             .0;

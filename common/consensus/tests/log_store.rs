@@ -3,7 +3,8 @@
 use crate::harness::{Cluster, GROUP};
 use std::sync::Arc;
 use yadkv_consensus::{
-    Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, OpenError, Role, Start, StepError,
+    Config, FAMILIES, FIRST_INDEX, LogPosition, LogStore, Members, Node, OpenError, Role, Start,
+    StepError,
 };
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{ColumnFamily, Durability, LogEngine as _, WriteBatch};
@@ -105,7 +106,10 @@ fn reset_keeps_term_and_vote_only_for_the_same_peer() {
     let store = LogStore::open(Arc::new(disk.clone()), 0).unwrap();
     let reset = |peer, index, term| {
         let mut batch = WriteBatch::new();
-        let position = (Index(index), Term(term));
+        let position = LogPosition {
+            index: Index(index),
+            term: Term(term),
+        };
         store
             .reset(GROUP, PeerId(peer), position, &mut batch)
             .unwrap();

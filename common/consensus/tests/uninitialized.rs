@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use yadkv_consensus::{
-    Config, FAMILIES, FIRST_INDEX, LogStore, Members, Node, Start, StepError,
+    Config, FAMILIES, FIRST_INDEX, LogPosition, LogStore, Members, Node, Start, StepError,
     uninitialized_response,
 };
 use yadkv_engine::memory::Memory;
@@ -193,8 +193,12 @@ fn a_replica_made_by_a_snapshot_keeps_the_vote() {
     for (snapshot_term, given) in [(5, false), (6, false), (7, true)] {
         let machine = Machine::new();
         assert_eq!(machine.vote(1, 6), Some((true, 6)));
-        let (log, index) = (machine.log(), (Index(5), Term(snapshot_term)));
-        machine.write(|batch| log.reset(GROUP, OWN, index, batch).unwrap());
+        let log = machine.log();
+        let snapshot = LogPosition {
+            index: Index(5),
+            term: Term(snapshot_term),
+        };
+        machine.write(|batch| log.reset(GROUP, OWN, snapshot, batch).unwrap());
         assert_eq!(log.owner(GROUP).unwrap(), Some(OWN));
         let term = snapshot_term.max(6);
         let asked = machine.request_vote_once_created(Start::Restart, 2, term);

@@ -13,7 +13,7 @@ use crate::error::OpenError;
 use crate::planted::{self, Planted};
 use crate::replica::group::GROUP;
 use crate::replica::membership::Membership;
-use yadkv_consensus::{FIRST_INDEX, FIRST_TERM, LogStore};
+use yadkv_consensus::{FIRST_INDEX, FIRST_TERM, LogPosition, LogStore};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{Region, StoreState};
@@ -121,7 +121,10 @@ impl State {
         log.reset(
             GROUP,
             config.member,
-            (FIRST_INDEX.next(), FIRST_TERM),
+            LogPosition {
+                index: FIRST_INDEX.next(),
+                term: FIRST_TERM,
+            },
             &mut batch,
         )?;
         Ok(log.engine().write(batch, Durability::Synced)?)

@@ -233,12 +233,19 @@ fn checksum(format: u32, header: &[u8], payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(format - 1, header), payload)
 }
 
+/// The order of the rows in a file.
+#[derive(PartialEq, PartialOrd)]
+struct RowOrder {
+    key: Bytes,
+    ts: Ts,
+}
+
 /// Reads a file's rows, with one block decompressed at a time.
 pub struct Reader {
     format: u32,
     file: Bytes,
     block: Bytes,
-    previous: Option<(Bytes, u64)>,
+    previous: Option<RowOrder>,
     rows: u64,
     has_ended: bool,
 }
@@ -289,8 +296,11 @@ impl Reader {
             _ if flags & !(EXPIRES | TIMED) == 0 => Effect::Put { value, expires_ms },
             _ => return Err(Malformed("a row has unknown flags")),
         };
-        let previous = self.previous.replace((key.clone(), ts));
-        if previous.is_some_and(|previous| (&previous.0, previous.1) >= (&key, ts)) {
+        let previous = self.previous.replace(RowOrder {
+            key: key.clone(),
+            ts: Ts(ts),
+        });
+        if previous >= self.previous {
             return Err(Malformed("its keys are out of order"));
         }
         self.rows += 1;

@@ -105,10 +105,15 @@ impl<'a> PieceWriter<'a> {
     }
 }
 
+struct OpenFile {
+    name: String,
+    rows: Reader,
+}
+
 /// The rows of one piece, in key order.
 pub struct PieceReader {
-    /// The file's name and content, unless the piece is empty.
-    file: Option<(String, Reader)>,
+    /// `None` if the piece is empty.
+    file: Option<OpenFile>,
     range: KeyRange,
     /// The timestamps that the rows may have.
     times: RangeInclusive<Ts>,
@@ -156,7 +161,7 @@ impl Repository {
                 .map_err(|reason| Error::Refused(format!("cannot decrypt {name}: {reason}")))?;
         }
         let file = Reader::new(bytes).map_err(|error| error.at(&name))?;
-        reader.file = Some((name, file));
+        reader.file = Some(OpenFile { name, rows: file });
         Ok(reader)
     }
 
@@ -188,7 +193,9 @@ impl PieceReader {
     /// Returns the next row, or `None` once the piece has been found to match its index entry.
     pub fn next_change(&mut self) -> Result<Option<Change>> {
         let (name, row) = match &mut self.file {
-            Some((name, file)) => (&name[..], file.next_row().map_err(|error| error.at(name))?),
+            Some(OpenFile { name, rows }) => {
+                (&name[..], rows.next_row().map_err(|error| error.at(name))?)
+            }
             None => ("an empty piece", None),
         };
         match row {

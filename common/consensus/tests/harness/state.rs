@@ -3,7 +3,7 @@
 use super::{Cluster, GROUP};
 use std::fmt::Write as _;
 use std::sync::Arc;
-use yadkv_consensus::{ConfChange, LogStore, MemberChange, Members};
+use yadkv_consensus::{ConfChange, LogPosition, LogStore, MemberChange, Members};
 use yadkv_engine::{Durability, LogEngine as _, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, Term};
 
@@ -111,7 +111,15 @@ impl Cluster {
                 let store = LogStore::open(Arc::new(machine.disk.clone()), 1 << 20).unwrap();
                 let mut batch = WriteBatch::new();
                 store
-                    .reset(GROUP, PeerId(to), (state.index, state.term), &mut batch)
+                    .reset(
+                        GROUP,
+                        PeerId(to),
+                        LogPosition {
+                            index: state.index,
+                            term: state.term,
+                        },
+                        &mut batch,
+                    )
                     .unwrap();
                 machine.disk.write(batch, Durability::Synced).unwrap();
                 machine.base = state;

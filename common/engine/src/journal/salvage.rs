@@ -32,7 +32,7 @@ pub fn salvage(directory: &Path, target: &dyn LogEngine) -> Result<Vec<Error>> {
             Header::Own(salt) => {
                 // Without a salt, a search for the next record could find one inside a client's value.
                 let searches = salt != Salt::of_format_1(number);
-                let gap = copy_segment(&bytes, (salt, searches), &mut sequence, target)?;
+                let gap = copy_segment(&bytes, salt, searches, &mut sequence, target)?;
                 let reason = "records are corrupt or missing";
                 problems.extend(gap.map(|at| corruption(&path, at as u64, reason)));
             }
@@ -48,7 +48,8 @@ pub fn salvage(directory: &Path, target: &dyn LogEngine) -> Result<Vec<Error>> {
 /// Returns the offset of the first gap in the sequence numbers, whose last one is in `sequence`.
 fn copy_segment(
     bytes: &Bytes,
-    (salt, searches): (Salt, bool),
+    salt: Salt,
+    searches: bool,
     sequence: &mut Option<u64>,
     target: &dyn LogEngine,
 ) -> Result<Option<usize>> {

@@ -11,7 +11,7 @@ use crate::region::records::{self, StoreError};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use yadkv_consensus::LogStore;
+use yadkv_consensus::{LogPosition, LogStore};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{Direction, Durability, Engine, WriteBatch};
 use yadkv_proto::id::RegionId;
@@ -92,8 +92,11 @@ fn survivors(
             .get(&id)
             .filter(|_| !trace.positions.contains_key(&id));
         let log_id = parent.copied().unwrap_or(id);
-        let unchanged = records::load_apply_state(kv, id)?.map(|state| (state.index, state.term));
-        let (index, term) = trace
+        let unchanged = records::load_apply_state(kv, id)?.map(|state| LogPosition {
+            index: state.index,
+            term: state.term,
+        });
+        let LogPosition { index, term } = trace
             .positions
             .get(&log_id)
             .copied()

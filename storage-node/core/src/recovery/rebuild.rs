@@ -13,7 +13,7 @@ use crate::region::layout::{self, FORMAT, META};
 use crate::region::records::{self, StoreError, write_recovery_record};
 use prost::Message;
 use std::collections::BTreeMap;
-use yadkv_consensus::{FIRST_INDEX, FIRST_TERM};
+use yadkv_consensus::{FIRST_INDEX, FIRST_TERM, LogPosition};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_proto::key::{KeyRange, RangeSet};
@@ -149,7 +149,11 @@ fn replace_logs(
         }
     }
     for (id, peer) in created.iter().map(identity) {
-        log.reset(id, PeerId(peer.id), (FIRST_INDEX, FIRST_TERM), &mut batch)?;
+        let first = LogPosition {
+            index: FIRST_INDEX,
+            term: FIRST_TERM,
+        };
+        log.reset(id, PeerId(peer.id), first, &mut batch)?;
     }
     Ok(log.engine().write(batch, Durability::Synced)?)
 }

@@ -42,7 +42,6 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
-use yadkv_proto::time::ts_elapsed;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::disk_stall::StallDetector;
@@ -400,13 +399,8 @@ impl Node {
         let store_state = Arc::downgrade(&self.handler.dispatcher.store_state);
         self.meters.on_scrape(move || {
             let lag = store_state.upgrade().and_then(|store_state| {
-                Some(ts_elapsed(
-                    store_state
-                        .regions
-                        .lowest_closed_ts(&KeyRange::default())?
-                        .0,
-                    store_state.stamps.stamp(clock::moment()).0,
-                ))
+                let closed = store_state.regions.lowest_closed_ts(&KeyRange::default())?;
+                Some(store_state.stamps.stamp(clock::moment()).since(closed))
             });
             closed_lag.set(gauge_value(lag.unwrap_or_default().as_secs()));
         });

@@ -12,7 +12,7 @@ use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_consensus::LogStore;
+use yadkv_consensus::{LogPosition, LogStore};
 use yadkv_engine::memory::Memory;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::yadkvpb::RegionEntry;
@@ -114,8 +114,10 @@ fn logged_keys(world: &World, host: &StoreHost) -> Result<Vec<Bytes>, StoreError
     for (region, _) in records::active_regions(&host.kv)? {
         let id = RegionId(region.id);
         let version = region.region_epoch.unwrap_or_default().version;
-        let applied =
-            records::load_apply_state(&host.kv, id)?.map(|state| (state.index, state.term));
+        let applied = records::load_apply_state(&host.kv, id)?.map(|state| LogPosition {
+            index: state.index,
+            term: state.term,
+        });
         let entries = log.entries_after(id, applied.unwrap_or_default())?;
         let committed = entries
             .iter()

@@ -31,7 +31,7 @@ use crate::config::Config;
 use crate::error::{Fatal, OpenError};
 use crate::planted::{self, Planted};
 use crate::replica::group::{GROUP, Group};
-use yadkv_consensus::LogStore;
+use yadkv_consensus::{LogPosition, LogStore};
 use yadkv_engine::{Durability, Engine, WriteBatch};
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::placementpb::ArrivedRecord;
@@ -42,8 +42,8 @@ pub(in crate::replica) fn begin(
     group: &Group,
     snapshot: &mut CompleteSnapshot,
 ) -> Result<WriteBatch, Fatal> {
-    let position = snapshot.cluster.applied();
-    let (index, term) = position;
+    let (index, term) = snapshot.cluster.applied();
+    let position = LogPosition { index, term };
     tracing::info!(index = index.0, term = term.0, "installing a snapshot");
     let marker = ArrivedRecord {
         format: FORMAT,
@@ -83,13 +83,16 @@ pub(in crate::replica) fn resume(
         return Ok(());
     };
     let marker: ArrivedRecord = record::decode(record::META, record::SNAPSHOT_MARKER_KEY, &bytes)?;
-    let position = (Index(marker.index), Term(marker.term));
-    if position.0 == Index(0) {
+    let position = LogPosition {
+        index: Index(marker.index),
+        term: Term(marker.term),
+    };
+    if position.index == Index(0) {
         let reason = "the snapshot index is 0";
         return Err(LoadError::corrupt(record::META, record::SNAPSHOT_MARKER_KEY, reason).into());
     }
     let kept = planted::is(Planted::PdLogKeptOnResume);
-    if log.truncated_index(GROUP)? < Some(position.0) && !kept {
+    if log.truncated_index(GROUP)? < Some(position.index) && !kept {
         let mut batch = WriteBatch::new();
         log.reset(GROUP, config.member, position, &mut batch)?;
         log.engine().write(batch, Durability::Synced)?;

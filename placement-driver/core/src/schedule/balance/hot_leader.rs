@@ -139,12 +139,7 @@ fn best_leader_move(
     if transferee.is_none() && region.region.peers.len() > 1 {
         return None;
     }
-    let mut steps = replacement(
-        &region.region,
-        remove,
-        add,
-        transferee.map(|transferee| (from, transferee)),
-    );
+    let mut steps = replacement(&region.region, remove, add, transferee);
     steps.extend(transferee.map(|transferee| {
         let mut to = add;
         to.set_role(PeerRole::Voter);

@@ -229,7 +229,6 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
         let id = RegionId(region.region.id);
         let region = region.region;
         let remove = region.peers.iter().find(|peer| peer.store_id == from.0)?;
-        let transferee = transferee.map(|transferee| (*from, transferee));
         let steps = replacement(&region, *remove, learner(new_id?, to), transferee);
         let reason = reason("data", &view.data, *from, to);
         let mut operator = Operator::new(id, &region, steps, reason);

@@ -223,7 +223,7 @@ pub fn replacement(
     region: &Region,
     remove: Peer,
     add: Peer,
-    transferee: Option<(StoreId, Peer)>,
+    transferee: Option<Peer>,
 ) -> Vec<Step> {
     let voters = region
         .peers
@@ -244,7 +244,8 @@ pub fn replacement(
     if remove.role() == PeerRole::Learner {
         return vec![Step::AddLearner(add), Step::Remove(remove)];
     }
-    let transferee = transferee.map(|(from, to)| Step::TransferLeader { from, to });
+    let from = StoreId(remove.store_id);
+    let transferee = transferee.map(|to| Step::TransferLeader { from, to });
     let steps = [
         Step::AddLearner(add),
         Step::Exchange { add, remove },

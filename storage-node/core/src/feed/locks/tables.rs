@@ -108,8 +108,12 @@ struct Table {
     locks: BTreeMap<Bytes, Lock>,
     bytes: usize,
     users: Arc<()>,
-    /// The last result, and its range.
-    cached: Option<(KeyRange, Holdback)>,
+    cached: Option<LastResult>,
+}
+
+struct LastResult {
+    range: KeyRange,
+    holdback: Holdback,
 }
 
 impl Table {
@@ -138,7 +142,10 @@ impl Table {
 
     fn holdback(&mut self, range: &KeyRange, closed: Ts) -> Holdback {
         // An earlier result stays true, because a later lock commits above its closed timestamp.
-        if let Some((of, holdback)) = &self.cached
+        if let Some(LastResult {
+            range: of,
+            holdback,
+        }) = &self.cached
             && holdback.closed == closed
             && of == range
         {
@@ -151,7 +158,10 @@ impl Table {
             holdback.add(key, *lock);
         }
         let is_large = self.locks.len() > CACHED_FROM;
-        self.cached = is_large.then(|| (range.clone(), holdback.clone()));
+        self.cached = is_large.then(|| LastResult {
+            range: range.clone(),
+            holdback: holdback.clone(),
+        });
         holdback
     }
 

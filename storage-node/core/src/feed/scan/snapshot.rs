@@ -44,8 +44,8 @@ impl Rows {
     /// Returns about the memory of the keys that have been read ahead.
     pub(super) fn bytes(&self) -> usize {
         let Self::Txn(versions) = self else { return 0 };
-        let key_bytes = versions.keys.front().map_or(0, |(key, _)| key.len());
-        versions.keys.len() * (size_of::<(Bytes, Version)>() + key_bytes)
+        let key_bytes = versions.keys.front().map_or(0, |pending| pending.key.len());
+        versions.keys.len() * (size_of::<PendingKey>() + key_bytes)
     }
 
     /// Fills a page, and returns whether it was the last.
@@ -77,12 +77,17 @@ fn read_raw(kind: DataKind, rest: &mut KeyRange, opened: &Opened, page: &mut Pag
     })
 }
 
+struct PendingKey {
+    key: Bytes,
+    latest: Version,
+}
+
 /// Reports each key's value at the resolved timestamp, followed by its later versions.
 pub(super) struct Versions {
     wants_previous: bool,
     rest: VecDeque<KeyRange>,
-    /// The next keys to report, with their latest versions.
-    keys: VecDeque<(Bytes, Version)>,
+    /// The next keys to report.
+    keys: VecDeque<PendingKey>,
     /// The last reported commit of the first key, if it is partly done.
     position: Option<Ts>,
 }
@@ -90,11 +95,11 @@ pub(super) struct Versions {
 impl Versions {
     fn read(&mut self, opened: &Opened, page: &mut Page) -> Result<bool> {
         while !page.is_full() {
-            if let Some((key, latest)) = self.keys.pop_front() {
-                if self.report(&key, &latest, opened, page)? {
+            if let Some(pending) = self.keys.pop_front() {
+                if self.report(&pending.key, &pending.latest, opened, page)? {
                     self.position = None;
                 } else {
-                    self.keys.push_front((key, latest));
+                    self.keys.push_front(pending);
                 }
             } else if let Some(part) = self.rest.pop_front() {
                 self.find_keys(part, &*opened.snapshot, page)?;
@@ -113,9 +118,11 @@ impl Versions {
     ) -> Result<()> {
         let is_done = page.scan(snapshot, WRITE, &mut part, |page, key, stored| {
             if split_ts(key).1.is_none() {
-                page.spend(size_of::<(Bytes, Version)>());
-                self.keys
-                    .push_back((Bytes::copy_from_slice(key), txn::parse(key, stored)?));
+                page.spend(size_of::<PendingKey>());
+                self.keys.push_back(PendingKey {
+                    key: Bytes::copy_from_slice(key),
+                    latest: txn::parse(key, stored)?,
+                });
             }
             Ok(())
         })?;

@@ -9,7 +9,7 @@ use crate::region::layout::META;
 use crate::region::records::{self, StoreError, inconsistent};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use yadkv_consensus::LogStore;
+use yadkv_consensus::{LogPosition, LogStore};
 use yadkv_engine::{Durability, Engine};
 use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::{Index, RegionId, Term};
@@ -43,7 +43,7 @@ pub(crate) struct Trace {
     /// The parent of each region that a split has created.
     pub(crate) parents: BTreeMap<RegionId, RegionId>,
     /// The last applied entry of each region that has advanced.
-    pub(crate) positions: BTreeMap<RegionId, (Index, Term)>,
+    pub(crate) positions: BTreeMap<RegionId, LogPosition>,
     /// The range of each merge's result.
     pub(crate) merged: Vec<KeyRange>,
 }
@@ -102,25 +102,31 @@ impl Replay<'_> {
         while position.is_some() {
             let entries = self.read(id, position, end)?;
             sources.extend(entries.iter().filter_map(|entry| merge_source(id, entry)));
-            position = entries
-                .last()
-                .map(|last| (Index(last.index), Term(last.term)));
+            position = entries.last().map(|last| LogPosition {
+                index: Index(last.index),
+                term: Term(last.term),
+            });
         }
         Ok(end)
     }
 
     /// Returns a replica's last applied entry, or `None` once it has been merged or removed.
-    fn position(&self, id: RegionId) -> Result<Option<(Index, Term)>, StoreError> {
-        Ok(records::load_apply_state(&**self.kv, id)?.map(|state| (state.index, state.term)))
+    fn position(&self, id: RegionId) -> Result<Option<LogPosition>, StoreError> {
+        Ok(
+            records::load_apply_state(&**self.kv, id)?.map(|state| LogPosition {
+                index: state.index,
+                term: state.term,
+            }),
+        )
     }
 
     fn read(
         &self,
         id: RegionId,
-        after: Option<(Index, Term)>,
+        after: Option<LogPosition>,
         end: Index,
     ) -> Result<Vec<LogEntry>, StoreError> {
-        let Some(after) = after.filter(|(index, _)| *index < end) else {
+        let Some(after) = after.filter(|after| after.index < end) else {
             return Ok(Vec::new());
         };
         let mut entries = self.log.entries_after(id, after)?;
@@ -173,9 +179,13 @@ impl Replay<'_> {
         applier.replicas.insert(id, Some(replica));
         for replica in applier.replicas.values().flatten() {
             let applied = replica.applied;
-            trace
-                .positions
-                .insert(applied.region, (applied.index, applied.term));
+            trace.positions.insert(
+                applied.region,
+                LogPosition {
+                    index: applied.index,
+                    term: applied.term,
+                },
+            );
             for change in &replica.changes {
                 match change {
                     Change::Split(split) => trace

@@ -1,6 +1,7 @@
 //! A peer: one replica of a region, with its Raft node and pending requests.
 //!
-//! A worker owns its peers and collects their [`Effects`]. A peer has three layers:
+//! A worker owns its peers and collects their [`Effects`](super::message::Effects). A peer has
+//! three layers:
 //!
 //! | layer | modules | job |
 //! |---|---|---|

@@ -30,7 +30,7 @@ use crate::region::records::{StoreError, inconsistent};
 use prost::Message;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use yadkv_consensus::LogStore;
+use yadkv_consensus::{LogPosition, LogStore};
 use yadkv_engine::{Direction, Durability, Engine, Ingest, WriteBatch};
 use yadkv_proto::id::{Index, PeerId, RegionId, Term};
 use yadkv_proto::key::KeyRange;
@@ -339,7 +339,10 @@ impl Installation {
 
     fn reset(&self, engines: &Engines) -> Result<(), StoreError> {
         let mut batch = WriteBatch::new();
-        let position = (Index(self.applied.index), Term(self.applied.term));
+        let position = LogPosition {
+            index: Index(self.applied.index),
+            term: Term(self.applied.term),
+        };
         engines
             .log
             .reset(self.id(), PeerId(self.peer.id), position, &mut batch)

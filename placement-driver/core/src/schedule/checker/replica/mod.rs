@@ -259,12 +259,7 @@ impl Checker<'_, '_> {
             .filter_map(|peer| self.region.transferee(StoreId(peer.store_id)))
             .next();
         let transferee = transferee.filter(|_| store == self.region.leader);
-        let steps = replacement(
-            region,
-            outgoing,
-            add,
-            transferee.map(|transferee| (store, transferee)),
-        );
+        let steps = replacement(region, outgoing, add, transferee);
         Ok(Some(Plan::new(steps, reason)))
     }
 
