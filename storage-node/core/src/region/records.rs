@@ -54,7 +54,7 @@ pub struct ApplyState {
     pub safe_point: Ts,
     /// The safe point that the last restore or import has set.
     pub restored_ts: Ts,
-    /// The number of rows that GC will delete, now or at a later safe point.
+    /// The estimated number of rows that GC will delete, now or at a later safe point. It is 0 only if there are none.
     pub garbage: u64,
     pub fence: Fence,
     pub history: HistoryState,

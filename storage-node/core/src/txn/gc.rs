@@ -124,7 +124,7 @@ pub fn garbage_rows(registry: &RegionRegistry) -> u64 {
     let led = registry.all().into_iter();
     led.filter(|view| view.lease().delegate().is_some())
         .map(|view| view.applied().garbage())
-        .sum()
+        .fold(0, u64::saturating_add)
 }
 
 /// Returns the led regions that are worth collecting, most garbage first. A row that has waited for
@@ -173,12 +173,21 @@ pub fn first_batch(view: &RegionView, safe_point: Ts) -> SweepRequest {
     }
 }
 
+/// Returns what a batch leaves of the estimate with which its pass began.
+///
+/// After a split, the estimate can be too low. It must not reach 0 before the pass ends, or GC would not return to
+/// the region after an interruption.
+pub(super) fn remaining_estimate(request: &SweepRequest, done: &SweepResponse) -> u64 {
+    let least = request.before.min(1);
+    request.before.saturating_sub(done.deleted).max(least)
+}
+
 /// Builds the request for the next batch. Returns `None` after the last batch or an error.
 pub fn next_batch(request: &SweepRequest, done: &SweepResponse) -> Option<SweepRequest> {
     let has_more = done.region_error.is_none() && done.error.is_empty() && !done.next.is_empty();
     has_more.then(|| SweepRequest {
         from: done.next.clone(),
-        before: request.before.saturating_sub(done.deleted),
+        before: remaining_estimate(request, done),
         kept: done.kept,
         ..request.clone()
     })

@@ -23,6 +23,7 @@
 
 use super::blocked::{Blocked, blocked};
 use super::commands::{self, WriteResult, gc, prewrite, region_locks};
+use super::gc::remaining_estimate;
 use super::growth;
 use crate::mvcc::cache_reader::CacheReader;
 use crate::mvcc::errors;
@@ -568,14 +569,15 @@ fn transact(request: &StoreRequest, rows: Vec<TransactRow>, response: &StoreResp
         };
     };
     let end = SweepEnd {
-        before: sweep.before.saturating_sub(swept.deleted),
+        before: remaining_estimate(sweep, swept),
         kept: sweep.kept,
     };
     Transact {
         rows,
         safe_point: sweep.safe_point,
         end: swept.next.is_empty().then_some(end),
-        swept: swept.deleted,
+        // Subtracting more would hide the garbage that has been written since the pass began.
+        swept: sweep.before - end.before,
     }
 }
 

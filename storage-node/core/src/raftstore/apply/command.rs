@@ -213,7 +213,7 @@ fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> O
         state.garbage = state.garbage.saturating_sub(before).saturating_add(kept);
     }
     let garbage = transact.rows.iter().filter(|row| is_garbage(row));
-    state.garbage += garbage.count() as u64;
+    state.garbage = state.garbage.saturating_add(garbage.count() as u64);
     history::transact(staged, replica, &transact.rows);
     for row in transact.rows {
         let family = layout::transact_family(row.family)?;

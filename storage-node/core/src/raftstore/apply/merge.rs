@@ -148,7 +148,9 @@ pub(super) fn commit(
     *safe_point = source.applied.safe_point.max(*safe_point);
     let restored_ts = &mut replica.applied.restored_ts;
     *restored_ts = source.applied.restored_ts.max(*restored_ts);
-    replica.applied.garbage += source.applied.garbage;
+    // The splits of 0.3 multiplied the estimate, so a stored one can have any value.
+    let garbage = &mut replica.applied.garbage;
+    *garbage = garbage.saturating_add(source.applied.garbage);
     // A restore that has been superseded in either region must stay so.
     let token = &mut replica.applied.fence.token;
     *token = source.applied.fence.token.max(*token);

@@ -52,6 +52,9 @@ pub(super) fn apply(
             && parts[parts.len() - 1].end_key == region.start_key,
         "the new regions tile the old range"
     );
+    // Only a GC pass learns where the garbage is. Each region gets a share, which rounds up so that GC visits them
+    // all. With the whole estimate in each, every merge would double it.
+    replica.applied.garbage = replica.applied.garbage.div_ceil(parts.len() as u64 + 1);
     let mut created = Vec::new();
     for part in &parts {
         let id = RegionId(part.id);

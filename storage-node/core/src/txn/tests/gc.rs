@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use std::ops::ControlFlow;
 use yadkv_engine::Direction;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::yadkvpb::{SweepRequest, TransactFamily, TransactRow};
+use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse, TransactFamily, TransactRow};
 
 impl Fixture {
     /// Runs a full GC pass. Returns the numbers of deleted rows and of remaining garbage rows.
@@ -158,5 +158,24 @@ proptest! {
         prop_assert!(values.iter().all(|(_, value)| format::is_value(value)));
         let long = fixture.rows(WRITE).into_iter().filter(|(_, version)| version[0] & 0xf == 2);
         prop_assert_eq!(values.len(), long.count());
+    }
+}
+
+#[test]
+fn a_low_estimate_stays_positive_until_the_pass_ends() {
+    let request = SweepRequest {
+        before: 5,
+        ..Default::default()
+    };
+    for (deleted, expected) in [(0, 5), (3, 2), (5, 1), (900, 1)] {
+        let done = SweepResponse {
+            deleted,
+            next: "k".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            crate::txn::gc::next_batch(&request, &done).unwrap().before,
+            expected
+        );
     }
 }
