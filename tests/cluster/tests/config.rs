@@ -159,6 +159,10 @@ fn rejected_settings_give_a_reason_and_change_nothing() {
             &["regions.split_keys=20"],
             "regions.split_keys is not a known setting",
         ),
+        (
+            &["tls.reload_interval=10s"],
+            "tls.reload_interval cannot be set while the server runs",
+        ),
         (&["region.split_keys"], "use KEY=VALUE"),
         (
             &["region.split_keys=20", "--member", "1"],

@@ -89,6 +89,10 @@ fn owner(setting: &Assignment) -> CliResult<Kind> {
     match setting.name.split('.').next() {
         Some("schedule" | "log" | "pd" | "bootstrap" | "gc") => Ok(Kind::Member),
         Some("backup" | "region" | "store") => Ok(Kind::Store),
+        Some("tls") => Err(CliError(format!(
+            "{} cannot be set while the server runs: change each server's file or flags, and restart it",
+            setting.name
+        ))),
         _ => Err(CliError(format!(
             "{} is not a known setting: PD has schedule.*, gc.*, log.*, pd.* and bootstrap.*, stores \
              have backup.*, region.* and store.*",
