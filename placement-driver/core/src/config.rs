@@ -208,7 +208,7 @@ pub struct ScheduleConfig {
     #[serde(with = "humantime_serde")]
     pub merge_pause: Duration,
     /// The time for which manual split keys, including those given at bootstrap, are protected from
-    /// merges. Default 1 day, at most 10 years; 0 disables it. If it is too small, a pre-split
+    /// merges. Default 1 day, at most 10 years; `0s` disables it. If it is too small, a pre-split
     /// range merges again; if too large, one-off splits linger.
     #[serde(with = "humantime_serde")]
     pub keep_borders: Duration,

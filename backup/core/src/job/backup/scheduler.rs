@@ -266,7 +266,7 @@ impl Work {
         };
         if response.too_old {
             if self.step == (Step::Changes { regions: 1 }) {
-                tracing::info!(space = ?self.space, self.position = self.copied_until.0, "copying a region whole, because its changes are gone");
+                tracing::info!(space = ?self.space, copied_until = self.copied_until.0, "copying a region whole, because its changes are gone");
                 self.step = Step::Rebase;
             } else {
                 // One region without its history fails the watch of the whole group. Asking each
