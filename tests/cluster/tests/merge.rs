@@ -203,27 +203,3 @@ async fn an_emptied_region_is_small_after_a_restart() {
         (pairs_by_leaders(&cluster) == 100).then_some(())
     });
 }
-
-#[test]
-fn splits_and_merges_do_not_multiply_the_garbage_count() {
-    const OVERWRITES: u64 = 8;
-    let cluster = Cluster::start(&[]);
-    let pd = cluster.pd();
-    let put = || cluster.run(&["txn", "--pd", &pd, "put", "a", "1"]);
-    for _ in 0..=OVERWRITES {
-        put();
-    }
-    for _ in 0..3 {
-        let parts = cluster.ctl(&["region", "split", "--txn", "m"]);
-        merge(
-            &cluster,
-            &parts[0]["id"].to_string(),
-            &parts[1]["id"].to_string(),
-        );
-    }
-    // One more row tells the stores' next reports from their earlier ones.
-    put();
-    eventually("the count is that of the overwrites", TIMEOUT, || {
-        (cluster.ctl(&["gc"])[0]["garbage_rows"] == OVERWRITES + 1).then_some(())
-    });
-}

@@ -1,4 +1,5 @@
-//! Requests that wait for a thread while their region changes its membership and then splits.
+//! Requests that wait for a thread while their region changes its membership and then splits, and the
+//! transactional state that such changes carry over.
 
 use crate::harness::{Cluster, ResponseSlot, Running};
 use crate::other_clients::{key, response, ts};
@@ -105,4 +106,20 @@ fn a_membership_change_keeps_the_queue_of_the_lock_resolver() {
     });
     add_learner(&mut cluster);
     assert_eq!(cluster.handed_to_resolver("a").len(), 1);
+}
+
+#[test]
+fn a_split_divides_the_garbage_estimate_and_leaves_no_part_without() {
+    for (overwrites, share) in [(0, 0), (1, 1), (8, 4)] {
+        let mut cluster = Cluster::of_two_regions();
+        for round in 0..=overwrites {
+            cluster.prewrite(cluster.prewrite_request(ts(2 * round), "a", "a"));
+            cluster.commit(ts(2 * round), ts(2 * round + 1), &["a"]);
+        }
+        split(&mut cluster);
+        let views = leader(&cluster).dispatcher.store_state.regions.all();
+        let parts = views.iter().filter(|view| view.id() != RegionId(2));
+        let estimates: Vec<u64> = parts.map(|view| view.applied().garbage()).collect();
+        assert_eq!(estimates, [share, share], "{overwrites} overwrites");
+    }
 }

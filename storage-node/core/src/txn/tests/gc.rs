@@ -173,9 +173,7 @@ fn a_low_estimate_stays_positive_until_the_pass_ends() {
             next: "k".into(),
             ..Default::default()
         };
-        assert_eq!(
-            crate::txn::gc::next_batch(&request, &done).unwrap().before,
-            expected
-        );
+        let next = crate::txn::gc::next_batch(&request, &done);
+        assert_eq!(next.map(|next| next.before), Some(expected));
     }
 }
