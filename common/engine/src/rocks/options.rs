@@ -153,7 +153,7 @@ impl BlockCache {
 /// The options of a database.
 #[derive(Clone)]
 pub struct Options {
-    /// The column families, indexed by [`crate::Family`].
+    /// The column families, indexed by [`crate::ColumnFamily`].
     pub families: Vec<FamilyOptions>,
     pub block_cache: BlockCache,
     /// The total memtable budget. A small one causes more flushes and compactions, and a large one
