@@ -1,7 +1,7 @@
 //! Prometheus metrics that carry their own documentation.
 //!
 //! Each server and the SDK has one [`MetricRegistry`] registry. The metrics reference is generated from its
-//! [descriptions](Meters::descriptions), and the dashboards and alert rules are checked against
+//! [descriptions](MetricRegistry::descriptions), and the dashboards and alert rules are checked against
 //! them.
 //!
 //! Names follow Prometheus's "Metric and label naming": they start with the component and end in
