@@ -68,6 +68,7 @@ impl Lease {
             confirmed: false,
             since: None,
             revoked: false,
+            // The first entry leaves only with the next Ready, so `now` precedes its sending, as for any proposal.
             proposals: VecDeque::from([Proposed {
                 index: first,
                 at: now,

@@ -1,8 +1,8 @@
 //! The logs and hard states of all Raft groups in a process, kept in one log engine.
 //!
 //! [`crate::Node::ready`] adds a group's writes to the caller's batch, so many groups share one
-//! sync. The store itself writes only its format and the floor. [`crate::storage`] is the per-group view
-//! that raft-rs reads, and [`crate::entry_cache`] bounds the memory of all groups.
+//! sync. The store itself writes only its format, the floor and the log sequences. [`crate::storage`] is the
+//! per-group view that raft-rs reads, and [`crate::entry_cache`] bounds the memory of all groups.
 //!
 //! A group's initial state never overwrites existing state, because a new region may have voted or
 //! received entries before this store applies its split.
@@ -105,6 +105,8 @@ impl LogStore {
         if self.truncated(group)?.is_some() && !reset {
             return Ok(false);
         }
+        // A peer that forgot its early vote could vote twice in that term. The vote of another peer id does not
+        // bind this one.
         let early = self.hard_state(group)?;
         let early = early.filter(|state| state.peer == peer && state.term > FIRST_TERM && !reset);
         let first = HardState {
@@ -154,6 +156,8 @@ impl LogStore {
 
     /// Returns the timestamp that [`Self::set_floor`] has stored, or 0.
     pub fn floor(&self) -> Result<u64, OpenError> {
+        // A corrupt floor must not count as 0. The store's votes would then let a new leader stamp below a
+        // timestamp that the store has helped to close.
         let found = self.engine.get(layout::STATE, layout::FLOOR_KEY)?;
         found
             .as_deref()
@@ -212,11 +216,15 @@ impl LogStore {
                 peer,
                 ..HardState::default()
             });
+        // A log whose last term exceeds the stored term is refused as corrupt. The vote may go, because it belongs
+        // to a term in which this peer can never vote again.
         if state.term < term {
             state.term = term;
             state.vote = PeerId::NONE;
         }
         state.commit = index;
+        // The entries after the snapshot's index go too. They may be those of a deposed leader, which do not
+        // continue the snapshot's history.
         self.delete_log(group, batch);
         let truncated = Truncated { index, term };
         batch.put(
@@ -315,6 +323,7 @@ impl LogStore {
         let pieces = std::iter::from_fn(move || {
             let piece = (next <= last).then(|| self.entries(group, next, last))?;
             let end = piece.as_ref().ok().and_then(|entries| entries.last());
+            // An error ends the iteration, so that no caller gets the entries behind a hole.
             next = end.map_or(last, |entry| Index(entry.index)).next();
             Some(piece)
         });
@@ -346,6 +355,7 @@ impl LogStore {
             }
             wanted = wanted.next();
         }
+        // Only the size limit excuses a short result, and only if no entry was skipped before the scan reached it.
         let truncated = bytes >= READ_BYTES_MAX && wanted.0 == first.0 + entries.len() as u64;
         if wanted <= end && !truncated {
             return Err(corrupt(format!("entry {wanted} is missing")));

@@ -51,6 +51,8 @@ impl Node {
         }
         let raft = &mut self.raw.raft;
         let waited = leader_is_gone && raft.state != raft::StateRole::Leader;
+        // This skips only ticks. A wrong `leader_is_gone` cannot break a lease, because the next tick still checks
+        // vote suppression in real time.
         raft.election_elapsed = if waited { raft.election_timeout() } else { 0 };
         if self.role() == Role::Leader {
             self.raw.ping();

@@ -165,12 +165,16 @@ impl Node {
         let term = message.term;
         let is_member = |peer: PeerId| self.raw.raft.prs().get(peer.0).is_some();
         let kind = validate::check(&message, &self.view(), is_member)?;
+        // This must precede the step. raft-rs suppresses votes only by its count of ticks, which is too coarse to
+        // protect a lease.
         self.election.admit(kind, &message, self.term(), now)?;
         if kind == MessageType::MsgAppend {
             self.delay_commit(&mut message, now);
         }
         // `RawNode::step` would only repeat the checks that validation has made.
         let stepped = self.raw.raft.step(message::message_in(message)?);
+        // The comparison follows the step, so that the first message of a new leader counts too. The response to it
+        // can already give that leader a lease.
         let from_leader = matches!(kind, MessageType::MsgAppend | MessageType::MsgHeartbeat)
             && term == self.raw.raft.term
             && from == self.raw.raft.leader_id;
@@ -191,10 +195,13 @@ impl Node {
     /// group.
     pub fn campaign(&mut self, now: Moment) {
         self.assert_accepts_input();
+        // A candidate votes for itself, which could break a lease like any other vote. raft-rs also asserts that
+        // the log of a new leader is durable.
         if self.is_corrupt() || self.election.must_wait(now) || !self.log_is_durable() {
             return;
         }
         self.election.on_campaign();
+        // raft-rs returns no error here, even if it declines to campaign. The election timeout then tries again.
         let _ = self.raw.campaign();
         self.after_input(now);
     }
@@ -249,6 +256,8 @@ impl Node {
         if self.leader().is_none() {
             return Err(ReadError::NoLeader);
         }
+        // Until a leader has committed in its term, its commit index may lie below writes that its predecessor has
+        // acknowledged. raft-rs would drop the request silently.
         if self.role() == Role::Leader && !self.lease.confirmed() {
             return Err(ReadError::NotReady);
         }
@@ -400,6 +409,8 @@ impl Node {
         let seen = (Role::from(self.raw.raft.state), term);
         if seen != self.seen {
             self.seen = seen;
+            // raft-rs has dropped its pending reads. Forgetting their rounds also keeps a late response to one from
+            // renewing the lease of another term.
             self.reads.fail_all();
             if seen.0 == Role::Leader {
                 // The last entry is the empty one with which raft-rs starts every term.

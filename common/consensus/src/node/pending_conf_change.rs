@@ -26,6 +26,7 @@ impl Node {
                 .chain(committed)
                 .collect()
         };
+        // The node's own `hard_state` would not do, because it advances before the sync.
         let durable = self.raw.store().hard_state().commit;
         let waits = |entry: &LogEntry| entry.kind == CONF_CHANGE_ENTRY && entry.index > durable.0;
         if let Some(first) = free.iter().position(waits) {

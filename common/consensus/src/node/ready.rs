@@ -60,6 +60,8 @@ impl Node {
         }
         let mut raft = self.raw.ready();
         let committed = self.deliver_committed(raft.take_committed_entries());
+        // Reading the committed entries may have found the log corrupt. Nothing of this round may then be applied,
+        // written or sent.
         if self.is_corrupt() {
             return None;
         }
@@ -82,9 +84,12 @@ impl Node {
         }
         let role = self.role_change();
         self.reported = role.unwrap_or(self.reported);
+        // raft-rs asks for no sync when only the commit index has changed, but a held conf change waits for one.
         let must_sync = raft.must_sync() || self.must_write_commit();
         self.hard_state = hard_state.unwrap_or(self.hard_state);
         let number = ReadyNumber(raft.number());
+        // A round that writes nothing queues its messages too. They may acknowledge entries or repeat a vote that
+        // an earlier round has not synced yet.
         let is_pending = writes || !send.is_empty();
         if is_pending {
             self.unsynced.push_back(Unsynced {
@@ -133,6 +138,7 @@ impl Node {
         self.assert_accepts_input();
         let mut send = Vec::new();
         while let Some(round) = self.unsynced.pop_front_if(|round| round.number <= number) {
+            // The storage's copy changes only now, because `ready` and `hold` take it for the durable state.
             if let Some(state) = round.hard_state {
                 self.raw.mut_store().hard_state_written(state);
             }
@@ -187,6 +193,8 @@ impl Node {
     fn complete_reads(&mut self, states: Vec<raft::ReadState>) -> Vec<ReadReady> {
         let mut ready = Vec::new();
         for state in states {
+            // An unknown context is a duplicate, or precedes a restart or a change of role or term. Its index may
+            // be too old for the reads that wait now.
             let Some(round) = self.reads.take_confirmed(&state.request_ctx) else {
                 continue;
             };
@@ -237,6 +245,8 @@ impl Node {
         let mut now = Vec::new();
         let mut later = Vec::new();
         for message in messages.into_iter().filter(uses_raft_transport) {
+            // A leader counts itself towards a quorum only after its own sync, so these messages claim nothing
+            // about its disk. A vote or an acknowledgement does, and a crash before the sync would take it back.
             let early = match message.get_msg_type() {
                 MessageType::MsgAppend
                 | MessageType::MsgHeartbeat

@@ -133,6 +133,8 @@ impl Node {
             match progress.state {
                 // The peer needs everything after the snapshot, whatever its lag.
                 ProgressState::Snapshot => Some(progress.pending_snapshot),
+                // The match index rises only once the peer responds. Truncating beyond its snapshot before that
+                // would make it need another one.
                 _ if delivered > Some(progress.matched) => delivered,
                 _ => counts(progress.matched).then_some(progress.matched),
             }

@@ -77,6 +77,7 @@ impl Node {
         if !self.lease.renewable() {
             return;
         }
+        // The only voter is its own quorum, so there is no response to wait for.
         if raft.prs().is_singleton() {
             self.lease.acknowledged(now);
             return;
@@ -97,6 +98,8 @@ impl Node {
         let timeout = self.election.timeout_ticks(self.term());
         self.raw.raft.set_randomized_election_timeout(timeout);
         let elapsed = self.raw.raft.election_elapsed;
+        // A campaign from a tick never passes `Election::admit`, so the timer itself is held back. The log must be
+        // durable because raft-rs asserts that of a new leader.
         if self.election.must_wait(now) || !self.log_is_durable() {
             self.raw.raft.election_elapsed = elapsed.min(timeout.saturating_sub(2));
         } else if elapsed + 1 >= timeout && self.raw.raft.promotable() {

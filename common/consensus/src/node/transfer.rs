@@ -15,7 +15,7 @@ use yadkv_proto::time::Moment;
 
 impl Node {
     /// Starts a transfer to another voter. Proposals fail until it succeeds or an election timeout
-    /// passes, and the lease ends for the rest of the term.
+    /// passes. Once `MsgTimeoutNow` is queued, the lease ends for the rest of the term.
     pub fn transfer_leader(&mut self, to: PeerId, now: Moment) -> Result<(), TransferError> {
         self.assert_accepts_input();
         if self.is_corrupt() {
@@ -56,6 +56,7 @@ impl Node {
         let last = raft.raft_log.last_index();
         let queued = raft.msgs.iter().any(is_timeout_now);
         if raft.raft_log.committed < last {
+            // The message has not left yet, so taking it back starts no election and need not end the lease.
             raft.msgs.retain(|message| !is_timeout_now(message));
             self.timeout_now_deferred = deferred || queued;
             return;
@@ -65,6 +66,8 @@ impl Node {
         if is_due && !queued {
             raft.send_timeout_now(target);
         }
+        // The lease ends before a Ready can hand the message out. It does not return if the transfer times out,
+        // because the message may still arrive.
         if (is_due || queued) && !planted::is(Planted::LeaseKeptAfterTransfer) {
             self.lease.revoke();
         }
