@@ -9,8 +9,8 @@
 //! | [`demand`] | the watched regions, which get more frequent rounds |
 //!
 //! Region views and the store state hold this state, so the folder lies below [`crate::region`]. The
-//! steps that need a Raft peer are hooks named `closed_ts` in [`crate::raftstore::peer`] and
-//! [`crate::raftstore::worker`].
+//! steps that need a Raft peer are `Peer::prepare_promise` in [`crate::raftstore::peer`], and the `closed_ts`
+//! module of [`crate::raftstore::worker`].
 
 pub mod demand;
 pub(crate) mod quorum;

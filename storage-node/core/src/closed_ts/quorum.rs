@@ -93,6 +93,8 @@ impl<View> OpenRound<View> {
         if !self.answered.insert(from) {
             return;
         }
+        // The sender's role needs no check. Only voters are asked, and a store confirms only the regions that it
+        // was asked about.
         for region in confirmed {
             if let Ok(position) = self
                 .candidates

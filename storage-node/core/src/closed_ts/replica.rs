@@ -62,6 +62,8 @@ impl ClosedTs {
 
     pub fn promise(&self, promise: ClosedAtIndex) {
         self.update(|pending| {
+            // This may overwrite the newer of two pending promises. Forgetting a promise only delays the closed
+            // timestamp.
             let slot = usize::from(pending.promises[0].is_some());
             pending.promises[slot] = Some(promise);
         });
@@ -77,6 +79,8 @@ impl ClosedTs {
         let pending = &mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         change(pending);
         for slot in &mut pending.promises {
+            // The entries up to the promised index may hold writes at or below its timestamp. Closing it earlier
+            // would let a stale read or a checkpoint miss them.
             let is_due = |one: &mut ClosedAtIndex| {
                 one.index <= pending.applied || planted::is(Planted::ClosedBeforeApplied)
             };

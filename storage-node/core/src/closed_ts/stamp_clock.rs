@@ -83,6 +83,8 @@ impl StampClock {
     /// Returns the stamp for a new entry, or 0 while there is no floor.
     pub fn stamp(&self, now: Moment) -> Ts {
         match self.floor() {
+            // This store has neither joined a round nor got a vote from one that has, so it has no promise to keep.
+            // Some store may still be too old to apply stamps.
             Ts::ZERO => Ts::ZERO,
             floor => floor
                 .next()
@@ -93,6 +95,8 @@ impl StampClock {
     /// Raises the floor to a round's timestamp, and returns whether it would survive a restart.
     pub fn join_round(&self, ts: Ts) -> bool {
         self.raise_floor(ts);
+        // A round beyond the bound is recorded too. That makes the store sync a higher bound, so that it can
+        // confirm a later round.
         self.latest_round.fetch_max(ts, SeqCst);
         ts <= self.bound.load(SeqCst)
     }
@@ -131,6 +135,7 @@ impl StampClock {
         let samples = self.samples.load();
         samples
             .iter()
+            // PD may have issued the timestamp at any time after the request, so only that time bounds its age.
             .find(|sample| now.since(sample.asked) <= age)
             .map(|sample| sample.ts)
     }
@@ -143,6 +148,8 @@ impl StampClock {
 
     /// Syncs a new bound if one is needed.
     pub fn raise_bound(&self, log: &LogStore) -> yadkv_engine::Result<()> {
+        // Without the lock, a lower bound could reach the disk after a higher one that already permits
+        // confirmations.
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         if self.needs_bound() {
             let bound = self.latest_round.load(SeqCst).after(LEAD_MAX);
