@@ -157,6 +157,7 @@ impl Feed {
     pub fn on_scanned(&mut self, mut scanned: Scanned, now: Moment) {
         self.scanning.remove(&scanned.session);
         for loaded in scanned.loaded.drain(..) {
+            // The table is shared, so its load counts even if the session that ran it is gone.
             self.context.locks.on_loaded(loaded, now);
         }
         if let Some(session) = self.sessions.get_mut(&scanned.session) {
@@ -258,6 +259,8 @@ impl Feed {
     fn distribute(&mut self, now: Moment) {
         let mut matches = Vec::new();
         for change in self.context.store_state.changes.take() {
+            // A table may drop a lock before the spans get its commit. That is safe because apply publishes both in
+            // one batch, and no span resolves until this loop has ended.
             self.context.locks.on_change(&change, now);
             if matches!(change.effect, Effect::Lock(_)) {
                 continue;
@@ -301,6 +304,8 @@ impl Feed {
         while self.context.bytes() > self.context.limits.total_bytes
             && let Some(id) = self.session_to_drop()
         {
+            // Dropping a session loses no change. Its client learns of it at the next poll, and subscribes again
+            // from what it has received.
             self.context.counts.overflows += 1;
             self.remove(id);
         }

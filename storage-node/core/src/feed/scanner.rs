@@ -173,6 +173,8 @@ impl Scanner {
     fn end_long_snapshot(&mut self, turn: &mut Turn, context: &Context, now: Moment) {
         // Without a history, the keys that the client has got could not catch up.
         let has_history = self.options.record || self.options.kind().is_txn();
+        // A snapshot that has sent nothing would start over for ever. One whose step is running must stay, or that
+        // step's result would be taken for the next scan's.
         let is_due = |current: &mut Current| {
             current.is_snapshot
                 && current.has_sent_events
@@ -221,6 +223,8 @@ impl Scanner {
         if self.options.ordered && !current.is_snapshot {
             while let Some(id) = self.catch_ups.pop_front() {
                 if let Some(span) = self.prepare(id, turn, context) {
+                    // This holds the span's live changes from now on, which is before the next step takes its
+                    // snapshot.
                     current.spans.insert(id);
                     paused.join(span);
                 }

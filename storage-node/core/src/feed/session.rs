@@ -130,6 +130,8 @@ impl Session {
         now: Moment,
     ) {
         self.sequence += 1;
+        // The limit never rises, because the changes above it have already been left out and checkpoints would
+        // cover them.
         self.until = self.until.min(Ts(request.until));
         self.interval = Duration::from_millis(request.interval_ms.into())
             .clamp(demand::INTERVAL_MIN, INTERVAL_MAX);
@@ -214,6 +216,8 @@ impl Session {
                 let item = items::delete_range(update.stamp, deleted.intersect(&span.range));
                 context.items.share(Encoded::new(&item))
             }
+            // The live changes are incomplete from here on. The next subscription finds the missing ones in the
+            // history, or learns that its cursor is too old.
             UpdateKind::Gap => return self.end(id, context),
         };
         let ts = item.get().ts;
@@ -284,6 +288,8 @@ impl Session {
                 }
             }
         }
+        // The held changes follow the scan's items and precede any new change or checkpoint, which keeps each key
+        // in order.
         for held in held.into_iter().flatten() {
             self.follow(held.span, &held.update, context);
         }
@@ -321,6 +327,8 @@ impl Session {
                 let item = Encoded::new(&marker(ItemKind::Resolved, ts));
                 self.queue.push(*id, context.items.share(item));
             }
+            // A scan would go on sending items after the span's end. It reads its own snapshot, and ends the span
+            // itself if the replica stops.
             let has_moved = span.has_moved(now) && !self.scanner.is_scanning(*id);
             if has_moved || matches!(check, Check::MustRescan) {
                 to_end.push(*id);

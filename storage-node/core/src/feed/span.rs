@@ -158,6 +158,7 @@ impl Span {
                 view.closed_ts().for_raw_writes()
             }
         });
+        // The views of a split or merge start again at 0, but what was closed for these keys stays closed.
         if let Some(closed) = closed.min().filter(|closed| *closed > self.closed) {
             self.closed = closed;
             self.advanced_at = now;

@@ -43,6 +43,8 @@ impl Lock {
     /// Returns `None` for a lock whose commit would not change the key.
     fn decode(key: &[u8], stored: Bytes) -> Result<Option<Self>> {
         let lock = format::decode_lock(stored).map_err(|error| corrupt(key, &error))?;
+        // A pessimistic lock holds nothing back. It must be prewritten before it can change the key, and a prewrite
+        // that follows a closed timestamp commits above it.
         let writes = matches!(lock.kind(), LockKind::Put | LockKind::Delete);
         if !writes || planted::is(Planted::LocksIgnoredByResolved) {
             return Ok(None);

@@ -133,6 +133,8 @@ impl Table {
         if self.locks.remove(key).is_some() {
             self.bytes -= bytes;
         }
+        // The load's snapshot may still have this lock. If the load added it, no change would remove it again, and
+        // it would hold the spans back.
         if let State::Loading { unlocked, .. } = &mut self.state
             && unlocked.insert(Bytes::copy_from_slice(key))
         {
@@ -217,6 +219,8 @@ impl LockTables {
         let range = if is_crowded { span } else { region };
         if let Some((id, table)) = self.find(kind, range) {
             match &table.state {
+                // The load's snapshot could be newer than this span's. The table would then lack a lock whose
+                // commit the span has not got yet.
                 State::Loading { loader, .. } if loader.strong_count() > 0 => return Access::Busy,
                 State::Loading { .. } => self.remove(id),
                 State::Loaded | State::Crowded { .. } => {
@@ -268,6 +272,7 @@ impl LockTables {
         let Some(table) = self.tables.get_mut(&id) else {
             return;
         };
+        // A table that became crowded during the load has ignored changes since, so the load cannot complete it.
         let State::Loading { unlocked, .. } = &table.state else {
             return;
         };
@@ -333,6 +338,8 @@ impl LockTables {
         let Some(table) = self.tables.get_mut(&table.id) else {
             return Reading::Gone;
         };
+        // Only a loaded table has all locks. A result from any other could pass a transaction that has yet to
+        // commit.
         match table.state {
             State::Loaded => Reading::Locks(table.holdback(span, closed)),
             State::Crowded { .. } if table.range == *span => Reading::Crowded,

@@ -74,6 +74,7 @@ impl CatchUp {
     }
 
     pub(super) fn join(&mut self, opened: Opened) {
+        // A region that has not changed since the cursor may have no history at all, and needs none.
         if Ts(opened.applied.changed_ts) > opened.live.after {
             self.unindexed.push_back(self.members.len());
         }
@@ -108,6 +109,8 @@ impl CatchUp {
     /// Does a page of work, and returns whether it was the last. A span whose rows cannot be read is
     /// added to `failed`, and the others continue.
     pub(super) fn read(&mut self, page: &mut Page, failed: &mut Vec<Ended>) -> bool {
+        // Any unread row could be the oldest change, so no resolved timestamp is safe until every member is
+        // indexed.
         while let Some(&position) = self.unindexed.front() {
             if page.is_full() {
                 return false;
@@ -124,6 +127,8 @@ impl CatchUp {
         }
         self.send(page, failed);
         let next_ts = self.index.next_ts();
+        // The spans may then report a resolved timestamp beyond `until`, although those changes were left out. The
+        // client caps it at its own limit, and subscribes again for the rest.
         let Some(next_ts) = next_ts.filter(|ts| *ts <= page.limits.until) else {
             return true;
         };
@@ -146,6 +151,8 @@ impl CatchUp {
         self.index = TimeIndex::default();
         for (position, slot) in self.members.iter_mut().enumerate() {
             let Some(member) = slot else { continue };
+            // Everything before the horizon has been sent. A member that has got into the horizon's timestamp keeps
+            // its key, so that the next pass neither repeats nor skips a change there.
             if member.sent_ts < horizon.prev() {
                 member.sent_ts = horizon.prev();
                 member.sent_key = None;
@@ -167,6 +174,7 @@ impl CatchUp {
             if kind.is_txn() {
                 Finder::Txn(txn::Finder::new(kind, range))
             } else {
+                // The finder starts one timestamp early, because later keys may still have changes at `sent_ts`.
                 Finder::Raw(raw::Finder::new(kind, range, member.sent_ts.prev()))
             }
         });
@@ -194,6 +202,8 @@ impl CatchUp {
             Finder::Txn(finder) => finder.advance(snapshot, page, |ts, key| add(ts, key, false))?,
         };
         if is_done {
+            // Range deletions have no rows in the history. They join the same index, because one that was sent out
+            // of order would remove keys that were written after it.
             for deletion in &member.opened.deletions {
                 add(Ts(deletion.ts), &deletion.start, true);
             }
@@ -221,6 +231,8 @@ impl CatchUp {
                 }
                 Ok(_) => {}
                 Err(error) => {
+                    // The span must end, because its next resolved timestamp would cover the change that could not
+                    // be read.
                     self.fail(position, error.into(), failed);
                     continue;
                 }
@@ -263,6 +275,8 @@ impl CatchUp {
                 member.announced = resolved;
                 page.push(opened.span, &marker(ItemKind::Resolved, resolved));
             }
+            // Progress claims that the keys up to this one are complete at `next_ts`, which holds only if no lock
+            // can still commit there.
             if sends_progress
                 && member.sent_ts == next_ts
                 && next_ts <= opened.resolved

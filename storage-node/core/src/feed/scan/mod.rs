@@ -158,6 +158,7 @@ impl Scan {
         let mut state = self.state;
         let mut page = Page::new(self.limits);
         state.open(kv, &mut page, &mut result);
+        // Finishing the scan while a span is unopened would drop that span without telling its client.
         let is_done = state.unopened.is_empty() && state.read(&mut page, &mut result.ended);
 
         // Discarding a corrupt file removes rows even from snapshots, once their replica is gone.

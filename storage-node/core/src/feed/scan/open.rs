@@ -83,6 +83,7 @@ impl Unopened {
         let (applied, mut marks) = self.load_region(&*snapshot, options)?;
         let collected = self.collected(&*snapshot, options, &applied)?;
         let complete_from = complete_from(collected, &applied, &marks);
+        // A cursor equal to `complete_from` is still good, because it needs only the later changes.
         if start.origin == Origin::Cursor && start.ts < complete_from {
             return Err(Outcome::TooOld {
                 ts: complete_from,
@@ -93,6 +94,8 @@ impl Unopened {
             token: applied.fence_token,
             kinds: applied.fenced_kinds,
         };
+        // The keys may be half restored, and ingested rows are not published as changes. The span waits until the
+        // fence is lifted.
         if fence.covers(kind) {
             return Err(Outcome::NotReady(Delay::Fenced));
         }
@@ -102,9 +105,13 @@ impl Unopened {
             Origin::Now => Ts::ZERO,
             Origin::Snapshot => start.ts,
         };
+        // A watch that wants a history also waits for the recording, or it could not resume from its first
+        // checkpoints.
         if closed < must_close || (options.record && !applied.recording) {
             return Err(Outcome::NotReady(Delay::NotClosed));
         }
+        // A lock in the snapshot can still commit below the closed timestamp. Raw stamps rise along the log, so the
+        // snapshot has every raw write up to its last one.
         let holdback = if kind.is_txn() {
             Holdback::read(&*snapshot, kind, &self.range, closed)?
         } else {
@@ -118,20 +125,26 @@ impl Unopened {
         } else {
             complete_from.max(start.ts)
         };
+        // The rows are those at `resolved`, and below `complete_from` the versions that they need may be gone. The
+        // span tries again later.
         if start.origin == Origin::Snapshot && resolved < earliest {
             return Err(Outcome::NotReady(
                 blocker.map_or(Delay::NotClosed, Delay::Locked),
             ));
         }
+        // The table is loaded from the span's own snapshot, so the scan has the commit of every lock that is gone
+        // from it.
         if let Some(order) = self.load {
             loaded.push(order.run(&*snapshot)?);
         }
         let after = match start.origin {
             Origin::Cursor if planted::is(Planted::ResumeSkipsFirstTimestamp) => start.ts.next(),
             Origin::Cursor => start.ts,
+            // No change in the snapshot is newer than `changed_ts`, so a span that starts there needs no history.
             Origin::Now => start.ts.max(Ts(applied.changed_ts)),
             Origin::Snapshot => resolved,
         };
+        // With every origin the span starts at or after the last gap, so only the range deletions matter.
         marks.retain(|mark| !mark.is_gap);
         Ok(Opened {
             span: self.span,
@@ -167,6 +180,8 @@ impl Unopened {
         if !layout::is_active(&record) || record.halted || !has_range {
             return Err(Outcome::Moved);
         }
+        // An untracked region cannot say which changes it lacks. The span's demand makes the leader propose
+        // `Track`.
         if !HistoryState::of(&applied).is_tracked() {
             return Err(Outcome::NotReady(Delay::NotClosed));
         }
@@ -194,6 +209,8 @@ impl Unopened {
         } else {
             rows::truncated_ts(snapshot)?
         };
+        // Stores collect at different times. The client's safe point keeps this replica from accepting a cursor
+        // that another has refused.
         Ok(Some(here.max(self.start.safe_point)))
     }
 }
@@ -205,6 +222,7 @@ fn complete_from(collected: Option<Ts>, applied: &AppliedRecord, marks: &[RangeM
         .filter(|mark| mark.is_gap)
         .map(|mark| Ts(mark.ts));
     let missing = gaps.fold(
+        // Without a recording, every change so far counts as missing.
         collected.unwrap_or(Ts::MAX).max(Ts(applied.history_from)),
         Ts::max,
     );

@@ -71,6 +71,8 @@ impl Page {
         let mut next = Ok(None);
         let mut on_row = |key: &[u8], value: &[u8]| {
             if self.is_full() {
+                // This row has not been visited, and the start of a range is inclusive, so the next step begins
+                // with it.
                 next = Ok(Some(key.to_vec()));
                 return ControlFlow::Break(());
             }

@@ -61,6 +61,8 @@ impl Finder {
         if self.reached >= last {
             return Ok(true);
         }
+        // A bucket without rows can be skipped. Opening the span has checked in this same snapshot that GC has
+        // deleted nothing after the cursor.
         let Some(bucket) = rows::bucket_after(snapshot, self.reached)? else {
             return Ok(true);
         };
@@ -80,6 +82,7 @@ pub(super) fn change(
     stamp: Ts,
 ) -> Result<Item> {
     let stored = snapshot.get(HISTORY, &rows::key(kind, key, stamp))?;
+    // The finder has seen the row in this same snapshot. Taking its absence for a delete would invent a change.
     let stored = stored.ok_or_else(|| corrupt(key, "a row of its history has vanished"))?;
     let key = Bytes::copy_from_slice(key);
     if stored.is_empty() {

@@ -67,6 +67,8 @@ fn read_raw(kind: DataKind, rest: &mut KeyRange, opened: &Opened, page: &mut Pag
     page.scan(&*opened.snapshot, family, rest, |page, key, stored| {
         let (value, expires_ms) =
             RawValue::parse(stored).map_err(|error| raw::corrupt(key, error))?;
+        // The clock comes from the same snapshot as the rows. A later one could hide a value that was replaced
+        // before it expired.
         if layout::is_live(expires_ms, opened.applied.clock_ms) {
             let key = Bytes::copy_from_slice(key);
             let value = Some(Bytes::copy_from_slice(value));
@@ -117,6 +119,7 @@ impl Versions {
         page: &mut Page,
     ) -> Result<()> {
         let is_done = page.scan(snapshot, WRITE, &mut part, |page, key, stored| {
+            // Only a key's latest version has no timestamp in its row key, so this finds each key once.
             if split_ts(key).1.is_none() {
                 page.spend(size_of::<PendingKey>());
                 self.keys.push_back(PendingKey {
@@ -148,6 +151,8 @@ impl Versions {
             previous = reader.version_at(after)?;
             versions = versions_after(&*opened.snapshot, key, after, latest)?;
         }
+        // A key that continues from an earlier call has sent its row. Another would take the consumer back behind
+        // the changes that it has got.
         if self.position.is_none()
             && let Some(base) = &previous
             && let Some(value) = reader.value(base.clone())?
@@ -159,6 +164,8 @@ impl Versions {
             );
         }
         for version in versions {
+            // The client would discard this version and all later ones, and asks for them again with its next
+            // subscription.
             if version.commit.commit_ts > page.limits.until {
                 return Ok(true);
             }
@@ -185,6 +192,8 @@ fn versions_after(
     ts: Ts,
     latest: &Version,
 ) -> Result<Vec<Version>> {
+    // Older versions sort later, so the backward scan yields the oldest first, and its exclusive end leaves out the
+    // version at `ts`.
     let mut found = Vec::new();
     let start = versioned(key, latest.commit.commit_ts);
     let end = versioned(key, ts);
@@ -202,6 +211,8 @@ fn versions_after(
             }
         },
     )?;
+    // The latest version lies outside the scanned range. It is cut off if the scan stopped early, because the
+    // caller would otherwise skip the versions in between.
     found
         .into_iter()
         .chain([Ok(latest.clone())])

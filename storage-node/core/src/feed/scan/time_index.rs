@@ -61,6 +61,8 @@ impl TimeIndex {
             self.entries.select_nth_unstable(kept);
             let dropped = self.entries.split_off(kept);
             self.bytes -= dropped.iter().map(Entry::bytes).sum::<usize>();
+            // The selection has put the oldest dropped entry first. With any later horizon, the next pass would
+            // skip a dropped change.
             self.horizon = dropped.into_iter().next();
         }
     }
@@ -68,6 +70,8 @@ impl TimeIndex {
     /// Returns the timestamp of the oldest change that is left, in the index or beyond it.
     pub(super) fn next_ts(&mut self) -> Option<Ts> {
         self.sort();
+        // An empty index with a horizon is not the end. Returning `None` would let the spans go live without the
+        // changes that were left out.
         self.entries.last().map(|entry| entry.ts).or(self.horizon())
     }
 

@@ -62,12 +62,14 @@ pub(super) fn change(
     let reader = KeyReader::new(snapshot, key);
     let version = reader
         .version_at(ts)?
+        // If this version were gone, the lookup would return an older one, which must not be sent in its place.
         .filter(|version| version.commit.commit_ts == ts);
     let version = version.ok_or_else(|| Error::Corrupt {
         place: format!("transactional key {key:02x?}"),
         reason: format!("its version {ts} has vanished"),
     })?;
     let mut previous = None;
+    // A delete always needs the previous version, which decides whether it is a change at all.
     if wants_previous || version.content == Content::Deleted {
         previous = reader.version_at(ts.prev())?;
     }
