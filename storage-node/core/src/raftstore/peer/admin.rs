@@ -76,6 +76,8 @@ impl Peer {
         if let Err(error) = self.core.node.transfer_leader(PeerId(to.id), now) {
             tracing::info!(region = self.id().0, to = to.id, %error, "leader transfer rejected");
         }
+        // The node may have queued a `MsgTimeoutNow`, whose election ignores vote suppression. Readers must lose
+        // the lease before it is sent.
         self.publish_lease();
     }
 
@@ -143,11 +145,14 @@ impl Peer {
             return Err(self.core.not_leader());
         }
         let epoch = self.core.view.region().region_epoch.unwrap_or_default();
+        // The split keys were chosen for the range, and the peer ids for the members, at the time of the request.
         if requested.region_epoch != Some(epoch) {
             return Err(region_error::epoch_not_match(
                 self.core.view.current_regions(),
             ));
         }
+        // The peer tracks one proposed split, by whose index it stops renewing the lease. A second would replace
+        // that index.
         if self.splitting.is_proposed() || self.merge.holds_writes() {
             return Err(region_error::busy("another split or merge is in progress"));
         }
@@ -187,6 +192,8 @@ impl Peer {
             .size
             .after_split(self.core.view.range(), regions.len() as u64);
         self.replace_view(next);
+        // Only the parent's leader may campaign at once, because it has just withdrawn its own lease. A new peer on
+        // another store could win while that lease still covers its keys.
         let campaign = self.is_leader();
         let index = done.index;
         effects
@@ -218,6 +225,8 @@ impl Peer {
         if self.holds_writes() {
             return reject("another split or merge is in progress");
         }
+        // The merged region would not inherit the fence, and clients would see a partial restore. Apply checks this
+        // again.
         if self.core.applied.fence.is_raised() {
             return reject("the source is fenced");
         }
@@ -239,6 +248,7 @@ impl Peer {
         // Followers record the size too, because each replica tracks its own estimate.
         self.merge.on_source_waiting(&request);
         let as_expected = self.core.view.region().region_epoch == Some(request.expected);
+        // The request can be dropped, because the source repeats it on every tick until the target's epoch changes.
         if !as_expected || !self.is_leader() || self.holds_writes() {
             return;
         }
@@ -266,6 +276,8 @@ impl Peer {
                 tracing::info!(region = self.id().0, "merge prepared");
                 self.merge.on_prepared(merging);
                 self.update_epoch(region, effects);
+                // The queued writes are not in the log, so their clients can safely retry, whether the merge
+                // commits or not.
                 let error = region_error::merging(self.id());
                 for responder in self.writes.take_queued() {
                     responder.reject(error.clone());
@@ -314,6 +326,8 @@ impl Peer {
 
     /// Handles a membership change from PD.
     pub fn change_peers(&mut self, task: &ConfChangeTask, now: Now) {
+        // PD has chosen the change for the members of that epoch. Among others, it could remove a replica that the
+        // region now needs.
         if self.core.view.region().region_epoch != Some(task.epoch) || !self.is_leader() {
             return;
         }
@@ -323,6 +337,8 @@ impl Peer {
     }
 
     fn try_conf_change(&mut self, changes: &[ChangePeer], now: Now) -> Result<(), InvalidChange> {
+        // Each replica of the target absorbs the source from its own store, so both regions must stay on the same
+        // stores.
         if self.merge.holds_writes() {
             return Err(InvalidChange("the region is being merged".into()));
         }
@@ -335,6 +351,7 @@ impl Peer {
         if !joint || self.core.node.has_pending_conf_change() {
             return;
         }
+        // Leaving would turn this leader into a learner, so a voter that stays takes over and leaves instead.
         if self.core.view.peer().role() == PeerRole::DemotingVoter {
             if let Some(target) =
                 self.eviction

@@ -86,6 +86,7 @@ fn validate_conf_change(
             && (**peer == own || !core.node.is_progress_unknown(**peer))
     };
     let serving = voters.iter().filter(serves).count();
+    // Leaving a joint state is exempt, because that state already needs a majority of these voters.
     if serving * 2 <= voters.len() && *change != ConfChange::Leave {
         return Err(InvalidChange(
             "the change would leave no responsive quorum".into(),

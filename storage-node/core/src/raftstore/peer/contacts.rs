@@ -73,6 +73,7 @@ impl Contacts {
     ) {
         if from_leader {
             self.leader = now;
+            // A leader may still send this replica a `CommitMerge`, so its neighbours must wait for it again.
             if self.gone_since.take().is_some() {
                 core.view.lifecycle().set_gone_since(None);
             }
@@ -233,6 +234,8 @@ impl Contacts {
     /// Records that PD reports the region gone, and returns the time of the first such report.
     pub(crate) fn mark_gone(&mut self, core: &PeerCore, now: Moment) -> Moment {
         let since = *self.gone_since.get_or_insert(now);
+        // The published mark lets a neighbour be released or destroyed without waiting for this replica. An entry
+        // that is still in apply could be the merge that needs the neighbour's data.
         if !core.has_unapplied() {
             core.view.lifecycle().set_gone_since(Some(since));
         }

@@ -10,8 +10,8 @@
 //! The announcement needs no acknowledgement. A follower that misses it starts an election after
 //! about a second, which wakes the others but does not depose their leader.
 //!
-//! A hibernating leader has no lease, so the first read needs ReadIndex. Pending TTLs prevent
-//! hibernation, because the region clock must advance.
+//! A hibernating leader does not renew its lease, so the first read after it expires needs ReadIndex. Pending
+//! TTLs prevent hibernation, because the region clock must advance.
 //!
 //! ```text
 //! leader      idle ── announces (term 6, index 40) ── hibernates ── its store dies
@@ -245,6 +245,8 @@ pub(super) fn announce(
         .into_iter()
         .map(|to| hibernate_message(core, to, false));
     effects.send.extend(messages);
+    // The published lease may stay. It ends in real time, as does the followers' vote suppression, so neither needs
+    // ticks.
     core.hibernating_under = Some(LeaderStore {
         store: StoreId(core.view.peer().store_id),
         boot_id: 0,
@@ -352,6 +354,7 @@ pub(crate) fn must_wake(core: &PeerCore, now: Moment) -> bool {
 fn has_live_quorum(core: &PeerCore, now: Moment) -> bool {
     let own = core.view.peer().id;
     let peers = core.view.region().peers.iter();
+    // One majority is enough to count, because a region in a joint state does not hibernate.
     let voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
     let alive = |peer: &&metapb::Peer| {
         peer.id == own || core.liveness.is_alive(StoreId(peer.store_id), now)

@@ -160,6 +160,7 @@ impl MergeState {
     /// Proposes a rollback of the merge prepared at `commit`, whose target has changed.
     pub(crate) fn on_failed(&mut self, core: &mut PeerCore, commit: u64, now: Now) {
         let prepared = self.prepared.as_ref();
+        // A delayed report of an earlier attempt proves nothing about this one, whose target may still commit.
         let this = prepared.is_some_and(|prepared| prepared.commit == commit);
         if this && core.is_leader() && self.proposed.is_none() {
             self.propose(
@@ -183,6 +184,7 @@ impl MergeState {
         if core.is_leader() {
             return self.on_failed(core, commit, now);
         }
+        // The worker calls this again on every tick, which also makes up for a lost message.
         let Some(leader) = core.leader_hint() else {
             return;
         };
@@ -236,6 +238,8 @@ impl MergeState {
 
     /// Drops the leader's merge state when it steps down.
     pub(super) fn abandon(&mut self) {
+        // The proposal may still commit. Forgetting it is safe, because the lease has ended and a later term has
+        // none before applying the entry. `prepared` stays, because the target may commit whoever leads the source.
         self.requested = None;
         self.proposed = None;
     }

@@ -204,6 +204,8 @@ impl Peer {
     pub fn stop(mut self) {
         self.core.view.stop();
         self.core.view.set_leader_term(Term(0));
+        // The other replicas may still commit the proposals, so their outcome is unknown. The requests that get a
+        // definite error below have never entered the log.
         self.writes.proposals.abandon();
         self.splitting.end();
         self.merge.abandon();
@@ -225,6 +227,8 @@ impl Peer {
             "later entries must be stamped above {ts}"
         );
         // After a split, merge or membership change, another quorum can elect a leader for the keys.
+        // Until an entry of this term is applied, the log may also hold an earlier leader's split or merge, of
+        // which `holds_writes` knows nothing.
         let is_stable = self.core.applied.term == self.core.node.term()
             && (!self.holds_writes() || planted::is(Planted::ClosesDuringMerge))
             && !self.core.node.has_pending_conf_change()

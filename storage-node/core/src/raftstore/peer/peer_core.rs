@@ -125,6 +125,8 @@ impl PeerCore {
         RegionEntry {
             format: FORMAT,
             now_ms: now.wall_ms,
+            // If a closing round came between this stamp and the proposal, it could close a later timestamp at an
+            // index that lacks the entry.
             ts: self.stamps.stamp(now.moment).0,
             commands,
         }
@@ -157,6 +159,7 @@ impl PeerCore {
     pub(crate) fn is_removed_by(&self, region: &Region) -> bool {
         let conf_ver = |region: &Region| region.region_epoch.map_or(0, |epoch| epoch.conf_ver);
         let own = self.view.peer().id;
+        // An older descriptor may lack this peer only because it was added later.
         region.id == self.view.region().id
             && conf_ver(region) > conf_ver(self.view.region())
             && region.peers.iter().all(|peer| peer.id != own)

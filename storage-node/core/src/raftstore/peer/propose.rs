@@ -209,6 +209,8 @@ impl Proposals {
 impl Proposed {
     fn give_up(self) {
         for responder in self.responders {
+            // Another leader may still commit the entry. After `NotLeader`, the client would repeat a write that
+            // may have happened.
             responder.reject(region_error::outcome_unknown());
         }
     }
@@ -285,6 +287,8 @@ impl Writes {
                     | ProposeError::ConfChangePending
                     | ProposeError::Joint,
                 ) => {
+                    // Nothing was appended, so no command runs twice. They return to the front to keep their order,
+                    // and get a new stamp with their next entry.
                     packed.commands = entry.commands;
                     return self.queue.put_back(packed);
                 }

@@ -8,7 +8,8 @@
 //! rejected or parked. A replica read may return a write that the leader has committed but not
 //! applied, which a later lease read can still miss. Reads of the same kind are monotonic.
 //!
-//! At most `parked_max` reads wait, each for up to [`READ_WAIT`].
+//! At most `parked_max` reads wait. One fails after `region.park_time` if no ReadIndex request could be issued
+//! for it, and otherwise after [`READ_WAIT`].
 
 use super::peer_core::PeerCore;
 use crate::config::Config;
@@ -89,6 +90,8 @@ impl PendingReads {
         if let Ok(token) = core.node.read_index(now) {
             let tasks = std::mem::take(&mut self.fresh);
             let latest = tasks.iter().filter_map(|task| read_ts(&task.request));
+            // Every ReadIndex message carries this timestamp, so that the leader's later 1PC and async commits lie
+            // above these reads. It never falls, because the message of an earlier read may be sent again.
             self.read_ts = latest.max().unwrap_or(Ts::ZERO).max(self.read_ts);
             self.requested.insert(token, tasks);
         }
@@ -103,6 +106,8 @@ impl PendingReads {
         read_ts: Ts,
         message: RaftMessage,
     ) -> Option<RaftMessage> {
+        // The follower cannot see in-memory locks. An index from before such a lock's entry would let its read miss
+        // a commit at or below its timestamp.
         if read_ts == Ts::ZERO || core.view.concurrency_manager().is_clear(read_ts) {
             return Some(message);
         }
@@ -136,6 +141,7 @@ impl PendingReads {
         lost: Vec<ReadToken>,
         effects: &mut Effects,
     ) {
+        // Asking again is safe, because any index that is requested after a read has arrived covers it.
         for token in lost {
             let mut tasks = self.requested.remove(&token).unwrap_or_default();
             self.fresh.append(&mut tasks);
@@ -184,6 +190,8 @@ impl PendingReads {
         };
         take(&mut self.fresh);
         self.requested.values_mut().for_each(&mut take);
+        // Even the confirmed reads go. A deposed leader may apply an entry before its successor does, and return a
+        // write that a later lease read there would miss.
         self.confirmed
             .iter_mut()
             .for_each(|reads| take(&mut reads.tasks));

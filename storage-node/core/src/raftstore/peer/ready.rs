@@ -62,6 +62,8 @@ impl Peer {
             .confirm(&self.core, reads, lost, &mut round.effects);
         let committed = std::mem::take(&mut ready.committed);
         self.commit(committed, now.moment, &mut round.effects);
+        // These messages can tell the followers that a `PrepareMerge` is committed, so the lease is withdrawn
+        // first.
         self.publish_lease();
         self.envelopes(std::mem::take(&mut ready.send_now), &mut round.send_now);
         let snapshots = std::mem::take(&mut ready.snapshots);
@@ -91,6 +93,7 @@ impl Peer {
     /// next round.
     pub fn synced(&mut self, number: ReadyNumber, now: Now, send: &mut Vec<Envelope>) {
         let messages = self.core.node.synced(number, now.moment);
+        // The leader's own sync can complete the quorum of a `PrepareMerge`, which ends the lease.
         self.publish_lease();
         self.envelopes(messages, send);
     }
@@ -114,6 +117,7 @@ impl Peer {
             .on_applied(&self.core, progress.truncate, progress.consumed);
         let is_absorbed = |change: &Change| matches!(change, Change::Absorbed(_));
         if let Some(end) = progress.changes.iter().rposition(is_absorbed) {
+            // The keys belong to the target now, so this peer must not go on to publish a lease or to serve reads.
             return self.merge.on_absorbed(progress.changes, end, effects);
         }
         for change in progress.changes {
@@ -123,9 +127,12 @@ impl Peer {
                 change => self.on_merge_applied(change, effects),
             }
         }
+        // Apply has deleted the data, so no waiting read may be served. The worker destroys the peer next.
         if self.is_removed() {
             return;
         }
+        // This must follow the changes of the view. On the view from before a split, the last stamp would also
+        // vouch for keys that the new regions now write with their own stamps.
         self.core
             .view
             .closed_ts()
@@ -137,11 +144,14 @@ impl Peer {
         self.core
             .node
             .applied(applied.index.min(self.core.node.commit()));
+        // A split or merge that has taken effect was handled above. Clearing its proposal earlier would report a
+        // successful split as rejected.
         self.splitting.clear_applied(&self.core);
         self.merge.clear_applied(&self.core);
         self.checks
             .on_applied(&mut self.core, progress.check, now, effects);
         self.publish_lease();
+        // The view is current by now, so a read whose index follows a split or merge fails its version check.
         self.reads.serve_confirmed(&self.core, effects);
         if first_of_term && self.is_leader() {
             self.heartbeat_pd(effects);
@@ -231,6 +241,8 @@ impl Peer {
     fn envelopes(&self, messages: Vec<RaftMessage>, out: &mut Vec<Envelope>) {
         let region = self.core.view.region();
         for message in messages {
+            // A peer that is neither a member nor a recent sender has no known store. Raft tolerates the lost
+            // message.
             let Some(to) = self.contacts.address(&self.core, message.to) else {
                 continue;
             };
@@ -247,6 +259,8 @@ impl Peer {
                 } else {
                     0
                 },
+                // The floor is read after the term was published. A concurrent closing round therefore either finds
+                // the new term and gets no confirmation, or has its timestamp in this vote.
                 floor: floor_for(&message, &self.core.stamps).0,
                 message: Some(message),
                 region: may_be_missing.then(|| Box::new(region.clone())),

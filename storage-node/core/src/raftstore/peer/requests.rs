@@ -72,6 +72,8 @@ impl Peer {
             return Err(region_error::stale_command());
         }
         self.core.view.check(store, context)?;
+        // The target may already accept writes to these keys. They are not in this log, so not even ReadIndex would
+        // make a read safe.
         self.merge.merging_error(&self.core).map_or(Ok(()), Err)
     }
 
@@ -101,6 +103,8 @@ impl Peer {
     /// Resubmits the parked requests once a leader is known.
     pub(super) fn unpark(&mut self, store: StoreId, config: &Config) {
         for request in self.parked.take_all() {
+            // Each request is validated again, because the epoch or the leader may have changed while it was
+            // parked.
             match request {
                 ParkedRequest::Write(task) => self.write(task, store, config),
                 ParkedRequest::Read(task) => self.read(task, store, config),

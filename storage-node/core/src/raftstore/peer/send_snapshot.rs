@@ -60,6 +60,7 @@ impl OutgoingSnapshots {
                 from: *core.view.peer(),
                 to,
                 term: core.node.term(),
+                // An older snapshot could predate a merge whose source the receiver has already destroyed.
                 min_index: self.commit_at_election,
             });
         }

@@ -171,6 +171,7 @@ impl SplitState {
         effects: &mut Effects,
     ) {
         self.unreported = !core.is_leader();
+        // The applied split may be an earlier leader's, whose result must not go to the caller of this peer's own.
         let own = |split: &mut Proposed| split.index == index;
         let caller = self.proposed.take_if(own);
         let caller = caller.and_then(|split| split.caller);
@@ -184,6 +185,8 @@ impl SplitState {
             return;
         }
         let error = region_error::epoch_not_match(regions.clone());
+        // The queued writes carry the old version, which apply would reject. They are not in the log, so a retry is
+        // safe.
         let queued = writes.take_queued().into_iter();
         let rejected = queued.map(|responder| (responder, error.clone()));
         let report = split_report(core, regions.clone());

@@ -105,6 +105,7 @@ impl Peer {
             && self.core.applied.term == self.core.node.term()
             && self.pending_requests() == PendingRequests::default()
             && self.snapshots.is_empty()
+            // A replica that PD reports gone needs ticks to repeat its lookups until it can be destroyed.
             && self.contacts.gone_since().is_none()
             && !self.reads.has_held_requests()
             && self.compaction.is_idle(&self.core)
@@ -113,6 +114,7 @@ impl Peer {
             && !self.checks.is_comparing()
             && !self.splitting.is_in_progress()
             && !self.load.is_sampling()
+            // A prepared merge source needs ticks to ask its target to commit, or to notice that it must roll back.
             && !self.holds_writes()
             && !self.eviction.should_evict_leader(&self.core)
             && self.core.view.latches().is_idle()
