@@ -61,6 +61,7 @@ impl PublishedApplyState {
         let known = &self.safe_point;
         // The values rarely change. Skipping the write keeps the cache line shared between CPUs.
         if known.load(Ordering::Relaxed) < safe_point {
+            // This comes first, so that a read that fails at the new safe point blames the restore rather than GC.
             self.restored_ts.fetch_max(restored_ts, Ordering::SeqCst);
             known.fetch_max(safe_point, Ordering::SeqCst);
         }

@@ -128,6 +128,7 @@ impl ChangeQueue {
 
     /// Reports that a range's data has been replaced.
     pub fn interrupt(&self, range: &KeyRange) {
+        // Without a watch there is no span or lock table to end, and a later scan finds the new data.
         if self.is_active.load(SeqCst) {
             self.push(gaps(range));
         }

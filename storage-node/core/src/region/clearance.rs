@@ -50,6 +50,7 @@ impl Clearance {
 
     /// Lets the store serve, based on what was true at `as_of`.
     pub fn grant(&self, as_of: Moment) {
+        // Counting from the present instead would clear a store that was paused between its check and this call.
         self.until.store(as_of.after(PAUSE_MIN).0, Ordering::SeqCst);
     }
 

@@ -28,8 +28,7 @@ impl ReadDelegate {
 
     /// Extends the lease. An earlier expiry is ignored.
     pub fn extend(&self, until: Moment) {
-        // Most rounds do not extend the lease, and an atomic write would drain the CPU's store
-        // buffer.
+        // An atomic write would drain the CPU's store buffer, so it is skipped unless the lease grows.
         if self.lease_until() < until {
             self.lease_until.fetch_max(until.0, Ordering::SeqCst);
         }
@@ -67,7 +66,8 @@ impl DelegateSlot {
 
     /// Withdraws the read delegate.
     pub fn withdraw(&self) {
-        // An `ArcSwap` store scans every thread's slots, and a follower calls this in every round.
+        // An `ArcSwap` store scans every thread's slots, so it is skipped if there is no delegate, as on a
+        // follower.
         if self.delegate.load().is_some() {
             self.delegate.store(None);
         }

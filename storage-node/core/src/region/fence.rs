@@ -34,6 +34,8 @@ impl Fence {
 
     /// Returns whether the holder of `token` may read and write this kind of data.
     pub fn admits(self, token: u64, kind: DataKind) -> bool {
+        // The token outlives the fence. If it alone counted, a delayed batch could overwrite what clients have
+        // written since the fence was lifted.
         self.covers(kind) && self.token == token
     }
 

@@ -110,6 +110,8 @@ impl Latches {
         let mut table = self.table();
         let taken = |key: &&Bytes| table.queues.contains_key(*key);
         let behind = keys.iter().filter(taken).count();
+        // The command is rejected before it joins any queue. Without a guard to remove it, it would block its keys
+        // for ever.
         if behind > 0 && table.waiting.len() >= WAITING_MAX {
             return Acquisition::Rejected(command);
         }
@@ -175,6 +177,7 @@ impl Latches {
             .iter()
             .filter_map(|key| table.blocked.pop_oldest(key));
         let next: Vec<_> = next.collect();
+        // A woken command may be rejected at once, and then locks the table to pass its wake-up on.
         drop(table);
         expired.into_iter().for_each(|one| one.waiter.time_out());
         next.into_iter().for_each(|one| one.waiter.wake());
@@ -191,6 +194,7 @@ impl Latches {
 
     /// Wakes all lock waiters, because this peer can no longer evaluate their commands.
     pub fn wake_all(&self) {
+        // The latches themselves stay with their holders, whose writes may still commit.
         let blocked = self.table().blocked.take_all();
         blocked.into_iter().for_each(|one| one.waiter.wake());
     }
@@ -220,6 +224,8 @@ impl LatchGuard {
     pub fn wait(mut self, blocked: LockWaitEntry) -> Option<LockWaitEntry> {
         // The lock is still held, so the next waiter would only queue again.
         self.on_release.wakes_waiters = false;
+        // Releasing the lock needs the key's latch, which this guard holds until the function returns. The entry is
+        // therefore queued before any release looks for waiters.
         let mut table = self.latches.table();
         let rejected = table.blocked.push(blocked);
         drop(table);

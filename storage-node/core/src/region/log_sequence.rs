@@ -94,6 +94,7 @@ impl LogSequences {
     pub(crate) fn observe(&self, reported: LogSequence) {
         let mut state = self.state();
         let known = state.others.entry(StoreId(reported.store_id)).or_default();
+        // An old copy must not replace the known sequence, which is the evidence against it.
         if reported.follows(known) {
             *known = reported;
             state.has_unsaved_others = true;
@@ -121,6 +122,8 @@ impl LogSequences {
     /// Returns whether another store has seen a state of this store that the directory lacks.
     pub fn is_outdated_by(&self, seen: &LogSequence) -> bool {
         let own = self.own();
+        // Only the values of another process count, and they are compared with the value at startup. The current
+        // one could overtake them while an old copy keeps writing.
         seen.store_id == own.store_id
             && seen.boot_id != own.boot_id
             && seen.current > own.opened
@@ -134,6 +137,7 @@ impl LogSequences {
 
     /// Raises the counter if the log has been written, and syncs all sequences. Only one thread may call this.
     pub fn save(&self, log: &LogStore) -> yadkv_engine::Result<()> {
+        // The flag is cleared before the sync, so that a log write during the sync raises the counter again.
         let step = u64::from(self.is_written.swap(false, Ordering::Relaxed));
         let record = {
             let mut state = self.state();

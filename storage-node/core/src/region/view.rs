@@ -40,11 +40,11 @@ use yadkv_proto::metapb::{Peer, Region};
 pub struct EvalToken {
     /// The leader's term; an entry of it is applied.
     pub term: Term,
-    /// The number of transactional range deletions so far.
+    /// The number of transactional range deletions and fence changes that have begun so far.
     pub range_deletions: u64,
 }
 
-/// Blocks command evaluation while a transactional range deletion is in progress.
+/// Blocks command evaluation while a transactional range deletion or a change of the fence is in progress.
 #[derive(Debug)]
 pub struct RangeDeletionGuard(Arc<RegionView>);
 
@@ -63,7 +63,7 @@ impl Drop for RangeDeletionGuard {
 #[derive(Debug, Default)]
 struct SharedState {
     raft: RaftStatus,
-    /// Counts of started and finished transactional range deletions.
+    /// Counts of started and finished transactional range deletions and fence changes.
     deletions_started: AtomicU64,
     deletions_finished: AtomicU64,
     applied: PublishedApplyState,
@@ -142,6 +142,8 @@ impl RegionView {
 
     /// Returns the view after a split or merge. It has no delegate.
     pub fn with_range(&self, region: Region, siblings: Vec<Region>) -> Self {
+        // The range state starts empty, because the old `max_ts` and closed timestamp say nothing about the keys
+        // that a merge adds. A command that holds the old latches has the old epoch version, and changes nothing.
         let mut next = Self::with_shared(region, self.peer, self.shared.clone());
         next.siblings = siblings;
         next.merged = self.merged.clone();
@@ -152,13 +154,16 @@ impl RegionView {
         next
     }
 
-    /// Returns the view after a membership change. It has no delegate.
+    /// Returns the view after a change that keeps the range: of the members, or a prepared or abandoned merge. It
+    /// has no delegate.
     pub fn with_members(&self, region: Region) -> Self {
         let own = region.peers.iter().find(|peer| peer.id == self.peer.id);
         let own = own.copied().unwrap_or(self.peer);
         let mut next = Self::with_shared(region, own, self.shared.clone());
         next.siblings = self.siblings.clone();
         next.merged = self.merged.clone();
+        // Commands in flight stay valid across a membership change, so later ones must find their latches and
+        // in-memory locks.
         next.range_state = self.range_state.clone();
         next
     }
@@ -256,6 +261,8 @@ impl RegionView {
     /// leader's entry to apply.
     pub fn set_leader_term(&self, term: Term) {
         self.raft().set_leader_term(term);
+        // The waiters are woken after the token has ended, so that they do not wait again for a lock whose release
+        // another leader will evaluate.
         self.latches().wake_all();
     }
 
@@ -263,6 +270,8 @@ impl RegionView {
     /// engine.
     pub fn eval_token(&self) -> Option<EvalToken> {
         let term = self.raft().applied_term();
+        // The finished count is loaded first. In the opposite order, a deletion that starts and ends between the
+        // loads could be taken for an earlier one that is still running.
         let deletions_finished = self.shared.deletions_finished.load(Ordering::SeqCst);
         let deletions_started = self.shared.deletions_started.load(Ordering::SeqCst);
         let may = term != Term(0)
@@ -270,6 +279,7 @@ impl RegionView {
             && self.successors().is_none();
         (may && !self.lifecycle().is_stopped()).then_some(EvalToken {
             term,
+            // The count also exposes a deletion that begins and ends while the command is being evaluated.
             range_deletions: deletions_started,
         })
     }
@@ -321,6 +331,8 @@ impl RegionView {
 
     /// Permanently retires the view, because `successors` replace its key range.
     pub fn retire(&self, successors: Vec<Region>) {
+        // The successors are set before the waiters are woken. A command that joins the wait queue too late for the
+        // wake-up then finds its token gone, and wakes the queue itself.
         let first = self.range_state.successors.set(successors).is_ok();
         assert!(first, "a view is retired only once");
         self.lease.withdraw();

@@ -50,6 +50,8 @@ impl HistoryState {
     /// Gives the next command of an entry its stamp.
     pub fn stamp(&mut self, entry_ts: Ts) {
         if self.last_stamp != Ts::ZERO {
+            // The commands of an entry share its timestamp, and a new leader's clock may lag. Stamps must still
+            // rise, or a write could land at or below a checkpoint that the last stamp has allowed.
             self.last_stamp = entry_ts.max(self.last_stamp.next());
         } else if entry_ts != Ts::ZERO {
             // Earlier releases did not count their changes, but all of those precede the first stamp.
@@ -62,6 +64,8 @@ impl HistoryState {
     pub fn changed(&mut self, ts: Ts) {
         self.changed_ts = self.changed_ts.max(ts);
         if self.last_stamp != Ts::ZERO {
+            // A commit timestamp can lead the stamps. A later gap must still lie above it, or a cursor at that
+            // commit would resume across the gap.
             self.last_stamp = self.last_stamp.max(self.changed_ts);
         }
     }
@@ -113,6 +117,7 @@ impl Marks {
             ..mark(kind, range, ts)
         };
         self.0.retain(|old| {
+            // A cursor that would need the older mark also precedes this gap, and is refused.
             let is_hidden =
                 old.kind == gap.kind && Ts(old.ts) <= ts && range.covers(&range_of(old));
             // The first watch after a restore starts the recording, but its error should name the restore.

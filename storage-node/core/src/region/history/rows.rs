@@ -92,6 +92,8 @@ pub fn truncate(kv: &dyn Engine, safe_point: Ts) -> Result<(), LoadError> {
     {
         return Ok(());
     }
+    // The deletion and its record are one batch, so no engine snapshot claims rows that it lacks. It needs no sync,
+    // because a power loss undoes both.
     let mut batch = WriteBatch::new();
     batch.delete_range(HISTORY, Bytes::new(), prefix(safe_point, 0).to_vec());
     batch.put(
