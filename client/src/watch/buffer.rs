@@ -66,6 +66,8 @@ impl Buffer {
     /// Drops the newest timestamps until the rest fits into `target` bytes, or only the oldest is left.
     pub(super) fn lower_limit(&mut self, target: usize) {
         let oldest = self.oldest().unwrap_or(0);
+        // Once one change of a timestamp is dropped, the others follow whatever the size, because the limit cannot
+        // divide a transaction.
         while let Some(last) = self.changes.last_entry()
             && let ts = last.key().0
             && (ts > self.limit || (ts > oldest && self.bytes > target))

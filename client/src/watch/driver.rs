@@ -104,6 +104,7 @@ impl Driver {
             .shrink_if_quiet(buffered, self.progress_at);
         loop {
             self.send_requests();
+            // The events go before any failure, because the merger has already advanced past them.
             let ready = self.merger.take_ready();
             if !ready.is_empty() {
                 return Ok(ready);
@@ -239,6 +240,8 @@ impl Driver {
 
     fn on_located(&mut self, found: Result<Vec<Located>, Error>) -> Result<(), WatchError> {
         self.is_locating = false;
+        // This precedes the check of the result, because the watch continues after a transient error and must then
+        // look the spans up again.
         self.must_locate = true;
         for Located {
             range,
@@ -262,6 +265,8 @@ impl Driver {
         id: u64,
         result: Result<Box<StoreResponse>, CallError>,
     ) -> Result<(), WatchError> {
+        // A response of a dropped session is ignored. Its spans have been unsubscribed or replaced, so its items
+        // would not fit their new positions.
         let Some((_, mut session)) = self
             .sessions
             .extract_if(store..=store, |_, session| session.id == id)
@@ -271,6 +276,7 @@ impl Driver {
         };
         let response: PollResponse = match result {
             Ok(response) => expect(&self.call, *response)?,
+            // The poll is not repeated, because the store may have sent a response and keeps no copy of it.
             Err(error) => return self.abandon(&session, Some(&error)),
         };
         if !response.refusal.is_empty() {
@@ -291,6 +297,8 @@ impl Driver {
             .memory
             .on_response(bytes, self.sessions.len() + 1, now);
         if self.on_items(&mut session, response.items)? == Subscriptions::Ended {
+            // The stores have left out changes, or follow spans that no longer exist. A later checkpoint of any of
+            // these sessions could skip changes.
             self.sessions.clear();
             if self.merger.is_starved() {
                 // Watches that wait for the same memory should not all try again at once.

@@ -108,6 +108,8 @@ impl Merger {
             memory,
             output: Output::new(start.cluster_id, start.scope, settings),
             to_reset,
+            // The consumer may hold changes from its earlier watch that are newer than its position. A checkpoint
+            // before `now` could describe an older state than it has.
             not_before: if start.is_in_snapshot { start.now } else { 0 },
             start_ts: 0,
             decide_at: start.safe_point.map_or(0, |_| start.now),
@@ -196,6 +198,8 @@ impl Merger {
             span.progress = Some(Progress { key, ts: span.base });
         }
         if is_row {
+            // Rows bypass the sorting buffer, which could not hold a whole snapshot. No checkpoint is delivered
+            // until all of them have arrived.
             self.output.item(item)?;
             if self.output.is_point_due() {
                 self.output.resume_point(&self.spans, Stage::Snapshot);
@@ -290,9 +294,12 @@ impl Merger {
                 // A new subscription can report less than the last one, and the buffer has ignored
                 // the changes above its limit.
                 span.resolved = span.resolved.max(item.ts.min(self.buffer.limit()));
+                // All keys have now got as far as the progress. Cutting the span there would take its first part
+                // back.
                 span.progress.take_if(|progress| progress.ts <= item.ts);
                 self.has_caught_up |= !span.is_live;
             }
+            // Above the limit the buffer has ignored the changes, so the progress would skip them.
             ItemKind::Progress if item.ts <= self.buffer.limit() => {
                 let key = item.key.clone();
                 span.progress = Some(Progress { key, ts: item.ts });
@@ -350,6 +357,7 @@ impl Merger {
         }
         let whole = WatchSpan::new(self.range.clone(), Origin::Snapshot, 0);
         self.spans = [whole].into_iter().collect();
+        // The buffered changes precede the new snapshot or come again after it, so none is lost.
         self.buffer = Buffer::default();
         self.to_reset = vec![self.range.clone()];
         Ok(Subscriptions::Ended)
@@ -456,6 +464,8 @@ impl Merger {
             return Ok(());
         }
         for item in due {
+            // The consumer already has everything up to a span's base. Delivering such a change could replace a
+            // newer row of its snapshot.
             let lacks = |span: &&WatchSpan| span.origin == Origin::Cursor && span.base < item.ts;
             if item.kind() == ItemKind::DeleteRange {
                 // The deletion is cut to the spans that lack it. In one with a newer snapshot, it

@@ -209,6 +209,8 @@ impl WatchBuilder {
         let router = self.router.clone();
         let mut driver = Box::new(Driver::new(router, start, self.settings, memory));
         let mut first = Vec::new();
+        // The first checkpoint is awaited here, because it fixes the start. A write that the caller begins after
+        // this function returns must lie above it.
         if starts_now {
             first = driver.next_batch().await?;
         }

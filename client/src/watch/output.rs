@@ -174,6 +174,8 @@ impl Output {
             let rest = &spans[number..];
             let mut ts = None;
             if stage != Stage::Snapshot {
+                // One part stands for all remaining spans. Their lowest position repeats some changes, whereas any
+                // other would skip some.
                 ts = rest.iter().map(WatchSpan::position).min();
             } else if rest
                 .iter()

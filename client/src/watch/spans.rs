@@ -68,6 +68,8 @@ impl WatchSpan {
     pub(super) fn cut(&mut self, space: Space) -> Option<Self> {
         let Progress { key, ts } = self.progress.take()?;
         let mut first = self.clone();
+        // The delivered keys continue with their changes. Another snapshot would not report those that have been
+        // deleted since.
         first.origin = Origin::Cursor;
         first.resolved = ts;
         let next = next_key(space, &key);
@@ -91,6 +93,8 @@ impl WatchSpan {
         let has_same_position = match self.origin {
             Origin::Snapshot => true,
             Origin::Cursor | Origin::Now => {
+                // The base decides which changes are delivered. Joining different ones would skip changes of one
+                // part, or repeat old ones over the newer snapshot of the other.
                 self.base == next.base && (earlier == later || is_close)
             }
         };
@@ -98,6 +102,7 @@ impl WatchSpan {
             self.range.end == next.range.start && self.origin == next.origin && has_same_position;
         if joins {
             self.range.end = next.range.end.clone();
+            // The joined span continues from the earlier position, which can repeat changes but skips none.
             self.resolved = earlier;
             self.is_live &= next.is_live;
         }

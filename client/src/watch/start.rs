@@ -74,6 +74,7 @@ impl Start {
                     }
                     return Ok(start);
                 }
+                // The error can be dropped, because the snapshot below resets all keys and needs no position.
                 Err(WatchError::TooOld { .. }) if settings.snapshot => {}
                 Err(error) => return Err(error),
             }
@@ -100,11 +101,13 @@ impl Start {
         if let Some(scope) = &position.scope {
             self.check_scope(scope)?;
         }
+        // The watch would silently skip every change until PD's time reaches the cursor.
         if ts_elapsed(self.now, position.latest().unwrap_or(0)) > AHEAD_MAX {
             return Err(refused(
                 "the cursor is in the future: use one from a checkpoint",
             ));
         }
+        // The consumer has only some of the keys, and following changes would never bring it the others.
         if position.stage == Stage::Snapshot && !settings.snapshot {
             return Err(refused(
                 "the resume point lies inside a snapshot: set the snapshot option, such as --snapshot, to continue it",
@@ -204,6 +207,8 @@ async fn safe_point(router: &Router, tso: &Arc<Tso>, now: u64) -> Result<u64, Er
     // The deadline includes the wait for other watches.
     let mut budget = router.budget(CALL, Effect::Read);
     let mut known = budget.wait_for(router.safe_point.lock()).await?;
+    // A safe point from before `now` could be lower than the one by which a store has refused this position to the
+    // consumer's last watch.
     if known.asked_after < now {
         let asked_after = tso.timestamp().await?.version();
         let request = |header| pdpb::GetGcSafePointRequest { header }.into();
