@@ -35,7 +35,10 @@ impl Address {
         let path = folder.join("address");
         match fs::read_to_string(&path) {
             Ok(text) => decode(&text),
-            Err(error) => Err(Error::Unavailable(format!("{}: {error}", path.display()))),
+            Err(error) => Err(Error::Unavailable(format!(
+                "no server has started in {}: {error}",
+                folder.display()
+            ))),
         }
     }
 

@@ -92,7 +92,12 @@ impl Shell {
             ["propose", text] => Request::Admin(text.into()),
             // END STEP
             // STEP 3
-            ["count", key, last] => return self.count(key, last.parse()?).await,
+            ["count", key, last] => {
+                let last = last
+                    .parse()
+                    .map_err(|_| format!("cannot count to {last}"))?;
+                return self.count(key, last).await;
+            }
             // END STEP
             // STEP 4
             ["routes"] => return self.routes().await,

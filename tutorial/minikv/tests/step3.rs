@@ -1,7 +1,8 @@
 //! Step 3: the replicated store, its reads and its retries.
 // FILE OF STEP 3
 
-use crate::support::{network::Network, process::Processes, timeline::seeds, *};
+use crate::support::timeline::{Timeline, seeds};
+use crate::support::{network::Network, process::Processes, *};
 use minikv::api::{Error, Reply, Request, encode};
 use minikv::group::{GroupClient, MAX_ATTEMPTS};
 use minikv::log::Entry;
@@ -272,12 +273,28 @@ struct Pending {
     sent: u64,
 }
 
-#[derive(Debug)]
 struct Finished {
+    ticket: Ticket,
+    /// The length of the timeline when the answer arrived.
+    events: usize,
     start: u64,
     end: u64,
     wrote: Option<String>,
     saw: Option<String>,
+}
+
+impl Finished {
+    fn describe(&self) -> String {
+        let saw = self.saw.as_deref().unwrap_or("no value");
+        let action = match &self.wrote {
+            Some(value) => format!("replaced {saw} with {value}"),
+            None => format!("read {saw}"),
+        };
+        format!(
+            "#{}, which {action} between times {} and {}",
+            self.ticket, self.start, self.end
+        )
+    }
 }
 
 /// Lets a client take its answer, or retry on the next node.
@@ -289,6 +306,8 @@ fn pursue(net: &mut Network<Replica<Store>>, pending: &mut Pending) -> Option<Fi
             _ => None,
         };
         return Some(Finished {
+            ticket: pending.ticket,
+            events: net.timeline.length(),
             start: pending.start,
             end: net.now,
             wrote,
@@ -304,18 +323,24 @@ fn pursue(net: &mut Network<Replica<Store>>, pending: &mut Pending) -> Option<Fi
 }
 
 /// Every put has a unique value and returns the one before it, which reveals the order of all
-/// puts. That order must include each put once, and agree with the clock.
-fn check_linearizable(history: &[Finished]) {
+/// puts. That order must include each put once, and agree with the clock. If it does not, the
+/// timeline ends at the wrong answer.
+fn check_linearizable(history: &[Finished], timeline: &mut Timeline) {
     let mut values = vec![None];
     let mut puts: Vec<_> = history.iter().filter(|one| one.wrote.is_some()).collect();
     while let Some(next) = puts.iter().position(|put| Some(&put.saw) == values.last()) {
         values.push(puts.remove(next).wrote.clone());
     }
-    assert!(
-        puts.is_empty(),
-        "a write was lost or applied twice: {:?} does not fit into the order of puts",
-        puts[0]
-    );
+    if let Some(first) = puts.first() {
+        // A put that applies twice reports only what it replaced the second time.
+        let repeated = puts.iter().find(|put| put.wrote == first.saw);
+        let wrong = repeated.unwrap_or(first);
+        timeline.rewind(wrong.events);
+        panic!(
+            "a write was lost or applied twice: no order of the puts explains {}",
+            wrong.describe()
+        );
+    }
     let place = |one: &Finished| {
         let seen = values.iter().position(|value| *value == one.saw);
         2 * seen.expect("a read returned a value that nobody wrote")
@@ -323,10 +348,14 @@ fn check_linearizable(history: &[Finished]) {
     };
     for earlier in history {
         for later in history.iter().filter(|later| later.start > earlier.end) {
-            assert!(
-                place(earlier) <= place(later),
-                "stale read: {later:?} began after {earlier:?} ended"
-            );
+            if place(later) < place(earlier) {
+                timeline.rewind(later.events);
+                panic!(
+                    "stale read: {}, began after the answer to {}",
+                    later.describe(),
+                    earlier.describe()
+                );
+            }
         }
     }
 }
@@ -369,7 +398,7 @@ fn task_3_5_the_store_is_linearizable_under_faults() {
         for pending in clients.iter_mut().flatten() {
             history.push(net.wait("an answer", |net| pursue(net, pending)));
         }
-        check_linearizable(&history);
+        check_linearizable(&history, &mut net.timeline);
     }
 }
 

@@ -182,6 +182,21 @@ fn task_4_4_the_source_stops_serving_a_released_range() {
 }
 
 #[test]
+fn task_4_4_each_move_gets_its_own_parcel() {
+    let mut a = source();
+    a.release(plan(1, "a", "b")).unwrap();
+    let second = Move {
+        range: range("..f"),
+        ..plan(2, "a", "b")
+    };
+    assert_eq!(
+        a.release(second).unwrap().pairs,
+        BTreeMap::from([("c".into(), "1".into())]),
+        "the second move got the parcel of the first"
+    );
+}
+
+#[test]
 fn task_4_4_a_late_release_leaves_the_newer_parcel() {
     let mut a = source();
     let first = plan(1, "a", "b");

@@ -15,7 +15,7 @@ pub(super) struct Mistake {
     pub(super) symptom: &'static str,
 }
 
-pub(super) const MISTAKES: [Mistake; 8] = [
+pub(super) const MISTAKES: [Mistake; 9] = [
     Mistake {
         name: "an unpersisted vote",
         file: "src/raft.rs",
@@ -82,6 +82,14 @@ pub(super) const MISTAKES: [Mistake; 8] = [
         wrong: "",
         test: "task_4_4_a_late_release_leaves_the_newer_parcel",
         symptom: "a late release replaced the only copy",
+    },
+    Mistake {
+        name: "a release that returns any parcel",
+        file: "src/shard.rs",
+        right: "parcel.plan == plan",
+        wrong: "true",
+        test: "task_4_4_each_move_gets_its_own_parcel",
+        symptom: "the second move got the parcel of the first",
     },
 ];
 

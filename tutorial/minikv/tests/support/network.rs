@@ -64,7 +64,7 @@ pub struct Network<N> {
     last_ticket: Ticket,
     leaders: BTreeMap<Term, NodeId>,
     committed: Vec<Committed>,
-    timeline: Timeline,
+    pub timeline: Timeline,
 }
 
 impl<N: Node> Network<N> {

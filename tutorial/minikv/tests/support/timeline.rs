@@ -40,6 +40,15 @@ impl Timeline {
     pub fn note(&mut self, line: String) {
         self.lines.push(line);
     }
+
+    pub fn length(&self) -> usize {
+        self.lines.len()
+    }
+
+    /// Returns to an earlier length, for a mistake that was noticed only after the run.
+    pub fn rewind(&mut self, length: usize) {
+        self.lines.truncate(length);
+    }
 }
 
 impl Drop for Timeline {
