@@ -1,7 +1,7 @@
 //! Read load counters and key samples of a region.
 //!
 //! Each read adds to two counters, which the leader reports in its PD heartbeats. When PD requests
-//! a load-based split, the region also samples key [`RequestKeys`]s for
+//! a load-based split, the region also samples the [`RequestKeys`] for
 //! [`crate::raftstore::split::load_split`].
 
 use bytes::Bytes;

@@ -54,7 +54,8 @@ pub struct ApplyState {
     pub safe_point: Ts,
     /// The safe point that the last restore or import has set.
     pub restored_ts: Ts,
-    /// The estimated number of rows that GC will delete, now or at a later safe point. It is 0 only if there are none.
+    /// The estimated number of rows that GC will delete, now or at a later safe point. It is 0 only if there are none,
+    /// except after a GC pass of a 0.3 leader, whose estimate a split has not divided.
     pub garbage: u64,
     pub fence: Fence,
     pub history: HistoryState,
