@@ -234,6 +234,9 @@ impl Merger {
         let limit = self.buffer.limit();
         for span in self.spans.iter_mut() {
             span.resolved = span.resolved.min(limit);
+            // Progress up to the base comes from the rows of a snapshot, which bypass the buffer.
+            let kept = limit.max(span.base);
+            span.progress.take_if(|progress| progress.ts > kept);
         }
         Ok(())
     }
@@ -481,5 +484,73 @@ impl Merger {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::super::position::Scope;
+    use super::*;
+
+    /// Holds two of the test's changes.
+    const BUFFER_BYTES: usize = 3000;
+
+    fn item(kind: ItemKind, key: &'static str, ts: u64) -> Item {
+        Item {
+            kind: kind.into(),
+            key: key.into(),
+            ts,
+            value: Some(vec![0; 1000].into()),
+            ..Item::default()
+        }
+    }
+
+    #[test]
+    fn changes_that_an_overflow_has_dropped_are_requested_again() {
+        let range = KeyRange::new("a", "z");
+        let start = Start {
+            cluster_id: 1,
+            scope: Scope {
+                space: Space::default(),
+                name_hash: 0,
+                range: range.clone(),
+            },
+            range: range.clone(),
+            spans: vec![WatchSpan::new(range.clone(), Origin::Now, 0)],
+            is_in_snapshot: false,
+            now: 10,
+            safe_point: None,
+        };
+        let memory = Memory::new(None, BUFFER_BYTES);
+        let mut merger = Merger::new(start, Settings::default(), memory);
+        // The first subscription ends before the first checkpoint, and the second catches up with a batch at 12.
+        for item in [
+            item(ItemKind::Started, "", 10),
+            item(ItemKind::Ended, "", 0),
+            item(ItemKind::Change, "b", 11),
+            item(ItemKind::Resolved, "", 11),
+            item(ItemKind::Change, "c", 12),
+            item(ItemKind::Progress, "c", 12),
+            item(ItemKind::Change, "d", 12),
+        ] {
+            for range in merger.unsubscribed() {
+                merger.subscribe(range).unwrap();
+            }
+            if item.kind() == ItemKind::Change {
+                merger.on_data(item).unwrap();
+            } else {
+                assert!(merger.on_marker(&range.start, &item).unwrap() == Subscriptions::Kept);
+            }
+        }
+        assert!(merger.advance().unwrap() == Subscriptions::Ended);
+        assert_eq!(merger.checkpoint, 11);
+
+        let ranges = merger.unsubscribed();
+        let positions: Vec<u64> = ranges
+            .into_iter()
+            .map(|range| merger.subscribe(range).unwrap().ts)
+            .collect();
+        assert_eq!(positions, [11]);
     }
 }
