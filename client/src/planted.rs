@@ -15,6 +15,8 @@ pub enum Planted {
     ResetOfOneSpan,
     /// A snapshot whose session is lost starts again at its first key.
     SnapshotStartsOver,
+    /// A prewrite accepts a pessimistic lock that was lost and taken again.
+    RelockAccepted,
 }
 
 #[cfg(feature = "planted-bugs")]

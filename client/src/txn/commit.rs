@@ -36,6 +36,7 @@ use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
 use super::transaction::{Inner, Locks, Transaction, ended};
 use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
+use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
@@ -45,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
+use yadkv_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use yadkv_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, CommitResponse, Context, KeyError, LockInfo, Mutation, Op,
     PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
@@ -398,6 +399,7 @@ impl Committer {
             } else {
                 mutations.iter().map(check).collect()
             },
+            for_update_ts_constraints: self.constraints(&mutations),
             // A non-zero value lets readers push the commit timestamp above their snapshot.
             min_commit_ts: async_commit
                 .map_or(self.start + 1, |async_commit| async_commit.min_commit_ts),
@@ -412,6 +414,24 @@ impl Committer {
             mutations,
             ..Default::default()
         }
+    }
+
+    /// Names the pessimistic lock that each key must still have. [`super::pessimistic`] shows the update that
+    /// could be lost otherwise.
+    fn constraints(&self, mutations: &[Mutation]) -> Vec<ForUpdateTsConstraint> {
+        let mut constraints = Vec::new();
+        if planted::is(Planted::RelockAccepted) {
+            return constraints;
+        }
+        for (index, mutation) in (0..).zip(mutations) {
+            if let Some(for_update_ts) = self.held.get(&mutation.key) {
+                constraints.push(ForUpdateTsConstraint {
+                    index,
+                    expected_for_update_ts: *for_update_ts,
+                });
+            }
+        }
+        constraints
     }
 
     // ANCHOR: end

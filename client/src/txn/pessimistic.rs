@@ -3,6 +3,17 @@
 //! The first locked key becomes the primary, and heartbeats keep its lock alive. A failed or
 //! cancelled lock request aborts the transaction and releases its other locks, which may be part of
 //! a deadlock.
+//!
+//! A lock can be lost and taken again without the client's knowledge. Here A, which started at 10, increments `k`:
+//!
+//! | step | lock on `k` | value |
+//! |---|---|---|
+//! | A's first request is delayed. Its second one locks `k` and reads 0. | A, `for_update_ts` 10 | 0 |
+//! | A's heartbeats are lost. B removes the expired lock, and commits its own increment at 20. | none | 1 |
+//! | The delayed request arrives. | A, `for_update_ts` 20 | 1 |
+//!
+//! A's prewrite would now overwrite B's increment. It therefore names the `for_update_ts` under which it has read each
+//! key, and the store refuses any other lock.
 
 use super::commit::{HEARTBEAT_INTERVAL, heartbeat, ttl_ms};
 use super::transaction::{Inner, ended};
@@ -158,7 +169,9 @@ impl Inner {
             }
             if let Some(result) = response.results.into_iter().find(|_| is_granted) {
                 let since = result.locked_with_conflict_ts.max(start);
-                self.locks.lock().keys.insert(key.clone(), since);
+                // The first grant counts. A later one differs only if the lock was lost and another
+                // transaction has committed in between, which must fail the prewrite.
+                self.locks.lock().keys.entry(key.clone()).or_insert(since);
                 return Ok(result.existence.then_some(result.value));
             }
         }

@@ -126,10 +126,9 @@ impl Scan {
                 sent => sent.map_err(without_effect)?,
             };
             let mut response: ScanResponse = expect(&budget, response)?;
-            if let Some(error) = response.error {
-                return Err(self.snapshot.failed(CALL, *error));
-            }
-            if let Some(error) = response.pairs.first().and_then(|pair| pair.error.clone()) {
+            // TiKV reports an in-memory lock for the whole request, and a stored one in place of its pair.
+            let first_error = response.pairs.first().and_then(|pair| pair.error.clone());
+            if let Some(error) = response.error.take().or(first_error) {
                 self.snapshot.handle_key_error(&mut budget, *error).await?;
                 continue;
             }

@@ -5,15 +5,17 @@
 
 use super::lock_resolver::Resolution;
 use super::{Shared, TransactionError, TransactionResult, without_effect};
+use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use yadkv_proto::api::StoreResponse;
 use yadkv_proto::extensionpb::Transaction;
-use yadkv_proto::kvrpcpb::{BatchGetRequest, Context, GetRequest, GetResponse, KeyError};
+use yadkv_proto::kvrpcpb::{
+    BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, KeyError,
+};
 use yadkv_proto::transaction;
 
 /// The number of pushed transactions that every request names. An older one is pushed again when a read
@@ -161,27 +163,27 @@ impl Snapshot {
                     }
                     .into()
                 });
-            let mut locked = None;
-            for (_, answer) in sent.await? {
-                let StoreResponse::KvBatchGet(response) = answer else {
-                    let reason = format!("unexpected response type {}", answer.name());
-                    return Err(budget.refused(reason).into());
-                };
+            let mut errors = Vec::new();
+            for (asked, answer) in sent.await? {
+                let response: BatchGetResponse = expect(&budget, answer)?;
+                // TiKV reports an in-memory lock for the whole request, and then returns no pair.
                 if let Some(error) = response.error {
-                    return Err(self.failed(call, *error));
+                    keys.extend(asked);
+                    errors.push(*error);
+                    continue;
                 }
-                for pair in response.pairs {
-                    match pair.error {
-                        None => drop(found.insert(pair.key, pair.value)),
-                        Some(error) => {
-                            let lock = error.locked.as_ref().map(|lock| lock.key.clone());
-                            keys.push(lock.unwrap_or(pair.key));
-                            locked = Some(*error);
-                        }
-                    }
+                for mut pair in response.pairs {
+                    let Some(error) = pair.error.take() else {
+                        found.insert(pair.key, pair.value);
+                        continue;
+                    };
+                    // TiKV leaves the key of a locked pair empty.
+                    let lock = error.locked.as_ref().map(|lock| lock.key.clone());
+                    keys.push(lock.unwrap_or(pair.key));
+                    errors.push(*error);
                 }
             }
-            if let Some(error) = locked {
+            if let Some(error) = most_severe(errors) {
                 reads = Effect::Read;
                 self.handle_key_error(&mut budget, error).await?;
             }
@@ -215,4 +217,11 @@ impl Snapshot {
     pub(super) fn failed(&self, call: &'static str, error: KeyError) -> TransactionError {
         TransactionError::of(call, error, &Bytes::new(), |key| self.shared.user_key(key))
     }
+}
+
+/// Returns an error that ends the read if there is one, and otherwise the last lock.
+fn most_severe(errors: Vec<KeyError>) -> Option<KeyError> {
+    errors
+        .into_iter()
+        .max_by_key(|error| error.locked.is_none())
 }

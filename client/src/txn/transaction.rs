@@ -82,7 +82,7 @@ impl Writes {
 pub(super) struct Locks {
     /// The first key that was locked.
     pub(super) primary: Option<Bytes>,
-    /// The `for_update_ts` of each locked key.
+    /// The `for_update_ts` with which each key was first locked.
     pub(super) keys: BTreeMap<Bytes, u64>,
 }
 

@@ -312,6 +312,8 @@ bugs! {
     ResetOfOneSpan = "reset-of-one-span",
     /// A snapshot whose session is lost starts again at its first key.
     SnapshotStartsOver = "snapshot-starts-over",
+    /// A prewrite accepts a pessimistic lock that was lost and taken again.
+    RelockAccepted = "relock-accepted",
 }
 
 impl Planted {

@@ -16,6 +16,7 @@ pub fn set(bug: Option<Planted>) {
             Some(Planted::OrphanLockKept) => Some(Sdk::OrphanLockKept),
             Some(Planted::ResetOfOneSpan) => Some(Sdk::ResetOfOneSpan),
             Some(Planted::SnapshotStartsOver) => Some(Sdk::SnapshotStartsOver),
+            Some(Planted::RelockAccepted) => Some(Sdk::RelockAccepted),
             _ => None,
         });
     }

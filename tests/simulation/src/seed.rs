@@ -43,6 +43,11 @@ pub fn keeps_history(seed: u64) -> bool {
     is_idle(seed) || (has_watches(seed) && seed % 5 < 2)
 }
 
+/// Maps any seed to one that [keeps its history](keeps_history).
+pub fn with_history(seed: u64) -> u64 {
+    seed * 12 + 6
+}
+
 /// Returns whether closing rounds begin in the middle of the faults, as after a rolling upgrade.
 pub fn closes_late(seed: u64) -> bool {
     has_watches(seed) && seed.is_multiple_of(7)

@@ -13,6 +13,7 @@ pub mod caches;
 pub mod convergence;
 pub mod hibernation;
 pub mod late_commit;
+pub mod races;
 pub mod watches;
 
 use crate::check::linearizable::{self, Verdict};

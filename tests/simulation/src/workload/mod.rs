@@ -9,6 +9,7 @@ pub mod caches;
 pub mod client_go;
 pub mod counters;
 pub mod crash_in_commit;
+pub mod intercept;
 pub mod legacy_resolver;
 pub mod raw;
 pub mod reinsert;
@@ -32,6 +33,7 @@ use crate::tasks::sleep;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use yadkv_client::runtime::Runtime;
 use yadkv_client::{Api, Client, Options};
 
 /// The keys of each key space. There are few, so that clients contend.
@@ -66,7 +68,7 @@ impl ClientTask {
         }
     }
 
-    pub(crate) async fn connect(&self, runtime: impl Fn() -> SimulatedRuntime) -> Client {
+    pub(crate) async fn connect<R: Runtime>(&self, runtime: impl Fn() -> R) -> Client {
         let options = Options {
             api: if self.v2 { Api::default() } else { Api::V1 },
             timeout: Duration::from_secs(6),
@@ -87,7 +89,7 @@ impl ClientTask {
         }
     }
 
-    async fn sleep(&self, ms: u64) {
+    pub(crate) async fn sleep(&self, ms: u64) {
         sleep(&self.scheduler, self.machine(), Duration::from_millis(ms)).await;
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use yadkv_simulation::planted::{Planted, set};
-use yadkv_simulation::run::{caches, late_commit, run_untraced, watches};
+use yadkv_simulation::run::{caches, late_commit, races, run_untraced, watches};
 use yadkv_simulation::{backup, recovery, seed, tenants};
 
 /// The number of seeds tried per bug.
@@ -32,6 +32,7 @@ pub(crate) const CACHES: Seeds = Seeds {
     ..WATCHES
 };
 pub(crate) const LATE_COMMIT: Seeds = Seeds::of(Scenario::LateCommit);
+pub(crate) const RELOCK: Seeds = Seeds::of(Scenario::Relock);
 pub(crate) const CRASH_WITHOUT_PD: Seeds = Seeds::of(Scenario::CrashWithoutPd);
 pub(crate) const POWER_LOSS_WITHOUT_PD: Seeds = Seeds::of(Scenario::PowerLossWithoutPd);
 pub(crate) const MERGE_ON_ONE_STORE: Seeds = Seeds::of(Scenario::MergeOnOneStore);
@@ -48,6 +49,7 @@ enum Scenario {
     Cluster,
     Caches,
     LateCommit,
+    Relock,
     CrashWithoutPd,
     PowerLossWithoutPd,
     MergeOnOneStore,
@@ -67,6 +69,7 @@ impl Scenario {
             Self::Cluster => run_untraced(seed).failure,
             Self::Caches => caches::run(seed).err(),
             Self::LateCommit => late_commit::run(seed).err(),
+            Self::Relock => races::relock(seed).err(),
             Self::CrashWithoutPd => watches::write_without_pd(seed, false).err(),
             Self::PowerLossWithoutPd => watches::write_without_pd(seed, true).err(),
             Self::MergeOnOneStore => watches::merge_on_one_store(seed).err(),

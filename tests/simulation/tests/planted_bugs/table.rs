@@ -154,6 +154,7 @@ table! {
     max_ts_kept_over_merge: 171, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
+    relock_accepted: 0, RELOCK, ["lost update"];
     read_below_safe_point: 38, ANY, TORN_READ;
     read_only_result_unconfirmed: 427, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];

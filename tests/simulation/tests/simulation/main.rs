@@ -6,6 +6,7 @@ mod counting;
 mod deaths;
 mod disasters;
 mod fleet;
+mod races;
 mod random;
 mod scenarios;
 mod seeds;

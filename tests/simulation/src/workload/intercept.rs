@@ -1,0 +1,104 @@
+//! Clients whose store calls pass through a hook, which can delay, drop or repeat a chosen request, or
+//! rewrite its response. Scripts use them for races that random faults rarely produce.
+
+use super::ClientTask;
+use crate::sdk_runtime::SimulatedRuntime;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_client::TransactionClient;
+use yadkv_client::runtime::{CallError, Runtime};
+use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
+use yadkv_proto::time::Moment;
+
+pub(crate) type Answer = Result<StoreResponse, CallError>;
+type Hook = Arc<dyn Fn(StoreCall) -> BoxFuture<'static, Answer> + Send + Sync>;
+
+/// A request that the SDK wants to send to a store.
+#[derive(Clone)]
+pub(crate) struct StoreCall {
+    pub(crate) request: StoreRequest,
+    runtime: Arc<SimulatedRuntime>,
+    address: String,
+    timeout: Duration,
+}
+
+impl StoreCall {
+    pub(crate) async fn send(self) -> Answer {
+        let sent = self
+            .runtime
+            .store(&self.address, self.request, self.timeout);
+        sent.await
+    }
+
+    /// Lets the call time out without reaching the store.
+    pub(crate) async fn lose(self) -> Answer {
+        self.runtime.sleep(self.timeout).await;
+        Err(CallError::Lost("timed out".into()))
+    }
+}
+
+struct Intercepted {
+    runtime: Arc<SimulatedRuntime>,
+    hook: Hook,
+}
+
+impl Runtime for Intercepted {
+    fn now(&self) -> Moment {
+        self.runtime.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        self.runtime.sleep(duration)
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(task);
+    }
+
+    fn random(&self) -> u64 {
+        self.runtime.random()
+    }
+
+    fn pd(
+        &self,
+        address: &str,
+        request: PdRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
+        self.runtime.pd(address, request, timeout)
+    }
+
+    fn store(
+        &self,
+        address: &str,
+        request: StoreRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Answer> {
+        (self.hook)(StoreCall {
+            request,
+            runtime: self.runtime.clone(),
+            address: address.to_owned(),
+            timeout,
+        })
+    }
+}
+
+impl ClientTask {
+    /// Connects a client whose store calls `hook` answers.
+    pub(crate) async fn intercepted<F>(
+        &self,
+        hook: impl Fn(StoreCall) -> F + Send + Sync + 'static,
+    ) -> TransactionClient
+    where
+        F: Future<Output = Answer> + Send + 'static,
+    {
+        let hook: Hook = Arc::new(move |call| hook(call).boxed());
+        let runtime = || Intercepted {
+            runtime: Arc::new(self.runtime()),
+            hook: hook.clone(),
+        };
+        self.connect(runtime).await.transactions()
+    }
+}
