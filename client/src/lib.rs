@@ -48,6 +48,6 @@ pub use options::{Api, DEFAULT_KEYSPACE, Options, TlsFiles};
 pub use raw::{Checksum, Pair, RawClient, ScanOptions, Swap, Ttl};
 pub use tso::Timestamp;
 pub use txn::{
-    BackgroundError, Savepoint, Snapshot, Transaction, TransactionClient, TransactionError,
-    TransactionResult,
+    BackgroundError, Isolation, Savepoint, Snapshot, Transaction, TransactionClient,
+    TransactionError, TransactionResult,
 };

@@ -17,6 +17,14 @@ pub enum Planted {
     SnapshotStartsOver,
     /// A prewrite accepts a pessimistic lock that was lost and taken again.
     RelockAccepted,
+    /// A serializable transaction that a reader has pushed commits without validating again.
+    PushedWithoutValidation,
+    /// A serializable transaction does not validate the keys and ranges in which it found nothing.
+    ValidatesFoundKeysOnly,
+    /// A validation ignores the locks of the transactions that the snapshot's reads have pushed.
+    ValidationKeepsPushed,
+    /// A key that was read and then locked is not validated, although it had changed in between.
+    LateLockValidates,
 }
 
 #[cfg(feature = "planted-bugs")]

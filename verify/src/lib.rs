@@ -5,14 +5,16 @@
 //! | [`register`] | raw calls on single keys, which it records as a [`history`] |
 //! | [`linearizable`] | checks such a history |
 //! | [`bank`] | transfers between accounts, which check atomicity, isolation and durability |
+//! | [`rota`] | doctors who go on and off call, which checks serializability |
 //!
-//! The caller supplies time, randomness and concurrency. `yadkv verify` runs both workloads, the fault tests run
-//! the first, and the simulation uses the checker.
+//! The caller supplies time, randomness and concurrency. `yadkv verify` runs all workloads, the fault tests run
+//! the first, and the simulation uses the checker and the rota.
 
 pub mod bank;
 pub mod history;
 pub mod linearizable;
 pub mod register;
+pub mod rota;
 
 /// The number of key prefixes over which the workloads spread. Each should be a region of its own.
 pub const PARTITIONS: usize = 4;

@@ -26,13 +26,13 @@ use yadkv_proto::kvrpcpb::KeyError;
 #[non_exhaustive]
 pub enum TransactionError {
     /// Another transaction wrote a key after this one started, or rolled this one back after its
-    /// locks expired. Nothing was committed. Retry in a new transaction.
+    /// locks expired. For a serializable transaction, that may be a key that it has only read. Nothing was committed. Retry in a new transaction.
     #[error(
         "the transaction conflicts with another one at key {}: retry the transaction",
         quote(key)
     )]
     Conflict {
-        /// One of the conflicting keys.
+        /// One of the conflicting keys, or the start of a scanned range from which a key was deleted.
         key: Bytes,
     },
     /// The transaction was aborted to break a deadlock, and its locks are released. Retry in a new

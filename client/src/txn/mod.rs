@@ -1,4 +1,4 @@
-//! Percolator-style transactions with snapshot isolation.
+//! Percolator-style transactions, with snapshot isolation or serializable.
 //!
 //! A transaction gets its start timestamp at its first read, buffers its writes in memory, and
 //! commits them with one of the protocols in [`commit`]. The commit is atomic even if the client or
@@ -11,14 +11,20 @@ mod background;
 mod change;
 mod commit;
 mod error;
+mod isolation;
 mod lock_resolver;
+mod lock_wait;
+mod pages;
 mod pessimistic;
+mod read_set;
 mod scan;
 mod snapshot;
 mod transaction;
+mod validation;
 
 pub use background::BackgroundError;
 pub use error::{TransactionError, TransactionResult};
+pub use isolation::Isolation;
 pub use snapshot::Snapshot;
 pub use transaction::{Savepoint, Transaction};
 
@@ -56,6 +62,7 @@ use yadkv_proto::kvrpcpb::Context;
 #[derive(Clone)]
 pub struct TransactionClient {
     shared: Arc<Shared>,
+    isolation: Isolation,
 }
 
 /// The state that all transactions of a client share.
@@ -76,6 +83,24 @@ impl TransactionClient {
         };
         Self {
             shared: Arc::new(shared),
+            isolation: Isolation::default(),
+        }
+    }
+
+    /// Returns a client whose transactions have this isolation level. It shares everything else with this one.
+    ///
+    /// ```no_run
+    /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
+    /// let serializable = client.transactions().with_isolation(yadkv_client::Isolation::Serializable);
+    /// let transaction = serializable.begin().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_isolation(&self, isolation: Isolation) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            isolation,
         }
     }
 
@@ -90,7 +115,7 @@ impl TransactionClient {
     /// # }
     /// ```
     pub async fn begin(&self) -> TransactionResult<Transaction> {
-        Ok(Transaction::new(self.shared.clone()))
+        Ok(Transaction::new(self.shared.clone(), self.isolation))
     }
 
     /// Returns a read-only snapshot of the data that was committed at `timestamp`.

@@ -60,6 +60,9 @@ impl Transaction {
     /// keys can fail with [`TransactionError::Deadlock`] unless they lock them one by one in the
     /// same order.
     ///
+    /// Read the keys with [`Transaction::get_for_update`], because [`Transaction::get`] still returns the snapshot's
+    /// values, which may be outdated.
+    ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
     /// transaction.lock_for_update(["ada", "bob"]).await?;
@@ -131,6 +134,13 @@ impl Inner {
         primary: &Bytes,
     ) -> TransactionResult<Option<Bytes>> {
         let shared = &self.shared;
+        // A prewrite keeps this bound, with which readers can push the commit. A serializable transaction
+        // decides only then whether they may.
+        let min_commit_ts = if self.reads.is_enabled() {
+            0
+        } else {
+            start + 1
+        };
         let mut budget = shared.router.budget(CALL, Effect::Checked);
         loop {
             let mutation = Mutation {
@@ -149,7 +159,7 @@ impl Inner {
                 for_update_ts: start,
                 is_first_lock: key == primary,
                 return_values: true,
-                min_commit_ts: start + 1,
+                min_commit_ts,
                 wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
                 ..Default::default()
             };

@@ -4,7 +4,9 @@
 //! that encounters one resolves it and retries.
 
 use super::lock_resolver::Resolution;
+use super::lock_wait::LockWaiter;
 use super::{Shared, TransactionError, TransactionResult, without_effect};
+use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
@@ -14,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use yadkv_proto::extensionpb::Transaction;
 use yadkv_proto::kvrpcpb::{
-    BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, KeyError,
+    BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, KeyError, KvPair, LockInfo,
 };
 use yadkv_proto::transaction;
 
@@ -40,6 +42,8 @@ pub struct Snapshot {
     pushed: Arc<Mutex<VecDeque<Transaction>>>,
     /// Says whether followers may serve the reads.
     pub(super) reads: Effect,
+    /// The transaction whose reads this snapshot validates, if any.
+    validates: Option<LockWaiter>,
 }
 
 impl Snapshot {
@@ -49,6 +53,28 @@ impl Snapshot {
             timestamp,
             pushed: Arc::default(),
             reads: Effect::Read,
+            validates: None,
+        }
+    }
+
+    /// Returns the snapshot in which a prewritten transaction repeats its reads. It ignores that transaction's locks.
+    ///
+    /// It must not inherit the transactions that the first reads have pushed. They commit above the start
+    /// timestamp, but may well commit below `commit`.
+    pub(super) fn for_validation(
+        &self,
+        commit: Timestamp,
+        own: Transaction,
+        waiter: LockWaiter,
+    ) -> Self {
+        let mut ignored = VecDeque::from([own]);
+        if planted::is(Planted::ValidationKeepsPushed) {
+            ignored.extend(self.pushed.lock().iter().cloned());
+        }
+        Self {
+            pushed: Arc::new(Mutex::new(ignored)),
+            validates: Some(waiter),
+            ..Self::new(self.shared.clone(), commit)
         }
     }
 
@@ -96,8 +122,12 @@ impl Snapshot {
     /// # }
     /// ```
     pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
-        let call = "transaction get";
         let key = self.shared.router.keyspace.wire_key(&key.into());
+        self.get_wire_key(&key).await
+    }
+
+    pub(super) async fn get_wire_key(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
+        let call = "transaction get";
         let mut budget = self.shared.router.budget(call, self.reads);
         loop {
             let request = |context| GetRequest {
@@ -108,7 +138,7 @@ impl Snapshot {
             };
             let response: GetResponse = self
                 .shared
-                .point(&mut budget, &key, |context| request(context).into())
+                .point(&mut budget, key, |context| request(context).into())
                 .await?;
             match response.error {
                 None => return Ok((!response.not_found).then_some(response.value)),
@@ -136,13 +166,15 @@ impl Snapshot {
             .map(|key| keyspace.wire_key(&key.into()))
             .collect();
         let found = self.get_wire_keys(keys.clone()).await?;
-        Ok(keys.iter().map(|key| found.get(key).cloned()).collect())
+        let value = |key| found.get(key).map(|pair| pair.value.clone());
+        Ok(keys.iter().map(value).collect())
     }
 
+    /// Returns the pairs of the keys that exist.
     pub(super) async fn get_wire_keys(
         &self,
         mut keys: Vec<Bytes>,
-    ) -> TransactionResult<BTreeMap<Bytes, Bytes>> {
+    ) -> TransactionResult<BTreeMap<Bytes, KvPair>> {
         let call = "transaction batch get";
         let mut budget = self.shared.router.budget(call, Effect::Read);
         let mut found = BTreeMap::new();
@@ -159,7 +191,7 @@ impl Snapshot {
                         context: self.context(context),
                         keys,
                         version: self.timestamp.version(),
-                        ..Default::default()
+                        need_commit_ts: self.validates.is_some(),
                     }
                     .into()
                 });
@@ -174,7 +206,7 @@ impl Snapshot {
                 }
                 for mut pair in response.pairs {
                     let Some(error) = pair.error.take() else {
-                        found.insert(pair.key, pair.value);
+                        found.insert(pair.key.clone(), pair);
                         continue;
                     };
                     // TiKV leaves the key of a locked pair empty.
@@ -200,6 +232,9 @@ impl Snapshot {
         let Some(lock) = &error.locked else {
             return Err(self.failed(budget.call, error));
         };
+        if let Some(waiter) = self.validates {
+            return self.yield_to(budget, lock, waiter).await;
+        }
         let resolution = self
             .shared
             .resolve_or_wait(budget, lock, self.timestamp.version())
@@ -214,7 +249,24 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(super) fn failed(&self, call: &'static str, error: KeyError) -> TransactionError {
+    /// Treats a lock as a prewrite does. If validations pushed instead, two transactions that read each other's
+    /// keys could send each other back for ever.
+    async fn yield_to(
+        &self,
+        budget: &mut RetryBudget,
+        lock: &LockInfo,
+        waiter: LockWaiter,
+    ) -> TransactionResult<()> {
+        let resolution = self.shared.resolve_or_wait(budget, lock, 0).await;
+        let is_alive = resolution.map_err(without_effect)? == Resolution::Alive;
+        if is_alive && budget.elapsed() >= waiter.limit(lock) {
+            let key = self.shared.user_key(lock.key.clone());
+            return Err(TransactionError::Conflict { key });
+        }
+        Ok(())
+    }
+
+    fn failed(&self, call: &'static str, error: KeyError) -> TransactionError {
         TransactionError::of(call, error, &Bytes::new(), |key| self.shared.user_key(key))
     }
 }

@@ -1,6 +1,8 @@
 //! A transaction's snapshot, write buffer and savepoints.
 
 use super::change::Change;
+use super::isolation::Isolation;
+use super::read_set::ReadRecorder;
 use super::snapshot::Snapshot;
 use super::{Shared, TransactionError, TransactionResult};
 use crate::error::Error;
@@ -15,12 +17,12 @@ use std::sync::{Arc, OnceLock};
 use yadkv_proto::key::KEY_BYTES_MAX;
 use yadkv_proto::time::Moment;
 
-/// A transaction with snapshot isolation.
+/// A transaction, with snapshot isolation unless its client has another [`Isolation`].
 ///
 /// It reads from one snapshot and sees its own writes, which stay in memory until
 /// [`Transaction::commit`]. Of two concurrent transactions that write the same key, at most one
-/// commits. Write skew is possible: call [`lock`](Self::lock) or
-/// [`get_for_update`](Self::get_for_update) on the keys that a decision depends on.
+/// commits. Snapshot isolation allows write skew: use [`Isolation::Serializable`], or call
+/// [`lock`](Self::lock) or [`get_for_update`](Self::get_for_update) on the keys that a decision depends on.
 ///
 /// Clones refer to the same transaction and may be used concurrently. Dropping the last clone
 /// without committing rolls the transaction back.
@@ -44,6 +46,7 @@ pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
     /// Set by the first read.
     pub(super) view: OnceLock<View>,
+    pub(super) reads: ReadRecorder,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
 }
@@ -106,10 +109,15 @@ pub(super) fn ended(call: &'static str) -> TransactionError {
 }
 
 impl Transaction {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, isolation: Isolation) -> Self {
+        let reads = match isolation {
+            Isolation::Snapshot => ReadRecorder::default(),
+            Isolation::Serializable => ReadRecorder::enabled(),
+        };
         Self(Arc::new(Inner {
             shared,
             view: OnceLock::new(),
+            reads,
             writes: Mutex::default(),
             locks: Mutex::default(),
         }))
@@ -153,10 +161,13 @@ impl Transaction {
     /// ```
     pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
         let key = key.into();
-        match self.buffered(&key) {
-            Some(change) => Ok(change.value().cloned()),
-            None => self.snapshot().await?.get(key).await,
+        if let Some(change) = self.buffered(&key) {
+            return Ok(change.value().cloned());
         }
+        let key = self.0.shared.router.keyspace.wire_key(&key);
+        let value = self.snapshot().await?.get_wire_key(&key).await?;
+        self.0.reads.record_key(&key, value.is_some());
+        Ok(value)
     }
 
     /// Returns the values of the keys in the given order, with `None` for missing keys.
@@ -175,11 +186,14 @@ impl Transaction {
         let keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
         let keyspace = &self.0.shared.router.keyspace;
         let others = keys.iter().filter(|key| self.buffered(key).is_none());
-        let others = others.map(|key| keyspace.wire_key(key)).collect();
-        let found = self.snapshot().await?.get_wire_keys(others).await?;
+        let others: Vec<Bytes> = others.map(|key| keyspace.wire_key(key)).collect();
+        let found = self.snapshot().await?.get_wire_keys(others.clone()).await?;
+        for key in &others {
+            self.0.reads.record_key(key, found.contains_key(key));
+        }
         let value = |key: &Bytes| match self.buffered(key) {
             Some(change) => change.value().cloned(),
-            None => found.get(&keyspace.wire_key(key)).cloned(),
+            None => Some(found.get(&keyspace.wire_key(key))?.value.clone()),
         };
         Ok(keys.iter().map(value).collect())
     }
@@ -213,7 +227,9 @@ impl Transaction {
         let end = end.into();
         let pairs = async move {
             let snapshot = this.snapshot().await?.clone();
-            Ok::<_, TransactionError>(super::scan::scan(snapshot, buffered, start, end, options))
+            let reads = this.0.reads.clone();
+            let pairs = super::scan::scan(snapshot, buffered, reads, start, end, options);
+            Ok::<_, TransactionError>(pairs)
         };
         stream::once(pairs).try_flatten().boxed()
     }
@@ -322,7 +338,8 @@ impl Transaction {
         Savepoint(self.0.writes.lock().history.len())
     }
 
-    /// Discards the writes made since a savepoint. Pessimistic locks remain held.
+    /// Discards the writes made since a savepoint. Pessimistic locks remain held, and a serializable
+    /// transaction still validates all of its reads.
     ///
     /// ```no_run
     /// # fn example(transaction: yadkv_client::Transaction) {

@@ -314,6 +314,14 @@ bugs! {
     SnapshotStartsOver = "snapshot-starts-over",
     /// A prewrite accepts a pessimistic lock that was lost and taken again.
     RelockAccepted = "relock-accepted",
+    /// A serializable transaction that a reader has pushed commits without validating again.
+    PushedWithoutValidation = "pushed-without-validation",
+    /// A serializable transaction does not validate the keys and ranges in which it found nothing.
+    ValidatesFoundKeysOnly = "validates-found-keys-only",
+    /// A validation ignores the locks of the transactions that the snapshot's reads have pushed.
+    ValidationKeepsPushed = "validation-keeps-pushed",
+    /// A key that was read and then locked is not validated, although it had changed in between.
+    LateLockValidates = "late-lock-validates",
 }
 
 impl Planted {

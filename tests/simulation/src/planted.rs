@@ -17,6 +17,10 @@ pub fn set(bug: Option<Planted>) {
             Some(Planted::ResetOfOneSpan) => Some(Sdk::ResetOfOneSpan),
             Some(Planted::SnapshotStartsOver) => Some(Sdk::SnapshotStartsOver),
             Some(Planted::RelockAccepted) => Some(Sdk::RelockAccepted),
+            Some(Planted::PushedWithoutValidation) => Some(Sdk::PushedWithoutValidation),
+            Some(Planted::ValidatesFoundKeysOnly) => Some(Sdk::ValidatesFoundKeysOnly),
+            Some(Planted::ValidationKeepsPushed) => Some(Sdk::ValidationKeepsPushed),
+            Some(Planted::LateLockValidates) => Some(Sdk::LateLockValidates),
             _ => None,
         });
     }

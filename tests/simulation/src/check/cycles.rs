@@ -1,5 +1,5 @@
-//! Checks snapshot isolation by searching the dependency graph for cycles, without using
-//! timestamps.
+//! Checks snapshot isolation or serializability by searching the dependency graph for cycles, without
+//! using timestamps.
 //!
 //! A transaction reads every account that it writes, so each account's versions form a chain. The
 //! chains give these edges:
@@ -10,7 +10,8 @@
 //! A read the version that B replaced     A ⇢ B    anti-dependency
 //! ```
 //!
-//! Snapshot isolation allows only cycles with two consecutive anti-dependencies, as in write skew.
+//! Snapshot isolation allows only cycles with two consecutive anti-dependencies, as in write skew, and
+//! serializability allows none.
 //! A transaction with an unknown outcome is included if its writes were observed.
 //!
 //! See Adya, "Weak Consistency" (1999), and Kingsbury and Alvaro, "Elle" (2020).
@@ -21,9 +22,16 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The successors of each transaction, flagged if the edge is an anti-dependency.
 type After = BTreeMap<usize, BTreeSet<(usize, bool)>>;
 
+/// The cycles that are violations.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Forbidden {
+    BySnapshotIsolation,
+    EveryCycle,
+}
+
 /// Returns an error for the first forbidden cycle or lost update.
-pub fn check(bank: &Bank) -> Result<(), String> {
-    let after = order(bank)?;
+pub fn check(bank: &Bank, forbidden: Forbidden) -> Result<(), String> {
+    let after = order(bank, forbidden)?;
     // A search state is a transaction and whether an anti-dependency led to it. If so, the next
     // edge must not be one.
     let (mut done, mut way) = (BTreeSet::new(), Vec::new());
@@ -63,7 +71,7 @@ fn steps(after: &After, (number, was_anti): (usize, bool)) -> Vec<(usize, bool)>
         .collect()
 }
 
-fn order(bank: &Bank) -> Result<After, String> {
+fn order(bank: &Bank, forbidden: Forbidden) -> Result<After, String> {
     let all = || bank.transactions.iter().enumerate();
     let seen: BTreeSet<usize> = all()
         .flat_map(|(_, one)| one.reads.iter().filter_map(|(_, found)| found.writer))
@@ -92,10 +100,16 @@ fn order(bank: &Bank) -> Result<After, String> {
     let mut after = After::new();
     let mut follows = |one: usize, other: usize, is_anti| {
         if one != other {
+            // Without the flag, any edge may follow an anti-dependency.
+            let is_anti = is_anti && forbidden == Forbidden::BySnapshotIsolation;
             after.entry(one).or_default().insert((other, is_anti));
         }
     };
-    for (number, one) in all() {
+    // A failed writer may have read a locked key beside an older snapshot, which is why it had to fail.
+    let counts = |entry: &(usize, &Transaction)| {
+        forbidden == Forbidden::BySnapshotIsolation || entry.1.writes.is_empty() || happened(entry)
+    };
+    for (number, one) in all().filter(counts) {
         for (account, found) in &one.reads {
             if let Some(by) = found.writer {
                 follows(by, number, false);
@@ -133,11 +147,28 @@ mod tests {
     }
 
     fn verdict(transactions: Vec<Transaction>) -> String {
+        verdict_of(transactions, Forbidden::BySnapshotIsolation)
+    }
+
+    fn verdict_of(transactions: Vec<Transaction>, forbidden: Forbidden) -> String {
         let bank = Bank {
             transactions,
             acknowledged_ts: 0,
         };
-        check(&bank).err().unwrap_or_default()
+        check(&bank, forbidden).err().unwrap_or_default()
+    }
+
+    #[test]
+    fn serializability_also_forbids_write_skew() {
+        let verdict = |transactions| verdict_of(transactions, Forbidden::EveryCycle);
+        let skew = |writes| one(&[(0, None), (1, None)], &[writes]);
+        assert!(verdict(vec![skew(0), skew(1)]).contains("no order"));
+        let aborted = Transaction {
+            end: TxnOutcome::Aborted,
+            ..skew(1)
+        };
+        let later = one(&[(0, Some(0)), (1, None)], &[1]);
+        assert_eq!(verdict(vec![skew(0), aborted, later]), "");
     }
 
     #[test]

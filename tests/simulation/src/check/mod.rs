@@ -12,7 +12,7 @@
 //! | [`counters`] | on reads and at the end | Pessimistic increments are not lost. |
 //! | [`linearizable`] | at the end | The raw history of every key is linearizable. |
 //! | [`snapshot_isolation`] | at the end | Snapshot isolation, using timestamps. |
-//! | [`cycles`] | at the end | Snapshot isolation, using only the dependency graph. |
+//! | [`cycles`] | at the end | Snapshot isolation or serializability, using only the dependency graph. |
 //! | [`unique_insert`] | at the end | An insert succeeds only if its key is absent. |
 //! | [`rules`] | at the end | The placement that placement rules require. |
 //!

@@ -14,8 +14,10 @@ pub mod convergence;
 pub mod hibernation;
 pub mod late_commit;
 pub mod races;
+pub mod serializable;
 pub mod watches;
 
+use crate::check::cycles::Forbidden;
 use crate::check::linearizable::{self, Verdict};
 use crate::check::{cycles, snapshot_isolation, unique_insert};
 use crate::event::Event;
@@ -427,7 +429,7 @@ async fn find_unexpired(work: &ClientTask) -> Option<Bytes> {
 /// Checks the whole history, and returns the number of undecided keys.
 pub fn check_history(world: &World) -> Result<usize, String> {
     snapshot_isolation::check(&world.history.lock().bank, KEYS.len())?;
-    cycles::check(&world.history.lock().bank)?;
+    cycles::check(&world.history.lock().bank, Forbidden::BySnapshotIsolation)?;
     unique_insert::check(&world.history.lock().inserts)?;
     match linearizable::check(&world.history.lock().operations) {
         Verdict::Linearizable => Ok(0),

@@ -17,12 +17,12 @@ use yadkv_client::{
 };
 
 /// Encodes a balance together with its writer and write count.
-fn stored(balance: Balance) -> Bytes {
+pub(super) fn stored(balance: Balance) -> Bytes {
     let by = balance.writer.unwrap_or(0);
     Bytes::from(format!("{} {by} {}", balance.amount, balance.times))
 }
 
-fn balance(value: Option<&Bytes>) -> Balance {
+pub(super) fn balance(value: Option<&Bytes>) -> Balance {
     let text = value.and_then(|value| std::str::from_utf8(value).ok());
     let read = text.and_then(|text| {
         let mut parts = text.split(' ');
@@ -128,7 +128,7 @@ impl ClientTask {
         }
     }
 
-    fn note(&self, start: Timestamp, acknowledged_ts: u64) -> usize {
+    pub(super) fn note(&self, start: Timestamp, acknowledged_ts: u64) -> usize {
         let mut history = self.history.lock();
         history.bank.transactions.push(Noted {
             start: start.version(),
@@ -148,11 +148,19 @@ impl ClientTask {
         if let Err(error) = prepared {
             return self.ended(&error);
         }
-        let crashes = self.random.chance(120);
-        let boot_id = self.random.between(0, 60);
+        self.commit_or_crash(transaction, 120).await
+    }
+
+    pub(super) async fn commit_or_crash(
+        &mut self,
+        transaction: Transaction,
+        crash_permille: u64,
+    ) -> TxnOutcome {
+        let crashes = self.random.chance(crash_permille);
+        let crash_ms = self.random.between(0, 60);
         let commit = pin!(transaction.commit());
         let done = if crashes {
-            let death = pin!(self.sleep(boot_id));
+            let death = pin!(self.sleep(crash_ms));
             match select(commit, death).await {
                 Either::Left((done, _)) => done,
                 Either::Right(_) => return TxnOutcome::Unknown,
@@ -167,7 +175,7 @@ impl ClientTask {
     }
 
     /// Converts an error to an outcome. An unexpected error is a violation.
-    fn ended(&self, error: &TransactionError) -> TxnOutcome {
+    pub(super) fn ended(&self, error: &TransactionError) -> TxnOutcome {
         match error {
             TransactionError::Undetermined { .. } => return TxnOutcome::Unknown,
             TransactionError::Conflict { .. }

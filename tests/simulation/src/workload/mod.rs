@@ -16,6 +16,7 @@ pub mod reinsert;
 pub mod replica_read;
 mod rpc;
 pub mod self_conflict;
+pub mod serializable;
 pub mod session;
 pub mod stale_read;
 pub mod stale_route;

@@ -8,7 +8,9 @@ use crate::tutorial;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use yadkv_client::Isolation::Serializable;
 use yadkv_simulation::planted::{Planted, set};
+use yadkv_simulation::run::serializable::{self, Workload};
 use yadkv_simulation::run::{caches, late_commit, races, run_untraced, watches};
 use yadkv_simulation::{backup, recovery, seed, tenants};
 
@@ -33,6 +35,10 @@ pub(crate) const CACHES: Seeds = Seeds {
 };
 pub(crate) const LATE_COMMIT: Seeds = Seeds::of(Scenario::LateCommit);
 pub(crate) const RELOCK: Seeds = Seeds::of(Scenario::Relock);
+pub(crate) const SKEWED_WRITES: Seeds = Seeds::of(Scenario::SkewedWrites);
+pub(crate) const ROTA: Seeds = Seeds::of(Scenario::Rota);
+pub(crate) const PUSHED_AFTER_VALIDATION: Seeds = Seeds::of(Scenario::PushedAfterValidation);
+pub(crate) const PUSHED_WRITER_COMMITS: Seeds = Seeds::of(Scenario::PushedWriterCommits);
 pub(crate) const CRASH_WITHOUT_PD: Seeds = Seeds::of(Scenario::CrashWithoutPd);
 pub(crate) const POWER_LOSS_WITHOUT_PD: Seeds = Seeds::of(Scenario::PowerLossWithoutPd);
 pub(crate) const MERGE_ON_ONE_STORE: Seeds = Seeds::of(Scenario::MergeOnOneStore);
@@ -50,6 +56,10 @@ enum Scenario {
     Caches,
     LateCommit,
     Relock,
+    SkewedWrites,
+    Rota,
+    PushedAfterValidation,
+    PushedWriterCommits,
     CrashWithoutPd,
     PowerLossWithoutPd,
     MergeOnOneStore,
@@ -70,6 +80,10 @@ impl Scenario {
             Self::Caches => caches::run(seed).err(),
             Self::LateCommit => late_commit::run(seed).err(),
             Self::Relock => races::relock(seed).err(),
+            Self::SkewedWrites => serializable::run(seed, Workload::Accounts, Serializable).err(),
+            Self::Rota => serializable::run(seed, Workload::Rota, Serializable).err(),
+            Self::PushedAfterValidation => serializable::pushed_after_validation(seed).err(),
+            Self::PushedWriterCommits => serializable::pushed_writer_commits(seed).err(),
             Self::CrashWithoutPd => watches::write_without_pd(seed, false).err(),
             Self::PowerLossWithoutPd => watches::write_without_pd(seed, true).err(),
             Self::MergeOnOneStore => watches::merge_on_one_store(seed).err(),

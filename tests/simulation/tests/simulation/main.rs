@@ -10,4 +10,5 @@ mod races;
 mod random;
 mod scenarios;
 mod seeds;
+mod serializable;
 mod watches;

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | one-phase commit (1PC) | few keys in one region | the only prewrite |
 //! | async commit | few keys in several regions | the last prewrite, at the greatest `min_commit_ts` |
-//! | two-phase commit (2PC) | many keys, or as a fallback | the commit of the primary key |
+//! | two-phase commit (2PC) | many keys, reads that need [validation](super::validation), or as a fallback | the commit of the primary key |
 //!
 //! Heartbeats extend the primary lock's TTL until the outcome is decided. A background task then
 //! commits or rolls back the remaining locks.
@@ -13,8 +13,7 @@
 //! [`TransactionError::Undetermined`] and nothing is rolled back. A write conflict is final even if
 //! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
 //!
-//! The deadlock detector does not see a prewrite that backs off. A transaction that holds locks
-//! therefore limits its own waits ([`Committer::lock_wait_limit`]).
+//! [`super::lock_wait`] says how long a commit waits for other transactions.
 //!
 //! # Example
 //!
@@ -31,25 +30,26 @@
 //! The prewrites of an async commit run concurrently. Its timestamp is the greatest answer, so the reader
 //! at 17 was right not to see the new `z`.
 
+mod prewrite;
+mod validated;
+
 use super::change::Change;
-use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
 use super::transaction::{Inner, Locks, Transaction, ended};
 use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
-use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::future::{Either, select};
-use std::collections::{BTreeMap, BTreeSet};
+use prewrite::{AsyncCommit, Locking};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use yadkv_proto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, CommitResponse, Context, KeyError, LockInfo, Mutation, Op,
-    PrewriteRequest, PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
+    BatchRollbackRequest, CommitRequest, CommitResponse, Mutation, Op, PrewriteRequest,
+    PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use yadkv_proto::time::Moment;
 
@@ -61,9 +61,6 @@ pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const KEYS_MAX: usize = 256;
 /// The limit on the total size of those keys.
 const KEYS_BYTES_MAX: usize = 8 << 10;
-
-/// The longest wait of a prewrite that may be part of a deadlock with pessimistic locks.
-const WAIT_WITH_LOCKS_MAX: Duration = Duration::from_secs(1);
 
 const PREWRITE: &str = "transaction prewrite";
 const COMMIT: &str = "transaction commit";
@@ -100,6 +97,7 @@ impl Transaction {
         let Inner {
             shared,
             view,
+            reads,
             writes,
             locks,
         } = &*self.0;
@@ -121,6 +119,7 @@ impl Transaction {
             .map(|(key, change)| mutation(key, change))
             .collect();
         if mutations.is_empty() {
+            // A transaction that only reads is serializable at its snapshot.
             return self.start().await;
         }
         // Pessimistic locks already name a primary, at which resolvers look for the outcome.
@@ -141,9 +140,19 @@ impl Transaction {
             held: Arc::new(keys),
         };
         let keys: Vec<Bytes> = mutations.iter().map(|one| one.key.clone()).collect();
-        let ended = committer
-            .with_heartbeats(committer.run(mutations, view.get().is_some()))
-            .await;
+        // The writes have ended, so a read that is recorded later cannot have influenced them.
+        let mut reads = reads.take();
+        committer.forget_checked_reads(&mut reads, &mutations);
+        let protocol = async {
+            match view.get() {
+                Some(view) if !reads.is_empty() => {
+                    let commit = committer.commit_validated(mutations, &view.snapshot, &reads);
+                    commit.await.map(Committed::TwoPhase)
+                }
+                view => committer.run(mutations, view.is_some()).await,
+            }
+        };
+        let ended = committer.with_heartbeats(protocol).await;
         match &ended {
             // 1PC leaves no locks. An undetermined transaction may be committed, and a rollback of
             // its remaining locks would then tear it apart.
@@ -197,18 +206,16 @@ enum OnePhase {
     Prewritten,
 }
 
-/// The prewrite fields that enable async commit and 1PC.
-struct AsyncCommit {
-    /// Orders this transaction after all that were committed before the call to `commit`.
-    min_commit_ts: u64,
-    secondaries: Vec<Bytes>,
+/// Returns whether the keys are few enough for 1PC and async commit.
+fn is_small(mutations: &[Mutation]) -> bool {
+    let keys_bytes: usize = mutations.iter().map(|one| one.key.len()).sum();
+    mutations.len() <= KEYS_MAX && keys_bytes <= KEYS_BYTES_MAX
 }
 
 impl Committer {
     async fn run(&self, mutations: Vec<Mutation>, has_read: bool) -> TransactionResult<Committed> {
         debug_assert_eq!(mutations[0].key, self.primary, "the primary comes first");
-        let keys_bytes: usize = mutations.iter().map(|one| one.key.len()).sum();
-        if mutations.len() > KEYS_MAX || keys_bytes > KEYS_BYTES_MAX {
+        if !is_small(&mutations) {
             return self
                 .commit_two_phase(mutations)
                 .await
@@ -270,7 +277,7 @@ impl Committer {
             let make = |context, mutations| {
                 PrewriteRequest {
                     try_one_pc: true,
-                    ..self.prewrite_request(context, mutations, Some(async_commit))
+                    ..self.prewrite_request(context, mutations, Locking::AsyncCommit(async_commit))
                 }
                 .into()
             };
@@ -304,181 +311,33 @@ impl Committer {
         mutations: Vec<Mutation>,
         async_commit: &AsyncCommit,
     ) -> TransactionResult<Option<Committed>> {
-        let times = self.prewrite(budget, mutations, Some(async_commit)).await?;
+        let locking = Locking::AsyncCommit(async_commit);
+        let times = self.prewrite(budget, mutations, locking).await?;
         // A resolver applies the same rule to the locks, so both reach the same timestamp.
         let committed = !times.contains(&0);
         let commit = times.into_iter().max().filter(|_| committed);
         Ok(commit.map(|commit| Committed::Async(Timestamp::from_version(commit))))
     }
 
-    /// Returns how long a prewrite may wait for a live lock before it reports a conflict.
-    ///
-    /// Only two waits are unlimited, and neither can form a cycle: that of an optimistic 1PC, which holds no lock, and that
-    /// for an older transaction's prewrite. client-go also reports a conflict for a younger transaction's lock.
-    fn lock_wait_limit(&self, lock: &LockInfo, is_one_phase: bool) -> Duration {
-        if !self.held.is_empty() {
-            WAIT_WITH_LOCKS_MAX
-        } else if is_one_phase {
-            Duration::MAX
-        } else if lock.lock_type() == Op::PessimisticLock {
-            WAIT_WITH_LOCKS_MAX
-        } else if lock.lock_version > self.start {
-            Duration::ZERO
-        } else {
-            Duration::MAX
-        }
-    }
-
-    /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
-    async fn handle_key_errors(
-        &self,
-        prewrites: &RetryBudget,
-        budget: &mut RetryBudget,
-        errors: Vec<KeyError>,
-        is_one_phase: bool,
-    ) -> TransactionResult<()> {
-        let mut dealt_with = BTreeSet::new();
-        for error in errors {
-            let Some(lock) = &error.locked else {
-                let user_key = |key| self.shared.user_key(key);
-                return Err(TransactionError::of(
-                    PREWRITE,
-                    error,
-                    &self.primary,
-                    user_key,
-                ));
-            };
-            if dealt_with.contains(&lock.lock_version) {
-                continue;
-            }
-            let resolution = self
-                .shared
-                .resolve_or_wait(budget, lock, 0)
-                .await
-                .map_err(without_effect)?;
-            // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
-            if resolution == Resolution::Alive
-                && !prewrites.may_have_executed()
-                && budget.elapsed() >= self.lock_wait_limit(lock, is_one_phase)
-            {
-                let key = self.shared.user_key(lock.key.clone());
-                return Err(TransactionError::Conflict { key });
-            }
-            // The errors come from one region, where a large transaction is resolved all at once. A
-            // live transaction needs only one backoff.
-            if resolution != Resolution::Resolved || lock.txn_size > SMALL_TXN_KEYS {
-                dealt_with.insert(lock.lock_version);
-            }
-        }
-        Ok(())
-    }
-
-    fn prewrite_request(
-        &self,
-        context: Box<Context>,
-        mutations: Vec<Mutation>,
-        async_commit: Option<&AsyncCommit>,
-    ) -> PrewriteRequest {
-        let check = |one: &Mutation| {
-            if self.held.contains_key(&one.key) {
-                PessimisticAction::DoPessimisticCheck as i32
-            } else {
-                PessimisticAction::DoConstraintCheck as i32
-            }
-        };
-        let has_primary = mutations.iter().any(|one| one.key == self.primary);
-        PrewriteRequest {
-            context: Some(context),
-            primary_lock: self.primary.clone(),
-            start_version: self.start,
-            lock_ttl: ttl_ms(&self.shared, self.began),
-            txn_size: self.size,
-            for_update_ts: self.held.values().max().copied().unwrap_or(0),
-            pessimistic_actions: if self.held.is_empty() {
-                Vec::new()
-            } else {
-                mutations.iter().map(check).collect()
-            },
-            for_update_ts_constraints: self.constraints(&mutations),
-            // A non-zero value lets readers push the commit timestamp above their snapshot.
-            min_commit_ts: async_commit
-                .map_or(self.start + 1, |async_commit| async_commit.min_commit_ts),
-            use_async_commit: async_commit.is_some(),
-            // A resolver gets from any lock to the primary, and from there to all others.
-            secondaries: match async_commit.filter(|_| has_primary) {
-                Some(async_commit) => async_commit.secondaries.clone(),
-                None => Vec::new(),
-            },
-            // A non-zero value tells the store that this client can fall back to 2PC.
-            max_commit_ts: u64::MAX,
-            mutations,
-            ..Default::default()
-        }
-    }
-
-    /// Names the pessimistic lock that each key must still have. [`super::pessimistic`] shows the update that
-    /// could be lost otherwise.
-    fn constraints(&self, mutations: &[Mutation]) -> Vec<ForUpdateTsConstraint> {
-        let mut constraints = Vec::new();
-        if planted::is(Planted::RelockAccepted) {
-            return constraints;
-        }
-        for (index, mutation) in (0..).zip(mutations) {
-            if let Some(for_update_ts) = self.held.get(&mutation.key) {
-                constraints.push(ForUpdateTsConstraint {
-                    index,
-                    expected_for_update_ts: *for_update_ts,
-                });
-            }
-        }
-        constraints
-    }
-
     // ANCHOR: end
     /// Prewrites all keys and commits the primary.
-    async fn commit_two_phase(&self, mut mutations: Vec<Mutation>) -> TransactionResult<Timestamp> {
+    async fn commit_two_phase(&self, mutations: Vec<Mutation>) -> TransactionResult<Timestamp> {
+        self.prewrite_primary_first(mutations).await?;
+        self.commit_primary().await
+    }
+
+    async fn prewrite_primary_first(&self, mut mutations: Vec<Mutation>) -> TransactionResult<()> {
         let mut budget = self.shared.router.budget(PREWRITE, Effect::Checked);
         // The primary goes first, because a lock resolver that finds an expired secondary lock and
         // no primary lock rolls the transaction back.
         let secondaries = mutations.split_off(1);
-        self.prewrite(&mut budget, mutations, None).await?;
-        self.prewrite(&mut budget, secondaries, None).await?;
-        self.commit_primary().await
+        self.prewrite(&mut budget, mutations, Locking::Pushable)
+            .await?;
+        self.prewrite(&mut budget, secondaries, Locking::Pushable)
+            .await?;
+        Ok(())
     }
     // ANCHOR_END: end
-
-    /// Prewrites the mutations and returns the `min_commit_ts` of each response.
-    async fn prewrite(
-        &self,
-        budget: &mut RetryBudget,
-        mut mutations: Vec<Mutation>,
-        async_commit: Option<&AsyncCommit>,
-    ) -> TransactionResult<Vec<u64>> {
-        let router = &self.shared.router;
-        let mut others = router.budget(PREWRITE, Effect::Checked);
-        let mut times = Vec::new();
-        while !mutations.is_empty() {
-            let make = |context, mutations| {
-                self.prewrite_request(context, mutations, async_commit)
-                    .into()
-            };
-            let sent = router.send_all(budget, mutations, make).await;
-            let mut again = Vec::new();
-            for (sent, answer) in sent.map_err(without_effect)? {
-                let response: PrewriteResponse = expect(budget, answer)?;
-                if response.errors.is_empty() {
-                    times.push(response.min_commit_ts)
-                } else {
-                    self.handle_key_errors(budget, &mut others, response.errors, false)
-                        .await?;
-                    // Only the blocked request is repeated. The other keys keep their locks.
-                    again.extend(sent);
-                }
-            }
-            mutations = again;
-        }
-        Ok(times)
-    }
 
     /// Commits the primary key, which is the commit point of 2PC.
     async fn commit_primary(&self) -> TransactionResult<Timestamp> {
@@ -487,41 +346,57 @@ impl Committer {
             // All keys are locked before PD issues this timestamp, so a reader above it meets
             // either a lock or the committed version.
             let commit = self.shared.tso.timestamp().await?;
-            let request = |context| CommitRequest {
-                context: Some(context),
-                start_version: self.start,
-                keys: vec![self.primary.clone()],
-                commit_version: commit.version(),
-                ..Default::default()
-            };
-            let sent = self.shared.point(&mut budget, &self.primary, |context| {
-                request(context).into()
-            });
-            let response: CommitResponse = match sent.await {
-                Err(Error::OutcomeUnknown { last, .. }) => {
-                    return Err(TransactionError::Undetermined { last });
-                }
-                sent => sent?,
-            };
-            match response.error {
-                // A prewrite whose response was lost may have committed at another timestamp.
-                None if response.commit_version != 0 => {
-                    return Ok(Timestamp::from_version(response.commit_version));
-                }
-                None => return Ok(commit),
-                // A reader has pushed `min_commit_ts`, so retry with a newer timestamp.
-                Some(error) if error.commit_ts_expired.is_some() => {}
-                Some(error) => {
-                    let user_key = |key| self.shared.user_key(key);
-                    return Err(TransactionError::of(
-                        COMMIT,
-                        *error,
-                        &self.primary,
-                        user_key,
-                    ));
-                }
+            if let Some(commit) = self.commit_primary_at(&mut budget, commit).await? {
+                return Ok(commit);
             }
         }
+    }
+
+    /// Returns `None` if a reader has pushed `min_commit_ts` above `commit`. A delayed copy of the request is
+    /// then refused too.
+    async fn commit_primary_at(
+        &self,
+        budget: &mut RetryBudget,
+        commit: Timestamp,
+    ) -> TransactionResult<Option<Timestamp>> {
+        let request = |context| CommitRequest {
+            context: Some(context),
+            start_version: self.start,
+            keys: vec![self.primary.clone()],
+            commit_version: commit.version(),
+            ..Default::default()
+        };
+        let sent = self
+            .shared
+            .point(budget, &self.primary, |context| request(context).into());
+        let response: CommitResponse = match sent.await {
+            Err(Error::OutcomeUnknown { last, .. }) => {
+                return Err(TransactionError::Undetermined { last });
+            }
+            sent => sent?,
+        };
+        match response.error {
+            // A prewrite whose response was lost may have committed at another timestamp.
+            None if response.commit_version != 0 => {
+                Ok(Some(Timestamp::from_version(response.commit_version)))
+            }
+            None => Ok(Some(commit)),
+            Some(error) if error.commit_ts_expired.is_some() => Ok(None),
+            Some(error) => {
+                let user_key = |key| self.shared.user_key(key);
+                Err(TransactionError::of(
+                    COMMIT,
+                    *error,
+                    &self.primary,
+                    user_key,
+                ))
+            }
+        }
+    }
+
+    /// Returns the greatest `for_update_ts` of the pessimistic locks, or 0 without any.
+    fn for_update_ts(&self) -> u64 {
+        self.held.values().max().copied().unwrap_or(0)
     }
 
     /// Sends transaction heartbeats while `work` runs.

@@ -1,0 +1,180 @@
+//! Builds and sends the prewrites of a commit, and deals with the locks that block them.
+
+use super::{Committer, PREWRITE, ttl_ms};
+use crate::planted::{self, Planted};
+use crate::routing::expect;
+use crate::routing::retry::{Effect, RetryBudget};
+use crate::txn::lock_resolver::{Resolution, SMALL_TXN_KEYS};
+use crate::txn::lock_wait::LockWaiter;
+use crate::txn::{TransactionError, TransactionResult, without_effect};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use yadkv_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
+use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation, PrewriteRequest, PrewriteResponse};
+
+/// The prewrite fields that enable async commit and 1PC.
+pub(super) struct AsyncCommit {
+    /// Orders this transaction after all that were committed before the call to `commit`.
+    pub(super) min_commit_ts: u64,
+    pub(super) secondaries: Vec<Bytes>,
+}
+
+/// The kind of lock that a prewrite asks for.
+#[derive(Clone, Copy)]
+pub(super) enum Locking<'a> {
+    AsyncCommit(&'a AsyncCommit),
+    /// Locks for 2PC, whose commit timestamp a reader may push above its snapshot.
+    Pushable,
+    /// Locks for 2PC, for which a reader waits.
+    Unpushable,
+}
+
+impl Committer {
+    /// Prewrites the mutations and returns the `min_commit_ts` of each response.
+    pub(super) async fn prewrite(
+        &self,
+        budget: &mut RetryBudget,
+        mut mutations: Vec<Mutation>,
+        locking: Locking<'_>,
+    ) -> TransactionResult<Vec<u64>> {
+        let router = &self.shared.router;
+        let mut others = router.budget(PREWRITE, Effect::Checked);
+        let mut times = Vec::new();
+        while !mutations.is_empty() {
+            let make =
+                |context, mutations| self.prewrite_request(context, mutations, locking).into();
+            let sent = router.send_all(budget, mutations, make).await;
+            let mut again = Vec::new();
+            for (sent, answer) in sent.map_err(without_effect)? {
+                let response: PrewriteResponse = expect(budget, answer)?;
+                if response.errors.is_empty() {
+                    times.push(response.min_commit_ts)
+                } else {
+                    self.handle_key_errors(budget, &mut others, response.errors, false)
+                        .await?;
+                    // Only the blocked request is repeated. The other keys keep their locks.
+                    again.extend(sent);
+                }
+            }
+            mutations = again;
+        }
+        Ok(times)
+    }
+
+    pub(super) fn lock_waiter(&self, is_one_phase: bool) -> LockWaiter {
+        LockWaiter {
+            start: self.start,
+            has_pessimistic_locks: !self.held.is_empty(),
+            is_one_phase,
+        }
+    }
+
+    /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
+    pub(super) async fn handle_key_errors(
+        &self,
+        prewrites: &RetryBudget,
+        budget: &mut RetryBudget,
+        errors: Vec<KeyError>,
+        is_one_phase: bool,
+    ) -> TransactionResult<()> {
+        let mut dealt_with = BTreeSet::new();
+        for error in errors {
+            let Some(lock) = &error.locked else {
+                let user_key = |key| self.shared.user_key(key);
+                return Err(TransactionError::of(
+                    PREWRITE,
+                    error,
+                    &self.primary,
+                    user_key,
+                ));
+            };
+            if dealt_with.contains(&lock.lock_version) {
+                continue;
+            }
+            let resolution = self
+                .shared
+                .resolve_or_wait(budget, lock, 0)
+                .await
+                .map_err(without_effect)?;
+            // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
+            if resolution == Resolution::Alive
+                && !prewrites.may_have_executed()
+                && budget.elapsed() >= self.lock_waiter(is_one_phase).limit(lock)
+            {
+                let key = self.shared.user_key(lock.key.clone());
+                return Err(TransactionError::Conflict { key });
+            }
+            // The errors come from one region, where a large transaction is resolved all at once. A
+            // live transaction needs only one backoff.
+            if resolution != Resolution::Resolved || lock.txn_size > SMALL_TXN_KEYS {
+                dealt_with.insert(lock.lock_version);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn prewrite_request(
+        &self,
+        context: Box<Context>,
+        mutations: Vec<Mutation>,
+        locking: Locking<'_>,
+    ) -> PrewriteRequest {
+        let check = |one: &Mutation| {
+            if self.held.contains_key(&one.key) {
+                PessimisticAction::DoPessimisticCheck as i32
+            } else {
+                PessimisticAction::DoConstraintCheck as i32
+            }
+        };
+        let has_primary = mutations.iter().any(|one| one.key == self.primary);
+        PrewriteRequest {
+            context: Some(context),
+            primary_lock: self.primary.clone(),
+            start_version: self.start,
+            lock_ttl: ttl_ms(&self.shared, self.began),
+            txn_size: self.size,
+            for_update_ts: self.for_update_ts(),
+            pessimistic_actions: if self.held.is_empty() {
+                Vec::new()
+            } else {
+                mutations.iter().map(check).collect()
+            },
+            for_update_ts_constraints: self.constraints(&mutations),
+            min_commit_ts: match locking {
+                Locking::AsyncCommit(async_commit) => async_commit.min_commit_ts,
+                Locking::Pushable => self.start + 1,
+                Locking::Unpushable => 0,
+            },
+            use_async_commit: matches!(locking, Locking::AsyncCommit(_)),
+            // A resolver gets from any lock to the primary, and from there to all others.
+            secondaries: match locking {
+                Locking::AsyncCommit(async_commit) if has_primary => {
+                    async_commit.secondaries.clone()
+                }
+                _ => Vec::new(),
+            },
+            // A non-zero value tells the store that this client can fall back to 2PC.
+            max_commit_ts: u64::MAX,
+            mutations,
+            ..Default::default()
+        }
+    }
+
+    /// Names the pessimistic lock that each key must still have. [`crate::txn::pessimistic`] shows the update that
+    /// could be lost otherwise.
+    fn constraints(&self, mutations: &[Mutation]) -> Vec<ForUpdateTsConstraint> {
+        let mut constraints = Vec::new();
+        if planted::is(Planted::RelockAccepted) {
+            return constraints;
+        }
+        for (index, mutation) in (0..).zip(mutations) {
+            if let Some(for_update_ts) = self.held.get(&mutation.key) {
+                constraints.push(ForUpdateTsConstraint {
+                    index,
+                    expected_for_update_ts: *for_update_ts,
+                });
+            }
+        }
+        constraints
+    }
+}

@@ -1,0 +1,99 @@
+//! Reads a range of a snapshot page by page, and resolves the locks in it.
+
+use super::snapshot::Snapshot;
+use super::{TransactionResult, without_effect};
+use crate::cursor::Cursor;
+use crate::error::Error;
+use crate::raw::ScanOptions;
+use crate::routing::expect;
+use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::{KvPair, ScanRequest, ScanResponse};
+
+pub(super) const CALL: &str = "transaction scan";
+
+/// The position of a scan. It ignores the limit in its options.
+pub(super) struct Pages {
+    pub(super) snapshot: Snapshot,
+    pub(super) options: ScanOptions,
+    cursor: Cursor,
+}
+
+/// All stored pairs of a range of wire keys.
+pub(super) struct Page {
+    pub(super) covered: KeyRange,
+    pub(super) pairs: Vec<KvPair>,
+}
+
+impl Pages {
+    pub(super) fn new(snapshot: Snapshot, wire_range: KeyRange, options: ScanOptions) -> Self {
+        Self {
+            snapshot,
+            cursor: Cursor::new(wire_range, options.reverse),
+            options,
+        }
+    }
+
+    /// Returns the next page, which has at most `wanted` pairs and may have none.
+    pub(super) async fn next(&mut self, wanted: usize) -> TransactionResult<Option<Page>> {
+        if self.cursor.is_done() || wanted == 0 {
+            return Ok(None);
+        }
+        let mut budget = self
+            .snapshot
+            .shared
+            .router
+            .budget(CALL, self.snapshot.reads);
+        loop {
+            let mut limit = self.cursor.limit(wanted);
+            let shared = &self.snapshot.shared;
+            let target = self.cursor.target(&shared.router.keyspace);
+            let sent = shared.router.send(&mut budget, &target, |context, _| {
+                let (start_key, end_key) = self.cursor.bounds();
+                ScanRequest {
+                    context: self.snapshot.context(context),
+                    start_key,
+                    end_key,
+                    limit: limit as u32,
+                    version: self.snapshot.timestamp().version(),
+                    key_only: self.options.keys_only,
+                    reverse: self.options.reverse,
+                    ..Default::default()
+                }
+                .into()
+            });
+            let (route, response) = match sent.await {
+                Err(Error::TooLarge { .. }) if limit > 1 => {
+                    self.cursor.shrink_page(limit);
+                    continue;
+                }
+                sent => sent.map_err(without_effect)?,
+            };
+            let mut response: ScanResponse = expect(&budget, response)?;
+            // TiKV reports an in-memory lock for the whole request, and a stored one in place of its pair.
+            let first_error = response.pairs.first().and_then(|pair| pair.error.clone());
+            if let Some(error) = response.error.take().or(first_error) {
+                self.snapshot.handle_key_error(&mut budget, *error).await?;
+                continue;
+            }
+            // The page ends before its first lock. Reading it again could take for ever, because a snapshot
+            // remembers only so many pushed transactions.
+            let first_lock = response.pairs.iter().position(|pair| pair.error.is_some());
+            if let Some(locked) = first_lock {
+                response.pairs.truncate(locked);
+                limit = locked;
+            }
+            let keyspace = &self.snapshot.shared.router.keyspace;
+            let covered = self
+                .cursor
+                .advance(keyspace, &response.pairs, limit, &route);
+            if first_lock.is_some() {
+                // More locks may follow, and the rest of each such page is read in vain.
+                self.cursor.shrink_page(4 * limit);
+            }
+            return Ok(Some(Page {
+                covered,
+                pairs: response.pairs,
+            }));
+        }
+    }
+}
