@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub mod bench;
 pub(crate) mod certificate;
 pub(crate) mod ctl;
+mod isolation;
 mod job;
 pub(crate) mod migrate;
 mod new_keyspace;

@@ -33,6 +33,7 @@ mod pd_outage;
 mod recovery;
 mod released_interface;
 mod restarts;
+mod serializable;
 mod split;
 mod stop;
 mod tls;

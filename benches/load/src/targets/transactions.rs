@@ -11,8 +11,8 @@ use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 use yadkv_client::{
-    Client, Options, ScanOptions, Snapshot, TlsFiles, TransactionClient, TransactionError,
-    TransactionResult,
+    Client, Isolation, Options, ScanOptions, Snapshot, TlsFiles, TransactionClient,
+    TransactionError, TransactionResult,
 };
 
 const NAME: &str = "yadkv-txn";
@@ -57,6 +57,15 @@ impl Transactions {
             reads,
             shared: Mutex::default(),
         })
+    }
+
+    /// Gives the transactions another isolation level.
+    #[must_use]
+    pub fn with_isolation(self, isolation: Isolation) -> Self {
+        Self {
+            client: self.client.with_isolation(isolation),
+            ..self
+        }
     }
 
     async fn get(&self, key: Bytes) -> TransactionResult<Option<Bytes>> {

@@ -15,6 +15,7 @@ mod target;
 
 pub use target::{Cluster, ReadyCluster, Running, TargetName, presplit_setting};
 
+use super::isolation::IsolationName;
 use crate::connection::Endpoints;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
@@ -32,9 +33,23 @@ use yadkv_load::write_timings::WriteTimings;
 use yadkv_load::{Keys, Options};
 
 /// Flags that conflict with `--suite`, which runs a fixed set of cases and starts its own targets.
-const SUITE_CONFLICTS: [&str; 15] = [
-    "target", "workload", "keys", "batch", "clients", "rate", "warm_up", "pd", "tls_ca",
-    "tls_cert", "tls_key", "tls", "regions", "compare", "json",
+const SUITE_CONFLICTS: [&str; 16] = [
+    "target",
+    "isolation",
+    "workload",
+    "keys",
+    "batch",
+    "clients",
+    "rate",
+    "warm_up",
+    "pd",
+    "tls_ca",
+    "tls_cert",
+    "tls_key",
+    "tls",
+    "regions",
+    "compare",
+    "json",
 ];
 /// Flags that conflict with `--data-set`, which defines its own records and workloads.
 const DATA_SET_CONFLICTS: [&str; 9] = [
@@ -62,6 +77,9 @@ pub struct BenchArgs {
     /// Select the workload; a to f are the YCSB core workloads.
     #[arg(long, default_value = "put", value_parser = workload())]
     workload: Workload,
+    /// Select the isolation level of `--target yadkv-txn`; the default is snapshot.
+    #[arg(long, value_enum, conflicts_with = "compare")]
+    isolation: Option<IsolationName>,
     /// Select the key distribution; YCSB workloads use their own.
     #[arg(long, default_value = "uniform", value_parser = keys())]
     keys: Keys,
@@ -192,6 +210,9 @@ impl BenchArgs {
 
     /// Returns the cluster that yadkv's targets use.
     pub fn cluster(&self) -> CliResult<Cluster> {
+        if self.isolation.is_some() && self.target != TargetName::YadkvTxn {
+            return Err(CliError("--isolation needs --target yadkv-txn".into()));
+        }
         let options = self.options();
         let keys = options.workload.keys(&options.shape);
         let mode = match self.target {
@@ -212,6 +233,7 @@ impl BenchArgs {
             set: [vec![default], self.set.clone()].concat(),
             tls: self.tls,
             binary: self.server_binary.clone(),
+            isolation: self.isolation.map(Into::into).unwrap_or_default(),
         })
     }
 }

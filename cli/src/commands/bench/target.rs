@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_admin_api::store::{StoreState, Stores};
-use yadkv_client::TlsFiles;
+use yadkv_client::{Isolation, TlsFiles};
 use yadkv_load::Keys;
 use yadkv_load::data_set::LocalStore;
 use yadkv_load::targets::Target;
@@ -61,6 +61,8 @@ pub struct Cluster {
     pub(super) tls: bool,
     /// The servers' binary, if it is not the running one.
     pub(super) binary: Option<PathBuf>,
+    /// The isolation level of the targets that use transactions.
+    pub(super) isolation: Isolation,
 }
 
 impl Cluster {
@@ -71,6 +73,7 @@ impl Cluster {
             set,
             tls: false,
             binary: Some(binary.to_path_buf()),
+            isolation: Isolation::default(),
         }
     }
 
@@ -129,7 +132,8 @@ impl Running {
     /// Starts a target that uses the SDK's transactions.
     pub async fn transactions(cluster: &Cluster, mode: ReadMode) -> CliResult<Self> {
         Self::on_cluster(cluster, async |ready| {
-            Transactions::connect(&ready.pd, ready.servers, ready.tls, mode).await
+            let target = Transactions::connect(&ready.pd, ready.servers, ready.tls, mode).await?;
+            Ok(target.with_isolation(cluster.isolation))
         })
         .await
     }

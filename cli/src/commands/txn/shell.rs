@@ -17,6 +17,7 @@ use yadkv_client::{Transaction, TransactionClient};
 const LINE_BYTES_MAX: u64 = 257 << 20;
 
 pub(super) const HELP: &str = r#"begin                      Start a transaction; without one, each statement commits by itself.
+begin serializable         Start one whose commit also fails if what it has read has changed.
 get KEY                    Print the value of a key.
 put KEY VALUE              Set a key to the rest of the line after one space or tab.
 delete KEY                 Delete a key.
@@ -81,12 +82,15 @@ async fn execute(
         Statement::Blank => {}
         Statement::Exit => return Ok(ControlFlow::Break(())),
         Statement::Help => print_line(HELP)?,
-        Statement::Begin if open.is_some() => {
+        Statement::Begin(_) if open.is_some() => {
             return Err(CliError(
                 "a transaction is open: commit or rollback it first".into(),
             ));
         }
-        Statement::Begin => *open = Some(client.begin().await.context("begin")?),
+        Statement::Begin(isolation) => {
+            let client = client.with_isolation(isolation);
+            *open = Some(client.begin().await.context("begin")?);
+        }
         Statement::Commit => {
             let transaction = open.take().ok_or_else(none_open)?;
             let timestamp = transaction.commit().await.context("commit")?;

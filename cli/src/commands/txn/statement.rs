@@ -9,6 +9,7 @@
 
 use crate::error::{CliError, CliResult};
 use crate::text::{show, unescape};
+use yadkv_client::Isolation;
 
 const QUOTES: [char; 2] = ['"', '\''];
 
@@ -18,7 +19,7 @@ pub(super) enum Statement {
     Blank,
     Exit,
     Help,
-    Begin,
+    Begin(Isolation),
     Commit,
     Rollback,
     Access(Access),
@@ -56,10 +57,10 @@ pub(super) fn parse(line: &[u8]) -> CliResult<Statement> {
         "help" => return Ok(Statement::Help),
         "get" => return Ok(Statement::Access(Access::Get(only_key(verb, rest)?))),
         "delete" => return Ok(Statement::Access(Access::Delete(only_key(verb, rest)?))),
+        "begin" => return isolation(rest).map(Statement::Begin),
         "put" => return put(rest).map(Statement::Access),
         "scan" => return scan(rest).map(Statement::Access),
         "exit" | "quit" => Statement::Exit,
-        "begin" => Statement::Begin,
         "commit" => Statement::Commit,
         "rollback" => Statement::Rollback,
         _ => {
@@ -71,6 +72,16 @@ pub(super) fn parse(line: &[u8]) -> CliResult<Statement> {
     match rest.trim() {
         "" => Ok(statement),
         extra => refuse(format!("{verb} takes no arguments: remove {extra:?}")),
+    }
+}
+
+fn isolation(text: &str) -> CliResult<Isolation> {
+    match text.trim() {
+        "" | "snapshot" => Ok(Isolation::Snapshot),
+        "serializable" => Ok(Isolation::Serializable),
+        other => refuse(format!(
+            "{other:?} is not an isolation level: write begin, begin snapshot or begin serializable"
+        )),
     }
 }
 
@@ -270,12 +281,19 @@ mod tests {
             assert_eq!(access(line), Access::Scan { start, end, limit });
         }
         assert_eq!(parse(b" \t\r\n").unwrap(), Statement::Blank);
+        for (line, isolation) in [
+            ("begin\n", Isolation::Snapshot),
+            ("begin snapshot", Isolation::Snapshot),
+            (" begin\tserializable \r\n", Isolation::Serializable),
+        ] {
+            assert_eq!(parse(line.as_bytes()).unwrap(), Statement::Begin(isolation));
+        }
         assert_eq!(parse(b"commit\t\r\n").unwrap(), Statement::Commit);
     }
 
     #[test]
     fn ambiguous_and_malformed_lines_are_refused_with_the_cause() {
-        let cases: [(&[u8], &str); 17] = [
+        let cases: [(&[u8], &str); 18] = [
             (b"put New York\t10", "unclear whether the tab"),
             (b"put a\t\t10", "unclear whether the tab"),
             (b"put a", "value is missing"),
@@ -292,6 +310,7 @@ mod tests {
             (b"put a C:\\Users", "bad escape"),
             (b"get a b", "takes one key"),
             (b"scan a b 1 2", "not a number"),
+            (b"begin serial", "not an isolation level"),
             (b"commit now", "takes no arguments"),
         ];
         for (line, cause) in cases {

@@ -1,11 +1,12 @@
-//! `yadkv verify`: runs the register and bank workloads on a cluster, and reports whether it kept its guarantees.
+//! `yadkv verify`: runs the register, bank and write-skew workloads on a cluster, and reports whether it kept its guarantees.
 //!
-//! It uses only calls that TiKV serves too. Its keys lie in a scratch keyspace under a prefix of their own, and
-//! are deleted afterwards unless they show a violation.
+//! Its first two workloads use only what TiKV serves too. Its keys lie in a scratch keyspace under a prefix of their
+//! own, and are deleted afterwards unless they show a violation.
 
 mod tally;
 mod workloads;
 
+use crate::commands::isolation::IsolationName;
 use crate::commands::new_keyspace;
 use crate::connection::Endpoints;
 use crate::connection::args::ClusterArgs;
@@ -15,9 +16,11 @@ use crate::table::{Output, columns};
 use clap::Args;
 use std::time::Duration;
 use tally::{Tally, Verdict};
+use workloads::WRITE_SKEW;
 use yadkv_client::{Api, Client, Options};
 use yadkv_proto::key::KeyRange;
 use yadkv_verify::bank::Bank;
+use yadkv_verify::rota::Rota;
 use yadkv_verify::{PARTITIONS, prefix};
 
 /// The deadline of a call. It covers an election, so that only a longer outage shows as failed calls.
@@ -36,6 +39,10 @@ pub(crate) struct VerifyArgs {
     /// Write to this keyspace, which is created if necessary. Its other keys are not touched.
     #[arg(long, value_name = "NAME", default_value = "yadkv-verify")]
     keyspace: String,
+    /// Also run the write-skew workload, with this isolation level. It must pass with serializable, and is
+    /// expected to fail with snapshot.
+    #[arg(long, value_enum)]
+    isolation: Option<IsolationName>,
     /// Print one JSON object per workload.
     #[arg(long)]
     json: bool,
@@ -49,6 +56,12 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     let run = client.timestamp().await.context("timestamp")?.version();
     let bank = Bank::new(client.transactions(), run);
     bank.open().await.context("cannot create the accounts")?;
+    let rota = args
+        .isolation
+        .map(|isolation| Rota::new(client.transactions().with_isolation(isolation.into()), run));
+    if let Some(rota) = &rota {
+        rota.open().await.context("cannot create the rota")?;
+    }
     notice!(
         "yadkv: verifying for {} s in keyspace {}, with keys under */{run}/",
         args.seconds,
@@ -57,6 +70,7 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     let tallies = workloads::run(
         &client,
         &bank,
+        rota.as_ref(),
         run,
         Duration::from_secs(args.seconds.into()),
     )
@@ -66,15 +80,18 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
         .map(Tally::verdict)
         .max()
         .unwrap_or(Verdict::Inconclusive);
-    if verdict != Verdict::Violated
-        && let Err(error) = clean_up(&client, &bank, run).await
-    {
+    let allows_skew = args.isolation == Some(IsolationName::Snapshot);
+    let is_broken = tallies.iter().any(|tally| {
+        tally.verdict() == Verdict::Violated && !(allows_skew && tally.name == WRITE_SKEW)
+    });
+    if !is_broken && let Err(error) = clean_up(&client, &bank, rota.as_ref(), run).await {
         notice!("yadkv: some keys of this run remain: {error}");
     }
     report(&tallies).print(args.json)?;
     match verdict {
         Verdict::Kept => Ok(()),
         Verdict::Inconclusive => Err(CliError("the result is inconclusive: repair the cluster, and run this again".into())),
+        Verdict::Violated if !is_broken => Err(CliError("snapshot isolation has allowed write skew, as it may: use `--isolation serializable` to prevent it".into())),
         Verdict::Violated => Err(CliError("the cluster has broken a guarantee: report this output with `yadkv ctl debug-bundle`; the keys are kept".into())),
     }
 }
@@ -117,7 +134,7 @@ async fn partition(client: &Client) -> CliResult {
     }
 }
 
-async fn clean_up(client: &Client, bank: &Bank, run: u64) -> CliResult {
+async fn clean_up(client: &Client, bank: &Bank, rota: Option<&Rota>, run: u64) -> CliResult {
     for partition in 0..PARTITIONS {
         let KeyRange { start, end } = KeyRange::prefix(prefix(partition, run));
         client
@@ -127,6 +144,9 @@ async fn clean_up(client: &Client, bank: &Bank, run: u64) -> CliResult {
             .context("registers")?;
     }
     bank.close().await.context("accounts")?;
+    if let Some(rota) = rota {
+        rota.close().await.context("rota")?;
+    }
     client
         .transactions()
         .wait_for_background(CALL_TIMEOUT)

@@ -14,7 +14,7 @@ pub(super) enum Verdict {
 }
 
 pub(super) struct Tally {
-    name: &'static str,
+    pub(super) name: &'static str,
     guarantees: &'static str,
     pub(super) succeeded: u64,
     conflicts: u64,

@@ -2,15 +2,18 @@
 
 use super::tally::Tally;
 use crate::output::notice;
-use futures::future::{join_all, join3};
+use futures::future::{join_all, join4};
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 use yadkv_client::{Client, TransactionError};
 use yadkv_verify::bank::{Bank, Failure, Teller};
 use yadkv_verify::linearizable::{self, Verdict};
 use yadkv_verify::register::{Worker, Writes};
+use yadkv_verify::rota::{DOCTORS, Rota};
 use yadkv_verify::{PARTITIONS, prefix};
 
+/// The name of the workload that runs only on request.
+pub(super) const WRITE_SKEW: &str = "write-skew";
 const WORKERS_PER_KEY: usize = 3;
 /// The calls of each worker before its key is checked and replaced, which bounds the checker's search and memory.
 const CALLS_PER_KEY: usize = 40;
@@ -25,23 +28,32 @@ struct Run {
     is_over: Cell<bool>,
     registers: RefCell<Tally>,
     bank: RefCell<Tally>,
+    rota: RefCell<Tally>,
 }
 
-pub(super) async fn run(client: &Client, bank: &Bank, id: u64, time: Duration) -> [Tally; 2] {
+pub(super) async fn run(
+    client: &Client,
+    bank: &Bank,
+    rota: Option<&Rota>,
+    id: u64,
+    time: Duration,
+) -> Vec<Tally> {
     let run = Run {
         began: Instant::now(),
         is_over: Cell::new(false),
         registers: Tally::new("register", "linearizability").into(),
         bank: Tally::new("bank", "atomicity, isolation, durability").into(),
+        rota: Tally::new(WRITE_SKEW, "serializability").into(),
     };
     let mut tellers = bank.tellers();
     let working = async {
         let registers =
             join_all((0..PARTITIONS).map(|partition| run.register(client, prefix(partition, id))));
-        join3(
+        join4(
             registers,
             join_all(tellers.iter_mut().map(|teller| run.teller(teller))),
             run.auditor(bank),
+            run.doctors(rota),
         )
         .await;
         run.final_audit(bank, &mut tellers).await;
@@ -50,18 +62,26 @@ pub(super) async fn run(client: &Client, bank: &Bank, id: u64, time: Duration) -
         () = working => {}
         () = run.supervise(time) => {
             let reason = "the run was interrupted before its last calls had ended";
-            [&run.registers, &run.bank].iter().for_each(|tally| tally.borrow_mut().unchecked = Some(reason.into()));
+            for tally in run.tallies() {
+                tally.borrow_mut().unchecked = Some(reason.into());
+            }
         }
     }
-    [run.registers.into_inner(), run.bank.into_inner()]
+    let mut tallies = vec![run.registers.into_inner(), run.bank.into_inner()];
+    if rota.is_some() {
+        tallies.push(run.rota.into_inner());
+    }
+    tallies
 }
 
 impl Run {
+    fn tallies(&self) -> [&RefCell<Tally>; 3] {
+        [&self.registers, &self.bank, &self.rota]
+    }
+
     fn is_over(&self) -> bool {
-        self.is_over.get()
-            || [&self.registers, &self.bank]
-                .iter()
-                .any(|tally| tally.borrow().violation.is_some())
+        let is_violated = |tally: &&RefCell<Tally>| tally.borrow().violation.is_some();
+        self.is_over.get() || self.tallies().iter().any(is_violated)
     }
 
     /// Prints the progress, and ends the workloads. Returns only on a Ctrl-C while they are ending.
@@ -69,13 +89,13 @@ impl Run {
         let progress = async {
             loop {
                 tokio::time::sleep(PROGRESS_INTERVAL).await;
-                let (registers, bank) = (self.registers.borrow(), self.bank.borrow());
+                let [registers, bank, rota] = self.tallies().map(RefCell::borrow);
                 notice!(
                     "yadkv: {} s: {} raw calls and {} transactions have succeeded, and {} have failed",
                     self.began.elapsed().as_secs(),
                     registers.succeeded,
-                    bank.succeeded,
-                    registers.failed + bank.failed
+                    bank.succeeded + rota.succeeded,
+                    registers.failed + bank.failed + rota.failed
                 );
             }
         };
@@ -124,22 +144,26 @@ impl Run {
 
     async fn teller(&self, teller: &mut Teller) {
         while !self.is_over() {
-            self.record(teller.transfer(rand::random()).await).await;
+            record(&self.bank, teller.transfer(rand::random()).await).await;
         }
     }
 
     async fn auditor(&self, bank: &Bank) {
         while !self.is_over() {
-            self.record(bank.audit().await).await;
+            record(&self.bank, bank.audit().await).await;
         }
     }
 
-    async fn record(&self, result: Result<(), Failure>) {
-        match result {
-            Ok(()) => count(&self.bank, Ok(())).await,
-            Err(Failure::Transaction(error)) => count(&self.bank, Err(error)).await,
-            Err(Failure::Violation(description)) => self.bank.borrow_mut().violate(description),
-        }
+    async fn doctors(&self, rota: Option<&Rota>) {
+        let Some(rota) = rota else {
+            return;
+        };
+        let doctor = async |number| {
+            while !self.is_over() {
+                record(&self.rota, rota.decide(number, rand::random()).await).await;
+            }
+        };
+        join_all((0..DOCTORS).map(doctor)).await;
     }
 
     /// Checks that the last acknowledged transfers have survived.
@@ -157,10 +181,18 @@ impl Run {
                     return self.bank.borrow_mut().unchecked =
                         Some(format!("the final state cannot be read: {error}"));
                 }
-                failed @ Err(Failure::Transaction(_)) => self.record(failed).await,
-                result => return self.record(result).await,
+                failed @ Err(Failure::Transaction(_)) => record(&self.bank, failed).await,
+                result => return record(&self.bank, result).await,
             }
         }
+    }
+}
+
+async fn record(tally: &RefCell<Tally>, result: Result<(), Failure>) {
+    match result {
+        Ok(()) => count(tally, Ok(())).await,
+        Err(Failure::Transaction(error)) => count(tally, Err(error)).await,
+        Err(Failure::Violation(description)) => tally.borrow_mut().violate(description),
     }
 }
 

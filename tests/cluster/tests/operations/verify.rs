@@ -13,9 +13,10 @@ const SCRATCH: &str = "--keyspace yadkv-verify";
 struct Run(Option<Child>);
 
 impl Run {
-    fn start(cluster: &Cluster) -> Self {
+    fn start(cluster: &Cluster, flags: &[&str]) -> Self {
         let mut command = Command::new(binary());
         command.args(["verify", "--json", "--seconds=600", "--pd", &cluster.pd()]);
+        command.args(flags);
         let mut run = Self(Some(
             command
                 .stdout(Stdio::piped())
@@ -50,8 +51,8 @@ impl Run {
         kill_process(Pid::from_child(self.0.as_ref().unwrap()), Signal::INT).unwrap();
     }
 
-    /// Returns the rows of the register and the bank workload, and the error message.
-    fn finish(mut self) -> ([Value; 2], Option<String>) {
+    /// Returns the rows of the workloads, and the error message.
+    fn finish<const ROWS: usize>(mut self) -> ([Value; ROWS], Option<String>) {
         let output = self.0.take().unwrap().wait_with_output().unwrap();
         let rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
         let rows = Vec::from_iter(rows.map(Result::unwrap)).try_into();
@@ -85,7 +86,7 @@ fn scan(cluster: &Cluster, mode: &str) -> Option<Vec<(String, String)>> {
 #[test]
 fn the_guarantees_hold_while_servers_fail() {
     let mut cluster = Cluster::start_with_proxies(&[]);
-    let mut run = Run::start(&cluster);
+    let mut run = Run::start(&cluster, &["--isolation", "serializable"]);
     cluster
         .command(&format!("raw {SCRATCH} put mine 1"))
         .unwrap();
@@ -101,7 +102,7 @@ fn the_guarantees_hold_while_servers_fail() {
     network.heal();
     run.interrupt();
 
-    let (rows, error) = run.finish();
+    let (rows, error) = run.finish::<3>();
     assert!(
         error.is_none() && rows.iter().all(|row| row["result"] == "kept"),
         "{rows:?} {error:?}"
@@ -116,7 +117,7 @@ fn the_guarantees_hold_while_servers_fail() {
 #[test]
 fn a_changed_account_and_a_changed_register_are_violations() {
     let cluster = Cluster::start(&[]);
-    let run = Run::start(&cluster);
+    let run = Run::start(&cluster, &[]);
     let (account, _) = scan(&cluster, "txn")
         .unwrap()
         .into_iter()
@@ -133,7 +134,7 @@ fn a_changed_account_and_a_changed_register_are_violations() {
 
     // The keys of that run were kept, and the next one starts with none of its own.
     let old = account.split('/').nth(1).unwrap();
-    let run = Run::start(&cluster);
+    let run = Run::start(&cluster, &[]);
     let keys = scan(&cluster, "txn").unwrap();
     let id = keys
         .iter()
@@ -160,4 +161,12 @@ fn a_changed_account_and_a_changed_register_are_violations() {
     let ([register, _], error) = run.finish();
     assert_has(register["violation"].as_str().unwrap(), &["foreign"]);
     assert!(error.is_some());
+}
+
+#[test]
+fn snapshot_isolation_fails_the_write_skew_workload() {
+    let cluster = Cluster::start(&[]);
+    let error = cluster.command("verify --isolation snapshot --seconds 120");
+    assert_has(&error.unwrap_err(), &["has allowed write skew"]);
+    assert_eq!(scan(&cluster, "txn").unwrap(), []);
 }
