@@ -21,6 +21,15 @@ pub(crate) fn quote(key: &[u8]) -> String {
     }
 }
 
+/// A transaction's error that was converted from [`Error::OutcomeUnknown`] does not know its time.
+fn after(waited: Duration) -> String {
+    if waited.is_zero() {
+        String::new()
+    } else {
+        format!(" after {waited:.1?}")
+    }
+}
+
 /// An error of a client call.
 ///
 /// ```no_run
@@ -40,7 +49,8 @@ pub(crate) fn quote(key: &[u8]) -> String {
 pub enum Error {
     /// The call timed out and had **no effect**. It is safe to retry.
     #[error(
-        "{call}: timed out with no effect after {waited:.1?} ({attempts} attempts); last error: {last}. {}",
+        "{call}: timed out with no effect{} ({attempts} attempts); last error: {last}. {}",
+        after(*waited),
         advice(last)
     )]
     Unavailable {

@@ -95,7 +95,7 @@ impl AdminClient {
                     lost = lost.saturating_sub(inside);
                     budget.renew(&self.options);
                 }
-                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                 Err(Failure::Retryable(retry)) => {
                     // A boundary that already existed must not be mistaken for our split.
                     if retry.maybe_executed && route.region.start_key != *first {

@@ -52,7 +52,7 @@ impl SpaceClient {
                     budget.renew(&router.options);
                 }
                 Err(Failure::Final(Error::TooLarge { .. })) if count > 1 => rows_max = count / 2,
-                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                 Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
             }
         }

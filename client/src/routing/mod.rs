@@ -131,7 +131,7 @@ impl Router {
                 .await
             {
                 Ok(response) => return Ok((route, response)),
-                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                 Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
             }
         }

@@ -22,7 +22,7 @@ pub(crate) fn handle(
 ) -> Failure {
     let text = format!("store {}: {}", route.leader().store_id, error.message);
     if let Some(reason) = error.message.strip_prefix(REFUSED) {
-        return Failure::Final(budget.denied(reason));
+        return Failure::Denied(budget.denied(reason));
     }
     if error.raft_entry_too_large.is_some() {
         return Failure::Final(Error::TooLarge {

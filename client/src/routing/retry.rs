@@ -82,6 +82,8 @@ impl Retry {
 pub(crate) enum Failure {
     Retryable(Retry),
     Final(Error),
+    /// Access control has refused the attempt. Unlike a timeout of one shard, that ends a whole batch.
+    Denied(Error),
 }
 
 impl From<Retry> for Failure {
@@ -295,6 +297,10 @@ impl RetryBudget {
 
     /// Returns the error for an attempt that access control has refused. An earlier one may have passed.
     pub(crate) fn denied(&self, reason: &str) -> Error {
+        // The other shards of a prewrite commit nothing without this one.
+        if self.effect == Effect::Checked && !self.maybe_executed {
+            return self.refused(reason);
+        }
         match self.unfinished(reason.to_owned()) {
             unknown @ Error::OutcomeUnknown { .. } => unknown,
             _ => self.refused(reason),

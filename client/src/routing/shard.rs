@@ -132,7 +132,7 @@ impl Router {
                             responses.push((items, answer));
                             progress = true;
                         }
-                        Err(Failure::Final(error)) => return Err(error),
+                        Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                         Err(Failure::Retryable(retry)) => {
                             pending.extend(items);
                             failures.push(retry);
@@ -168,7 +168,7 @@ impl Router {
             };
             match self.send_shard(budget.clone(), shard, &make).await.1 {
                 Ok(answer) => return Ok(Some(answer)),
-                Err(Failure::Final(error)) => return Err(error),
+                Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                 Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
             }
         }

@@ -342,6 +342,23 @@ fn a_refused_retry_of_a_write_has_an_unknown_outcome() {
 }
 
 #[test]
+fn a_refused_shard_ends_a_partly_written_batch_at_once() {
+    let fake = Fake::new(&[b"m"], 1);
+    let raw = fake.client(v1()).raw();
+    ok(fake.run(raw.batch_get(["a", "z"])));
+    fake.with(|cluster| cluster.faults.push(Fault::Busy));
+    fake.later(Duration::from_millis(20), |cluster| {
+        cluster.faults = vec![Fault::Denied; 1000];
+    });
+    let (result, waited) = fake.elapsed(raw.batch_put([("a", "1"), ("z", "2")]));
+    assert!(
+        matches!(result, Err(Error::OutcomeUnknown { .. })),
+        "{result:?}"
+    );
+    assert!(waited < Duration::from_secs(1), "{waited:?}");
+}
+
+#[test]
 fn rejections_near_the_deadline_are_reported_as_unavailable() {
     for seed in 0..200 {
         let fake = Fake::new(&[], seed);

@@ -395,7 +395,7 @@ impl Driver {
     fn note(&mut self, failure: Failure) -> Result<(), Error> {
         match failure {
             Failure::Retryable(retry) => self.last_failure = Some(retry.text),
-            Failure::Final(error) => return Err(error),
+            Failure::Final(error) | Failure::Denied(error) => return Err(error),
         }
         Ok(())
     }

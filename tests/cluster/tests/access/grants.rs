@@ -2,7 +2,7 @@
 
 use crate::access::{TIMEOUT, assert_fails};
 use futures::{StreamExt, TryStreamExt};
-use yadkv_client::{Client, Error, ScanOptions};
+use yadkv_client::{Client, Error, Isolation, ScanOptions, TransactionError};
 use yadkv_proto::kvrpcpb::RawGetRequest;
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
 use yadkv_proto::watchpb::WatchRequest;
@@ -152,6 +152,34 @@ async fn check_restarts(cluster: &mut Secured, keeper: &Client) {
         cluster.run_as("keeper", "ctl store"),
         "lacks the operator role",
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_with_a_foreign_key_is_refused_whatever_its_size() {
+    let grant = "access grant app write --keyspace shop --prefix a/";
+    let cluster = Secured::start(&[], &["keyspace create shop", grant]);
+    let client = cluster.connect("app", "shop").await.transactions();
+    let client = client.with_isolation(Isolation::Serializable);
+    // The large transaction has locked its primary key when the refusal arrives.
+    for keys in [1, 300] {
+        let transaction = client.begin().await.unwrap();
+        for number in 0..keys {
+            transaction.put(format!("a/{keys}/{number}"), "1").unwrap();
+        }
+        transaction.put("b/foreign", "1").unwrap();
+        let result = transaction.commit().await;
+        let is_refused = matches!(result, Err(TransactionError::Client(Error::Refused { .. })));
+        assert!(is_refused, "{keys} keys: {result:?}");
+    }
+
+    // A validation stays within the grant, and finds nothing of the refused transactions.
+    let written = client.retry(|transaction| async move {
+        let scan = transaction.scan("a/", "a0", ScanOptions::default());
+        let pairs: Vec<_> = scan.try_collect().await?;
+        transaction.put("a/count", pairs.len().to_string())?;
+        Ok(pairs.len())
+    });
+    assert_eq!(written.await, Ok(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
