@@ -75,7 +75,7 @@ pub struct StoreSection {
     /// 1, requests 1, responses 1, incoming Raft messages 0.5 and the apply queue 0.5. Outgoing
     /// Raft messages may hold another 1, but share their buffers with requests or the entry cache.
     /// Memtables get at most 768 MiB, and the block cache the rest. The process needs up to 128 MiB
-    /// more, and slow watches can add another 4 sixteenths.
+    /// more, and watches can add another 4 sixteenths, or 160 MiB if that is more.
     #[serde(with = "yadkv_settings::size")]
     pub memory: ByteSize,
     /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB.
