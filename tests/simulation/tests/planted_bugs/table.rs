@@ -155,7 +155,7 @@ table! {
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
-    late_lock_validates: 0, SKEWED_WRITES, ["no order", "lost update"];
+    late_lock_validates: 1, SKEWED_WRITES, ["no order", "lost update"];
     validates_found_keys_only: 0, ROTA, ["doctors are on call"];
     pushed_without_validation: 0, PUSHED_AFTER_VALIDATION, ["that it has read has changed"];
     validation_keeps_pushed: 0, PUSHED_WRITER_COMMITS, ["that it has read has changed"];
