@@ -299,6 +299,22 @@ bugs! {
     /// Pruning applies its own retention time to the backups of a schedule that keeps them for longer.
     ScheduleKeepIgnored = "schedule-keep-ignored",
 
+    // Contended keys in the store core.
+    /// A read that has waited for a lock takes that transaction for finished, and passes its lock.
+    WokenReadSkipsLock = "woken-read-skips-lock",
+    /// A member of a group does not see the rows of its predecessors.
+    GroupIgnoresOverlay = "group-ignores-overlay",
+    /// A member of a group that writes nothing is answered before the group is applied.
+    GroupAnswersEarly = "group-answers-early",
+    /// Each member of a group replaces the in-memory locks of its predecessors.
+    GroupKeepsLastMemoryLock = "group-keeps-last-memory-lock",
+    /// A blind write commits above the key's last commit without asking PD.
+    BlindCountsUp = "blind-counts-up",
+    /// A blind write releases its in-memory lock while it waits for PD, and keeps its commit timestamp.
+    BlindTimestampBeforeLock = "blind-timestamp-before-lock",
+    /// A blind write does not look for its own commit.
+    BlindSkipsStatus = "blind-skips-status",
+
     // The SDK. It is published without this crate, so the simulation passes these on to it.
     /// The status of the primary that a pessimistic lock names is taken for that of its transaction.
     PessimisticLockDecides = "pessimistic-lock-decides",
@@ -322,6 +338,18 @@ bugs! {
     ValidationKeepsPushed = "validation-keeps-pushed",
     /// A key that was read and then locked is not validated, although it had changed in between.
     LateLockValidates = "late-lock-validates",
+    /// A key whose prewrite got no response is not rolled back.
+    LostPrewriteNotRolledBack = "lost-prewrite-not-rolled-back",
+    /// An escalated attempt reads at its start timestamp, which is older than its locks.
+    LockedReadsMixSnapshots = "locked-reads-mix-snapshots",
+    /// A transaction that has read is sent as a blind write.
+    ReaderMarkedBlind = "reader-marked-blind",
+    /// A blind write reports a conflict although an attempt without a response may still commit.
+    BlindConflictTrusted = "blind-conflict-trusted",
+    /// A blind write may overwrite any later commit.
+    BlindWaiverUnbounded = "blind-waiver-unbounded",
+    /// `retry` never locks the keys of a transaction that has lost a conflict.
+    NeverEscalates = "never-escalates",
 }
 
 impl Planted {

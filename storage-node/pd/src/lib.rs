@@ -12,17 +12,20 @@
 //! | [`region_heartbeat`] | reports the led regions, and receives operator steps |
 //! | [`splits`] | allocates ids for splits, reports them, and looks up regions |
 //! | [`lookups`] | fetches what a request waits for |
+//! | [`commit_timestamps`] | fetches timestamps for blind writes of a hot key |
 //! | [`closed_ts`] | starts closing rounds |
 //! | [`deadlock`] | reports lock waits |
 //! | [`foreign_locks`] | gets a tenant past the locks that it may not resolve |
 //! | [`gc`] | reports resolved timestamps, and collects garbage |
 //! | [`metadata_copy`] | refreshes the store's copy of PD's metadata |
 //!
-//! Ordinary reads and writes continue without PD; only the requests in [`lookups`] wait for it.
+//! Ordinary reads and writes continue without PD; only the requests in [`lookups`] and [`commit_timestamps`] wait
+//! for it.
 
 pub mod clearance;
 mod client;
 pub mod closed_ts;
+pub mod commit_timestamps;
 pub mod deadlock;
 pub mod foreign_locks;
 pub mod gc;

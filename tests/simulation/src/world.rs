@@ -184,6 +184,10 @@ impl World {
             }
         }
         self.tasks.run(&self.scheduler);
+        // A store's task may have got the timestamps that a group of commands waits for.
+        for store in &mut self.stores {
+            store.schedule_commands(&self.scheduler);
+        }
         true
     }
 

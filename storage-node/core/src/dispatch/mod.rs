@@ -29,13 +29,15 @@ use crate::region::view::RegionView;
 use crate::request::region_error;
 use crate::request::responder::{Kind, Outcome, PreparedResponse, Reply, Responder};
 use crate::request::{NO_CONTEXT, describe, take_context};
+use crate::txn::blocked_read;
 use crate::txn::commands::prewrite;
-use crate::txn::scheduler::{Scheduler, TxnCommand};
+use crate::txn::scheduler::{Arrival, Scheduler, TxnCommand, Work};
 use crate::txn::timestamp_check::{self, TsoEstimate};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use yadkv_access::store::names_v1_key;
+use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::backuppb::{TaskFailure, TaskResponse};
 use yadkv_proto::codec;
@@ -231,7 +233,14 @@ impl Dispatcher {
         };
         match take_context(&mut request) {
             Some(context) => self.submit_write(request, context, responder, now),
-            None => self.submit_read(request, responder, now),
+            None => {
+                let task = ReadTask {
+                    request,
+                    responder,
+                    arrived: now.moment,
+                };
+                self.resume_read(task, now.moment)
+            }
         }
     }
 
@@ -294,32 +303,51 @@ impl Dispatcher {
         });
     }
 
-    fn submit_read(&self, request: StoreRequest, responder: Responder, now: Now) -> Next {
-        let context = describe(&request).map_or(&*NO_CONTEXT, |(_, context)| context);
+    /// Routes a validated read, which is new or has waited for a lock.
+    pub fn resume_read(&self, task: ReadTask, now: Moment) -> Next {
+        let context = describe(&task.request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
+        let kind = task.responder.kind();
         let decided = policy(
             self.store_state.regions.get(region),
             self.store,
-            responder.kind(),
+            kind,
             context,
             context
                 .stale_read
-                .then(|| self.stale_ts(&request, responder.kind(), now.moment))
+                .then(|| self.stale_ts(&task.request, kind, now))
                 .flatten(),
         );
-        let task = ReadTask {
-            request,
-            responder,
-            arrived: now.moment,
-        };
         match decided {
             Ok(ReadPolicy::Lease(read)) => Next::Read(read, task),
-            Ok(ReadPolicy::ReadIndex) => self.read_index(task, now.moment),
+            Ok(ReadPolicy::ReadIndex) => self.read_index(task, now),
             Err(error) => {
                 task.responder.reject(error);
                 Next::Done
             }
         }
+    }
+
+    /// Responds to a confirmed lease read, unless it first waits for a lock. May block on disk I/O.
+    pub fn finish_read(
+        &self,
+        read: &LeaseRead,
+        task: ReadTask,
+        response: StoreResponse,
+        engine: &dyn Engine,
+        now: Moment,
+    ) {
+        if read.is_stale() {
+            return task.responder.respond(response);
+        }
+        let leader = blocked_read::Leader {
+            view: read.view(),
+            engine,
+            scheduler: &self.scheduler,
+            now,
+            pd_ms: self.tso.current_ms(now),
+        };
+        leader.respond_or_wait(task, response);
     }
 
     /// Returns the timestamp that a replica must have closed to serve a stale read, if any suffices.
@@ -505,13 +533,13 @@ impl Dispatcher {
             };
             return self.read_index(task, arrived);
         }
-        let command = TxnCommand::new(request, responder, now.moment, view, self.scheduler.clone())
-            .with_lock_floor(self.store_state.lock_floor());
+        let arrival = self.arrival(now.moment);
+        let command = TxnCommand::new(request, responder, arrival, view, self.scheduler.clone());
         match self.scheduler.try_evaluate(Box::new(command)) {
             Ok(Some((region, input))) => Next::Send(region, input),
             Ok(None) => Next::Done,
             Err(command) => {
-                self.scheduler.schedule(command);
+                self.scheduler.schedule(Work::Command(command));
                 Next::Done
             }
         }
@@ -525,12 +553,18 @@ impl Dispatcher {
             responder,
             ..
         } = read;
-        let command = TxnCommand::new(request, responder, now, view, self.scheduler.clone());
-        Box::new(
-            command
-                .with_lock_floor(self.store_state.lock_floor())
-                .confirmed(),
-        )
+        let arrival = self.arrival(now);
+        let command = TxnCommand::new(request, responder, arrival, view, self.scheduler.clone());
+        Box::new(command.confirmed())
+    }
+
+    fn arrival(&self, now: Moment) -> Arrival {
+        Arrival {
+            at: now,
+            pd_ms: self.tso.current_ms(now),
+            lock_floor: self.store_state.lock_floor(),
+            entry_bytes_max: self.config.entry_bytes_max,
+        }
     }
 
     /// Returns the error for a write to a full disk. Clients retry `DiskFull` on the same store, so

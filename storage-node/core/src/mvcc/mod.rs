@@ -8,6 +8,7 @@
 //! client reads. The write path is [`crate::txn`].
 
 pub(crate) mod cache_reader;
+pub(crate) mod cached_get;
 pub mod debug;
 pub mod errors;
 pub mod format;

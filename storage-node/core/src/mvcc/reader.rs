@@ -1,26 +1,24 @@
 //! MVCC point reads at a timestamp. [`crate::raftstore::read`] confirms them by lease or ReadIndex.
 //!
 //! A read checks the in-memory locks, then the stored lock, then the version, and finally loads a
-//! long value. The order matters for cached reads, which have no snapshot: a commit deletes the
-//! lock and writes the version in one batch, so a reader that finds no lock finds the version.
+//! long value.
 //!
 //! If a lock could commit at or below the read timestamp, the read returns the lock for the client
 //! to resolve.
 
 use super::errors::{self, locked, newer_than_read};
-use super::format::{self, Commit, Content, Version};
-use super::key_reader::{KeyReader, corrupt};
+use super::format::Commit;
+use super::key_reader::KeyReader;
 use super::keys::{self, check_api};
 use crate::planted::{self, Planted};
 use crate::region::concurrency_manager::MemoryLocks;
-use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::region::view::RegionView;
 use crate::request::NO_CONTEXT;
 use crate::request::read_result::{Invalid, ReadError, ReadResult};
 use crate::request::region_error;
 use crate::request::responder::Caller;
 use bytes::Bytes;
-use yadkv_engine::{Cached, ColumnFamily, Error, Snapshot};
+use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
@@ -150,58 +148,7 @@ pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) 
 /// A key's value and commit timestamp, or the error that blocks the read.
 pub(super) type KeyResult = Result<Option<(Bytes, Ts)>, KeyError>;
 
-/// Serves a point read from the cache. Returns `None` on a cache miss or a lock.
-///
-/// `lookup` returns the current row, so commits may happen between two calls.
-pub fn get_cached(
-    lookup: impl Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>,
-    region: &RegionView,
-    request: &GetRequest,
-) -> Result<Option<GetResponse>, ReadError> {
-    let context = request.context.as_deref().unwrap_or(&NO_CONTEXT);
-    check_api(context)?;
-    let key = keys::stored(Some(context), &request.key)?;
-    check_in_region(region, &key)?;
-    let is_blocked = |ts| region.concurrency_manager().blocks_key(&key, ts);
-    if planted::is(Planted::MaxTsRaisedLate)
-        || (request.version != u64::MAX && is_blocked(Ts(request.version)))
-    {
-        return Ok(None);
-    }
-    let early = if planted::is(Planted::VersionBeforeLock) {
-        Some(lookup(WRITE, &key)?)
-    } else {
-        None
-    };
-    if lookup(LOCK, &key)? != Cached::Missing {
-        return Ok(None);
-    }
-    let version = match early.map_or_else(|| lookup(WRITE, &key), Ok)? {
-        Cached::Unknown => return Ok(None),
-        Cached::Missing => return Ok(Some(response(None))),
-        Cached::Found(stored) => Version::decode(stored).map_err(|error| corrupt(&key, &error))?,
-    };
-    if version.commit.commit_ts > Ts(request.version) {
-        return Ok(None);
-    }
-    let value = match version.content {
-        Content::Short(value) => value,
-        Content::Deleted => return Ok(Some(response(None))),
-        Content::Long => {
-            match lookup(DEFAULT, &format::versioned(&key, version.commit.start_ts))? {
-                Cached::Found(stored) => match format::TxnRecord::decode(stored) {
-                    Ok(format::TxnRecord::Value(value)) => value,
-                    // The disk path reports the corruption.
-                    _ => return Ok(None),
-                },
-                _ => return Ok(None),
-            }
-        }
-    };
-    Ok(Some(response(Some((value, version.commit.commit_ts)))))
-}
-
-fn response(found: Option<(Bytes, Ts)>) -> GetResponse {
+pub(super) fn response(found: Option<(Bytes, Ts)>) -> GetResponse {
     match found {
         Some((value, commit_ts)) => GetResponse {
             value,

@@ -19,6 +19,7 @@
 
 use super::read_load;
 use crate::bulk::export;
+use crate::mvcc::cached_get::CachedReader;
 use crate::mvcc::{reader, unresolved};
 use crate::planted::{self, Planted};
 use crate::raw::read;
@@ -80,6 +81,10 @@ impl LeaseRead {
         self.delegate.is_none()
     }
 
+    pub(crate) fn view(&self) -> &RegionView {
+        &self.view
+    }
+
     /// Step 2, from the cache alone. Returns `None` on a miss.
     pub fn evaluate_cached(
         &self,
@@ -92,7 +97,7 @@ impl LeaseRead {
                 let found = found.map(|found| found.map(StoreResponse::RawGet));
                 found.unwrap_or_else(|error| Some(error_response(Kind::RawGet, error)))
             }
-            StoreRequest::KvGet(_) => {
+            StoreRequest::KvGet(_) | StoreRequest::KvBatchGet(_) => {
                 self.evaluate_with(|family, key| engine.get_cached(family, key), request)
             }
             _ => None,
@@ -101,21 +106,28 @@ impl LeaseRead {
         Some(response)
     }
 
-    /// Step 2 for a transactional get, with the given cache lookup.
+    /// Step 2 for a transactional get or batch get, with the given cache lookup.
     pub fn evaluate_with(
         &self,
         lookup: impl Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>,
         request: &StoreRequest,
     ) -> Option<StoreResponse> {
-        let StoreRequest::KvGet(get) = request else {
-            return None;
+        let reader = CachedReader {
+            lookup,
+            region: &self.view,
         };
-        let found = reader::get_cached(lookup, &self.view, get);
+        // The disk path reports an error.
+        let response = match request {
+            StoreRequest::KvGet(get) => StoreResponse::KvGet(reader.get(get).ok()??),
+            StoreRequest::KvBatchGet(get) => {
+                StoreResponse::KvBatchGet(reader.batch_get(get).ok()??)
+            }
+            _ => return None,
+        };
         if reader::safe_point_error(&self.view, request).is_some() {
             return None;
         }
-        let found = found.map(|found| found.map(StoreResponse::KvGet));
-        found.unwrap_or_else(|error| Some(error_response(Kind::KvGet, error)))
+        Some(response)
     }
 
     /// Step 2.

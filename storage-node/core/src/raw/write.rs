@@ -157,9 +157,18 @@ pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
     keys.chain(ingested.iter().map(|row| &row.key)).chain(key)
 }
 
+/// The encoded size of a row or mutation apart from its key and value.
+const OVERHEAD: usize = 16;
+
+/// Returns the approximate encoded size of transactional rows.
+pub(crate) fn rows_bytes(rows: &[TransactRow]) -> usize {
+    let bytes =
+        |row: &TransactRow| row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + OVERHEAD;
+    rows.iter().map(bytes).sum()
+}
+
 /// Returns the approximate encoded size of an operation.
 pub fn bytes(operation: &Operation) -> usize {
-    const OVERHEAD: usize = 16;
     match operation {
         Operation::Write(write) => write
             .mutations
@@ -173,12 +182,7 @@ pub fn bytes(operation: &Operation) -> usize {
             let new = cas.value.as_ref();
             cas.key.len() + old.map_or(0, Bytes::len) + new.map_or(0, Bytes::len) + OVERHEAD
         }
-        Operation::Transact(transact) => {
-            let bytes = |row: &TransactRow| {
-                row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + OVERHEAD
-            };
-            transact.rows.iter().map(bytes).sum()
-        }
+        Operation::Transact(transact) => rows_bytes(&transact.rows),
         Operation::DeleteRange(delete) => delete.start.len() + delete.end.len() + OVERHEAD,
         Operation::DestroyRange(destroy) => destroy.start.len() + destroy.end.len() + OVERHEAD,
         Operation::Ingest(ingest) => ingest.rows.iter().map(|row| row.bytes() + OVERHEAD).sum(),

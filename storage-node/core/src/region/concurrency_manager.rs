@@ -146,6 +146,12 @@ impl ConcurrencyManager {
     // ANCHOR_END: enter
 }
 
+impl MemoryLockGuard {
+    pub fn keys(&self) -> &[Bytes] {
+        &self.keys
+    }
+}
+
 impl Drop for MemoryLockGuard {
     fn drop(&mut self) {
         let mut table = self.manager.table();

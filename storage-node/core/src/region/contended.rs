@@ -3,6 +3,7 @@
 //! The store polls these regions ten times a second, so it need not scan all others. A region
 //! leaves the set once it has nothing pending.
 
+use super::contended_keys::ContendedKeys;
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use yadkv_proto::id::RegionId;
@@ -10,11 +11,15 @@ use yadkv_proto::id::RegionId;
 /// The contended regions of a store. A region must record its pending work before it inserts
 /// itself.
 #[derive(Debug, Default)]
-pub struct ContendedRegions(Mutex<BTreeSet<RegionId>>);
+pub struct ContendedRegions {
+    regions: Mutex<BTreeSet<RegionId>>,
+    /// The keys for which requests have competed recently, in any region.
+    pub keys: ContendedKeys,
+}
 
 impl ContendedRegions {
     fn regions(&self) -> MutexGuard<'_, BTreeSet<RegionId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.regions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn insert(&self, region: RegionId) {

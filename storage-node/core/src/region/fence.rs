@@ -70,7 +70,8 @@ pub fn data_kind(txn: bool, context: &Context) -> DataKind {
 /// Returns the kind of data that a client's read or lock request needs unfenced.
 ///
 /// Commands that end a transaction and GC pass through a fence, so that the restore can resolve the
-/// remaining locks and the cluster's safe point keeps advancing. Apply checks the raw writes.
+/// remaining locks and the cluster's safe point keeps advancing. A heartbeat does not: the restore would wait for a
+/// transaction that waits for the fence. Apply checks the raw writes.
 pub fn needed_by(kind: Kind, context: &Context) -> Option<DataKind> {
     match kind {
         Kind::RawGet
@@ -84,6 +85,7 @@ pub fn needed_by(kind: Kind, context: &Context) -> Option<DataKind> {
         | Kind::KvBatchGet
         | Kind::KvScan
         | Kind::KvPrewrite
+        | Kind::KvTxnHeartBeat
         | Kind::KvPessimisticLock => Some(data_kind(true, context)),
         _ => None,
     }

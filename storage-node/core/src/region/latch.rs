@@ -5,7 +5,7 @@
 //! [`WAITING_MAX`] waiters, commands are rejected.
 //!
 //! A command that waits for a transaction's lock releases its latches and enters the lock wait
-//! queue ([`LatchGuard::wait`]). The next waiter is woken when a command releases the lock, or when
+//! queue ([`Latches::wait`]). The next waiter is woken when a command releases the lock, or when
 //! a woken command does not take it. All waiters are woken when the peer loses leadership or its
 //! key range changes, so that they can be redirected.
 //!
@@ -18,11 +18,15 @@
 //! ```
 //!
 //! All queues have their commands in the same order, so the oldest command always heads all of its own.
+//!
+//! A holder may take over the waiters that are next in all of their queues ([`LatchGuard::take_followers`]), and run
+//! them under its own latches. That changes no key's order.
 
-use super::lock_wait::{LockWaitEntry, LockWaitQueue, LongWait, WaitFor};
+use super::lock_wait::{LockWaitEntry, LockWaitQueue, LockWaiter, LongWait, WaitFor};
 use crate::planted::{self, Planted};
 use crate::request::responder::WriteGuard;
 use bytes::Bytes;
+use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +38,7 @@ use yadkv_proto::ts::Ts;
 pub const WAITING_MAX: usize = 4096;
 
 /// A command that waits for latches.
-pub trait LatchWaiter: Send {
+pub trait LatchWaiter: Any + Send {
     /// Hands the latches to the command. Runs on the releasing thread and must not block.
     fn wake(self: Box<Self>, guard: LatchGuard);
 }
@@ -76,21 +80,30 @@ pub struct LatchGuard {
 }
 
 /// What a command's end means for the commands that wait for locks on its keys.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub struct LockHandover {
-    /// True if the next waiter of each key must be woken.
-    pub wakes_waiters: bool,
-    /// The `start_ts` of the transaction that has locked the keys.
-    pub holder: Option<Ts>,
+    /// The keys whose waiters need attention.
+    pub locks: BTreeMap<Bytes, LockState>,
+    /// True if rows were written, so that the reads which wait for a stored lock must look again.
+    pub has_written: bool,
+}
+
+/// The state in which a command leaves a key's lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockState {
+    /// The key may be unlocked, so its next waiter is woken.
+    Free,
+    /// The transaction with this `start_ts` has locked the key.
+    Held(Ts),
 }
 
 /// The result of [`Latches::acquire`].
 pub enum Acquisition<T> {
-    Granted(T, LatchGuard),
-    /// The command will be woken when it holds the latches.
-    Queued,
+    Granted(Box<T>, LatchGuard),
+    /// The command will be woken when it holds the latches. The key is one of those that are taken.
+    Queued(Bytes),
     /// Too many commands are waiting.
-    Rejected(T),
+    Rejected(Box<T>),
 }
 
 impl Latches {
@@ -99,17 +112,18 @@ impl Latches {
     }
 
     /// Acquires the latches of `keys`, or queues the command.
-    pub fn acquire<T: LatchWaiter + 'static>(
+    pub fn acquire<T: LatchWaiter>(
         self: &Arc<Self>,
         mut keys: Vec<Bytes>,
-        command: T,
+        command: Box<T>,
     ) -> Acquisition<T> {
         // With a repeated key, the command would wait behind itself.
         keys.sort_unstable();
         keys.dedup();
         let mut table = self.table();
-        let taken = |key: &&Bytes| table.queues.contains_key(*key);
-        let behind = keys.iter().filter(taken).count();
+        let mut taken = keys.iter().filter(|key| table.queues.contains_key(*key));
+        let first_taken = taken.next().cloned();
+        let behind = first_taken.iter().count() + taken.count();
         // The command is rejected before it joins any queue. Without a guard to remove it, it would block its keys
         // for ever.
         if behind > 0 && table.waiting.len() >= WAITING_MAX {
@@ -124,7 +138,7 @@ impl Latches {
                 .or_default()
                 .push_back(number);
         }
-        if behind == 0 {
+        let Some(first_taken) = first_taken else {
             let guard = LatchGuard {
                 latches: self.clone(),
                 command: number,
@@ -133,17 +147,16 @@ impl Latches {
                 on_applied: LockHandover::default(),
             };
             return Acquisition::Granted(command, guard);
-        }
-        let waiter = Box::new(command);
+        };
         table.waiting.insert(
             number,
             Waiting {
                 behind,
                 keys,
-                waiter,
+                waiter: command,
             },
         );
-        Acquisition::Queued
+        Acquisition::Queued(first_taken)
     }
 
     /// Returns the number of latch waiters.
@@ -183,12 +196,26 @@ impl Latches {
         next.into_iter().for_each(|one| one.waiter.wake());
     }
 
-    /// Schedules a wake-up for `keys` after their woken waiter was rejected under overload. An
+    /// Adds an entry to the lock wait queue, or returns it if the queue is full.
+    ///
+    /// Releasing a lock needs the key's latch. A command that holds the latch during this call therefore misses no
+    /// wake-up. A read holds none, and must check afterwards that the lock still exists.
+    pub fn wait(&self, entry: LockWaitEntry) -> Option<LockWaitEntry> {
+        self.table().blocked.push(entry)
+    }
+
+    /// Wakes the reads that wait for `key`.
+    pub fn wake_reads(&self, key: &[u8]) {
+        let reads = self.table().blocked.take_reads(key, true);
+        reads.into_iter().for_each(|one| one.waiter.wake());
+    }
+
+    /// Schedules a wake-up for `key` after its woken waiter was rejected under overload. An
     /// immediate one would be rejected too.
-    pub fn defer_wake_up(&self, keys: Vec<Bytes>) {
+    pub fn defer_wake_up(&self, key: Bytes) {
         let mut table = self.table();
         if !table.blocked.is_empty() {
-            table.deferred_wake_ups.extend(keys);
+            table.deferred_wake_ups.push(key);
         }
     }
 
@@ -218,25 +245,118 @@ impl Latches {
     }
 }
 
+impl Table {
+    /// Returns whether a waiter is directly behind `holder` in all of its queues.
+    fn follows(&self, holder: u64, waiter: u64, keys: &[Bytes]) -> bool {
+        keys.iter().all(|key| {
+            let queue = self.queues.get(key);
+            queue.is_some_and(|queue| queue.iter().take(2).eq([&holder, &waiter]))
+        })
+    }
+
+    /// Returns the oldest waiter that follows `guard` and that `accepts` agrees to.
+    fn next_follower<T: Any>(
+        &self,
+        guard: &LatchGuard,
+        accepts: impl Fn(&T) -> bool,
+    ) -> Option<u64> {
+        let is_eligible = |number: &u64| {
+            self.waiting.get(number).is_some_and(|waiting| {
+                let waiter: &dyn Any = &*waiting.waiter;
+                self.follows(guard.command, *number, &waiting.keys)
+                    && waiter.downcast_ref().is_some_and(&accepts)
+            })
+        };
+        let second = |key: &Bytes| self.queues.get(key)?.get(1).copied();
+        guard
+            .keys
+            .iter()
+            .filter_map(second)
+            .filter(is_eligible)
+            .min()
+    }
+}
+
 impl LatchGuard {
-    /// Enters the lock wait queue and then releases the latches, so that no wake-up is missed.
-    /// Returns the entry if the queue is full.
-    pub fn wait(mut self, blocked: LockWaitEntry) -> Option<LockWaitEntry> {
-        // The lock is still held, so the next waiter would only queue again.
-        self.on_release.wakes_waiters = false;
-        // Releasing the lock needs the key's latch, which this guard holds until the function returns. The entry is
-        // therefore queued before any release looks for waiters.
+    /// Returns whether the guard holds the latch of `key`.
+    pub fn covers(&self, key: &Bytes) -> bool {
+        self.keys.binary_search(key).is_ok()
+    }
+
+    /// Returns whether a command waits for the lock on one of the keys.
+    pub fn has_lock_waiters(&self) -> bool {
+        let table = self.latches.table();
+        !table.blocked.is_empty() && self.keys.iter().any(|key| table.blocked.has_command(key))
+    }
+
+    /// Removes up to `count_max` waiters that could run as soon as this guard is dropped, or after each other, and
+    /// returns them in that order. They need no other latches than these.
+    pub fn take_followers<T: Any>(
+        &self,
+        count_max: usize,
+        accepts: impl Fn(&T) -> bool,
+    ) -> Vec<Box<T>> {
+        let mut followers = Vec::new();
         let mut table = self.latches.table();
-        let rejected = table.blocked.push(blocked);
-        drop(table);
-        rejected
+        while followers.len() < count_max
+            && let Some(number) = table.next_follower(self, &accepts)
+            && let Some(Waiting { keys, waiter, .. }) = table.waiting.remove(&number)
+        {
+            // The guard stays in front, so every other waiter is behind in as many queues as before.
+            for key in &keys {
+                let removed = table.queues.get_mut(key).and_then(|queue| queue.remove(1));
+                assert_eq!(removed, Some(number), "a follower is second");
+            }
+            let waiter: Box<dyn Any> = waiter;
+            followers.extend(waiter.downcast());
+        }
+        followers
+    }
+
+    /// Removes the command of the oldest transaction that waits for the lock on `key`, if `accepts` agrees.
+    pub fn take_lock_waiter<T: Any>(
+        &self,
+        key: &[u8],
+        accepts: impl Fn(&T) -> bool,
+    ) -> Option<Box<T>> {
+        let is_accepted = |waiter: &dyn LockWaiter| {
+            let waiter: &dyn Any = waiter;
+            waiter.downcast_ref().is_some_and(&accepts)
+        };
+        let entry = self
+            .latches
+            .table()
+            .blocked
+            .pop_oldest_if(key, is_accepted)?;
+        let waiter: Box<dyn Any> = entry.waiter;
+        waiter.downcast().ok()
+    }
+
+    /// Removes the lock waiters that the release of these latches wakes.
+    fn take_woken(&self, blocked: &mut LockWaitQueue) -> Vec<LockWaitEntry> {
+        let mut woken = Vec::new();
+        if blocked.is_empty() {
+            return woken;
+        }
+        for key in &self.keys {
+            woken.extend(blocked.take_reads(key, self.on_release.has_written));
+        }
+        for (key, state) in &self.on_release.locks {
+            match state {
+                LockState::Free if planted::is(Planted::WaiterNotWoken) => {}
+                LockState::Free => woken.extend(blocked.pop_oldest(key)),
+                // The deadlock detector needs edges to the transaction that holds the lock now.
+                LockState::Held(holder) => woken.extend(blocked.set_holder(key, *holder)),
+            }
+        }
+        woken
     }
 }
 
 impl WriteGuard for Option<LatchGuard> {
     fn on_applied(&mut self) {
         if let Some(guard) = self {
-            guard.on_release = guard.on_applied;
+            guard.on_release = std::mem::take(&mut guard.on_applied);
         }
     }
 }
@@ -245,19 +365,7 @@ impl Drop for LatchGuard {
     fn drop(&mut self) {
         let mut first = Vec::new();
         let mut table = self.latches.table();
-        let mut next = Vec::new();
-        let wakes = self.on_release.wakes_waiters && !planted::is(Planted::WaiterNotWoken);
-        if wakes && !table.blocked.is_empty() {
-            next.extend(
-                self.keys
-                    .iter()
-                    .filter_map(|key| table.blocked.pop_oldest(key)),
-            );
-        }
-        // The deadlock detector needs edges to the transaction that holds the lock now.
-        if let Some(holder) = self.on_release.holder {
-            next.extend(table.blocked.set_holder(&self.keys, holder));
-        }
+        let next = self.take_woken(&mut table.blocked);
         for key in &self.keys {
             let Some(queue) = table.queues.get_mut(key) else {
                 continue;
@@ -364,8 +472,9 @@ mod tests {
                 running.len()
             };
             for (number, names) in wanted.iter().enumerate() {
-                let command = Command(number as u32, woken.clone());
-                if let Acquisition::Granted(Command(number, _), guard) = latches.acquire(keys(names), command) {
+                let command = Box::new(Command(number as u32, woken.clone()));
+                if let Acquisition::Granted(command, guard) = latches.acquire(keys(names), command) {
+                    let number = command.0;
                     woken.lock().expect("no test panics").push((number, guard));
                     began.push(number);
                 }
@@ -394,10 +503,31 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_holder_takes_only_the_followers_that_are_next_on_all_their_keys() {
+        let (latches, woken) = (Arc::new(Latches::default()), Woken::default());
+        let acquire =
+            |number, names| latches.acquire(keys(names), Box::new(Command(number, woken.clone())));
+        let Acquisition::Granted(_, guard) = acquire(0, b"ab") else {
+            panic!("the latches are free");
+        };
+        let waiters: [&[u8]; 7] = [b"a", b"ab", b"bc", b"b", b"a", b"a", b"a"];
+        for (number, names) in (1..).zip(waiters) {
+            assert!(matches!(acquire(number, names), Acquisition::Queued(_)));
+        }
+        let taken = guard.take_followers(9, |command: &Command| command.0 != 6);
+        // 3 needs another key, 4 is behind it, and 7 is behind the one that is refused.
+        assert_eq!(Vec::from_iter(taken.iter().map(|one| one.0)), [1, 2, 5]);
+        drop(guard);
+        let running = std::mem::take(&mut *woken.lock().expect("no test panics"));
+        assert_eq!(Vec::from_iter(running.iter().map(|one| one.0)), [6, 3]);
+        assert_eq!(latches.waiting(), 2);
+    }
+
     /// Counts its wake-ups.
     struct Client(Arc<Mutex<u32>>);
 
-    impl crate::region::lock_wait::LockWaiter for Client {
+    impl LockWaiter for Client {
         fn wake(self: Box<Self>) {
             *self.0.lock().expect("no test panics") += 1;
         }
@@ -416,6 +546,7 @@ mod tests {
                 holder: Ts(1),
                 key: Bytes::from_static(b"k"),
             },
+            kind: crate::region::lock_wait::WaitKind::LockRequest,
             since: Moment(0),
             until: Moment(u64::MAX),
             tenant: None,
@@ -430,7 +561,7 @@ mod tests {
             let rejected = latches.table().blocked.push(blocked(waiter, &woken));
             assert!(rejected.is_none());
         }
-        latches.defer_wake_up(keys(b"k"));
+        latches.defer_wake_up(Bytes::from_static(b"k"));
         assert_eq!(*woken.lock().expect("no test panics"), 0, "deferred");
         for _ in 0..2 {
             latches.expire(Moment(1));
@@ -444,16 +575,14 @@ mod tests {
             let (latches, woken) = (Arc::new(Latches::default()), Arc::default());
             let key = Bytes::from_static(b"k");
             assert!(latches.table().blocked.push(blocked(7, &woken)).is_none());
-            let command = Command(0, Woken::default());
-            let Acquisition::Granted(_, mut guard) = latches.acquire(vec![key], command) else {
+            let command = Box::new(Command(0, Woken::default()));
+            let Acquisition::Granted(_, mut guard) = latches.acquire(vec![key.clone()], command)
+            else {
                 panic!("the latch is free");
             };
             // The command locks the key if it is applied.
-            guard.on_release.wakes_waiters = true;
-            guard.on_applied = LockHandover {
-                wakes_waiters: false,
-                holder: Some(Ts(5)),
-            };
+            guard.on_release.locks.insert(key.clone(), LockState::Free);
+            guard.on_applied.locks.insert(key, LockState::Held(Ts(5)));
             let mut held = Some(guard);
             if takes_effect {
                 held.on_applied();

@@ -2,9 +2,11 @@
 //!
 //! A wait ends when the lock is released, when it times out, or when PD picks it as a deadlock
 //! victim. The oldest transaction is woken first, so a retried statement keeps its place and cannot
-//! starve. A waiter holds neither a thread nor latches.
+//! starve. Reads take no lock, so all of them are woken together. A waiter holds neither a thread nor latches.
 
 use bytes::Bytes;
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::kvrpcpb::KeyError;
@@ -16,8 +18,8 @@ pub const WAITING_MAX: usize = 10_000;
 /// Shorter waits are not reported for deadlock detection.
 const REPORT_AFTER: Duration = Duration::from_millis(20);
 
-/// A command that waits for a lock.
-pub trait LockWaiter: Send {
+/// A command or a read that waits for a lock.
+pub trait LockWaiter: Any + Send {
     /// Reschedules the command, because the lock is gone or this peer can no longer evaluate it.
     /// Must not block.
     fn wake(self: Box<Self>);
@@ -33,16 +35,34 @@ pub trait LockWaiter: Send {
 /// An edge of the wait-for graph. Transactions are identified by `start_ts`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WaitFor {
-    /// The waiting transaction, or 0 for a command that cannot be part of a deadlock.
+    /// The waiting transaction, or 0 for a request that has none.
     pub waiter: Ts,
     pub holder: Ts,
     /// The stored key.
     pub key: Bytes,
 }
 
-/// A queued command with its deadline.
+/// The kind of a waiter, which decides when it is woken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitKind {
+    /// A pessimistic lock request, which can be part of a deadlock.
+    LockRequest,
+    /// Any other command. Its wait ends by itself before it could complete a cycle.
+    Command,
+    ReadOfStoredLock,
+    ReadOfMemoryLock,
+}
+
+impl WaitKind {
+    fn is_read(self) -> bool {
+        matches!(self, Self::ReadOfStoredLock | Self::ReadOfMemoryLock)
+    }
+}
+
+/// A queued request with its deadline.
 pub struct LockWaitEntry {
     pub wait: WaitFor,
+    pub kind: WaitKind,
     pub since: Moment,
     pub until: Moment,
     /// The tenant that has sent the command, if it is one.
@@ -59,63 +79,129 @@ pub struct LongWait {
 }
 
 #[derive(Default)]
-pub struct LockWaitQueue(Vec<LockWaitEntry>);
+pub struct LockWaitQueue {
+    /// The entries of each key in arrival order. No list is empty.
+    by_key: BTreeMap<Bytes, Vec<LockWaitEntry>>,
+    count: usize,
+}
 
 impl LockWaitQueue {
     /// Adds an entry, or returns it if the queue is full.
     pub fn push(&mut self, waiting: LockWaitEntry) -> Option<LockWaitEntry> {
-        if self.0.len() >= WAITING_MAX {
+        if self.count >= WAITING_MAX {
             return Some(waiting);
         }
-        self.0.push(waiting);
+        self.count += 1;
+        let key = waiting.wait.key.clone();
+        self.by_key.entry(key).or_default().push(waiting);
         None
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.count == 0
     }
 
-    /// Removes the oldest transaction that waits for `key`.
+    /// Returns whether a command waits for `key`.
+    pub fn has_command(&self, key: &[u8]) -> bool {
+        let mut entries = self.by_key.get(key).into_iter().flatten();
+        entries.any(|one| !one.kind.is_read())
+    }
+
+    /// Removes the command of the oldest transaction that waits for `key`.
     pub fn pop_oldest(&mut self, key: &[u8]) -> Option<LockWaitEntry> {
-        let waits = self.0.iter().enumerate();
-        let here = waits.filter(|(_, one)| one.wait.key == key && one.waiter.is_wanted());
-        let (index, _) = here.min_by_key(|(_, one)| one.wait.waiter)?;
-        Some(self.0.remove(index))
+        self.pop_oldest_if(key, |_| true)
     }
 
-    /// Makes the waiters of `keys` wait for a new holder. Removes and returns the holder's own
+    /// The same, but leaves the command in place unless `accepts` agrees.
+    pub fn pop_oldest_if(
+        &mut self,
+        key: &[u8],
+        accepts: impl Fn(&dyn LockWaiter) -> bool,
+    ) -> Option<LockWaitEntry> {
+        let entries = self.by_key.get_mut(key)?;
+        let (index, oldest) = entries
+            .iter()
+            .enumerate()
+            .filter(|(_, one)| !one.kind.is_read() && one.waiter.is_wanted())
+            .min_by_key(|(_, one)| one.wait.waiter)?;
+        if !accepts(&*oldest.waiter) {
+            return None;
+        }
+        let oldest = entries.remove(index);
+        if entries.is_empty() {
+            self.by_key.remove(key);
+        }
+        self.count -= 1;
+        Some(oldest)
+    }
+
+    /// Removes the entries of `key` that match.
+    fn take_at(
+        &mut self,
+        key: &[u8],
+        matches: impl Fn(&LockWaitEntry) -> bool,
+    ) -> Vec<LockWaitEntry> {
+        let Some(entries) = self.by_key.get_mut(key) else {
+            return Vec::new();
+        };
+        let taken: Vec<_> = entries.extract_if(.., |one| matches(one)).collect();
+        if entries.is_empty() {
+            self.by_key.remove(key);
+        }
+        self.count -= taken.len();
+        taken
+    }
+
+    /// Removes the reads of `key` whose lock may be gone. A stored lock can only go by a write.
+    pub fn take_reads(&mut self, key: &[u8], has_written: bool) -> Vec<LockWaitEntry> {
+        self.take_at(key, |one| match one.kind {
+            WaitKind::ReadOfMemoryLock => true,
+            WaitKind::ReadOfStoredLock => has_written,
+            WaitKind::LockRequest | WaitKind::Command => false,
+        })
+    }
+
+    /// Makes the waiters of `key` wait for a new holder. Removes and returns the holder's own
     /// commands, which are retries.
-    pub fn set_holder(&mut self, keys: &[Bytes], holder: Ts) -> Vec<LockWaitEntry> {
-        let waits = self.0.iter_mut().map(|one| &mut one.wait);
-        let here = waits.filter(|wait| keys.contains(&wait.key));
-        here.for_each(|wait| wait.holder = holder);
-        let is_own =
-            |one: &mut LockWaitEntry| one.wait.waiter == holder && one.wait.holder == holder;
-        self.0.extract_if(.., is_own).collect()
+    pub fn set_holder(&mut self, key: &[u8], holder: Ts) -> Vec<LockWaitEntry> {
+        for one in self.by_key.get_mut(key).into_iter().flatten() {
+            one.wait.holder = holder;
+        }
+        self.take_at(key, |one| one.wait.waiter == holder)
     }
 
     pub fn take_all(&mut self) -> Vec<LockWaitEntry> {
-        std::mem::take(&mut self.0)
+        let all = std::mem::take(self);
+        all.by_key.into_values().flatten().collect()
     }
 
     /// Removes the entries that have timed out or whose client has gone.
     pub fn take_expired(&mut self, now: Moment) -> Vec<LockWaitEntry> {
-        let is_expired = |one: &mut LockWaitEntry| one.until <= now || !one.waiter.is_wanted();
-        self.0.extract_if(.., is_expired).collect()
+        let mut expired = Vec::new();
+        self.by_key.retain(|_, entries| {
+            expired
+                .extend(entries.extract_if(.., |one| one.until <= now || !one.waiter.is_wanted()));
+            !entries.is_empty()
+        });
+        self.count -= expired.len();
+        expired
     }
 
-    /// Removes the entries with this edge.
+    /// Removes the lock requests with this edge.
     pub fn take_matching(&mut self, wait: &WaitFor) -> Vec<LockWaitEntry> {
-        self.0.extract_if(.., |one| one.wait == *wait).collect()
+        self.take_at(&wait.key, |one| {
+            one.kind == WaitKind::LockRequest && one.wait == *wait
+        })
     }
 
     /// Returns the edges that are old enough to report.
     pub fn long_waits(&self, now: Moment) -> Vec<LongWait> {
         let long = |one: &&LockWaitEntry| {
-            one.wait.waiter != Ts::ZERO && one.since.after(REPORT_AFTER) <= now
+            one.kind == WaitKind::LockRequest && one.since.after(REPORT_AFTER) <= now
         };
-        self.0
-            .iter()
+        self.by_key
+            .values()
+            .flatten()
             .filter(long)
             .map(|one| LongWait {
                 wait: one.wait.clone(),
@@ -148,11 +234,36 @@ mod tests {
                 holder: Ts(1),
                 key: key.into(),
             },
+            kind: WaitKind::LockRequest,
             since: Moment(0),
             until: Moment(1_000_000_000),
             tenant: None,
             waiter: Box::new(Client(is_wanted)),
         }
+    }
+
+    #[test]
+    fn reads_are_woken_together_and_are_no_part_of_a_deadlock() {
+        let mut queue = LockWaitQueue::default();
+        for kind in [
+            WaitKind::ReadOfStoredLock,
+            WaitKind::ReadOfMemoryLock,
+            WaitKind::ReadOfStoredLock,
+            WaitKind::Command,
+        ] {
+            let entry = LockWaitEntry {
+                kind,
+                ..waiting(0, "k", true)
+            };
+            assert!(queue.push(entry).is_none());
+        }
+        assert_eq!(queue.long_waits(Moment(20_000_000)), []);
+        let oldest = queue.pop_oldest(b"k").map(|one| one.kind);
+        assert_eq!(oldest, Some(WaitKind::Command));
+        assert!(!queue.has_command(b"k") && queue.pop_oldest(b"k").is_none());
+        assert_eq!(queue.take_reads(b"k", false).len(), 1);
+        assert_eq!(queue.take_reads(b"k", true).len(), 2);
+        assert!(queue.is_empty());
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //!   [`concurrency_manager`] and the [`resolver_queue`].
 //!
 //! The [`store_state`] has the registry, the store's [`clearance`] to serve, its [`log_sequence`], its
-//! [`catch_up`] after a start, and the [`store_liveness`] of the others.
+//! [`catch_up`] after a start, the [`store_liveness`] of the others, and its [`contended_keys`].
 
 pub mod applied;
 pub mod catch_up;
@@ -19,6 +19,7 @@ pub mod changes;
 pub mod clearance;
 pub mod concurrency_manager;
 pub mod contended;
+pub mod contended_keys;
 pub mod delegate;
 pub mod differences;
 pub mod expirations;

@@ -14,6 +14,7 @@
 use super::applied::PublishedApplyState;
 use super::concurrency_manager::ConcurrencyManager;
 use super::contended::ContendedRegions;
+use super::contended_keys::Contention;
 use super::delegate::DelegateSlot;
 use super::expirations::Expirations;
 use super::export_snapshots::ExportSnapshots;
@@ -26,6 +27,7 @@ use crate::closed_ts::replica::ClosedTs;
 use crate::planted::{self, Planted};
 use crate::request::region_error;
 use crate::request::responder::WriteGuard;
+use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use yadkv_proto::errorpb;
@@ -33,6 +35,7 @@ use yadkv_proto::id::{RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::Context;
 use yadkv_proto::metapb::{Peer, Region};
+use yadkv_proto::time::Moment;
 
 /// Permission to evaluate transactional commands. A result is proposed only if the token is
 /// unchanged.
@@ -327,6 +330,12 @@ impl RegionView {
     /// Adds the region to the set that the store polls for lock waits and queued locks.
     pub fn mark_contended(&self) {
         self.shared.contended.insert(self.id());
+    }
+
+    /// Counts a request that has met another one at a stored key.
+    pub(crate) fn record_contention(&self, key: &Bytes, kind: Contention, now: Moment) {
+        let keys = &self.shared.contended.keys;
+        keys.record(self.id(), key, kind, now);
     }
 
     /// Permanently retires the view, because `successors` replace its key range.

@@ -24,7 +24,7 @@ const TENANT_BYTES_MAX: usize = 128 << 10;
 pub fn wait_for_entries(registry: &RegionRegistry, now: Moment) -> Vec<WaitForEntry> {
     let views = registry.contended();
     let mut waits = Vec::from_iter(views.iter().flat_map(|view| view.latches().waits(now)));
-    waits.sort_by_key(|one| Reverse(one.duration));
+    waits.sort_by_key(|one| (Reverse(one.duration), one.wait.waiter));
     let mut tenant_bytes = BTreeMap::<_, usize>::new();
     let mut entries = Vec::new();
     for wait in waits {

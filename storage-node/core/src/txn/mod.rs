@@ -15,9 +15,9 @@
 //! wait for other transactions ([`commands::pessimistic`], [`deadlock`]). [`gc`] removes old
 //! versions. All transaction state is replicated; none exists only in memory.
 //!
-//! The [`scheduler`] latches a command's keys, evaluates it on the leader and proposes the
-//! resulting rows, which apply writes verbatim. The evaluation is still valid at that point
-//! because:
+//! The [`scheduler`] latches a command's keys. The leader then evaluates it, in a [`group`] with the commands that
+//! wait for the same keys, and proposes the resulting rows, which apply writes verbatim. The evaluation is still
+//! valid at that point because:
 //!
 //! - The leader has applied an entry of its own term, so it sees all writes of earlier terms.
 //! - Other writers in this term hold the latches until their outcome is known.
@@ -27,10 +27,13 @@
 //! notifications", 2010.
 
 mod blocked;
+pub(crate) mod blocked_read;
 pub mod commands;
 pub mod deadlock;
 pub mod gc;
+pub mod group;
 mod growth;
+mod safe_point;
 pub mod scheduler;
 pub mod timestamp_check;
 

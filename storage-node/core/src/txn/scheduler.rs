@@ -6,8 +6,9 @@
 //! 1. Take the region's [`EvalToken`], which exists only on a leader that has applied an entry of
 //!    its own term. Without one, ask the Raft worker to confirm leadership, as a read would.
 //! 2. Acquire the latches of the keys, or queue behind their holders.
-//! 3. Evaluate the command against an engine snapshot ([`crate::txn::commands`]).
-//! 4. If it writes nothing and the lease is still valid, respond. Otherwise propose its rows under
+//! 3. Evaluate the command against an engine snapshot ([`crate::txn::commands`]), in a [`Group`] with the commands that
+//!    wait for the same keys.
+//! 4. If the group writes nothing and the lease is still valid, respond. Otherwise propose its rows under
 //!    the same token, and respond once they are applied.
 //!
 //! The token must be taken before the engine is read. The latches are held until the outcome is
@@ -21,45 +22,35 @@
 //! The engine shows the first lock only once it is applied. If the latch were released at the proposal,
 //! both transactions would find the key free, and both would commit.
 
-use super::blocked::{Blocked, blocked};
-use super::commands::{self, WriteResult, gc, prewrite, region_locks};
-use super::gc::remaining_estimate;
-use super::growth;
-use crate::mvcc::cache_reader::CacheReader;
+use super::commands::{self, gc, region_locks};
+use super::group::Group;
 use crate::mvcc::errors;
-use crate::mvcc::unresolved;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Input;
 use crate::raftstore::read::{LeaseRead, error_response};
 use crate::raftstore::task::{ReadTask, WriteTask};
-use crate::raw::write;
-use crate::region::concurrency_manager::MemoryLockGuard;
-use crate::region::fence;
-use crate::region::latch::LockHandover;
-use crate::region::latch::{Acquisition, LatchGuard, LatchWaiter};
-use crate::region::lock_wait::{self, LockWaitEntry};
+use crate::region::contended_keys::Contention;
+use crate::region::latch::{Acquisition, LatchGuard, LatchWaiter, LockState};
+use crate::region::lock_wait;
 use crate::region::view::{EvalToken, RegionView};
 use crate::request::region_error;
-use crate::request::responder::{Caller, PreparedResponse, Responder, WriteGuard};
-use crate::request::{describe, take_context};
+use crate::request::responder::{Caller, Outcome, Responder};
+use bytes::Bytes;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
-use yadkv_proto::errorpb;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::KeyError;
 use yadkv_proto::time::Moment;
 use yadkv_proto::ts::Ts;
-use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{SweepEnd, Transact, TransactRow};
 
 /// Maximum number of keys in a command that is evaluated inline on a service thread.
 const INLINE_KEYS_MAX: usize = 16;
 
-/// Runs commands on threads that may block on disk I/O. The methods themselves must not block; a
-/// full scheduler rejects the command.
+/// Runs work on threads that may block on disk I/O. The methods themselves must not block; a
+/// full scheduler rejects the work.
 pub trait Scheduler: fmt::Debug + Send + Sync {
     /// Evaluates a new command inline and returns the input for the Raft worker, if any. Returns
     /// the command as the error if it needs the disk.
@@ -70,16 +61,41 @@ pub trait Scheduler: fmt::Debug + Send + Sync {
         Err(command)
     }
 
-    /// Queues a command for evaluation.
-    fn schedule(&self, command: Box<TxnCommand>);
+    fn schedule(&self, work: Work);
+}
+
+/// What a [`Scheduler`] is asked to do.
+#[derive(Debug)]
+pub enum Work {
+    /// Call [`TxnCommand::evaluate`].
+    Command(Box<TxnCommand>),
+    /// Call [`Group::evaluate`].
+    Group(Box<Group>),
+    /// Ask PD for [`Group::TIMESTAMPS`] timestamps, and then call [`Group::resume`].
+    Timestamps(Box<Group>),
+    /// Call [`Dispatcher::resume_read`](crate::dispatch::Dispatcher::resume_read), because a lock wait has ended.
+    Read(Box<ReadTask>),
+}
+
+impl Work {
+    /// Ends work for which its queue has no room.
+    pub fn reject_busy(self) {
+        let busy = region_error::busy("the transaction scheduler is full");
+        match self {
+            Self::Command(command) => command.reject_busy(),
+            Self::Group(group) => group.reject(&busy),
+            Self::Timestamps(group) => group.resume(None),
+            Self::Read(task) => task.responder.reject(busy),
+        }
+    }
 }
 
 /// A FIFO scheduler for single-threaded drivers.
 #[derive(Debug, Default)]
-pub struct CommandQueue(Mutex<VecDeque<Box<TxnCommand>>>);
+pub struct CommandQueue(Mutex<VecDeque<Work>>);
 
 impl CommandQueue {
-    pub fn next(&self) -> Option<Box<TxnCommand>> {
+    pub fn next(&self) -> Option<Work> {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -93,30 +109,42 @@ impl CommandQueue {
 }
 
 impl Scheduler for CommandQueue {
-    fn schedule(&self, command: Box<TxnCommand>) {
+    fn schedule(&self, work: Work) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .push_back(command);
+            .push_back(work);
     }
+}
+
+/// The state of the store when a command arrives.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    pub at: Moment,
+    /// The estimate of PD's clock.
+    pub pd_ms: u64,
+    /// A transaction that began at or before this timestamp may take no further locks.
+    pub lock_floor: Ts,
+    /// The size limit of a Raft entry.
+    pub entry_bytes_max: usize,
 }
 
 /// A transactional write command that awaits evaluation.
 pub struct TxnCommand {
-    request: StoreRequest,
-    responder: Responder,
-    arrived: Moment,
-    view: Arc<RegionView>,
-    scheduler: Arc<dyn Scheduler>,
+    pub(super) request: StoreRequest,
+    pub(super) responder: Responder,
+    pub(super) arrival: Arrival,
+    pub(super) view: Arc<RegionView>,
+    pub(super) scheduler: Arc<dyn Scheduler>,
     latches: Option<LatchGuard>,
     /// Set once the Raft worker has confirmed that this peer is the leader.
     leader_confirmed: bool,
     /// The response to send if the lock wait times out.
-    locked: Option<StoreResponse>,
-    /// Set if the command was woken from a lock wait.
-    was_woken: bool,
-    /// A transaction that began at or before this timestamp may take no further locks.
-    lock_floor: Ts,
+    pub(super) locked: Option<StoreResponse>,
+    /// The stored key for whose lock the command waits or has waited.
+    pub(super) awaited_key: Option<Bytes>,
+    /// Set once the command has not fitted into a group, so that it gets to head one of its own.
+    pub(super) is_oversized: bool,
 }
 
 /// The next step after an attempt to evaluate a command.
@@ -129,55 +157,33 @@ pub enum Evaluated {
     ReadOnly(Box<ReadOnly>),
 }
 
-/// A command that turned out to be a read.
+/// A command or a group that turned out to be a read.
 pub struct ReadOnly {
-    lease: Option<LeaseRead>,
-    response: StoreResponse,
-    write: WriteTask,
-}
-
-/// The guards of a proposed command. The in-memory locks are declared first, so that they are
-/// dropped before the latches admit the next writer.
-struct Guards {
-    memory_locks: Option<MemoryLockGuard>,
-    latches: Option<LatchGuard>,
-}
-
-impl WriteGuard for Guards {
-    fn on_applied(&mut self) {
-        // The engine has the write now. Unlock before the client can read it back.
-        self.memory_locks = None;
-        self.latches.on_applied();
-    }
+    pub(super) lease: Option<LeaseRead>,
+    /// A write without rows, whose responder has its response prepared.
+    pub(super) write: WriteTask,
 }
 
 impl TxnCommand {
     pub fn new(
         request: StoreRequest,
         responder: Responder,
-        arrived: Moment,
+        arrival: Arrival,
         view: Arc<RegionView>,
         scheduler: Arc<dyn Scheduler>,
     ) -> Self {
         Self {
             request,
             responder,
-            arrived,
+            arrival,
             view,
             scheduler,
             latches: None,
             leader_confirmed: false,
             locked: None,
-            was_woken: false,
-            lock_floor: Ts::ZERO,
+            awaited_key: None,
+            is_oversized: false,
         }
-    }
-
-    /// Refuses new locks of transactions that began at or before a timestamp.
-    #[must_use]
-    pub fn with_lock_floor(mut self, lock_floor: Ts) -> Self {
-        self.lock_floor = lock_floor;
-        self
     }
 
     /// Records that the Raft worker has confirmed leadership.
@@ -191,9 +197,8 @@ impl TxnCommand {
     pub fn reject_busy(self) {
         // Only one waiter is woken per release. If it vanished, the others would wait for a lock that is
         // free.
-        if self.was_woken && self.latches.is_none() {
-            let keys = commands::latch_keys(&self.request).unwrap_or_default();
-            self.view.latches().defer_wake_up(keys);
+        if let Some(key) = self.awaited_key.filter(|_| self.latches.is_none()) {
+            self.view.latches().defer_wake_up(key);
         }
         self.responder
             .reject(region_error::busy("the transaction scheduler is full"));
@@ -226,28 +231,15 @@ impl TxnCommand {
             if let Some(clean) = region_locks::final_response(&self.request) {
                 return self.next_page(token, clean, engine);
             }
-            let latches = self.view.latches().clone();
-            match latches.acquire(keys, self) {
-                Acquisition::Granted(command, guard) => {
-                    self = command;
-                    self.hold(guard);
-                }
-                Acquisition::Queued => return Evaluated::Done,
-                Acquisition::Rejected(command) => {
-                    command.reject_busy();
-                    return Evaluated::Done;
-                }
-            }
-            // Leadership or the key range may have changed before the latches were acquired.
-            if self.view.eval_token() != Some(token) {
-                return self.reject_stale();
+            match self.acquire(keys, token) {
+                Some(command) => self = command,
+                None => return Evaluated::Done,
             }
         }
-        match self.evaluate_latched(token, engine, None) {
-            Ok(evaluated) => evaluated,
-            // Only a cache miss returns the command, and this evaluation may read the disk.
-            Err(command) => command.reject_stale(),
-        }
+        let latches = self.latches.take();
+        let mut group = Box::new(Group::new(&self, token, latches));
+        group.gather(self);
+        group.evaluate(engine)
     }
 
     /// Evaluates a new command from the cache alone. On a cache miss, returns the command with any
@@ -261,10 +253,11 @@ impl TxnCommand {
     ) -> Result<Evaluated, Box<Self>> {
         let is_small = match &self.request {
             StoreRequest::KvPrewrite(request) => request.mutations.len() <= INLINE_KEYS_MAX,
+            StoreRequest::KvPessimisticLock(request) => request.mutations.len() <= INLINE_KEYS_MAX,
             StoreRequest::KvCommit(request) => request.keys.len() <= INLINE_KEYS_MAX,
             _ => false,
         };
-        let is_new = self.latches.is_none() && !self.was_woken;
+        let is_new = self.latches.is_none() && self.awaited_key.is_none();
         if !is_small || !is_new {
             return Err(self);
         }
@@ -274,232 +267,55 @@ impl TxnCommand {
         let Ok(keys) = commands::latch_keys(&self.request) else {
             return Err(self);
         };
-        let latches = self.view.latches().clone();
-        match latches.acquire(keys, self) {
-            Acquisition::Granted(command, guard) => {
-                self = command;
-                self.latches = Some(guard);
-            }
-            Acquisition::Queued => return Ok(Evaluated::Done),
-            Acquisition::Rejected(command) => {
-                command.reject_busy();
-                return Ok(Evaluated::Done);
-            }
+        match self.acquire(keys, token) {
+            Some(command) => self = command,
+            None => return Ok(Evaluated::Done),
         }
-        if self.view.eval_token() != Some(token) {
-            return Ok(self.reject_stale());
+        // Only a thread that may block can hand a lock over to its waiters in the same round.
+        if self
+            .latches
+            .as_ref()
+            .is_some_and(LatchGuard::has_lock_waiters)
+        {
+            return Err(self);
         }
-        self.evaluate_latched(token, engine, Some(CacheReader::new(engine)))
+        let latches = self.latches.take();
+        let group = Group::new(&self, token, latches);
+        group.evaluate_cached(self, engine)
+    }
+
+    /// Returns the command with its latches, or `None` if it is queued or has been rejected.
+    fn acquire(self: Box<Self>, keys: Vec<Bytes>, token: EvalToken) -> Option<Box<Self>> {
+        let view = self.view.clone();
+        let arrived = self.arrival.at;
+        match view.latches().acquire(keys, self) {
+            Acquisition::Granted(mut command, guard) => {
+                command.hold(guard);
+                // Leadership or the key range may have changed before the latches were acquired.
+                if view.eval_token() == Some(token) {
+                    return Some(command);
+                }
+                command.responder.reject(region_error::stale_command());
+            }
+            Acquisition::Queued(key) => view.record_contention(&key, Contention::Queued, arrived),
+            Acquisition::Rejected(command) => command.reject_busy(),
+        }
+        None
     }
 
     /// Stores the latches. A command that was woken from a lock wait passes the wake-up on if it
     /// fails.
-    fn hold(&mut self, mut guard: LatchGuard) {
-        guard.on_release.wakes_waiters = self.was_woken;
+    pub(super) fn hold(&mut self, mut guard: LatchGuard) {
+        if let Some(key) = &self.awaited_key {
+            guard.on_release.locks.insert(key.clone(), LockState::Free);
+        }
         self.latches = Some(guard);
     }
 
-    /// Rejects a command whose token is no longer valid.
-    fn reject_stale(self) -> Evaluated {
-        self.responder.reject(region_error::stale_command());
-        Evaluated::Done
-    }
-
-    /// Evaluates the command under its latches. If a cache reader is given, uses only that and
-    /// returns the command on a miss.
-    fn evaluate_latched(
-        self: Box<Self>,
-        token: EvalToken,
-        engine: &dyn Engine,
-        cache: Option<CacheReader<'_>>,
-    ) -> Result<Evaluated, Box<Self>> {
-        // A fence that is raised after this check invalidates the token.
-        let data =
-            describe(&self.request).and_then(|(kind, context)| fence::needed_by(kind, context));
-        if data.is_some_and(|data| self.view.applied().fence().covers(data)) {
-            self.responder.reject(region_error::fenced(self.view.id()));
-            return Ok(Evaluated::Done);
-        }
-        // The command may turn out to be a read, whose delegate must be loaded before the engine is read.
-        let lease = LeaseRead::begin(self.view.clone());
-        let memory_guard = match self.lock_in_memory(token) {
-            Ok(memory_guard) => memory_guard,
-            Err(error) => {
-                self.responder.reject(error);
-                return Ok(Evaluated::Done);
-            }
-        };
-        let min_commit_ts = memory_guard
-            .as_ref()
-            .map(|memory_guard| memory_guard.commit_ts);
-        let range = self.view.range();
-        let result = match &cache {
-            Some(cache) => commands::evaluate(&self.request, cache, range, min_commit_ts),
-            None => commands::evaluate(&self.request, &*engine.snapshot(), range, min_commit_ts),
-        };
-        let quota = self.responder.caller().and_then(Caller::growth_limit);
-        // The quota of a closed keyspace reads more rows, which this thread may not wait for.
-        let needs_disk = quota.is_some_and(|quota| quota.is_closed());
-        if cache.is_some_and(|cache| cache.has_missed() || needs_disk) {
-            return Err(self);
-        }
-        let result = result.and_then(|mut result| {
-            if let Some(quota) = quota {
-                let kind = self.responder.kind();
-                let request = &self.request;
-                growth::limit(quota, kind, request, &mut result, engine, self.arrived)?;
-            }
-            Ok(result)
-        });
-        // Load the safe point after reading the engine: GC raises it before it deletes anything.
-        let safe_point = self.view.applied().safe_point();
-        let lock_floor = safe_point.max(self.lock_floor);
-        Ok(match result {
-            Ok(result)
-                if let Some(start_ts) =
-                    starts_below_safe_point(&self.request, &result, lock_floor) =>
-            {
-                let reason = errors::below_safe_point(&self.view, start_ts, lock_floor);
-                self.responder.invalid(reason);
-                Evaluated::Done
-            }
-            Ok(result)
-                if let Some(start_ts) =
-                    commits_below_safe_point(&self.request, &result, safe_point) =>
-            {
-                let unknown = region_error::txn_status_collected(start_ts, safe_point);
-                self.responder.reject(unknown);
-                Evaluated::Done
-            }
-            Ok(result) => self.finish(token, lease, result, memory_guard),
-            Err(error) => {
-                let response = error_response(self.responder.kind(), error);
-                self.responder.respond(response);
-                Evaluated::Done
-            }
-        })
-    }
-
-    /// Updates `max_ts`. For a 1PC or async-commit prewrite, also takes the in-memory locks, which
-    /// determine its `min_commit_ts`.
-    fn lock_in_memory(&self, token: EvalToken) -> Result<Option<MemoryLockGuard>, errorpb::Error> {
-        let manager = self.view.concurrency_manager();
-        if let Some(ts) = commands::read_ts(&self.request) {
-            // The response reveals the keys as of this timestamp, so the command counts as a read.
-            manager.update_max_ts(ts);
-        }
-        let StoreRequest::KvPrewrite(prewrite) = &self.request else {
-            return Ok(None);
-        };
-        if !prewrite::needs_min_commit_ts(prewrite) {
-            return Ok(None);
-        }
-        // An earlier leader may have served reads above `max_ts`. Only 2PC, whose commit timestamp comes from
-        // PD, is sure to commit above them.
-        if !manager.is_synced(token.term) {
-            return if prewrite::cannot_fall_back(prewrite) {
-                Err(region_error::max_ts_not_synced(self.view.id()))
-            } else {
-                Ok(None)
-            };
-        }
-        let keys = prewrite::written_keys(prewrite);
-        Ok(Some(manager.lock_keys(keys, prewrite::base_lock(prewrite))))
-    }
-
-    /// Turns the result into a proposal, a lock wait or a read-only response.
-    fn finish(
-        mut self: Box<Self>,
-        token: EvalToken,
-        lease: Option<LeaseRead>,
-        result: WriteResult,
-        mut memory_guard: Option<MemoryLockGuard>,
-    ) -> Evaluated {
-        assert!(
-            result.rows.is_empty() || self.latches.is_some(),
-            "rows are computed under their latches"
-        );
-        let frees = result.releases_lock();
-        let locks = result.writes_lock();
-        let context = describe(&self.request).map(|(_, context)| context);
-        unresolved::queue_async_commit_locks(&self.view, context, &result.response);
-        self.view.defer_locks(&result.deferred);
-        if result.rows.is_empty()
-            && let Some(blocked) = blocked(&self.request, self.responder.kind(), &result)
-        {
-            return self.wait(token, blocked);
-        }
-        let WriteResult { rows, response, .. } = result;
-        let transact = transact(&self.request, rows, &response);
-        let unchanged = transact.rows.is_empty() && transact.end.is_none();
-        if planted::is(Planted::MemoryLocksDroppedEarly) {
-            memory_guard = None;
-        }
-        if let Some(latches) = &mut self.latches {
-            let holder = match &self.request {
-                StoreRequest::KvPrewrite(request) if locks => Some(request.start_version),
-                StoreRequest::KvPessimisticLock(request) if locks => Some(request.start_version),
-                _ => None,
-            };
-            // A woken command that does not lock the key wakes the next waiter.
-            latches.on_applied = LockHandover {
-                wakes_waiters: frees || (self.was_woken && !locks),
-                holder: holder.map(Ts),
-            };
-        }
-        if planted::is(Planted::LatchFreedEarly) {
-            self.latches = None;
-        }
-        // The guards travel with the responder, so every way in which the proposal can end releases them.
-        let guards = Guards {
-            memory_locks: memory_guard,
-            latches: self.latches,
-        };
-        let operation = Operation::Transact(transact);
-        let write = WriteTask {
-            context: take_context(&mut self.request).unwrap_or_default(),
-            bytes: write::bytes(&operation),
-            operation,
-            responder: self
-                .responder
-                .prepare(PreparedResponse::new(response.clone(), guards)),
-            arrived: self.arrived,
-            token: Some(token),
-        };
-        if !unchanged {
-            return Evaluated::Send(self.view.id(), Input::Write(write));
-        }
-        Evaluated::ReadOnly(Box::new(ReadOnly {
-            lease,
-            response,
-            write,
-        }))
-    }
-
-    /// Releases the latches and enters the lock wait queue.
-    fn wait(mut self: Box<Self>, token: EvalToken, blocked: Blocked) -> Evaluated {
-        let Some(latches) = self.latches.take() else {
-            self.responder.respond(blocked.response);
-            return Evaluated::Done;
-        };
-        self.locked = Some(blocked.response);
-        let view = self.view.clone();
-        let waiting = LockWaitEntry {
-            wait: blocked.wait,
-            since: self.arrived,
-            until: self.arrived.after(blocked.timeout),
-            tenant: self.responder.tenant().map(|tenant| tenant.name.clone()),
-            waiter: self,
-        };
-        if let Some(rejected) = latches.wait(waiting) {
-            rejected.waiter.time_out();
-        }
-        view.mark_contended();
-        if view.eval_token() != Some(token) {
-            // The queue may have been drained just before this command entered it.
-            view.latches().wake_all();
-        }
-        Evaluated::Done
+    /// Queues the command for evaluation.
+    pub(super) fn schedule(self: Box<Self>) {
+        let scheduler = self.scheduler.clone();
+        scheduler.schedule(Work::Command(self));
     }
 
     /// Asks the Raft worker to confirm leadership, or to wait for a leader.
@@ -512,7 +328,7 @@ impl TxnCommand {
         let task = ReadTask {
             request: self.request,
             responder: self.responder,
-            arrived: self.arrived,
+            arrived: self.arrival.at,
         };
         Evaluated::Send(self.view.id(), Input::Read(task))
     }
@@ -524,7 +340,8 @@ impl TxnCommand {
         clean: StoreResponse,
         engine: &dyn Engine,
     ) -> Evaluated {
-        let lease = LeaseRead::begin(self.view.clone());
+        // The group loads the delegate, which must happen before the engine is read.
+        let group = Group::new(&self, token, None);
         let page = match region_locks::next_page(
             &self.request,
             self.view.range(),
@@ -532,9 +349,7 @@ impl TxnCommand {
             self.responder.tenant(),
         ) {
             Ok(Some(page)) => page,
-            Ok(None) => {
-                return self.finish(token, lease, WriteResult::unchanged(clean), None);
-            }
+            Ok(None) => return group.finish_unchanged(*self, clean),
             Err(error) => {
                 let response = error_response(self.responder.kind(), error);
                 self.responder.respond(response);
@@ -543,7 +358,7 @@ impl TxnCommand {
         };
         let view = self.view.clone();
         let scheduler = self.scheduler.clone();
-        let arrived = self.arrived;
+        let arrival = self.arrival;
         let kind = self.responder.kind();
         let placeholder = Responder::new(kind, Box::new(|_| {}));
         let whole = std::mem::replace(&mut self.responder, placeholder);
@@ -552,80 +367,16 @@ impl TxnCommand {
             if response != clean || planted::is(Planted::ResolvedOnePage) {
                 return whole.respond(response);
             }
-            let next = Self::new(all, whole, arrived, view, scheduler.clone());
-            scheduler.schedule(Box::new(next));
+            Box::new(Self::new(all, whole, arrival, view, scheduler)).schedule();
         };
         self.responder = Responder::new(kind, Box::new(then));
         self.evaluate(engine)
     }
 }
 
-/// Builds the Raft log operation for a command's rows.
-fn transact(request: &StoreRequest, rows: Vec<TransactRow>, response: &StoreResponse) -> Transact {
-    let (StoreRequest::Sweep(sweep), StoreResponse::Sweep(swept)) = (request, response) else {
-        return Transact {
-            rows,
-            ..Transact::default()
-        };
-    };
-    let end = SweepEnd {
-        before: remaining_estimate(sweep, swept),
-        kept: sweep.kept,
-    };
-    Transact {
-        rows,
-        safe_point: sweep.safe_point,
-        end: swept.next.is_empty().then_some(end),
-        // Subtracting more would hide the garbage that has been written since the pass began.
-        swept: sweep.before - end.before,
-    }
-}
-
-/// Returns the `start_ts` of a prewrite or lock request that is at or below the safe point and
-/// would take new locks or fail. GC may have removed its conflicts or its commit record. A retry
-/// that finds its own locks is allowed.
-fn starts_below_safe_point(
-    request: &StoreRequest,
-    result: &WriteResult,
-    safe_point: Ts,
-) -> Option<Ts> {
-    let start_ts = match request {
-        StoreRequest::KvPrewrite(request) => Ts(request.start_version),
-        StoreRequest::KvPessimisticLock(request) => Ts(request.start_version),
-        _ => return None,
-    };
-    let errors = match &result.response {
-        StoreResponse::KvPrewrite(response) => &response.errors[..],
-        StoreResponse::KvPessimisticLock(response) => &response.errors[..],
-        _ => &[],
-    };
-    let fails = errors.iter().any(|error| error.locked.is_none());
-    let is_old = start_ts <= safe_point && !planted::is(Planted::OldStartAccepted);
-    (is_old && (fails || !result.rows.is_empty())).then_some(start_ts)
-}
-
-/// Returns the `start_ts` of a commit that finds no lock and is at or below the safe point. It may
-/// be a retry of a successful commit whose record GC has removed.
-fn commits_below_safe_point(
-    request: &StoreRequest,
-    result: &WriteResult,
-    safe_point: Ts,
-) -> Option<Ts> {
-    let (StoreRequest::KvCommit(request), StoreResponse::KvCommit(response)) =
-        (request, &result.response)
-    else {
-        return None;
-    };
-    let error = response.error.as_ref()?;
-    let is_gone = error.txn_lock_not_found.is_some() && Ts(request.start_version) <= safe_point;
-    is_gone.then_some(Ts(request.start_version))
-}
-
 impl lock_wait::LockWaiter for TxnCommand {
-    fn wake(mut self: Box<Self>) {
-        self.was_woken = true;
-        let scheduler = self.scheduler.clone();
-        scheduler.schedule(self);
+    fn wake(self: Box<Self>) {
+        self.schedule();
     }
 
     fn time_out(mut self: Box<Self>) {
@@ -645,12 +396,10 @@ impl lock_wait::LockWaiter for TxnCommand {
     }
 }
 
-impl LatchWaiter for Box<TxnCommand> {
-    fn wake(self: Box<Self>, guard: LatchGuard) {
-        let mut command = *self;
-        command.hold(guard);
-        let scheduler = command.scheduler.clone();
-        scheduler.schedule(command);
+impl LatchWaiter for TxnCommand {
+    fn wake(mut self: Box<Self>, guard: LatchGuard) {
+        self.hold(guard);
+        self.schedule();
     }
 }
 
@@ -660,11 +409,7 @@ impl Evaluated {
     /// A read-only result is answered here if the lease is still valid; otherwise it is confirmed
     /// through the log.
     pub fn next(self, now: Moment) -> Option<(RegionId, Input)> {
-        let ReadOnly {
-            lease,
-            response,
-            write,
-        } = match self {
+        let ReadOnly { lease, write } = match self {
             Self::Done => return None,
             Self::Send(region, input) => return Some((region, input)),
             Self::ReadOnly(unchanged) => *unchanged,
@@ -672,7 +417,7 @@ impl Evaluated {
         // A deposed leader could report a lock or a conflict that no longer exists, or miss a commit.
         let confirmed = lease.is_some_and(|lease| lease.confirm(now));
         if confirmed || planted::is(Planted::ReadOnlyResultUnconfirmed) {
-            write.responder.respond(response);
+            write.responder.done(Outcome::Done);
             return None;
         }
         Some((RegionId(write.context.region_id), Input::Write(write)))

@@ -35,8 +35,13 @@ fn millis(moment: Moment) -> u64 {
 impl TsoEstimate {
     /// Returns whether PD may already have issued `ts`.
     pub fn covers(&self, ts: Ts, now: Moment) -> bool {
+        ts.physical_ms() <= self.current_ms(now).saturating_add(SLACK_MS)
+    }
+
+    /// Returns the estimate of PD's clock.
+    pub fn current_ms(&self, now: Moment) -> u64 {
         let ahead = self.ahead_ms.load(Ordering::Relaxed);
-        ts.physical_ms() <= ahead.saturating_add(millis(now)).saturating_add(SLACK_MS)
+        ahead.saturating_add(millis(now))
     }
 
     /// Returns whether PD has certainly reached `ts`.

@@ -39,7 +39,8 @@ use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::request::responder::Reply;
-use yadkv_storage_core::txn::scheduler::{CommandQueue, Scheduler};
+use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::{CommandQueue, Evaluated, Scheduler, Work};
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -98,6 +99,9 @@ pub struct Cluster {
     pub snapshots_sent: u64,
     /// The lifecycle steps that may still run before a planned crash.
     pub steps_max: Option<u64>,
+    /// The groups of commands that wait for timestamps. The test plays PD.
+    #[allow(clippy::vec_box, reason = "the scheduler passes groups boxed")]
+    pub awaiting_pd: Vec<Box<Group>>,
     arrivals: Arrivals,
     next_id: u64,
     config: Config,
@@ -169,6 +173,7 @@ impl Cluster {
             snapshots_sent: 0,
             behind_ms: BTreeMap::new(),
             steps_max: None,
+            awaiting_pd: Vec::new(),
             arrivals: Arrivals::default(),
             next_id: 100,
             apply_queues: BTreeMap::new(),
@@ -319,8 +324,20 @@ impl Cluster {
         let Some(running) = &mut store.running else {
             return;
         };
-        while let Some(command) = running.commands.next() {
-            let evaluated = command.evaluate(&store.kv);
+        while let Some(work) = running.commands.next() {
+            let evaluated = match work {
+                Work::Command(command) => command.evaluate(&store.kv),
+                Work::Group(group) => group.evaluate(&store.kv),
+                Work::Timestamps(group) => {
+                    self.awaiting_pd.push(group);
+                    Evaluated::Done
+                }
+                Work::Read(task) => {
+                    let next = running.dispatcher.resume_read(*task, now.moment);
+                    running.follow(next, &store.kv, now);
+                    Evaluated::Done
+                }
+            };
             if let Some((_, input)) = evaluated.next(now.moment) {
                 running.worker.handle(input, now).unwrap();
             }
@@ -444,7 +461,7 @@ impl Cluster {
             match &store.running {
                 Some(running) if read.is_txn_command() => {
                     let command = running.dispatcher.confirmed_command(read, self.now.moment);
-                    running.commands.schedule(command);
+                    running.commands.schedule(Work::Command(command));
                 }
                 _ => read.serve(&(Arc::new(store.kv.clone()) as Arc<dyn Engine>)),
             }
@@ -717,7 +734,6 @@ impl Cluster {
             return pending;
         };
         match running.dispatcher.submit(request, reply, now) {
-            Next::Done => {}
             Next::AskPd(lookup) => {
                 let PdLookup::MaxTs(leadership) = lookup.lookup else {
                     unreachable!("only max_ts needs a PD lookup here");
@@ -725,15 +741,7 @@ impl Cluster {
                 running.dispatcher.sync(&leadership, Ts(now.wall_ms << 18));
                 return self.submit_to(id, lookup.request, lookup.reply, pending);
             }
-            Next::Send(_, input) => running.worker.handle(input, now).unwrap(),
-            Next::Read(read, task) => {
-                let response = read.evaluate(&kv, &task.responder, &task.request);
-                if read.confirm(now.moment) {
-                    task.responder.respond(response);
-                } else {
-                    running.worker.handle(Input::Read(task), now).unwrap();
-                }
-            }
+            next => running.follow(next, &kv, now),
         }
         pending
     }
@@ -758,6 +766,26 @@ impl Cluster {
             .filter_map(|(id, store)| Some((leads(store)?, *id)))
             .max()
             .map(|(_, id)| id)
+    }
+}
+
+impl Running {
+    /// Takes the next step of a request that needs nothing from PD.
+    fn follow(&mut self, next: Next, kv: &Memory, now: Now) {
+        match next {
+            Next::Done => {}
+            Next::AskPd(lookup) => panic!("unexpected {lookup:?}"),
+            Next::Send(_, input) => self.worker.handle(input, now).unwrap(),
+            Next::Read(read, task) => {
+                let response = read.evaluate(kv, &task.responder, &task.request);
+                if read.confirm(now.moment) {
+                    self.dispatcher
+                        .finish_read(&read, task, response, kv, now.moment);
+                } else {
+                    self.worker.handle(Input::Read(task), now).unwrap();
+                }
+            }
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! Command sequences that TiKV's clients send and the SDK does not, on three replicas of two
 //! regions.
 
+mod contention;
 mod options;
 mod region_changes;
 mod resolvers;

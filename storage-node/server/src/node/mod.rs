@@ -44,6 +44,7 @@ use yadkv_storage_core::config::ConfigError;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::recovery::mark_outdated;
 use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_core::txn::group::Group;
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 use yadkv_storage_node_pd::register::RegisterError;
 use yadkv_storage_node_pd::{Pd, register, splits};
@@ -232,6 +233,7 @@ struct Node {
     failure: Failure,
     pd_channels: Mutex<Option<PdChannels>>,
     lookups: Mutex<Option<mpsc::Receiver<Box<PendingLookup>>>>,
+    waiting_groups: Mutex<Option<mpsc::Receiver<Box<Group>>>>,
     blocked: Mutex<Option<mpsc::Receiver<Blocked>>>,
     threads: Vec<JoinHandle<()>>,
 }

@@ -39,6 +39,7 @@ use yadkv_proto::yadkvpb::transport_server::TransportServer;
 use yadkv_storage_core::mvcc::unresolved::UnresolvedLock;
 use yadkv_storage_node_pd::clearance::{self, Renewal};
 use yadkv_storage_node_pd::closed_ts::Rounds;
+use yadkv_storage_node_pd::commit_timestamps;
 use yadkv_storage_node_pd::gc::{self, GcState};
 use yadkv_storage_node_pd::lookups::Lookups;
 use yadkv_storage_node_pd::register::{self, RegisterError};
@@ -190,6 +191,7 @@ impl Node {
         let metadata = metadata_copy::run(&store, self.recovery.metadata(), &self.handler.access);
         tokio::select! {
             () = self.run_lookups() => Ok(()),
+            () = self.fetch_commit_timestamps() => Ok(()),
             () = flow_control => Ok(()),
             () = metadata => Ok(()),
             () = disk.run() => Ok(()),
@@ -221,6 +223,15 @@ impl Node {
             guard: config.cross_site_guard(),
             gate: self.handler.access.gate.clone(),
         }
+    }
+
+    /// Serves the groups of blind writes that wait for timestamps.
+    async fn fetch_commit_timestamps(&self) {
+        let Some(mut waiting) = self.waiting_groups.lock().take() else {
+            return;
+        };
+        let waiting = futures::stream::poll_fn(|context| waiting.poll_recv(context));
+        commit_timestamps::run(&self.local_store(), waiting).await;
     }
 
     /// Serves the requests that wait for a PD lookup.

@@ -54,7 +54,7 @@ use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
-use yadkv_storage_node_pd::{Pd, lookups, region_heartbeat, splits};
+use yadkv_storage_node_pd::{Pd, commit_timestamps, lookups, region_heartbeat, splits};
 use yadkv_tls::Tls;
 
 /// The receiving ends of one worker.
@@ -80,7 +80,7 @@ fn dispatcher(
     config: &Config,
     data: &DataDir,
     record: &StoreRecord,
-    reads: Sender<read_pool::ReadJob>,
+    scheduler: PoolScheduler,
 ) -> Result<Dispatcher, StoreError> {
     let store_state = StoreState::default();
     store_state.clearance.require();
@@ -92,10 +92,7 @@ fn dispatcher(
         config: config.core(),
         log_full: AtomicBool::new(false),
         disk_stalls: StallDetector::new(config.store.workers),
-        scheduler: Arc::new(PoolScheduler {
-            reads,
-            kv: data.kv.clone(),
-        }),
+        scheduler: Arc::new(scheduler),
         entry_level: AtomicU32::new(0),
         v1_owner: V1Ownership::load(&*data.kv)?,
         tso: TsoEstimate::default(),
@@ -133,8 +130,14 @@ impl Node {
         let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
         let (blocked, blocked_requests) = mpsc::channel(foreign_locks::QUEUE);
         let apply = ApplyQueues::new(config.store.apply_threads, config.core().apply_queue_bytes);
+        let (timestamps, waiting_groups) = mpsc::channel(commit_timestamps::QUEUE);
+        let scheduler = PoolScheduler {
+            reads: reads.clone(),
+            timestamps,
+            kv: data.kv.clone(),
+        };
         let handler = RequestHandler {
-            dispatcher: Arc::new(dispatcher(config, &data, &record, reads.clone())?),
+            dispatcher: Arc::new(dispatcher(config, &data, &record, scheduler)?),
             kv: data.kv.clone(),
             router: router.clone(),
             reads,
@@ -171,6 +174,7 @@ impl Node {
                 splits: split_jobs,
             })),
             lookups: Mutex::new(Some(pending_lookups)),
+            waiting_groups: Mutex::new(Some(waiting_groups)),
             blocked: Mutex::new(Some(blocked_requests)),
             threads: Vec::new(),
         };

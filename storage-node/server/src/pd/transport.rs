@@ -99,6 +99,10 @@ impl Runtime for GrpcTransport {
         request: PdRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
+        // `Tso` is a streaming call, whose stream the SDK keeps open.
+        if matches!(request, PdRequest::Tso(_)) {
+            return self.sdk.pd(address, request, timeout);
+        }
         let channel = self.channel(address);
         async move {
             let channel = channel.map_err(|error| CallError::NotSent(error.to_string()))?;

@@ -5,13 +5,15 @@ use crate::metrics::Metrics;
 use crate::router::Router;
 use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::dispatch::{Dispatcher, Next};
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::raftstore::task::ReadTask;
-use yadkv_storage_core::txn::scheduler::{Scheduler, TxnCommand};
+use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work};
 
 /// Maximum queued jobs. Further ones get `ServerIsBusy`, so a worker never blocks.
 pub const QUEUE: usize = 4096;
@@ -22,7 +24,7 @@ pub enum ReadJob {
     Lease(LeaseRead, ReadTask),
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
-    Command(Box<TxnCommand>),
+    Scheduled(Work),
     /// Stops one thread.
     Stop,
 }
@@ -30,6 +32,8 @@ pub enum ReadJob {
 /// Evaluates transactional commands inline from the cache, or else on the read pool.
 pub struct PoolScheduler {
     pub reads: Sender<ReadJob>,
+    /// The groups that wait for timestamps from PD.
+    pub timestamps: mpsc::Sender<Box<Group>>,
     pub kv: Arc<dyn Engine>,
 }
 
@@ -48,11 +52,15 @@ impl Scheduler for PoolScheduler {
         Ok(evaluated.next(clock::moment()))
     }
 
-    fn schedule(&self, command: Box<TxnCommand>) {
-        if let Err(TrySendError::Full(ReadJob::Command(command))) =
-            self.reads.try_send(ReadJob::Command(command))
+    fn schedule(&self, work: Work) {
+        if let Work::Timestamps(group) = work {
+            if let Err(full) = self.timestamps.try_send(group) {
+                Work::Timestamps(full.into_inner()).reject_busy();
+            }
+        } else if let Err(TrySendError::Full(ReadJob::Scheduled(work))) =
+            self.reads.try_send(ReadJob::Scheduled(work))
         {
-            command.reject_busy();
+            work.reject_busy();
         }
     }
 }
@@ -73,31 +81,52 @@ impl ReadThread {
         while let Ok(job) = self.jobs.recv() {
             match job {
                 ReadJob::Confirmed(read) if read.is_txn_command() => {
-                    self.run_command(self.dispatcher.confirmed_command(read, clock::moment()));
+                    let command = self.dispatcher.confirmed_command(read, clock::moment());
+                    self.run_scheduled(Work::Command(command));
                 }
                 ReadJob::Confirmed(read) => read.serve(&self.kv),
-                ReadJob::Command(command) => self.run_command(command),
+                ReadJob::Scheduled(work) => self.run_scheduled(work),
                 ReadJob::Lease(read, task) => self.lease(read, task),
                 ReadJob::Stop => return,
             }
         }
     }
 
-    fn run_command(&self, command: Box<TxnCommand>) {
-        let evaluated = command.evaluate(&*self.kv);
+    fn run_scheduled(&self, work: Work) {
+        match work {
+            Work::Command(command) => self.conclude(command.evaluate(&*self.kv)),
+            Work::Group(group) => self.conclude(group.evaluate(&*self.kv)),
+            Work::Read(task) => self.route(self.dispatcher.resume_read(*task, clock::moment())),
+            Work::Timestamps(_) => self.dispatcher.scheduler.schedule(work),
+        }
+    }
+
+    fn conclude(&self, evaluated: Evaluated) {
         if let Some((region, input)) = evaluated.next(clock::moment()) {
             self.router.send(region, input);
         }
     }
 
+    fn route(&self, next: Next) {
+        match next {
+            Next::Read(read, task) => self.lease(read, task),
+            Next::Send(region, input) => {
+                self.router.send(region, input);
+            }
+            // Only a new request can need a lookup.
+            Next::Done | Next::AskPd(_) => {}
+        }
+    }
+
     fn lease(&self, read: LeaseRead, task: ReadTask) {
         let response = read.evaluate(&*self.kv, &task.responder, &task.request);
-        if read.confirm(clock::moment()) {
+        let now = clock::moment();
+        if read.confirm(now) {
             self.metrics.count_local_read(&read);
-            return task.responder.respond(response);
+            return self
+                .dispatcher
+                .finish_read(&read, task, response, &*self.kv, now);
         }
-        if let Next::Send(region, input) = self.dispatcher.read_index(task, clock::moment()) {
-            self.router.send(region, input);
-        }
+        self.route(self.dispatcher.read_index(task, now));
     }
 }

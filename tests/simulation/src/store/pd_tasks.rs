@@ -26,6 +26,7 @@ use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
 use yadkv_storage_core::region::records;
+use yadkv_storage_core::txn::group::Group;
 use yadkv_storage_node_pd::clearance;
 use yadkv_storage_node_pd::closed_ts::Rounds;
 use yadkv_storage_node_pd::gc::{self, GcState};
@@ -33,7 +34,7 @@ use yadkv_storage_node_pd::lookups::{self, Lookups};
 use yadkv_storage_node_pd::register::{self, RegisterError};
 use yadkv_storage_node_pd::splits::{self, Job, Splits};
 use yadkv_storage_node_pd::store_heartbeat::{self, Monitor};
-use yadkv_storage_node_pd::{LocalStore, deadlock, region_heartbeat};
+use yadkv_storage_node_pd::{LocalStore, commit_timestamps, deadlock, region_heartbeat};
 
 /// The time after which a refused store tries again.
 const RETRY: Duration = Duration::from_millis(200);
@@ -50,27 +51,32 @@ pub(super) struct Senders {
     pub(super) reports: Sender<RegionHeartbeatRequest>,
     pub(super) splits: Sender<Job>,
     pub(super) lookups: Sender<Box<PendingLookup>>,
+    pub(super) groups: Sender<Box<Group>>,
 }
 
 pub(super) struct Receivers {
     reports: Receiver<RegionHeartbeatRequest>,
     splits: Receiver<Job>,
     lookups: Receiver<Box<PendingLookup>>,
+    groups: Receiver<Box<Group>>,
 }
 
 pub(super) fn queues() -> (Senders, Receivers) {
     let reports = channel(REPORTS_MAX);
     let splits = channel(splits::QUEUE);
     let lookups = channel(lookups::QUEUE);
+    let groups = channel(commit_timestamps::QUEUE);
     let senders = Senders {
         reports: reports.0,
         splits: splits.0,
         lookups: lookups.0,
+        groups: groups.0,
     };
     let receivers = Receivers {
         reports: reports.1,
         splits: splits.1,
         lookups: lookups.1,
+        groups: groups.1,
     };
     (senders, receivers)
 }
@@ -158,6 +164,7 @@ impl Tasks {
         futures::join!(
             membership,
             Lookups { store }.run(queues.lookups),
+            commit_timestamps::run(store, queues.groups),
             self.close_timestamps(gc_state),
             deadlock::run(store),
             gc::run(store, &resolve, gc_state),

@@ -27,7 +27,8 @@ use yadkv_storage_core::region::view::RegionView;
 use yadkv_storage_core::request;
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::{Reply, Responder};
-use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand};
+use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand, Work};
 
 /// A task of the read threads.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
@@ -38,6 +39,10 @@ pub enum Job {
     Confirmed(ConfirmedRead),
     /// A transaction command to evaluate.
     Evaluate(Box<TxnCommand>),
+    /// A group of commands that has waited for PD.
+    Continue(Box<Group>),
+    /// A read that has waited for a lock.
+    Repeat(Box<ReadTask>),
     /// An evaluated transaction command.
     Conclude(Box<Evaluated>),
     /// For an injected bug: a read that accesses the engine before it is dispatched.
@@ -84,7 +89,15 @@ impl StoreHost {
         let Some(running) = self.running() else {
             return;
         };
-        match running.dispatcher.submit(request, reply, now) {
+        let next = running.dispatcher.submit(request, reply, now);
+        self.follow(scheduler, next, response);
+    }
+
+    fn follow(&mut self, scheduler: &Shared, next: Next, response: Option<StoreResponse>) {
+        let Some(running) = self.running() else {
+            return;
+        };
+        match next {
             Next::Done => {}
             Next::AskPd(pending) => {
                 if let Err(full) = running.to_pd.lookups.try_send(pending) {
@@ -115,10 +128,21 @@ impl StoreHost {
         self.schedule_job(scheduler, Job::Confirmed(read));
     }
 
-    /// Schedules every queued transaction command for evaluation, each with its own delay.
-    pub(super) fn schedule_commands(&mut self, scheduler: &Shared) {
-        while let Some(command) = self.running().and_then(|running| running.commands.next()) {
-            self.schedule_job(scheduler, Job::Evaluate(command));
+    /// Schedules the queued work of transactions, each piece with its own delay.
+    pub(crate) fn schedule_commands(&mut self, scheduler: &Shared) {
+        while let Some(running) = self.running()
+            && let Some(work) = running.commands.next()
+        {
+            match work {
+                Work::Command(command) => self.schedule_job(scheduler, Job::Evaluate(command)),
+                Work::Group(group) => self.schedule_job(scheduler, Job::Continue(group)),
+                Work::Read(task) => self.schedule_job(scheduler, Job::Repeat(task)),
+                Work::Timestamps(group) => {
+                    if let Err(full) = running.to_pd.groups.try_send(group) {
+                        Work::Timestamps(full.into_inner()).reject_busy();
+                    }
+                }
+            }
         }
     }
 
@@ -159,7 +183,7 @@ impl StoreHost {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {
                     let command = running.dispatcher.confirmed_command(read, now);
-                    running.commands.schedule(command);
+                    running.commands.schedule(Work::Command(command));
                 }
             }
             Some(Job::Confirmed(read)) => read.serve(&(rows as Arc<dyn Engine>)),
@@ -173,6 +197,16 @@ impl StoreHost {
                 };
                 let evaluated = evaluated.unwrap_or_else(|command| command.evaluate(&*rows));
                 self.schedule_job(scheduler, Job::Conclude(Box::new(evaluated)));
+            }
+            Some(Job::Continue(group)) => {
+                self.schedule_job(scheduler, Job::Conclude(Box::new(group.evaluate(&*rows))));
+            }
+            Some(Job::Repeat(task)) => {
+                let now = scheduler.lock().moment(self.machine());
+                if let Some(running) = self.running() {
+                    let next = running.dispatcher.resume_read(*task, now);
+                    self.follow(scheduler, next, None);
+                }
             }
             Some(Job::Conclude(evaluated)) => {
                 let now = scheduler.lock().moment(self.machine());
@@ -199,7 +233,7 @@ impl StoreHost {
             if lease.response.is_none() {
                 let (responder, request) = (&lease.task.responder, &lease.task.request);
                 let cached = match request {
-                    StoreRequest::KvGet(_) => {
+                    StoreRequest::KvGet(_) | StoreRequest::KvBatchGet(_) => {
                         match next_lookup(&lease.read, rows, request, &mut lease.lookups) {
                             ControlFlow::Continue(()) => {
                                 return self.schedule_job(scheduler, Job::Lease(lease));
@@ -220,9 +254,18 @@ impl StoreHost {
             return self.schedule_job(scheduler, Job::Lease(lease));
         };
         let confirmed = lease.read.confirm(clock);
-        let Lease { task, response, .. } = *lease;
-        match response {
-            Some(response) if confirmed => task.responder.respond(response),
+        let Lease {
+            read,
+            task,
+            response,
+            ..
+        } = *lease;
+        match (response, self.running()) {
+            (Some(response), Some(running)) if confirmed => {
+                running
+                    .dispatcher
+                    .finish_read(&read, task, response, rows, clock);
+            }
             _ => self.input(scheduler, region, Input::Read(task)),
         }
     }

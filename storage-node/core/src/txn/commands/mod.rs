@@ -1,12 +1,12 @@
 //! The Percolator commands, as pure functions from a request and a snapshot to a [`WriteResult`].
 //!
-//! The caller, [`crate::txn::scheduler`], holds the latches. Any command may be duplicated or
+//! The caller, [`crate::txn::group`], holds the latches. Any command may be duplicated or
 //! delayed, so each one checks a key in this order:
 //!
 //! 1. The transaction's own lock: the command is a retry, or has found the lock that it acts on.
 //! 2. The transaction's commit or rollback record, which determines the response.
 //! 3. Another transaction's lock.
-//! 4. The latest version.
+//! 4. The latest version. An optimistic prewrite checks this before the other lock.
 //!
 //! A command changes all its keys or none. It also runs the checks that the request allows it to
 //! skip, because a retrying client does not know whether its first attempt took effect.
@@ -52,20 +52,6 @@ pub struct WriteResult {
 }
 
 impl WriteResult {
-    /// Returns whether the rows delete a lock.
-    pub fn releases_lock(&self) -> bool {
-        let is_unlock =
-            |row: &TransactRow| row.family == TransactFamily::Locks as i32 && row.value.is_none();
-        self.rows.iter().any(is_unlock)
-    }
-
-    /// Returns whether the rows write a lock.
-    pub fn writes_lock(&self) -> bool {
-        let is_lock =
-            |row: &TransactRow| row.family == TransactFamily::Locks as i32 && row.value.is_some();
-        self.rows.iter().any(is_lock)
-    }
-
     fn new(rows: Rows, response: StoreResponse) -> Self {
         Self {
             rows: rows.0,

@@ -20,6 +20,10 @@
 //! ```
 //!
 //! The client and any resolver compute 18 from the same locks, and neither read has missed the commit.
+//!
+//! A blind write is a 1PC whose transaction has read nothing. It commits on top of a newer version instead of
+//! conflicting with it, because it could just as well have started after that commit. [`crate::txn::group`] makes
+//! sure that PD has reached its commit timestamp.
 
 use super::{Rows, WriteResult, check_named_keys, check_start_ts, unique_keys};
 use crate::mvcc::errors::{abort, already_exists, assertion_failed, conflict, locked};
@@ -30,6 +34,7 @@ use crate::planted::{self, Planted};
 use crate::region::layout::FORMAT;
 use crate::request::read_result::{Invalid, ReadError};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
@@ -39,6 +44,9 @@ use yadkv_proto::kvrpcpb::{
 };
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::ts::Ts;
+
+/// The key limit of a blind write, which is that of the SDK's 1PC.
+const BLIND_KEYS_MAX: usize = 256;
 
 /// Validates the request and returns its stored keys.
 pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
@@ -55,7 +63,27 @@ pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
     for mutation in &request.mutations {
         kind(mutation)?;
     }
+    if is_blind(request) && !may_be_blind(request) {
+        return Err(Invalid(format!(
+            "overwrites_until needs an optimistic 1PC of at most {BLIND_KEYS_MAX} puts and deletes without assertions"
+        )));
+    }
     unique_keys(context, &request.mutations)
+}
+
+/// Returns whether the request is a blind write.
+pub fn is_blind(request: &PrewriteRequest) -> bool {
+    request.overwrites_until != 0
+}
+
+/// Returns whether nothing in the request depends on the keys' earlier state.
+fn may_be_blind(request: &PrewriteRequest) -> bool {
+    let overwrites = |mutation: &Mutation| matches!(mutation.op(), Op::Put | Op::Del);
+    is_one_pc(request)
+        && request.for_update_ts == 0
+        && request.mutations.len() <= BLIND_KEYS_MAX
+        && request.mutations.iter().all(overwrites)
+        && !reads_keys(request)
 }
 
 /// Returns the lock kind for a mutation, or `None` if it only checks the key.
@@ -76,6 +104,8 @@ fn kind(mutation: &Mutation) -> Result<Option<LockKind>, Invalid> {
 enum Step {
     /// Write the mutation, replacing the given pessimistic lock if there is one.
     Write(LockKind, Option<LockRecord>),
+    /// Write the mutation of a blind write above this commit, which is newer than the transaction.
+    Overwrite(LockKind, Commit),
     /// The mutation was only an existence check.
     Checked,
     /// The transaction has already prewritten the key.
@@ -188,6 +218,12 @@ pub(super) fn evaluate(
         return Ok(WriteResult::unchanged(wrap(response)));
     }
     let mode = commit_mode(request, &steps, earliest_ts)?;
+    if let Some(error) = unwaived_conflict(request, &steps, mode) {
+        return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
+            errors: vec![error],
+            ..Default::default()
+        })));
+    }
     let mut rows = Rows::default();
     let mut latest = None;
     for PlannedMutation {
@@ -198,6 +234,7 @@ pub(super) fn evaluate(
     {
         let (kind, held) = match step {
             Step::Write(kind, held) => (kind, held),
+            Step::Overwrite(kind, _) => (kind, None),
             Step::Prewritten(lock) => {
                 latest = latest.max(Some(lock.min_commit_ts));
                 continue;
@@ -239,8 +276,30 @@ pub(super) fn evaluate(
     Ok(WriteResult::new(rows, wrap(response)))
 }
 
+/// Returns the conflict of a blind write that cannot commit at once. Its client relies on such a write leaving no
+/// locks above a newer commit.
+fn unwaived_conflict(
+    request: &PrewriteRequest,
+    steps: &[PlannedMutation<'_>],
+    mode: CommitMode,
+) -> Option<KeyError> {
+    if matches!(mode, CommitMode::OnePc(_)) {
+        return None;
+    }
+    steps.iter().find_map(|planned| match planned.step {
+        Step::Overwrite(_, last) => Some(optimistic_conflict(request, planned.mutation, last)),
+        _ => None,
+    })
+}
+
+fn optimistic_conflict(request: &PrewriteRequest, mutation: &Mutation, last: Commit) -> KeyError {
+    let start_ts = Ts(request.start_version);
+    let primary = &request.primary_lock;
+    conflict(&mutation.key, primary, start_ts, last, Reason::Optimistic)
+}
+
 /// The lower bound on the commit timestamp that every lock of the transaction has.
-fn earliest_commit(request: &PrewriteRequest) -> Ts {
+pub fn earliest_commit(request: &PrewriteRequest) -> Ts {
     Ts(base_lock(request).min_commit_ts).max(Ts(request.start_version).next())
 }
 
@@ -271,9 +330,22 @@ fn steps<'a>(
     let mut locks = Vec::new();
     let mut failed_check = None;
     let mut failed_assertion = None;
+    let mut expected_locks = BTreeMap::new();
+    for constraint in &request.for_update_ts_constraints {
+        let expected = Ts(constraint.expected_for_update_ts);
+        expected_locks
+            .entry(constraint.index as usize)
+            .or_insert(expected);
+    }
     for (index, mutation) in request.mutations.iter().enumerate() {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
-        match check_mutation(request, index, &KeyReader::new(snapshot, &key))? {
+        let expected_lock = expected_locks.get(&index).copied();
+        match check_mutation(
+            request,
+            index,
+            expected_lock,
+            &KeyReader::new(snapshot, &key),
+        )? {
             // The request is repeated after its transaction was committed, so what has happened to
             // other keys since is irrelevant.
             Ok(step @ Step::Committed(_)) => {
@@ -319,6 +391,7 @@ fn commit_mode(
 ) -> Result<CommitMode, Invalid> {
     let pushed_ts = steps.iter().map(|planned| match &planned.step {
         Step::Write(_, Some(held)) => held.min_commit_ts.max(held.for_update_ts.saturating_add(1)),
+        Step::Overwrite(_, last) => last.commit_ts.next().0,
         _ => 0,
     });
     let pushed_ts = pushed_ts.max().unwrap_or(0);
@@ -333,7 +406,7 @@ fn commit_mode(
     });
     let adds = steps
         .iter()
-        .any(|planned| matches!(planned.step, Step::Write(..)));
+        .any(|planned| matches!(planned.step, Step::Write(..) | Step::Overwrite(..)));
     let may_use_one_pc = is_one_pc(request) && held.clone().next().is_none();
     let is_repeated = !adds && !may_use_one_pc && held.clone().all(|is_async| is_async);
     if request.use_async_commit && is_repeated {
@@ -406,9 +479,11 @@ fn lock_lost(start_ts: Ts) -> KeyError {
     ))
 }
 
+/// `expected_lock` is the `for_update_ts` that the client expects of its pessimistic lock, if it names one.
 fn check_mutation(
     request: &PrewriteRequest,
     index: usize,
+    expected_lock: Option<Ts>,
     reader: &KeyReader<'_>,
 ) -> Result<Result<Step, KeyError>, ReadError> {
     let start_ts = Ts(request.start_version);
@@ -430,7 +505,9 @@ fn check_mutation(
     }
     // A delayed copy of this request can arrive after the transaction has ended. A new lock would let it
     // commit twice, or after its rollback.
-    let status = if planted::is(Planted::RepeatedPrewriteLocks) {
+    let status = if planted::is(Planted::RepeatedPrewriteLocks)
+        || (is_blind(request) && planted::is(Planted::BlindSkipsStatus))
+    {
         TxnStatus::Unknown
     } else {
         reader.txn_status(start_ts)?
@@ -449,6 +526,17 @@ fn check_mutation(
         }
         TxnStatus::Unknown => {}
     }
+    let latest = reader.latest()?;
+    let last = latest.as_ref().map(Version::last_commit);
+    let newer = last.filter(|last| last.commit_ts > start_ts);
+    // An optimistic transaction that has lost is told so even if the key is locked again. It would otherwise poll a
+    // hot key until its timeout.
+    if let Some(newer) = newer
+        && request.for_update_ts == 0
+        && newer.commit_ts > Ts(request.overwrites_until)
+    {
+        return Ok(Err(optimistic_conflict(request, mutation, newer)));
+    }
     if let Some(lock) = other {
         return Ok(Err(match pessimistic_action(request, index) {
             Some(PessimisticAction::DoPessimisticCheck) => lock_lost(start_ts),
@@ -459,10 +547,18 @@ fn check_mutation(
             None => locked(&mutation.key, &lock),
         }));
     }
-    let latest = reader.latest()?;
-    let last = latest.as_ref().map(Version::last_commit);
+    if is_blind(request)
+        && let Some(newer) = newer
+        && let Some(kind) = kind(mutation)?
+    {
+        return Ok(Ok(Step::Overwrite(kind, newer)));
+    }
     let checked = match &own {
-        Some(own) => check_for_update_ts(request, index, own),
+        // The lock was lost and taken again, so the client may have read an older value.
+        Some(own) if expected_lock.is_some_and(|expected| expected != Ts(own.for_update_ts)) => {
+            Err(lock_lost(start_ts))
+        }
+        Some(_) => Ok(()),
         None => check_write_conflict(request, index, last),
     };
     let asserts = checks_assertion(request, index, own.is_some());
@@ -475,22 +571,7 @@ fn check_mutation(
     }))
 }
 
-/// Checks that the pessimistic lock has the `for_update_ts` that the client expects.
-fn check_for_update_ts(
-    request: &PrewriteRequest,
-    index: usize,
-    own: &LockRecord,
-) -> Result<(), KeyError> {
-    let mut constraints = request.for_update_ts_constraints.iter();
-    let constraint = constraints.find(|constraint| constraint.index as usize == index);
-    if constraint.is_some_and(|one| one.expected_for_update_ts != own.for_update_ts) {
-        Err(lock_lost(Ts(request.start_version)))
-    } else {
-        Ok(())
-    }
-}
-
-/// Checks an unlocked key for a write conflict. An expected pessimistic lock may be missing because
+/// Checks an unlocked key of a pessimistic transaction for a write conflict. An expected lock may be missing because
 /// a resolver considered it abandoned.
 fn check_write_conflict(
     request: &PrewriteRequest,
@@ -513,10 +594,10 @@ fn check_write_conflict(
         }
         Some(PessimisticAction::SkipPessimisticCheck) => Err(lock_lost(start_ts)),
         _ if last.commit_ts <= start_ts => Ok(()),
-        action => {
+        _ => {
             let key = &request.mutations[index].key;
             let primary = &request.primary_lock;
-            let reason = action.map_or(Reason::Optimistic, |_| Reason::LazyUniquenessCheck);
+            let reason = Reason::LazyUniquenessCheck;
             Err(conflict(key, primary, start_ts, last, reason))
         }
     }

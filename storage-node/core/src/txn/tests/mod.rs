@@ -6,6 +6,7 @@ mod gc;
 mod randomized;
 
 use super::commands;
+use crate::mvcc::cached_get::CachedReader;
 use crate::mvcc::reader::MvccReader;
 use crate::region::concurrency_manager::MemoryLocks;
 use crate::region::layout;
@@ -233,7 +234,8 @@ impl Fixture {
             meanwhile();
             found
         };
-        crate::mvcc::reader::get_cached(lookup, &self.region, request)
+        let region = &self.region;
+        CachedReader { lookup, region }.get(request)
     }
 
     /// Formats a scan page as `key=value`, or `key?` for a locked key.
