@@ -5,9 +5,14 @@ use std::time::Duration;
 /// The start of an attempt's error if a live transaction holds a lock.
 pub(crate) const LOCKED: &str = "another transaction holds a lock";
 
+/// The start of the text of [`crate::TransactionError::Conflict`].
+pub(crate) const CONFLICT: &str = "the transaction conflicts with another one";
+
 fn advice(last: &str) -> &'static str {
     if last.starts_with(LOCKED) {
         "Try again once that transaction has ended"
+    } else if last.starts_with(CONFLICT) {
+        "Look for hot keys with `yadkv ctl contention`, and write fewer of them in one transaction"
     } else {
         "Check the cluster, then try again"
     }

@@ -25,6 +25,18 @@ pub enum Planted {
     ValidationKeepsPushed,
     /// A key that was read and then locked is not validated, although it had changed in between.
     LateLockValidates,
+    /// A key whose prewrite got no response is not rolled back.
+    LostPrewriteNotRolledBack,
+    /// An escalated attempt reads at its start timestamp, which is older than its locks.
+    LockedReadsMixSnapshots,
+    /// A transaction that has read is sent as a blind write.
+    ReaderMarkedBlind,
+    /// A blind write reports a conflict although an attempt without a response may still commit.
+    BlindConflictTrusted,
+    /// A blind write may overwrite any later commit.
+    BlindWaiverUnbounded,
+    /// `retry` never locks the keys of a transaction that has lost a conflict.
+    NeverEscalates,
 }
 
 #[cfg(feature = "planted-bugs")]

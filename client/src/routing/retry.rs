@@ -235,6 +235,11 @@ impl RetryBudget {
     /// Records that part of the call has succeeded, and resets the backoff.
     pub(crate) fn progress(&mut self, options: &Options) {
         self.partly_done = true;
+        self.reset_backoff(options);
+    }
+
+    /// Makes the next backoff the shortest one.
+    pub(crate) fn reset_backoff(&mut self, options: &Options) {
         self.next_backoff = options.backoff_min;
         self.quick = 0;
     }

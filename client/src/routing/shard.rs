@@ -56,6 +56,9 @@ impl Item for kvrpcpb::KvPair {
     }
 }
 
+/// Is called for each request whose effect is known: with its response, or with `None` if it was not executed.
+pub(crate) type OnKnown<'a, T> = dyn Fn(&[T], Option<&StoreResponse>) + Sync + 'a;
+
 struct Shard<T> {
     route: Arc<Route>,
     items: Vec<T>,
@@ -86,7 +89,7 @@ impl Router {
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
     ) -> Result<Vec<(Vec<T>, StoreResponse)>> {
         let mut budget = self.budget(call, effect);
-        self.send_all(&mut budget, items, make).await
+        self.send_all(&mut budget, items, make, &|_, _| {}).await
     }
 
     /// Works like [`Self::send_sharded`], with the caller's retry budget.
@@ -95,6 +98,7 @@ impl Router {
         budget: &mut RetryBudget,
         items: Vec<T>,
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
+        on_known: &OnKnown<'_, T>,
     ) -> Result<Vec<(Vec<T>, StoreResponse)>> {
         let bytes_max = T::shard_bytes_max(items.iter().map(Item::bytes).sum());
         let mut placed: Vec<_> = items
@@ -113,7 +117,10 @@ impl Router {
                     let mut tried = Vec::with_capacity(shards.len());
                     let mut shards = shards.into_iter();
                     for shard in &mut shards {
-                        tried.push(self.send_shard(budget.clone(), shard, &make).await);
+                        tried.push(
+                            self.send_shard(budget.clone(), shard, &make, on_known)
+                                .await,
+                        );
                         // The region's remaining shards would fail for the same reason.
                         if tried.last().is_some_and(|(_, result)| result.is_err()) {
                             break;
@@ -160,13 +167,18 @@ impl Router {
         budget: &mut RetryBudget,
         items: &[T],
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
+        on_known: &OnKnown<'_, T>,
     ) -> Result<Option<StoreResponse>> {
         loop {
             let mut shards = self.shards(budget, items.to_vec(), SHARD_BYTES_MAX).await?;
             let Some(shard) = shards.pop().filter(|_| shards.is_empty()) else {
                 return Ok(None);
             };
-            match self.send_shard(budget.clone(), shard, &make).await.1 {
+            match self
+                .send_shard(budget.clone(), shard, &make, on_known)
+                .await
+                .1
+            {
                 Ok(answer) => return Ok(Some(answer)),
                 Err(Failure::Final(error) | Failure::Denied(error)) => return Err(error),
                 Err(Failure::Retryable(retry)) => budget.backoff(retry).await?,
@@ -179,6 +191,7 @@ impl Router {
         mut budget: RetryBudget,
         shard: Shard<T>,
         make: &(impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync),
+        on_known: &OnKnown<'_, T>,
     ) -> (Vec<T>, std::result::Result<StoreResponse, Failure>) {
         let result = self
             .attempt_any(&mut budget, &shard.route, |context| {
@@ -193,6 +206,12 @@ impl Router {
             Failure::Final(Error::OutcomeUnknown { last, .. }) => Retry::unknown(last).into(),
             failure => failure,
         });
+        match &result {
+            Ok(response) => on_known(&shard.items, Some(response)),
+            Err(Failure::Denied(_)) => on_known(&shard.items, None),
+            Err(Failure::Retryable(retry)) if !retry.maybe_executed => on_known(&shard.items, None),
+            Err(Failure::Retryable(_) | Failure::Final(_)) => {}
+        }
         (shard.items, result)
     }
 

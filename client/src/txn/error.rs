@@ -1,6 +1,6 @@
 //! Transaction errors, classified by what the application should do next.
 
-use crate::error::{Error, quote};
+use crate::error::{CONFLICT, Error, quote};
 use bytes::Bytes;
 use yadkv_proto::kvrpcpb::KeyError;
 
@@ -27,10 +27,7 @@ use yadkv_proto::kvrpcpb::KeyError;
 pub enum TransactionError {
     /// Another transaction wrote a key after this one started, or rolled this one back after its
     /// locks expired. For a serializable transaction, that may be a key that it has only read. Nothing was committed. Retry in a new transaction.
-    #[error(
-        "the transaction conflicts with another one at key {}: retry the transaction",
-        quote(key)
-    )]
+    #[error("{CONFLICT} at key {}: retry the transaction", quote(key))]
     Conflict {
         /// One of the conflicting keys, or the start of a scanned range from which a key was deleted.
         key: Bytes,

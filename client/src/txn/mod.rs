@@ -11,7 +11,9 @@ mod background;
 mod change;
 mod commit;
 mod error;
+mod escalation;
 mod isolation;
+mod latest;
 mod lock_resolver;
 mod lock_wait;
 mod pages;
@@ -36,8 +38,10 @@ use crate::tso::{Timestamp, Tso};
 use crate::watch::WatchBuilder;
 use background::Background;
 use bytes::Bytes;
+use escalation::Escalation;
 use lock_resolver::StatusCache;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
@@ -63,6 +67,7 @@ use yadkv_proto::kvrpcpb::Context;
 pub struct TransactionClient {
     shared: Arc<Shared>,
     isolation: Isolation,
+    escalates: bool,
 }
 
 /// The state that all transactions of a client share.
@@ -84,6 +89,7 @@ impl TransactionClient {
         Self {
             shared: Arc::new(shared),
             isolation: Isolation::default(),
+            escalates: true,
         }
     }
 
@@ -99,8 +105,27 @@ impl TransactionClient {
     #[must_use]
     pub fn with_isolation(&self, isolation: Isolation) -> Self {
         Self {
-            shared: self.shared.clone(),
             isolation,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client whose [`retry`](Self::retry) takes no locks, and backs off between attempts instead. It
+    /// shares everything else with this one.
+    ///
+    /// Use it for work that is slow, or that writes its own keys through another transaction. On a hot key such a call
+    /// may lose every attempt.
+    ///
+    /// ```no_run
+    /// # fn example(client: yadkv_client::Client) {
+    /// let optimistic = client.transactions().without_escalation();
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn without_escalation(&self) -> Self {
+        Self {
+            escalates: false,
+            ..self.clone()
         }
     }
 
@@ -115,7 +140,7 @@ impl TransactionClient {
     /// # }
     /// ```
     pub async fn begin(&self) -> TransactionResult<Transaction> {
-        Ok(Transaction::new(self.shared.clone(), self.isolation))
+        Ok(Transaction::new(self.shared.clone(), self.isolation, false))
     }
 
     /// Returns a read-only snapshot of the data that was committed at `timestamp`.
@@ -182,6 +207,10 @@ impl TransactionClient {
     ///
     /// `work` may run several times, so it should have no side effects outside the transaction.
     ///
+    /// After a conflict, the next attempt first locks the keys that the last one wrote, and waits its turn for them.
+    /// It therefore succeeds even on a hot key, but other writers of those keys wait while `work` runs. See
+    /// [`without_escalation`](Self::without_escalation).
+    ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
     /// let count = client
@@ -201,20 +230,48 @@ impl TransactionClient {
         mut work: impl FnMut(Transaction) -> F,
     ) -> TransactionResult<T> {
         let mut budget = self.shared.router.budget("transaction", Effect::Read);
+        let mut escalation = Escalation::new(self.escalates);
         loop {
-            let transaction = self.begin().await?;
-            let done = match work(transaction.clone()).await {
-                Ok(done) => transaction.commit().await.map(|_| done),
-                Err(error) => Err(error),
-            };
-            match done {
-                Err(error) if error.is_retryable() => {
-                    let retry = Retry::not_executed(Backoff::Exponential, error.to_string());
-                    budget.backoff(retry).await?;
-                }
+            budget.attempt()?;
+            let error = match self.attempt(&mut escalation, &mut work).await {
+                Err(error) if error.is_retryable() => error,
                 done => return done,
+            };
+            if let TransactionError::Conflict { key } = &error {
+                escalation.on_conflict(&self.shared, key);
             }
+            // An escalated attempt waits in the stores' queues instead.
+            let backoff = if escalation.is_due() {
+                Backoff::None
+            } else {
+                Backoff::Exponential
+            };
+            budget
+                .backoff(Retry::not_executed(backoff, error.to_string()))
+                .await?;
         }
+    }
+
+    async fn attempt<T, F: Future<Output = TransactionResult<T>>>(
+        &self,
+        escalation: &mut Escalation,
+        work: &mut impl FnMut(Transaction) -> F,
+    ) -> TransactionResult<T> {
+        let transaction = loop {
+            let transaction =
+                Transaction::new(self.shared.clone(), self.isolation, escalation.yields());
+            if !escalation.is_due() || escalation.prepare(&transaction).await? {
+                break transaction;
+            }
+        };
+        let done = work(transaction.clone()).await?;
+        // The work has committed by itself. An error would make the application repeat it.
+        if transaction.0.has_committed.load(Ordering::Relaxed) {
+            return Ok(done);
+        }
+        escalation.on_commit(&transaction);
+        transaction.commit().await?;
+        Ok(done)
     }
 }
 

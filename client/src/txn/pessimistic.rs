@@ -18,17 +18,21 @@
 use super::commit::{HEARTBEAT_INTERVAL, heartbeat, ttl_ms};
 use super::transaction::{Inner, ended};
 use super::{Transaction, TransactionError, TransactionResult, without_effect};
+use crate::error::Error;
 use crate::routing::retry::Effect;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join_all;
 use std::sync::Arc;
+use std::time::Duration;
 use yadkv_proto::kvrpcpb::{
     Mutation, Op, PessimisticLockRequest, PessimisticLockResponse, PessimisticLockWakeUpMode,
     PessimisticRollbackRequest,
 };
 
 const CALL: &str = "transaction lock";
+/// The longest time for which a store lets a lock request wait.
+const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl Transaction {
     /// Acquires a pessimistic lock on a key and returns its latest value, which may be newer than
@@ -83,22 +87,36 @@ impl Transaction {
     }
 
     async fn acquire_lock(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
+        let key = self.0.shared.router.keyspace.wire_key(key);
+        self.0.locks.lock().unrequested.remove(&key);
+        self.lock_wire_key(&key, LockValue::Returned).await
+    }
+
+    pub(super) async fn lock_wire_key(
+        &self,
+        key: &Bytes,
+        value: LockValue,
+    ) -> TransactionResult<Option<Bytes>> {
         if self.0.writes.lock().has_ended() {
             return Err(ended(CALL));
         }
-        let start = self.start().await?.version();
-        let key = self.0.shared.router.keyspace.wire_key(key);
+        let start = self.start_version().await?;
         let (is_first, primary) = {
             let mut locks = self.0.locks.lock();
             let is_first = locks.primary.is_none();
             (is_first, locks.primary.get_or_insert(key.clone()).clone())
         };
-        let guard = AbortGuard {
+        let mut guard = AbortGuard {
             inner: &self.0,
-            key: &key,
+            key: Some(key),
             start,
         };
-        let found = self.0.lock(start, &key, &primary).await?;
+        let found = self.0.lock(start, key, &primary, value).await;
+        // Access control would refuse the key's release too, and with it that of the other locks.
+        if matches!(found, Err(TransactionError::Client(Error::Refused { .. }))) {
+            guard.key = None;
+        }
+        let found = found?;
         // The lock is acquired and recorded, so the guard must not abort the transaction.
         std::mem::forget(guard);
         if is_first {
@@ -108,19 +126,28 @@ impl Transaction {
     }
 }
 
+/// Says whether a lock request asks for the key's value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockValue {
+    Returned,
+    Omitted,
+}
+
 /// Aborts the transaction if a lock request fails or is cancelled. The key is released too, because
 /// the store may have locked it.
 struct AbortGuard<'a> {
     inner: &'a Inner,
-    key: &'a Bytes,
+    /// `None` if the request was refused.
+    key: Option<&'a Bytes>,
     start: u64,
 }
 
 impl Drop for AbortGuard<'_> {
     fn drop(&mut self) {
-        let mut locks = self.inner.locks.lock();
-        locks.keys.entry(self.key.clone()).or_insert(self.start);
-        drop(locks);
+        if let Some(key) = self.key {
+            let mut locks = self.inner.locks.lock();
+            locks.keys.entry(key.clone()).or_insert(self.start);
+        }
         self.inner.writes.lock().end();
         self.inner.release_locks();
     }
@@ -132,8 +159,12 @@ impl Inner {
         start: u64,
         key: &Bytes,
         primary: &Bytes,
+        value: LockValue,
     ) -> TransactionResult<Option<Bytes>> {
         let shared = &self.shared;
+        let options = &shared.router.options;
+        // The store must report a lock before the attempt times out, or a dead client's lock is never resolved.
+        let wait = STORE_WAIT_MAX.min(options.attempt_timeout / 2);
         // A prewrite keeps this bound, with which readers can push the commit. A serializable transaction
         // decides only then whether they may.
         let min_commit_ts = if self.reads.is_enabled() {
@@ -158,13 +189,20 @@ impl Inner {
                 // conflict.
                 for_update_ts: start,
                 is_first_lock: key == primary,
-                return_values: true,
+                return_values: value == LockValue::Returned,
+                check_existence: true,
+                wait_timeout: wait.as_millis().max(1) as i64,
                 min_commit_ts,
                 wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
                 ..Default::default()
             };
+            let sent_at = shared.router.runtime.now();
             let sent = shared.point(&mut budget, key, |context| request(context).into());
             let response: PessimisticLockResponse = sent.await.map_err(without_effect)?;
+            // The store has done the waiting. A long backoff would only let younger transactions pass.
+            if shared.router.runtime.now().since(sent_at) >= wait {
+                budget.reset_backoff(options);
+            }
             let is_granted = response.errors.is_empty();
             for error in response.errors {
                 let Some(lock) = &error.locked else {
@@ -181,26 +219,34 @@ impl Inner {
                 let since = result.locked_with_conflict_ts.max(start);
                 // The first grant counts. A later one differs only if the lock was lost and another
                 // transaction has committed in between, which must fail the prewrite.
-                self.locks.lock().keys.entry(key.clone()).or_insert(since);
+                let mut locks = self.locks.lock();
+                locks.keys.entry(key.clone()).or_insert(since);
+                if result.existence {
+                    locks.existing.insert(key.clone());
+                }
                 return Ok(result.existence.then_some(result.value));
             }
         }
     }
 
     fn ttl_ms(&self) -> u64 {
-        let began = self.view.get().map(|view| view.began);
+        let began = self.origin.get().map(|origin| origin.began);
         ttl_ms(&self.shared, began.unwrap_or_default())
     }
 
     /// Releases all pessimistic locks in the background.
-    fn release_locks(&self) {
+    pub(super) fn release_locks(&self) {
         let locks = std::mem::take(&mut *self.locks.lock());
-        let Some(view) = self.view.get().filter(|_| !locks.keys.is_empty()) else {
+        self.release(locks.keys.into_keys().collect());
+    }
+
+    /// Releases the pessimistic locks on some keys in the background.
+    pub(super) fn release(&self, keys: Vec<Bytes>) {
+        let Some(origin) = self.origin.get().filter(|_| !keys.is_empty()) else {
             return;
         };
         let shared = self.shared.clone();
-        let start = view.snapshot.timestamp().version();
-        let keys: Vec<Bytes> = locks.keys.into_keys().collect();
+        let start = origin.timestamp.version();
         let release_locks = async move {
             let call = "transaction unlock";
             let make = |context, keys| {

@@ -83,6 +83,14 @@ impl ReadRecorder {
         }
     }
 
+    /// Returns the keys that were read one by one, unless there are more than `count_max`.
+    pub(super) fn keys_up_to(&self, count_max: usize) -> Vec<Bytes> {
+        match self.0.as_ref().map(|reads| reads.lock()) {
+            Some(reads) if reads.keys.len() <= count_max => reads.keys.keys().cloned().collect(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Returns the reads so far, and forgets them.
     pub(super) fn take(&self) -> ReadSet {
         match &self.0 {

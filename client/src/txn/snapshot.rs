@@ -3,7 +3,7 @@
 //! A lock may belong to a transaction that commits at or below the snapshot's timestamp, so a read
 //! that encounters one resolves it and retries.
 
-use super::lock_resolver::Resolution;
+use super::lock_resolver::{Resolution, SMALL_TXN_KEYS};
 use super::lock_wait::LockWaiter;
 use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::planted::{self, Planted};
@@ -12,7 +12,7 @@ use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use yadkv_proto::extensionpb::Transaction;
 use yadkv_proto::kvrpcpb::{
@@ -215,12 +215,37 @@ impl Snapshot {
                     errors.push(*error);
                 }
             }
-            if let Some(error) = most_severe(errors) {
-                reads = Effect::Read;
-                self.handle_key_error(&mut budget, error).await?;
-            }
+            reads = Effect::Read;
+            self.handle_key_errors(&mut budget, errors).await?;
         }
         Ok(found)
+    }
+
+    /// Resolves the locks that blocked a batch, until one makes it wait. Another error ends the read first.
+    async fn handle_key_errors(
+        &self,
+        budget: &mut RetryBudget,
+        mut errors: Vec<KeyError>,
+    ) -> TransactionResult<()> {
+        errors.sort_by_key(|error| error.locked.is_some());
+        let mut dealt_with = BTreeSet::new();
+        for error in errors {
+            let Some(lock) = &error.locked else {
+                return Err(self.failed(budget.call, error));
+            };
+            if dealt_with.contains(&lock.lock_version) {
+                continue;
+            }
+            match self.handle_lock(budget, lock).await? {
+                Resolution::Alive => break,
+                // A small transaction is resolved key by key.
+                Resolution::Resolved if lock.txn_size <= SMALL_TXN_KEYS => {}
+                Resolution::Resolved | Resolution::Pushed => {
+                    dealt_with.insert(lock.lock_version);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Resolves the lock that blocked a read, so that it can be retried. Other errors are returned.
@@ -232,21 +257,31 @@ impl Snapshot {
         let Some(lock) = &error.locked else {
             return Err(self.failed(budget.call, error));
         };
+        self.handle_lock(budget, lock).await?;
+        Ok(())
+    }
+
+    async fn handle_lock(
+        &self,
+        budget: &mut RetryBudget,
+        lock: &LockInfo,
+    ) -> TransactionResult<Resolution> {
         if let Some(waiter) = self.validates {
             return self.yield_to(budget, lock, waiter).await;
         }
         let resolution = self
             .shared
             .resolve_or_wait(budget, lock, self.timestamp.version())
-            .await;
-        if resolution.map_err(without_effect)? == Resolution::Pushed {
+            .await
+            .map_err(without_effect)?;
+        if resolution == Resolution::Pushed {
             let mut pushed = self.pushed.lock();
             if pushed.len() >= PUSHED_MAX {
                 pushed.pop_front();
             }
             pushed.push_back(transaction::of_lock(lock));
         }
-        Ok(())
+        Ok(resolution)
     }
 
     /// Treats a lock as a prewrite does. If validations pushed instead, two transactions that read each other's
@@ -256,24 +291,17 @@ impl Snapshot {
         budget: &mut RetryBudget,
         lock: &LockInfo,
         waiter: LockWaiter,
-    ) -> TransactionResult<()> {
+    ) -> TransactionResult<Resolution> {
         let resolution = self.shared.resolve_or_wait(budget, lock, 0).await;
-        let is_alive = resolution.map_err(without_effect)? == Resolution::Alive;
-        if is_alive && budget.elapsed() >= waiter.limit(lock) {
+        let resolution = resolution.map_err(without_effect)?;
+        if resolution == Resolution::Alive && budget.elapsed() >= waiter.limit(lock) {
             let key = self.shared.user_key(lock.key.clone());
             return Err(TransactionError::Conflict { key });
         }
-        Ok(())
+        Ok(resolution)
     }
 
     fn failed(&self, call: &'static str, error: KeyError) -> TransactionError {
         TransactionError::of(call, error, &Bytes::new(), |key| self.shared.user_key(key))
     }
-}
-
-/// Returns an error that ends the read if there is one, and otherwise the last lock.
-fn most_severe(errors: Vec<KeyError>) -> Option<KeyError> {
-    errors
-        .into_iter()
-        .max_by_key(|error| error.locked.is_none())
 }

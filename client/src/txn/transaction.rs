@@ -12,7 +12,8 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use yadkv_proto::key::KEY_BYTES_MAX;
 use yadkv_proto::time::Moment;
@@ -44,17 +45,33 @@ pub struct Transaction(pub(super) Arc<Inner>);
 /// The state that all clones of a transaction share.
 pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
-    /// Set by the first read.
-    pub(super) view: OnceLock<View>,
+    /// Set by the first read or lock.
+    pub(super) origin: OnceLock<Origin>,
+    /// Set together with the origin, except in an [escalated](super::escalation) attempt.
+    pub(super) snapshot: OnceLock<Snapshot>,
+    /// True in an attempt of `retry` that has a next one which can escalate.
+    pub(super) yields: bool,
+    pub(super) has_committed: AtomicBool,
     pub(super) reads: ReadRecorder,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
 }
 
-pub(super) struct View {
-    pub(super) snapshot: Snapshot,
-    /// The local time at which the start timestamp arrived.
+/// The start of a transaction.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    /// The start timestamp, which its locks carry.
+    pub(super) timestamp: Timestamp,
+    /// The local time at which that timestamp arrived.
     pub(super) began: Moment,
+}
+
+impl Origin {
+    pub(super) async fn fetch(shared: &Shared) -> TransactionResult<Self> {
+        let timestamp = shared.tso.timestamp().await?;
+        let began = shared.router.runtime.now();
+        Ok(Self { timestamp, began })
+    }
 }
 
 /// The write buffer.
@@ -72,6 +89,14 @@ impl Writes {
         self.has_ended
     }
 
+    /// Returns the keys of the mutations, unless there are more than `count_max`.
+    pub(super) fn keys_up_to(&self, count_max: usize) -> Vec<Bytes> {
+        if self.changes.len() > count_max {
+            return Vec::new();
+        }
+        self.changes.keys().cloned().collect()
+    }
+
     /// Takes the mutations and rejects further ones.
     pub(super) fn end(&mut self) -> BTreeMap<Bytes, Change> {
         self.has_ended = true;
@@ -87,6 +112,32 @@ pub(super) struct Locks {
     pub(super) primary: Option<Bytes>,
     /// The `for_update_ts` with which each key was first locked.
     pub(super) keys: BTreeMap<Bytes, u64>,
+    /// The keys that an escalation has locked, and the application has not.
+    pub(super) unrequested: BTreeSet<Bytes>,
+    /// The keys that had a value when they were locked.
+    pub(super) existing: BTreeSet<Bytes>,
+}
+
+impl Locks {
+    /// Returns a locked key that has a value and is to be inserted. TiKV's prewrite does not check such a key.
+    pub(super) fn find_duplicate(&self, changes: &BTreeMap<Bytes, Change>) -> Option<&Bytes> {
+        let is_inserted = |key: &&Bytes| matches!(changes.get(*key), Some(Change::Insert(_)));
+        self.existing.iter().find(is_inserted)
+    }
+
+    /// Removes and returns the unrequested keys that the commit does not need.
+    pub(super) fn take_unused(&mut self, changes: &BTreeMap<Bytes, Change>) -> Vec<Bytes> {
+        let has_commit = !changes.is_empty() || self.keys.len() > self.unrequested.len();
+        // The other locks name the primary, so it takes part in any commit.
+        let is_used = |key: &Bytes| {
+            changes.contains_key(key) || (has_commit && self.primary.as_ref() == Some(key))
+        };
+        let unused = Vec::from_iter(self.unrequested.iter().filter(|key| !is_used(key)).cloned());
+        for key in &unused {
+            self.keys.remove(key);
+        }
+        unused
+    }
 }
 
 /// A position in a transaction's writes, for [`Transaction::roll_back_to`].
@@ -109,21 +160,24 @@ pub(super) fn ended(call: &'static str) -> TransactionError {
 }
 
 impl Transaction {
-    pub(super) fn new(shared: Arc<Shared>, isolation: Isolation) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, isolation: Isolation, yields: bool) -> Self {
         let reads = match isolation {
             Isolation::Snapshot => ReadRecorder::default(),
             Isolation::Serializable => ReadRecorder::enabled(),
         };
         Self(Arc::new(Inner {
             shared,
-            view: OnceLock::new(),
+            origin: OnceLock::new(),
+            snapshot: OnceLock::new(),
+            yields,
+            has_committed: AtomicBool::new(false),
             reads,
             writes: Mutex::default(),
             locks: Mutex::default(),
         }))
     }
 
-    /// Returns the start timestamp, and takes the snapshot now if the transaction has not read yet.
+    /// Returns the timestamp at which the transaction reads, and takes the snapshot now if the transaction has not read yet.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -136,18 +190,26 @@ impl Transaction {
     }
 
     async fn snapshot(&self) -> TransactionResult<&Snapshot> {
-        let Inner { shared, view, .. } = &*self.0;
-        if let Some(view) = view.get() {
-            return Ok(&view.snapshot);
+        let inner = &*self.0;
+        if let Some(snapshot) = inner.snapshot.get() {
+            return Ok(snapshot);
         }
-        let timestamp = shared.tso.timestamp().await?;
-        let began = shared.router.runtime.now();
+        let fetched = Origin::fetch(&inner.shared).await?;
         // Concurrent first reads must agree on one timestamp.
-        let view = view.get_or_init(|| View {
-            snapshot: Snapshot::new(shared.clone(), timestamp),
-            began,
-        });
-        Ok(&view.snapshot)
+        let origin = inner.origin.get_or_init(|| fetched);
+        let snapshot = || Snapshot::new(inner.shared.clone(), origin.timestamp);
+        Ok(inner.snapshot.get_or_init(snapshot))
+    }
+
+    /// Returns the timestamp that the transaction's locks carry.
+    pub(super) async fn start_version(&self) -> TransactionResult<u64> {
+        match self.0.origin.get() {
+            Some(origin) => Ok(origin.timestamp.version()),
+            None => {
+                let snapshot = self.snapshot().await?;
+                Ok(snapshot.timestamp().version())
+            }
+        }
     }
 
     /// Returns a key's value, including this transaction's own writes.
@@ -253,7 +315,7 @@ impl Transaction {
     }
 
     /// Sets a key that must not exist. If it does, [`Transaction::commit`] fails with
-    /// [`TransactionError::AlreadyExists`].
+    /// [`TransactionError::AlreadyExists`]. A later `put` or `delete` of the key replaces the insert, and its check.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {

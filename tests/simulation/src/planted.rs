@@ -21,6 +21,12 @@ pub fn set(bug: Option<Planted>) {
             Some(Planted::ValidatesFoundKeysOnly) => Some(Sdk::ValidatesFoundKeysOnly),
             Some(Planted::ValidationKeepsPushed) => Some(Sdk::ValidationKeepsPushed),
             Some(Planted::LateLockValidates) => Some(Sdk::LateLockValidates),
+            Some(Planted::LostPrewriteNotRolledBack) => Some(Sdk::LostPrewriteNotRolledBack),
+            Some(Planted::LockedReadsMixSnapshots) => Some(Sdk::LockedReadsMixSnapshots),
+            Some(Planted::ReaderMarkedBlind) => Some(Sdk::ReaderMarkedBlind),
+            Some(Planted::BlindConflictTrusted) => Some(Sdk::BlindConflictTrusted),
+            Some(Planted::BlindWaiverUnbounded) => Some(Sdk::BlindWaiverUnbounded),
+            Some(Planted::NeverEscalates) => Some(Sdk::NeverEscalates),
             _ => None,
         });
     }

@@ -23,7 +23,7 @@ const SNAPSHOT_LIFETIME: Duration = Duration::from_secs(1);
 /// The snapshot that point reads use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadMode {
-    /// Each read begins its own transaction.
+    /// Each read is a transaction of its own.
     PerTransaction,
     /// All reads share a snapshot for [`SNAPSHOT_LIFETIME`].
     Shared,
@@ -70,7 +70,7 @@ impl Transactions {
 
     async fn get(&self, key: Bytes) -> TransactionResult<Option<Bytes>> {
         if self.reads == ReadMode::PerTransaction {
-            return self.client.begin().await?.get(key).await;
+            return self.client.get(key).await;
         }
         let young = |shared: &&(Instant, Snapshot)| shared.0.elapsed() < SNAPSHOT_LIFETIME;
         let shared = self.shared.lock().as_ref().filter(young).cloned();

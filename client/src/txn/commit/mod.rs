@@ -11,7 +11,8 @@
 //!
 //! If the response to a request that can commit the transaction is lost, the result is
 //! [`TransactionError::Undetermined`] and nothing is rolled back. A write conflict is final even if
-//! an earlier attempt is still in flight, because that attempt will encounter the same conflict.
+//! an earlier attempt is still in flight, because that attempt will encounter the same conflict. Only a
+//! [blind write](blind) needs more care.
 //!
 //! [`super::lock_wait`] says how long a commit waits for other transactions.
 //!
@@ -30,26 +31,33 @@
 //! The prewrites of an async commit run concurrently. Its timestamp is the greatest answer, so the reader
 //! at 17 was right not to see the new `z`.
 
+mod blind;
+mod finish;
 mod prewrite;
+mod reached;
 mod validated;
 
 use super::change::Change;
-use super::transaction::{Inner, Locks, Transaction, ended};
+use super::transaction::{Inner, Locks, Origin, Transaction, ended};
 use super::{Shared, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
+use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use prewrite::{AsyncCommit, Locking};
+use reached::ReachedKeys;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, CommitResponse, Mutation, Op, PrewriteRequest,
-    PrewriteResponse, TxnHeartBeatRequest, TxnHeartBeatResponse,
+    CommitRequest, CommitResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
+    TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use yadkv_proto::time::Moment;
 
@@ -75,6 +83,11 @@ struct Committer {
     began: Moment,
     /// The `for_update_ts` of each key that has a pessimistic lock.
     held: Arc<BTreeMap<Bytes, u64>>,
+    reached: Arc<ReachedKeys>,
+    /// True if a 1PC of the transaction is a [blind write](blind).
+    is_blind: bool,
+    /// True if a live lock ends the commit, because the next attempt will queue for the key.
+    yields: bool,
 }
 
 impl Transaction {
@@ -94,82 +107,111 @@ impl Transaction {
     /// # }
     /// ```
     pub async fn commit(self) -> TransactionResult<Timestamp> {
-        let Inner {
-            shared,
-            view,
-            reads,
-            writes,
-            locks,
-        } = &*self.0;
+        let inner = &*self.0;
         let mut changes = {
-            let mut writes = writes.lock();
+            let mut writes = inner.writes.lock();
             if writes.has_ended() {
                 return Err(ended(COMMIT));
             }
             writes.end()
         };
-        let Locks { primary, keys } = locks.lock().clone();
+        let mut locks = inner.locks.lock().clone();
+        if let Some(key) = locks.find_duplicate(&changes) {
+            inner.release_locks();
+            let key = inner.shared.user_key(key.clone());
+            return Err(TransactionError::AlreadyExists { key });
+        }
+        let unused = locks.take_unused(&changes);
         // A key that was only locked is prewritten too. That checks that its lock has lasted, and
         // lets the commit remove it.
-        for key in keys.keys() {
+        for key in locks.keys.keys() {
             changes.entry(key.clone()).or_insert(Change::Lock);
         }
+        let committed = if changes.is_empty() {
+            // A transaction that only reads is serializable at its snapshot.
+            self.start().await
+        } else {
+            inner.commit(changes, locks).await
+        };
+        // These locks have kept writers away from keys that the commit has validated.
+        inner.release(unused);
+        inner
+            .has_committed
+            .store(committed.is_ok(), Ordering::Relaxed);
+        committed
+    }
+}
+
+impl Inner {
+    async fn commit(
+        &self,
+        changes: BTreeMap<Bytes, Change>,
+        locks: Locks,
+    ) -> TransactionResult<Timestamp> {
+        let shared = &self.shared;
+        let reached = ReachedKeys::new(changes.keys().cloned().collect());
         let mut mutations: Vec<Mutation> = changes
             .into_iter()
             .map(|(key, change)| mutation(key, change))
             .collect();
-        if mutations.is_empty() {
-            // A transaction that only reads is serializable at its snapshot.
-            return self.start().await;
-        }
         // Pessimistic locks already name a primary, at which resolvers look for the outcome.
-        let is_primary = |one: &Mutation| primary.as_ref() == Some(&one.key);
+        let is_primary = |one: &Mutation| locks.primary.as_ref() == Some(&one.key);
         let first = mutations.iter().position(is_primary).unwrap_or(0);
         mutations.swap(0, first);
+        let known_origin = self.origin.get().copied();
         // A transaction that has read nothing gets its start timestamp only now.
-        let (start, began) = match view.get() {
-            Some(view) => (view.snapshot.timestamp(), view.began),
-            None => (shared.tso.timestamp().await?, shared.router.runtime.now()),
+        let origin = match known_origin {
+            Some(origin) => origin,
+            None => Origin::fetch(shared).await?,
         };
+        let has_read = known_origin.is_some();
+        let is_blind = (!has_read
+            || planted::is(Planted::ReaderMarkedBlind) && locks.keys.is_empty())
+            && blind::only_overwrites(&mutations);
         let committer = Committer {
             shared: shared.clone(),
-            start: start.version(),
+            start: origin.timestamp.version(),
             primary: mutations[0].key.clone(),
             size: mutations.len() as u64,
-            began,
-            held: Arc::new(keys),
+            began: origin.began,
+            held: Arc::new(locks.keys),
+            reached: Arc::new(reached),
+            is_blind,
+            yields: self.yields,
         };
-        let keys: Vec<Bytes> = mutations.iter().map(|one| one.key.clone()).collect();
         // The writes have ended, so a read that is recorded later cannot have influenced them.
-        let mut reads = reads.take();
-        committer.forget_checked_reads(&mut reads, &mutations);
+        let mut reads = self.reads.take();
+        let snapshot = self.snapshot.get();
+        if let Some(snapshot) = snapshot {
+            committer.forget_checked_reads(&mut reads, &mutations, snapshot);
+        }
         let protocol = async {
-            match view.get() {
-                Some(view) if !reads.is_empty() => {
-                    let commit = committer.commit_validated(mutations, &view.snapshot, &reads);
+            match snapshot {
+                Some(snapshot) if !reads.is_empty() => {
+                    let commit = committer.commit_validated(mutations, snapshot, &reads);
                     commit.await.map(Committed::TwoPhase)
                 }
-                view => committer.run(mutations, view.is_some()).await,
+                _ => committer.run(mutations, has_read).await,
             }
         };
-        let ended = committer.with_heartbeats(protocol).await;
-        match &ended {
-            // 1PC leaves no locks. An undetermined transaction may be committed, and a rollback of
-            // its remaining locks would then tear it apart.
-            Ok(Committed::OnePhase(_)) | Err(TransactionError::Undetermined { .. }) => {}
-            Ok(Committed::Async(commit)) => committer.finish_locks(keys, Some(*commit)),
-            // The first key is the primary, which is already committed.
-            Ok(Committed::TwoPhase(commit)) => {
-                committer.finish_locks(keys[1..].to_vec(), Some(*commit))
+        let keys = committer.reached.all();
+        match committer.with_heartbeats(protocol).await {
+            Ok(Committed::OnePhase(commit)) => Ok(commit),
+            Ok(Committed::Async(commit)) => {
+                committer.commit_in_background(keys.to_vec(), commit);
+                Ok(commit)
             }
-            // The error is returned below. A prewrite without a response may have locked its keys,
-            // so all are rolled back.
-            Err(_) => committer.finish_locks(keys, None),
-        }
-        match ended? {
-            Committed::OnePhase(commit)
-            | Committed::Async(commit)
-            | Committed::TwoPhase(commit) => Ok(commit),
+            Ok(Committed::TwoPhase(commit)) => {
+                let secondaries = keys.iter().filter(|key| **key != committer.primary);
+                committer.commit_in_background(secondaries.cloned().collect(), commit);
+                Ok(commit)
+            }
+            // The transaction may be committed, and a rollback of its remaining locks would then tear it apart.
+            Err(error @ TransactionError::Undetermined { .. }) => Err(error),
+            Err(error) => {
+                committer.roll_back_in_background();
+                Err(error)
+            }
         }
     }
 }
@@ -246,7 +288,7 @@ impl Committer {
             Ok(OnePhase::Prewritten) => Ok(None),
             Err(error) => Err(error),
         };
-        match ended {
+        let ended = match ended {
             Ok(Some(ended)) => Ok(ended),
             // All keys are locked, but a store has fallen back to 2PC, so nothing is committed yet.
             Ok(None) => self.commit_primary().await.map(Committed::TwoPhase),
@@ -261,6 +303,12 @@ impl Committer {
                 Err(TransactionError::Undetermined { last: reason })
             }
             Err(error) => Err(error),
+        };
+        match ended {
+            Err(error) if self.is_blind && budget.may_have_executed() => {
+                Err(self.settle_blind(error).await)
+            }
+            ended => ended,
         }
     }
 
@@ -277,11 +325,19 @@ impl Committer {
             let make = |context, mutations| {
                 PrewriteRequest {
                     try_one_pc: true,
+                    overwrites_until: if self.is_blind {
+                        self.overwrites_until()
+                    } else {
+                        0
+                    },
                     ..self.prewrite_request(context, mutations, Locking::AsyncCommit(async_commit))
                 }
                 .into()
             };
-            let sent = router.send_together(budget, mutations, make);
+            let on_known = |sent: &[Mutation], response: Option<&StoreResponse>| {
+                self.reached.on_known(sent, response)
+            };
+            let sent = router.send_together(budget, mutations, make, &on_known);
             let Some(answer) = sent.await.map_err(without_effect)? else {
                 return Ok(OnePhase::DoesNotFit);
             };
@@ -412,39 +468,6 @@ impl Committer {
             Either::Left((done, _)) => done,
             Either::Right((never, _)) => never,
         }
-    }
-
-    /// Commits the keys in the background, or rolls them back if `commit` is `None`.
-    fn finish_locks(&self, keys: Vec<Bytes>, commit: Option<Timestamp>) {
-        let this = self.clone();
-        if keys.is_empty() {
-            return;
-        }
-        let finish_locks = async move {
-            let router = &this.shared.router;
-            let call = "transaction follow-up";
-            let sent =
-                router.send_sharded(call, Effect::Checked, keys, |context, keys| match commit {
-                    Some(commit) => CommitRequest {
-                        context: Some(context),
-                        start_version: this.start,
-                        keys,
-                        commit_version: commit.version(),
-                        ..Default::default()
-                    }
-                    .into(),
-                    None => BatchRollbackRequest {
-                        context: Some(context),
-                        start_version: this.start,
-                        keys,
-                        ..Default::default()
-                    }
-                    .into(),
-                });
-            sent.await
-        };
-        // The outcome is decided, so a failure only leaves locks for a resolver.
-        self.shared.in_background(finish_locks);
     }
 }
 

@@ -1,16 +1,20 @@
 //! Builds and sends the prewrites of a commit, and deals with the locks that block them.
 
-use super::{Committer, PREWRITE, ttl_ms};
+use super::{Committer, PREWRITE, blind, ttl_ms};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
-use crate::txn::lock_resolver::{Resolution, SMALL_TXN_KEYS};
+use crate::txn::lock_resolver::{Resolution, SMALL_TXN_KEYS, has_expired};
 use crate::txn::lock_wait::LockWaiter;
 use crate::txn::{TransactionError, TransactionResult, without_effect};
 use bytes::Bytes;
 use std::collections::BTreeSet;
+use std::time::Duration;
+use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
-use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation, PrewriteRequest, PrewriteResponse};
+use yadkv_proto::kvrpcpb::{
+    Context, KeyError, LockInfo, Mutation, Op, PrewriteRequest, PrewriteResponse,
+};
 
 /// The prewrite fields that enable async commit and 1PC.
 pub(super) struct AsyncCommit {
@@ -43,7 +47,10 @@ impl Committer {
         while !mutations.is_empty() {
             let make =
                 |context, mutations| self.prewrite_request(context, mutations, locking).into();
-            let sent = router.send_all(budget, mutations, make).await;
+            let on_known = |sent: &[Mutation], response: Option<&StoreResponse>| {
+                self.reached.on_known(sent, response)
+            };
+            let sent = router.send_all(budget, mutations, make, &on_known).await;
             let mut again = Vec::new();
             for (sent, answer) in sent.map_err(without_effect)? {
                 let response: PrewriteResponse = expect(budget, answer)?;
@@ -69,6 +76,30 @@ impl Committer {
         }
     }
 
+    /// Returns how long a prewrite may wait for a live lock before it reports a conflict.
+    fn wait_limit(&self, lock: &LockInfo, is_one_phase: bool) -> Duration {
+        if !self.yields {
+            self.lock_waiter(is_one_phase).limit(lock)
+        } else if self.is_blind && is_one_phase {
+            // If blind writes yielded, one lock would make all later writers of the key escalate.
+            blind::WAIVER
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    /// Returns whether the commit yields to a lock without a status check, which would queue for the hot key too.
+    ///
+    /// An older prewrite is checked, because it has probably been committed before this transaction started.
+    fn yields_unasked(&self, lock: &LockInfo, is_one_phase: bool) -> bool {
+        let is_concurrent =
+            lock.lock_type() == Op::PessimisticLock || lock.lock_version > self.start;
+        self.yields
+            && self.wait_limit(lock, is_one_phase).is_zero()
+            && is_concurrent
+            && !has_expired(lock, self.start)
+    }
+
     /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
     pub(super) async fn handle_key_errors(
         &self,
@@ -91,18 +122,24 @@ impl Committer {
             if dealt_with.contains(&lock.lock_version) {
                 continue;
             }
+            let conflict = || TransactionError::Conflict {
+                key: self.shared.user_key(lock.key.clone()),
+            };
+            // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
+            let may_give_up = !prewrites.may_have_executed();
+            if may_give_up && self.yields_unasked(lock, is_one_phase) {
+                return Err(conflict());
+            }
             let resolution = self
                 .shared
                 .resolve_or_wait(budget, lock, 0)
                 .await
                 .map_err(without_effect)?;
-            // An earlier prewrite without a response could still commit the transaction, which a conflict would deny.
             if resolution == Resolution::Alive
-                && !prewrites.may_have_executed()
-                && budget.elapsed() >= self.lock_waiter(is_one_phase).limit(lock)
+                && may_give_up
+                && budget.elapsed() >= self.wait_limit(lock, is_one_phase)
             {
-                let key = self.shared.user_key(lock.key.clone());
-                return Err(TransactionError::Conflict { key });
+                return Err(conflict());
             }
             // The errors come from one region, where a large transaction is resolved all at once. A
             // live transaction needs only one backoff.
@@ -113,12 +150,14 @@ impl Committer {
         Ok(())
     }
 
+    /// Builds a request that is about to be sent, and counts its keys as reached.
     pub(super) fn prewrite_request(
         &self,
         context: Box<Context>,
         mutations: Vec<Mutation>,
         locking: Locking<'_>,
     ) -> PrewriteRequest {
+        self.reached.on_sending(&mutations);
         let check = |one: &Mutation| {
             if self.held.contains_key(&one.key) {
                 PessimisticAction::DoPessimisticCheck as i32

@@ -47,7 +47,7 @@ impl Committer {
                 continue;
             }
             let validation = Validation {
-                start: self.start,
+                start: snapshot.timestamp().version(),
                 at_commit: snapshot.for_validation(commit, own.clone(), self.lock_waiter(false)),
             };
             // The reads are valid only at this timestamp, so they are checked again after a push.
@@ -64,11 +64,17 @@ impl Committer {
     }
 
     /// Removes the keys from `reads` that the prewrite checks for commits above the snapshot, and keeps locked.
-    pub(super) fn forget_checked_reads(&self, reads: &mut ReadSet, mutations: &[Mutation]) {
+    pub(super) fn forget_checked_reads(
+        &self,
+        reads: &mut ReadSet,
+        mutations: &[Mutation],
+        snapshot: &Snapshot,
+    ) {
         for mutation in mutations {
             // A pessimistic lock is granted in spite of a newer commit, and its prewrite checks only the lock.
             let held_since = self.held.get(&mutation.key);
-            let has_newer_commit = held_since.is_some_and(|since| *since > self.start);
+            let has_newer_commit =
+                held_since.is_some_and(|since| *since > snapshot.timestamp().version());
             if !has_newer_commit || planted::is(Planted::LateLockValidates) {
                 reads.keys.remove(&mutation.key);
             }

@@ -189,7 +189,10 @@ impl Shared {
             .into()
         };
         let mut budget = self.router.budget(CALL, Effect::Checked);
-        let sent = self.router.send_all(&mut budget, keys, make).await;
+        let sent = self
+            .router
+            .send_all(&mut budget, keys, make, &|_, _| {})
+            .await;
         let mut locks = Vec::new();
         let mut ended = None;
         for (keys, answer) in sent.map_err(without_effect)? {
@@ -233,9 +236,18 @@ impl TransactionClient {
         Ok(attempt.await? == Resolution::Pushed)
     }
 
-    /// Waits until a lock's transaction has ended, and removes the lock.
+    /// Removes a lock that is in the way of a fence, if necessary after waiting until its transaction has ended.
     pub(crate) async fn wait_for_lock(&self, lock: &LockInfo) -> Result<()> {
         let mut budget = self.shared.router.budget(CALL, Effect::Read);
+        // Its transaction cannot prewrite behind the fence. The prewrite also checks that the lock has lasted, so
+        // removing it is safe at any time.
+        if lock.lock_type() == Op::PessimisticLock {
+            let keys = vec![lock.key.clone()];
+            return self
+                .shared
+                .roll_back_pessimistic(&mut budget, lock, keys)
+                .await;
+        }
         while self.shared.resolve_or_wait(&mut budget, lock, 0).await? != Resolution::Resolved {}
         Ok(())
     }

@@ -67,7 +67,7 @@ enum Status {
     AsyncCommit(Box<LockInfo>),
 }
 
-fn has_expired(lock: &LockInfo, now: u64) -> bool {
+pub(super) fn has_expired(lock: &LockInfo, now: u64) -> bool {
     let expires_ms = Ts(lock.lock_version)
         .physical_ms()
         .saturating_add(lock.lock_ttl);
