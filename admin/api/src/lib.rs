@@ -20,6 +20,7 @@ pub mod access;
 pub mod backup;
 pub mod balance;
 pub mod certificate;
+pub mod contention;
 pub mod gc;
 pub mod keyspace;
 pub mod member;

@@ -138,6 +138,11 @@ async fn request_with_failover<T: DeserializeOwned>(
                     without_leader = Some(member);
                 }
             }
+            Ok(Ok((StatusCode::NOT_FOUND, response))) if response.is_empty() => {
+                return Err(CliError(format!(
+                    "{member} does not serve {path}: it may run an older release"
+                )));
+            }
             Ok(Ok((_, response))) => return Err(CliError(text(&response))),
             Ok(Err(error)) => last = format!("{member}: {}", error_text::cause(&*error)),
             Err(_) => last = format!("{member} did not respond"),

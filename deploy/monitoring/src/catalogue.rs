@@ -32,7 +32,7 @@ const STORE: &[TopicPrefixes] = &[
         "Access control and quotas",
         &["access_", "over_quota", "certificate"],
     ),
-    ("Transactions", &["transaction_", "swept_"]),
+    ("Transactions", &["transaction_", "contended_", "swept_"]),
     ("Watches and stale reads", &["watch", "closed_", "stale_"]),
     ("Raft and its log", &["raft_", "worker_", "queue_"]),
     ("Apply", &["apply_"]),

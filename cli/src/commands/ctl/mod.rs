@@ -9,6 +9,7 @@ mod can_stop;
 mod check;
 mod cluster;
 mod config;
+mod contention;
 mod diagnose;
 mod gc;
 mod key_encoding;
@@ -128,6 +129,12 @@ enum CtlCommand {
         /// List at most this many locks.
         #[arg(long, default_value_t = 100)]
         limit: usize,
+    },
+    /// List the keys for which transactions have competed most in the last 10 to 20 s.
+    Contention {
+        /// List at most this many keys.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
+        limit: u8,
     },
     /// Show the lock and the MVCC versions of a transactional key.
     Mvcc {
@@ -391,6 +398,7 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::Locks {
             keyspace, limit, ..
         } => transactions::locks(pd, keyspace.clone(), *limit).await,
+        CtlCommand::Contention { limit } => contention::show(pd, usize::from(*limit)).await,
         CtlCommand::Mvcc { key, space } => transactions::mvcc(pd, space, key).await,
         CtlCommand::DebugBundle { output } => diagnose::bundle::write(pd, output.as_deref()).await,
         CtlCommand::Access { action } => access::run(pd, action.as_ref()).await,

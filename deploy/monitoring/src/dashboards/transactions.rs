@@ -49,6 +49,15 @@ pub fn dashboard() -> Dashboard {
                 rate("yadkv_store_transaction_refusals_total", "kind"),
             ),
             Panel::series(
+                "Is there a hot key?",
+                "Conflicts, locks met and queued commands on each store's most contended key. `yadkv ctl contention` names it.",
+                Unit::PerSecond,
+            )
+            .query(
+                "{{instance}}",
+                "yadkv_store_contended_key_events_per_minute{instance=~\"$instance\", rank=\"1\"} / 60",
+            ),
+            Panel::series(
                 "Do clients leave locks behind?",
                 "Lock resolver activity. Resolutions are rare unless clients die during their transactions.",
                 Unit::PerSecond,

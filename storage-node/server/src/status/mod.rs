@@ -9,11 +9,13 @@
 //! | `GET /regions/ID` | the status of the local replica |
 //! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
 //! | `GET /watches` | the watches, and the key ranges that record their history |
+//! | `GET /contention` | the keys for which transactions compete most |
 //! | `GET /activity` | recent throughput, p99 and errors, slow requests, and the watches that lag most |
 //! | `GET /access` | the version of the access policy, and the refusals |
 //! | `GET /config`, `PUT /config` | reads or changes the effective settings |
 
 mod activity;
+mod contention;
 mod live;
 mod problems;
 mod regions;
@@ -75,6 +77,7 @@ pub async fn serve(
         .route("/ready", get(ready))
         .route("/problems", get(problems::show))
         .route("/activity", get(activity::show))
+        .route("/contention", get(contention::show))
         .route("/watches", get(watches::list))
         .with_state(state.clone())
         .merge(live::routes(state.clone()))

@@ -45,6 +45,7 @@ pub struct Sources {
 pub struct Gauges {
     peers: IntGaugeVec,
     queues: IntGaugeVec,
+    contended_keys: IntGaugeVec,
     writes_rejected: IntGauge,
     write_limit: IntGauge,
     memory: IntGaugeVec,
@@ -87,6 +88,12 @@ impl Gauges {
                 "Length of the Raft workers' inboxes and of the read pool's queue.",
                 "Which thread pool is saturated?",
                 "queue",
+            )?,
+            contended_keys: gauges(
+                "contended_key_events_per_minute",
+                "Write conflicts, locks met and queued commands on each of the five most contended keys, over the last 10 to 20 s.",
+                "Is there a hot key? `yadkv ctl contention` names it.",
+                "rank",
             )?,
             writes_rejected: meters.gauge(about(
                 "writes_refused",
@@ -145,6 +152,7 @@ impl Gauges {
             };
             self.update_peers(&sources);
             self.update_queues(&sources);
+            self.update_contended_keys(&sources);
             let activity = sources.rocks.stats();
             let rows = sources.rows.stats();
             self.update_memory(&sources, &activity, rows);
@@ -188,6 +196,24 @@ impl Gauges {
         self.writes_rejected.set(refuses.into());
         self.write_limit
             .set(gauge_value(sources.handler.flow_control.rate()));
+    }
+
+    /// Anyone may read the metrics, so they name no key.
+    fn update_contended_keys(&self, sources: &Sources) {
+        const RANKS: [&str; 5] = ["1", "2", "3", "4", "5"];
+        let contended = sources
+            .handler
+            .dispatcher
+            .store_state
+            .regions
+            .contended_set();
+        let report = contended.keys.report(clock::moment(), RANKS.len());
+        for (index, rank) in RANKS.into_iter().enumerate() {
+            let events = report.keys.get(index).map_or(0, |key| key.counts.total());
+            let per_minute = u128::from(events) * 60_000 / report.covers.as_millis();
+            let gauge = self.contended_keys.with_label_values(&[rank]);
+            gauge.set(gauge_value(per_minute));
+        }
     }
 
     fn update_memory(&self, sources: &Sources, activity: &RocksStats, rows: RowCacheStats) {

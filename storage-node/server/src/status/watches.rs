@@ -84,7 +84,7 @@ fn recorded(kv: &dyn Engine) -> Result<Vec<RecordedRegion>, StoreError> {
 }
 
 /// Escapes a key as the command line does, which leaves quotes alone.
-fn escape(key: &[u8]) -> String {
+pub(super) fn escape(key: &[u8]) -> String {
     let one = |byte: &u8| match byte {
         b'"' | b'\'' => char::from(*byte).to_string(),
         _ => byte.escape_ascii().to_string(),
