@@ -10,6 +10,7 @@ pub(crate) struct Run {
     /// Operations per second.
     pub(crate) rate: f64,
     pub(crate) p50_us: f64,
+    pub(crate) p99_us: f64,
     /// The mean durations of log write, log sync, commit and apply, if the stores reported them.
     pub(crate) round_us: Option<[f64; 4]>,
 }
@@ -43,6 +44,7 @@ pub(crate) fn run_on(slower_ms: u32, arguments: &[String]) -> Run {
     Run {
         rate: number("ops_per_s"),
         p50_us: number("p50_us"),
+        p99_us: number("p99_us"),
         round_us: report.get("rounds").map(|rounds| {
             ["write_us", "sync_us", "commit_us", "apply_us"]
                 .map(|step| rounds[step].as_f64().expect("a number"))

@@ -20,6 +20,8 @@ pub(super) struct Case {
     clients: u32,
     /// The latency added to every fsync.
     slower_ms: u32,
+    /// The value of `--isolation`, if the case has one.
+    isolation: Option<&'static str>,
 }
 
 impl Case {
@@ -33,7 +35,10 @@ impl Case {
             ("warm-up", "1".to_owned()),
             ("seconds", SECONDS.to_owned()),
         ];
-        let flags = flags.map(|(name, value)| format!("--{name}={value}"));
+        let mut flags = flags
+            .map(|(name, value)| format!("--{name}={value}"))
+            .to_vec();
+        flags.extend(self.isolation.map(|level| format!("--isolation={level}")));
         run_on(self.slower_ms, &flags)
     }
 }
@@ -43,6 +48,7 @@ impl Case {
 pub(super) enum Quantity {
     Rate,
     P50,
+    P99,
 }
 
 impl Quantity {
@@ -50,6 +56,7 @@ impl Quantity {
         match self {
             Self::Rate => run.rate,
             Self::P50 => run.p50_us,
+            Self::P99 => run.p99_us,
         }
     }
 }
@@ -68,6 +75,7 @@ pub(super) const fn case(target: &'static str, load: &'static str, clients: u32)
         load,
         clients,
         slower_ms: 0,
+        isolation: None,
     }
 }
 
@@ -75,6 +83,13 @@ impl Case {
     /// Adds fsync latency to this case.
     pub(super) const fn slower(self, slower_ms: u32) -> Self {
         Self { slower_ms, ..self }
+    }
+
+    pub(super) const fn serializable(self) -> Self {
+        Self {
+            isolation: Some("serializable"),
+            ..self
+        }
     }
 }
 
@@ -129,24 +144,34 @@ impl Comparison {
             load,
             clients,
             slower_ms,
+            isolation,
         } = self.ours;
         let what = match self.what {
             Quantity::Rate => "throughput",
             Quantity::P50 => "p50",
+            Quantity::P99 => "p99",
         };
-        let other = self.theirs.target;
+        let level = isolation
+            .map(|level| format!(" {level}"))
+            .unwrap_or_default();
+        let mut other = self.theirs.target.to_owned();
+        if self.theirs.clients != clients {
+            other += &format!(" with {} clients", self.theirs.clients);
+        }
         let disk = match slower_ms {
             0 => String::new(),
             more => format!(", fsync +{more} ms"),
         };
-        format!("{load}, {clients} clients{disk}, {target} vs {other}: {what}")
+        format!("{load}, {clients} clients{disk}, {target}{level} vs {other}: {what}")
     }
 
     fn result(&self, ratios: Vec<f64>) -> Measurement {
         let measured = median(ratios);
         match self.what {
             Quantity::Rate => Measurement::at_least(self.name(), self.goal, measured, "×"),
-            Quantity::P50 => Measurement::at_most(self.name(), self.goal, measured, "×"),
+            Quantity::P50 | Quantity::P99 => {
+                Measurement::at_most(self.name(), self.goal, measured, "×")
+            }
         }
     }
 }

@@ -75,7 +75,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 25] = [
+const BENCHMARKS: [(&str, Measure); 26] = [
     ("idle", idle::measure),
     ("hibernation", hibernation::measure),
     ("balance", balance::measure),
@@ -97,6 +97,7 @@ const BENCHMARKS: [(&str, Measure); 25] = [
     ("access", access::measure),
     ("syncs", fsync_latency::measure),
     ("transactions", transactions::measure),
+    ("contention", transactions::contention),
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
     ("gc", gc::measure),

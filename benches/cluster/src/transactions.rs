@@ -20,7 +20,7 @@ const COMPARISONS: [Comparison; 5] = [
         Quantity::Rate,
         case("yadkv-txn", "get", 256),
         case("yadkv", "get", 256),
-        0.6,
+        0.95,
     ),
     comparison(
         Quantity::P50,
@@ -42,6 +42,34 @@ const COMPARISONS: [Comparison; 5] = [
     ),
 ];
 
+/// YCSB A has Zipfian keys, of which the hottest gets about 4 % of the operations. The transfers are uniform.
+const CONTENTION: [Comparison; 4] = [
+    comparison(
+        Quantity::Rate,
+        case("yadkv-txn", "a", 256),
+        case("yadkv", "a", 256),
+        0.4,
+    ),
+    comparison(
+        Quantity::P99,
+        case("yadkv-txn", "a", 256),
+        case("yadkv", "a", 256),
+        5.0,
+    ),
+    comparison(
+        Quantity::Rate,
+        case("yadkv-txn", "a", 256),
+        case("yadkv-txn", "a", 64),
+        1.0,
+    ),
+    comparison(
+        Quantity::Rate,
+        case("yadkv-txn", "transfer", 64).serializable(),
+        case("yadkv-txn", "transfer", 64),
+        0.9,
+    ),
+];
+
 const KEYS: u32 = 100_000;
 const VALUE_BYTES: usize = 1000;
 const LOAD: Load = Load {
@@ -56,6 +84,11 @@ const SECONDS_MAX: f64 = 60.0;
 
 pub(crate) fn measure() -> Vec<Measurement> {
     compare(&COMPARISONS)
+}
+
+/// Measures transactions on hot keys, and the cost of serializable isolation.
+pub(crate) fn contention() -> Vec<Measurement> {
+    compare(&CONTENTION)
 }
 
 /// Measures one transaction of 100 MB.

@@ -24,6 +24,7 @@ mod forged_records;
 mod fsync;
 mod full_log;
 mod garbage;
+mod hot_keys;
 mod import;
 mod manual;
 mod members;

@@ -13,6 +13,7 @@ use yadkv_proto::kvrpcpb::{ApiVersion, CommitRequest, Context, Mutation, Prewrit
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
 use yadkv_test_kit::backup::txn_pairs;
 use yadkv_test_kit::bank::{self, Tellers};
+use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::random::Random;
 use yadkv_test_kit::{Cluster, regions, seed, txn_split_key};
 use yadkv_verify::bank::Layout;
@@ -226,6 +227,47 @@ async fn connect_to_leader(
     let context = Some(Box::new(context));
     let address = format!("http://{}", store.address);
     (TikvClient::connect(address).await.unwrap(), context)
+}
+
+/// Each blind write is older than the one before, so the store needs timestamps from PD for all but the first.
+#[tokio::test(flavor = "multi_thread")]
+async fn blind_writes_that_arrive_in_reverse_commit_in_turn() {
+    let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
+    let client = regions::connect(&cluster).await;
+    let key = b"x\0\0\0k";
+    let (mut tikv, context) = connect_to_leader(&client, key).await;
+    let mut write_in_reverse = async || {
+        let mut starts = Vec::new();
+        for _ in 0..4 {
+            starts.push(client.timestamp().await.unwrap().version());
+        }
+        let mut commits = Vec::new();
+        for start_version in starts.into_iter().rev() {
+            let request = PrewriteRequest {
+                context: context.clone(),
+                mutations: vec![Mutation {
+                    key: key.to_vec().into(),
+                    ..Default::default()
+                }],
+                primary_lock: key.to_vec().into(),
+                start_version,
+                try_one_pc: true,
+                max_commit_ts: u64::MAX,
+                overwrites_until: u64::MAX,
+                ..Default::default()
+            };
+            let response = tikv.kv_prewrite(request).await.unwrap().into_inner();
+            commits.push(response.one_pc_commit_ts);
+        }
+        // A slow response of PD gives a conflict, and no timestamp.
+        (!commits.contains(&0)).then_some(commits)
+    };
+    let commits = wait_for("all blind writes commit", &mut write_in_reverse).await;
+    assert!(
+        commits.is_sorted_by(|earlier, later| earlier < later),
+        "{commits:?}"
+    );
+    cluster.assert_no_crashes();
 }
 
 /// The locks of a large transaction are resolved in bulk instead of one by one.

@@ -11,6 +11,7 @@ mod console;
 mod cross_site;
 mod deploy;
 mod disks;
+mod hot_keys;
 mod juicefs;
 mod lock_cleanup;
 mod mixed_clients;

@@ -170,6 +170,8 @@ async fn a_commit_with_a_foreign_key_is_refused_whatever_its_size() {
         let result = transaction.commit().await;
         let is_refused = matches!(result, Err(TransactionError::Client(Error::Refused { .. })));
         assert!(is_refused, "{keys} keys: {result:?}");
+        assert_eq!(client.wait_for_background(TIMEOUT).await, Ok(()));
+        assert_eq!(cluster.run_as(NODE, "ctl locks").unwrap(), "no locks\n");
     }
 
     // A validation stays within the grant, and finds nothing of the refused transactions.
@@ -180,6 +182,62 @@ async fn a_commit_with_a_foreign_key_is_refused_whatever_its_size() {
         Ok(pairs.len())
     });
     assert_eq!(written.await, Ok(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_needs_no_write_grant_for_a_key_it_reads_and_only_an_admin_sees_contended_keys() {
+    let commands = [
+        "keyspace create shop",
+        "access grant app write --keyspace shop --prefix a/",
+        "access grant app read --keyspace shop",
+        "access grant pricer write --keyspace shop",
+        "access grant watcher operator",
+    ];
+    let cluster = Secured::start(&[], &commands);
+    let pricer = &cluster.connect("pricer", "shop").await.transactions();
+    let client = cluster.connect("app", "shop").await.transactions();
+    let client = client.with_isolation(Isolation::Serializable);
+    let mut attempts = 0;
+    let copy = |transaction: yadkv_client::Transaction| {
+        attempts += 1;
+        let is_first = attempts == 1;
+        async move {
+            let price = transaction.get("price").await?;
+            if is_first {
+                // Of two writers that have read, the second gets a conflict.
+                let writers = [pricer.begin().await?, pricer.begin().await?];
+                for writer in &writers {
+                    writer.get("price").await?;
+                    writer.put("price", "2")?;
+                }
+                for (index, writer) in writers.into_iter().enumerate() {
+                    assert_eq!(writer.commit().await.is_ok(), index == 0);
+                }
+            }
+            transaction.put("a/copy", price.unwrap_or_default())
+        }
+    };
+    client.retry(copy).await.unwrap();
+
+    let rows = cluster.admin("contention");
+    let price = rows.iter().find(|row| row["key"] == "price").unwrap();
+    assert_eq!(
+        (&price["keyspace"], &price["conflicts"]),
+        (&"shop".into(), &1.into())
+    );
+    let hidden = cluster.run_as("watcher", "ctl contention").unwrap();
+    assert!(
+        hidden.contains("hidden") && !hidden.contains("price"),
+        "{hidden}"
+    );
+    assert_fails(
+        cluster.run_as("app", "ctl contention"),
+        "lacks the operator role",
+    );
+
+    assert_eq!(client.get("a/copy").await.unwrap().unwrap(), "2");
+    assert_eq!(client.wait_for_background(TIMEOUT).await, Ok(()));
+    assert_eq!(cluster.run_as(NODE, "ctl locks").unwrap(), "no locks\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

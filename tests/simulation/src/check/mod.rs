@@ -13,6 +13,7 @@
 //! | [`linearizable`] | at the end | The raw history of every key is linearizable. |
 //! | [`snapshot_isolation`] | at the end | Snapshot isolation, using timestamps. |
 //! | [`cycles`] | at the end | Snapshot isolation or serializability, using only the dependency graph. |
+//! | [`registers`] | at the end | Blind writes commit once and in real-time order, and reads return the latest. |
 //! | [`unique_insert`] | at the end | An insert succeeds only if its key is absent. |
 //! | [`rules`] | at the end | The placement that placement rules require. |
 //!
@@ -27,6 +28,7 @@ pub mod cycles;
 pub mod durability;
 pub mod invariants;
 pub mod mirror;
+pub mod registers;
 pub mod replicas;
 pub mod rules;
 pub mod snapshot_isolation;

@@ -2,9 +2,11 @@
 //! checkers read.
 
 pub mod bank;
+pub mod registers;
 pub mod unique_insert;
 
 use crate::history::bank::Bank;
+use crate::history::registers::Registers;
 use crate::history::unique_insert::Attempt;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -29,6 +31,8 @@ pub struct History {
     pub bank: Bank,
     /// The counter workload's outcomes.
     pub counts: Counts,
+    /// The blind writes and reads of the hot-key workload.
+    pub registers: Registers,
     /// The unique-insert workload's attempts.
     pub inserts: Vec<Attempt>,
     highest: u64,

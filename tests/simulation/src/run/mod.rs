@@ -12,6 +12,8 @@
 pub mod caches;
 pub mod convergence;
 pub mod hibernation;
+pub mod hot_key_races;
+pub mod hot_keys;
 pub mod late_commit;
 pub mod races;
 pub mod serializable;

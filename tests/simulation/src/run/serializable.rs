@@ -19,6 +19,8 @@ use yadkv_verify::rota::DOCTORS;
 const FAULT_TIME: Duration = Duration::from_secs(20);
 /// The time for the last transactions, which may wait for abandoned locks.
 const CONVERGE: Duration = Duration::from_secs(60);
+/// The accounts' workload goes on after the faults until it has this many commits.
+const COMMITS_MIN: usize = 50;
 /// The clients that use API V2, and so have transactions.
 const CLIENTS: [usize; 2] = [1, 3];
 
@@ -52,6 +54,11 @@ pub fn run(seed: u64, workload: Workload, isolation: Isolation) -> Result<Report
     unless_violated(world, |world| world.run_for(FAULT_TIME))?;
     world.heal();
     unless_violated(world, |world| world.run_for(QUIET))?;
+    if workload == Workload::Accounts {
+        // Faults and abandoned locks can take most of a seed's time, and a short history would prove little.
+        let has_enough = |world: &World| world.history.lock().bank.committed() >= COMMITS_MIN;
+        unless_violated(world, |world| world.run_until(CONVERGE, has_enough))?;
+    }
     world.history.lock().stop = true;
     let has_ended = |world: &World| world.history.lock().working == 0;
     if !unless_violated(world, |world| world.run_until(CONVERGE, has_ended))? {

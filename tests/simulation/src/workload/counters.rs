@@ -10,7 +10,7 @@ use yadkv_client::{Error, Transaction, TransactionError, TransactionResult};
 /// The counters start in different regions.
 const NUMBERS: [&str; 2] = ["count/c", "count/r"];
 
-fn number(value: Option<&Bytes>) -> u64 {
+pub(super) fn number(value: Option<&Bytes>) -> u64 {
     let text = value.and_then(|value| std::str::from_utf8(value).ok());
     // Map an invalid value to one that fails the check.
     text.map_or(0, |text| text.parse().unwrap_or(u64::MAX))

@@ -1,7 +1,7 @@
 //! Clients whose store calls pass through a hook, which can delay, drop or repeat a chosen request, or
 //! rewrite its response. Scripts use them for races that random faults rarely produce.
 
-use super::ClientTask;
+use super::{ClientTask, TIMEOUT};
 use crate::sdk_runtime::SimulatedRuntime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -30,6 +30,18 @@ impl StoreCall {
             .runtime
             .store(&self.address, self.request, self.timeout);
         sent.await
+    }
+
+    /// Fails the call at once, as a broken connection does. The request still reaches the store, after `delay`.
+    pub(crate) fn detach(self, delay: Duration) -> Answer {
+        let runtime = self.runtime.clone();
+        let deliver = async move {
+            self.runtime.sleep(delay).await;
+            // The response goes to the broken connection.
+            let _ = self.send().await;
+        };
+        runtime.spawn(deliver.boxed());
+        Err(CallError::Lost("the connection broke".into()))
     }
 
     /// Lets the call time out without reaching the store.
@@ -94,11 +106,24 @@ impl ClientTask {
     where
         F: Future<Output = Answer> + Send + 'static,
     {
+        self.intercepted_with_timeout(hook, TIMEOUT).await
+    }
+
+    pub(crate) async fn intercepted_with_timeout<F>(
+        &self,
+        hook: impl Fn(StoreCall) -> F + Send + Sync + 'static,
+        timeout: Duration,
+    ) -> TransactionClient
+    where
+        F: Future<Output = Answer> + Send + 'static,
+    {
         let hook: Hook = Arc::new(move |call| hook(call).boxed());
         let runtime = || Intercepted {
             runtime: Arc::new(self.runtime()),
             hook: hook.clone(),
         };
-        self.connect(runtime).await.transactions()
+        self.connect_with_timeout(runtime, timeout)
+            .await
+            .transactions()
     }
 }

@@ -9,6 +9,7 @@ pub mod caches;
 pub mod client_go;
 pub mod counters;
 pub mod crash_in_commit;
+pub mod hot_keys;
 pub mod intercept;
 pub mod legacy_resolver;
 pub mod raw;
@@ -40,6 +41,9 @@ use yadkv_client::{Api, Client, Options};
 /// The keys of each key space. There are few, so that clients contend.
 pub const KEYS: [&str; 6] = ["b", "q", "a", "h", "i", "p"];
 
+/// The timeout of a client's calls.
+const TIMEOUT: Duration = Duration::from_secs(6);
+
 /// One concurrent task of a simulated client.
 #[derive(Clone)]
 pub struct ClientTask {
@@ -70,9 +74,17 @@ impl ClientTask {
     }
 
     pub(crate) async fn connect<R: Runtime>(&self, runtime: impl Fn() -> R) -> Client {
+        self.connect_with_timeout(runtime, TIMEOUT).await
+    }
+
+    async fn connect_with_timeout<R: Runtime>(
+        &self,
+        runtime: impl Fn() -> R,
+        timeout: Duration,
+    ) -> Client {
         let options = Options {
             api: if self.v2 { Api::default() } else { Api::V1 },
-            timeout: Duration::from_secs(6),
+            timeout,
             // Some clients wait for a slow response, while others have already moved on to the next
             // leader.
             attempt_timeout: Duration::from_millis(if self.client < 2 { 500 } else { 3000 }),

@@ -11,7 +11,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use yadkv_client::Isolation::Serializable;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::serializable::{self, Workload};
-use yadkv_simulation::run::{caches, late_commit, races, run_untraced, watches};
+use yadkv_simulation::run::{
+    caches, hot_key_races, hot_keys, late_commit, races, run_untraced, watches,
+};
 use yadkv_simulation::{backup, recovery, seed, tenants};
 
 /// The number of seeds tried per bug.
@@ -39,6 +41,11 @@ pub(crate) const SKEWED_WRITES: Seeds = Seeds::of(Scenario::SkewedWrites);
 pub(crate) const ROTA: Seeds = Seeds::of(Scenario::Rota);
 pub(crate) const PUSHED_AFTER_VALIDATION: Seeds = Seeds::of(Scenario::PushedAfterValidation);
 pub(crate) const PUSHED_WRITER_COMMITS: Seeds = Seeds::of(Scenario::PushedWriterCommits);
+pub(crate) const HOT_KEYS: Seeds = Seeds::of(Scenario::HotKeys);
+pub(crate) const LOST_PREWRITE: Seeds = Seeds::of(Scenario::LostPrewrite);
+pub(crate) const BLIND_REVERSED: Seeds = Seeds::of(Scenario::BlindReversed);
+pub(crate) const BLIND_CONFLICT: Seeds = Seeds::of(Scenario::BlindConflict);
+pub(crate) const BLIND_UNDETERMINED: Seeds = Seeds::of(Scenario::BlindUndetermined);
 pub(crate) const CRASH_WITHOUT_PD: Seeds = Seeds::of(Scenario::CrashWithoutPd);
 pub(crate) const POWER_LOSS_WITHOUT_PD: Seeds = Seeds::of(Scenario::PowerLossWithoutPd);
 pub(crate) const MERGE_ON_ONE_STORE: Seeds = Seeds::of(Scenario::MergeOnOneStore);
@@ -60,6 +67,11 @@ enum Scenario {
     Rota,
     PushedAfterValidation,
     PushedWriterCommits,
+    HotKeys,
+    LostPrewrite,
+    BlindReversed,
+    BlindConflict,
+    BlindUndetermined,
     CrashWithoutPd,
     PowerLossWithoutPd,
     MergeOnOneStore,
@@ -84,6 +96,11 @@ impl Scenario {
             Self::Rota => serializable::run(seed, Workload::Rota, Serializable).err(),
             Self::PushedAfterValidation => serializable::pushed_after_validation(seed).err(),
             Self::PushedWriterCommits => serializable::pushed_writer_commits(seed).err(),
+            Self::HotKeys => hot_keys::run(seed).err(),
+            Self::LostPrewrite => hot_key_races::lost_prewrite(seed).err(),
+            Self::BlindReversed => hot_key_races::blind_writes_in_reverse(seed).err(),
+            Self::BlindConflict => hot_key_races::blind_write_conflicts(seed).err(),
+            Self::BlindUndetermined => hot_key_races::blind_write_is_undetermined(seed).err(),
             Self::CrashWithoutPd => watches::write_without_pd(seed, false).err(),
             Self::PowerLossWithoutPd => watches::write_without_pd(seed, true).err(),
             Self::MergeOnOneStore => watches::merge_on_one_store(seed).err(),

@@ -6,6 +6,7 @@ mod counting;
 mod deaths;
 mod disasters;
 mod fleet;
+mod hot_keys;
 mod races;
 mod random;
 mod scenarios;
