@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::time::Duration;
 use yadkv_proto::pdpb::{TsoRequest, TsoResponse};
 use yadkv_proto::ts::Ts;
-use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::group::Group;
 
 /// Maximum waiting groups. A further one continues without a block.
 pub const QUEUE: usize = 1024;

@@ -5,10 +5,10 @@
 //! that is about to go, because its client would otherwise poll the key and queue status checks for its latch.
 
 use super::commands::{WriteResult, pessimistic, prewrite};
-use super::scheduler::TxnCommand;
 use crate::mvcc::keys;
 use crate::region::lock_wait::{WaitFor, WaitKind};
 use crate::request::region_error;
+use crate::request::responder::Kind;
 use std::time::Duration;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{Context, LockInfo, Op, PrewriteRequest};
@@ -31,8 +31,13 @@ pub(super) struct Blocked {
     pub(super) response: StoreResponse,
 }
 
-/// Returns `None` if the command is answered without waiting.
-pub(super) fn blocked(command: &TxnCommand, result: &WriteResult) -> Option<Blocked> {
+/// Returns `None` if the command is answered without waiting. `pd_ms` is the time on PD's clock.
+pub(super) fn blocked(
+    request: &StoreRequest,
+    kind: Kind,
+    result: &WriteResult,
+    pd_ms: u64,
+) -> Option<Blocked> {
     if let Some(deferred) = result.deferred.first() {
         let error = region_error::lock_being_resolved(deferred.start_ts);
         return Some(Blocked {
@@ -43,10 +48,10 @@ pub(super) fn blocked(command: &TxnCommand, result: &WriteResult) -> Option<Bloc
             },
             kind: WaitKind::Command,
             timeout: pessimistic::WAIT_MAX,
-            response: command.responder.kind().rejected(error),
+            response: kind.rejected(error),
         });
     }
-    match (&command.request, &result.response) {
+    match (request, &result.response) {
         (StoreRequest::KvPessimisticLock(request), StoreResponse::KvPessimisticLock(response)) => {
             let lock = response.errors.first()?.locked.as_ref()?;
             Some(Blocked {
@@ -58,7 +63,7 @@ pub(super) fn blocked(command: &TxnCommand, result: &WriteResult) -> Option<Bloc
         }
         (StoreRequest::KvPrewrite(request), StoreResponse::KvPrewrite(response)) => {
             let lock = response.errors.first()?.locked.as_ref()?;
-            if !prewrite_may_wait(request, lock) || !ends_soon(lock, command.arrival.pd_ms) {
+            if !prewrite_may_wait(request, lock) || !ends_soon(lock, pd_ms) {
                 return None;
             }
             Some(Blocked {

@@ -15,7 +15,7 @@
 //! wait for other transactions ([`commands::pessimistic`], [`deadlock`]). [`gc`] removes old
 //! versions. All transaction state is replicated; none exists only in memory.
 //!
-//! The [`scheduler`] latches a command's keys. The leader then evaluates it, in a [`group`] with the commands that
+//! The [`scheduler`] latches a command's keys. The leader then evaluates it, in a [group](scheduler::group) with the commands that
 //! wait for the same keys, and proposes the resulting rows, which apply writes verbatim. The evaluation is still
 //! valid at that point because:
 //!
@@ -31,7 +31,6 @@ pub(crate) mod blocked_read;
 pub mod commands;
 pub mod deadlock;
 pub mod gc;
-pub mod group;
 mod growth;
 mod safe_point;
 pub mod scheduler;

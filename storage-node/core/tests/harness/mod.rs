@@ -39,7 +39,7 @@ use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::request::responder::Reply;
-use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{CommandQueue, Evaluated, Scheduler, Work};
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 

@@ -44,7 +44,7 @@ use yadkv_storage_core::config::ConfigError;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::recovery::mark_outdated;
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 use yadkv_storage_node_pd::register::RegisterError;
 use yadkv_storage_node_pd::{Pd, register, splits};

@@ -12,7 +12,7 @@ use yadkv_storage_core::dispatch::{Dispatcher, Next};
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::raftstore::task::ReadTask;
-use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work};
 
 /// Maximum queued jobs. Further ones get `ServerIsBusy`, so a worker never blocks.

@@ -26,7 +26,7 @@ use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
 use yadkv_storage_core::region::records;
-use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_node_pd::clearance;
 use yadkv_storage_node_pd::closed_ts::Rounds;
 use yadkv_storage_node_pd::gc::{self, GcState};

@@ -27,7 +27,7 @@ use yadkv_storage_core::region::view::RegionView;
 use yadkv_storage_core::request;
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::{Reply, Responder};
-use yadkv_storage_core::txn::group::Group;
+use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand, Work};
 
 /// A task of the read threads.

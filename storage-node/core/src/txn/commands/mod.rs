@@ -1,6 +1,6 @@
 //! The Percolator commands, as pure functions from a request and a snapshot to a [`WriteResult`].
 //!
-//! The caller, [`crate::txn::group`], holds the latches. Any command may be duplicated or
+//! The caller, [`crate::txn::scheduler::group`], holds the latches. Any command may be duplicated or
 //! delayed, so each one checks a key in this order:
 //!
 //! 1. The transaction's own lock: the command is a retry, or has found the lock that it acts on.

@@ -22,7 +22,7 @@
 //! The client and any resolver compute 18 from the same locks, and neither read has missed the commit.
 //!
 //! A blind write is a 1PC whose transaction has read nothing. It commits on top of a newer version instead of
-//! conflicting with it, because it could just as well have started after that commit. [`crate::txn::group`] makes
+//! conflicting with it, because it could just as well have started after that commit. [`crate::txn::scheduler::group`] makes
 //! sure that PD has reached its commit timestamp.
 
 use super::{Rows, WriteResult, check_named_keys, check_start_ts, unique_keys};

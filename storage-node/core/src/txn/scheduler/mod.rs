@@ -22,8 +22,9 @@
 //! The engine shows the first lock only once it is applied. If the latch were released at the proposal,
 //! both transactions would find the key free, and both would commit.
 
+pub mod group;
+
 use super::commands::{self, gc, region_locks};
-use super::group::Group;
 use crate::mvcc::errors;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Input;
@@ -36,6 +37,7 @@ use crate::region::view::{EvalToken, RegionView};
 use crate::request::region_error;
 use crate::request::responder::{Caller, Outcome, Responder};
 use bytes::Bytes;
+use group::Group;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -131,20 +133,20 @@ pub struct Arrival {
 
 /// A transactional write command that awaits evaluation.
 pub struct TxnCommand {
-    pub(super) request: StoreRequest,
-    pub(super) responder: Responder,
-    pub(super) arrival: Arrival,
-    pub(super) view: Arc<RegionView>,
-    pub(super) scheduler: Arc<dyn Scheduler>,
+    request: StoreRequest,
+    responder: Responder,
+    arrival: Arrival,
+    view: Arc<RegionView>,
+    scheduler: Arc<dyn Scheduler>,
     latches: Option<LatchGuard>,
     /// Set once the Raft worker has confirmed that this peer is the leader.
     leader_confirmed: bool,
     /// The response to send if the lock wait times out.
-    pub(super) locked: Option<StoreResponse>,
+    locked: Option<StoreResponse>,
     /// The stored key for whose lock the command waits or has waited.
-    pub(super) awaited_key: Option<Bytes>,
+    awaited_key: Option<Bytes>,
     /// Set once the command has not fitted into a group, so that it gets to head one of its own.
-    pub(super) is_oversized: bool,
+    is_oversized: bool,
 }
 
 /// The next step after an attempt to evaluate a command.
@@ -159,9 +161,9 @@ pub enum Evaluated {
 
 /// A command or a group that turned out to be a read.
 pub struct ReadOnly {
-    pub(super) lease: Option<LeaseRead>,
+    lease: Option<LeaseRead>,
     /// A write without rows, whose responder has its response prepared.
-    pub(super) write: WriteTask,
+    write: WriteTask,
 }
 
 impl TxnCommand {
@@ -305,7 +307,7 @@ impl TxnCommand {
 
     /// Stores the latches. A command that was woken from a lock wait passes the wake-up on if it
     /// fails.
-    pub(super) fn hold(&mut self, mut guard: LatchGuard) {
+    fn hold(&mut self, mut guard: LatchGuard) {
         if let Some(key) = &self.awaited_key {
             guard.on_release.locks.insert(key.clone(), LockState::Free);
         }
@@ -313,7 +315,7 @@ impl TxnCommand {
     }
 
     /// Queues the command for evaluation.
-    pub(super) fn schedule(self: Box<Self>) {
+    fn schedule(self: Box<Self>) {
         let scheduler = self.scheduler.clone();
         scheduler.schedule(Work::Command(self));
     }

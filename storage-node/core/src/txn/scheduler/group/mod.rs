@@ -21,9 +21,7 @@ mod member;
 mod overlay;
 mod proposal;
 
-use super::blocked::blocked;
-use super::commands::WriteResult;
-use super::scheduler::{Evaluated, ReadOnly, Scheduler, TxnCommand, Work};
+use super::{Evaluated, ReadOnly, Scheduler, TxnCommand, Work};
 use crate::mvcc::cache_reader::CacheReader;
 use crate::mvcc::{keys, unresolved};
 use crate::planted::{self, Planted};
@@ -36,6 +34,8 @@ use crate::region::latch::{LatchGuard, LockHandover, LockState};
 use crate::region::view::{EvalToken, RegionView};
 use crate::request::responder::Caller;
 use crate::request::{describe, region_error, take_context};
+use crate::txn::blocked::blocked;
+use crate::txn::commands::WriteResult;
 use bytes::Bytes;
 use commit_ts::CommitBounds;
 use member::{Verdict, can_be_member, may_join};
@@ -219,7 +219,8 @@ impl Group {
         self.view.defer_locks(&result.deferred);
         if result.rows.is_empty() {
             record_refusal(&command, &result.response);
-            if let Some(blocked) = blocked(&command, &result) {
+            let kind = command.responder.kind();
+            if let Some(blocked) = blocked(&command.request, kind, &result, command.arrival.pd_ms) {
                 return self.wait(command, blocked);
             }
             if planted::is(Planted::GroupAnswersEarly) && !self.overlay.is_empty() {
