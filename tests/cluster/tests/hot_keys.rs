@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::future::{join, join_all};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use yadkv_client::{Client, TransactionClient};
+use yadkv_client::{Client, TransactionClient, TransactionError, TransactionResult};
 use yadkv_test_kit::regions::{connect, split_at};
 use yadkv_test_kit::watch::{changes, first_cursor};
 use yadkv_test_kit::{Cluster, assert_has};
@@ -17,7 +17,10 @@ fn number(value: Option<Bytes>) -> usize {
 }
 
 /// Increments all counters in one transaction, and returns the number of attempts.
-async fn increment(client: &TransactionClient, counters: &[&'static str]) -> usize {
+async fn increment(
+    client: &TransactionClient,
+    counters: &[&'static str],
+) -> TransactionResult<usize> {
     let mut attempts = 0;
     let work = |transaction: yadkv_client::Transaction| {
         attempts += 1;
@@ -29,8 +32,8 @@ async fn increment(client: &TransactionClient, counters: &[&'static str]) -> usi
             Ok(())
         }
     };
-    client.retry(work).await.unwrap();
-    attempts
+    client.retry(work).await?;
+    Ok(attempts)
 }
 
 /// Runs `call` concurrently, with a different number each time.
@@ -86,7 +89,7 @@ async fn hot_keys_lose_no_update_and_are_named_by_ctl_and_counted_by_a_metric() 
 
     let transactions = client.transactions();
     let counters = ["count\ta", "visits"];
-    let attempts = concurrently(async |_| increment(&transactions, &counters).await).await;
+    let attempts = concurrently(async |_| increment(&transactions, &counters).await.unwrap()).await;
     assert!(attempts.contains(&2), "{attempts:?}");
     let rows = cluster.ctl(&["contention", "--limit", "2"]);
     let mut keys = Vec::from_iter(rows.iter().map(|row| row["key"].as_str().unwrap()));
@@ -122,7 +125,7 @@ async fn a_restore_and_the_lock_holders_of_its_keys_do_not_wait_for_each_other()
     let client = connect(&cluster).await;
     split_at(&client.admin(), "m").await;
     let transactions = client.transactions();
-    increment(&transactions, &["kept"]).await;
+    increment(&transactions, &["kept"]).await.unwrap();
     let folder = cluster.folder.path().join("backups").display().to_string();
     cluster
         .command(&format!(
@@ -143,7 +146,11 @@ async fn a_restore_and_the_lock_holders_of_its_keys_do_not_wait_for_each_other()
     };
     let count = async |_| {
         while !is_restored.load(Ordering::Relaxed) {
-            increment(&transactions, &["count", "visits"]).await;
+            match increment(&transactions, &["count", "visits"]).await {
+                // The restore replaces the records that would show the outcome of a commit that the fence interrupts.
+                Ok(_) | Err(TransactionError::Undetermined { .. }) => {}
+                Err(error) => panic!("{error}"),
+            }
         }
     };
     join(restore, join_all((0..4).map(count))).await.0.unwrap();
