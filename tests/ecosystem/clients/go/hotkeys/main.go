@@ -66,6 +66,7 @@ func main() {
 	}
 	running.Wait()
 	elapsed := time.Since(began)
+	awaitBackgroundCommits(client)
 
 	latencies := slices.Concat(perClient...)
 	slices.Sort(latencies)
@@ -74,6 +75,20 @@ func main() {
 		"per_s":     float64(len(latencies)) / elapsed.Seconds(),
 		"p99_ms":    latencies[len(latencies)*99/100].Milliseconds(),
 	}))
+}
+
+// awaitBackgroundCommits locks and releases each account, which waits for the locks before it. client-go removes its
+// locks in the background, and those that it leaves at its exit block other clients for 20 s.
+func awaitBackgroundCommits(client *hooked.Client) {
+	locker := bank{client: client, isPessimistic: true}
+	for account := range accounts {
+		txn, err := client.Begin()
+		check(err)
+		txn.SetPessimistic(true)
+		_, err = locker.read(txn, fmt.Appendf(nil, "hot/%d", account))
+		check(err)
+		check(txn.Rollback())
+	}
 }
 
 // transfer repeats one transfer until it commits, and returns the time that this took.
