@@ -93,7 +93,8 @@ impl Transactions {
             }
             Ok(Found::NOTHING)
         });
-        written.await
+        // Boxed, or every read would copy a future as large as that of a whole commit.
+        Box::pin(written).await
     }
 
     async fn execute(&self, request: Request) -> TransactionResult<Found> {
@@ -129,7 +130,7 @@ impl Transactions {
             }
             Ok(Found::values(found.into_iter().flatten()))
         });
-        modified.await
+        Box::pin(modified).await
     }
 }
 
