@@ -1,12 +1,8 @@
 //! Scripted races of skipped rollbacks, blind writes and escalation.
 
-use super::{finish, races, start, unless_violated};
-use crate::machine::{Machine, PD_MEMBERS};
-use crate::seed::with_history;
+use super::races;
 use crate::workload::ClientTask;
 use crate::workload::intercept::StoreCall;
-use crate::world::World;
-use futures::future::try_join_all;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +12,9 @@ use yadkv_client::{
 };
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::Op;
+use yadkv_proto::ts::Ts;
 
-/// The time for a client's background tasks, or for PD's election.
+/// The time for a client's background tasks.
 const WAIT: Duration = Duration::from_secs(10);
 
 /// A request that its client has given up on, and that the script delivers later.
@@ -142,64 +139,31 @@ pub fn refused_prewrite(seed: u64) -> Result<(), String> {
     })
 }
 
-/// Blind writes reach the store in the opposite order of their start timestamps. The next snapshot must see them all.
-///
-/// A running clock would outpace their commit timestamps within a millisecond, so PD restarts with its clocks set back.
-pub fn blind_writes_in_reverse(seed: u64) -> Result<(), String> {
-    const WRITES: u64 = 32;
-    let world = &mut World::new(with_history(seed), 3);
-    start(world)?;
-    let task = world.client_task(3);
-    let client = finish(world, "connecting", async move {
-        let delay_ms = Mutex::new(WRITES * 5);
-        let hooked = task.clone();
-        let hook = move |call: StoreCall| {
-            let task = hooked.clone();
-            let mut delay_ms = delay_ms.lock();
-            if matches!(&call.request, StoreRequest::KvPrewrite(prewrite) if prewrite.primary_lock.ends_with(b"b"))
-            {
-                *delay_ms = delay_ms.saturating_sub(5);
+/// A key's last commit lies slightly in PD's future, which a store tolerates. A blind write must not be acknowledged
+/// above it, because its client's next snapshot would miss it.
+pub fn blind_write_above_pd(seed: u64) -> Result<(), String> {
+    const AHEAD: Duration = Duration::from_millis(45);
+    races::run(seed, |task| async move {
+        task.scheduler.lock().steady = true;
+        let client = warm(task.intercepted(StoreCall::send).await).await?;
+        let hook = |mut call: StoreCall| {
+            if let StoreRequest::KvPrewrite(prewrite) = &mut call.request {
+                prewrite.min_commit_ts = Ts(prewrite.start_version).after(AHEAD).0;
             }
-            let delay_ms = *delay_ms;
-            async move {
-                task.sleep(delay_ms).await;
-                call.send().await
-            }
+            call.send()
         };
-        warm(task.intercepted(hook).await)
-            .await
-            .map_err(|error| error.to_string())
-    })?;
-    for member in (0..PD_MEMBERS).map(Machine::Pd) {
-        world.kill(member, false);
-        world
-            .scheduler
-            .lock()
-            .clocks
-            .entry(member)
-            .or_default()
-            .skew_ms = -60_000;
-    }
-    world.boot_all();
-    unless_violated(world, |world| world.run_for(WAIT))?;
-    world.scheduler.lock().steady = true;
-    finish(world, "the script", async move {
-        let write = async |_| {
-            let transaction = client.begin().await?;
-            transaction.put("b", "blind")?;
-            transaction.commit().await
-        };
-        let script = async {
-            put(&client, "a", "route").await?;
-            let commits = try_join_all((0..WRITES).map(write)).await?;
-            let next = client.begin().await?.start().await?;
-            TransactionResult::Ok(commits.into_iter().find(|commit| *commit > next))
-        };
-        match script.await.map_err(|error| error.to_string())? {
-            Some(commit) => Err(format!(
+        put(&task.intercepted(hook).await, "b", "ahead").await?;
+
+        let transaction = client.begin().await?;
+        transaction.put("b", "blind")?;
+        match transaction.commit().await {
+            Err(TransactionError::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+            Ok(commit) if client.begin().await?.start().await? >= commit => Ok(()),
+            Ok(commit) => Err(format!(
                 "the next snapshot is below the acknowledged commit at {commit:?}"
-            )),
-            None => Ok(()),
+            )
+            .into()),
         }
     })
 }

@@ -43,7 +43,7 @@ pub(crate) const PUSHED_AFTER_VALIDATION: Seeds = Seeds::of(Scenario::PushedAfte
 pub(crate) const PUSHED_WRITER_COMMITS: Seeds = Seeds::of(Scenario::PushedWriterCommits);
 pub(crate) const HOT_KEYS: Seeds = Seeds::of(Scenario::HotKeys);
 pub(crate) const LOST_PREWRITE: Seeds = Seeds::of(Scenario::LostPrewrite);
-pub(crate) const BLIND_REVERSED: Seeds = Seeds::of(Scenario::BlindReversed);
+pub(crate) const BLIND_ABOVE_PD: Seeds = Seeds::of(Scenario::BlindAbovePd);
 pub(crate) const BLIND_CONFLICT: Seeds = Seeds::of(Scenario::BlindConflict);
 pub(crate) const BLIND_UNDETERMINED: Seeds = Seeds::of(Scenario::BlindUndetermined);
 pub(crate) const CRASH_WITHOUT_PD: Seeds = Seeds::of(Scenario::CrashWithoutPd);
@@ -69,7 +69,7 @@ enum Scenario {
     PushedWriterCommits,
     HotKeys,
     LostPrewrite,
-    BlindReversed,
+    BlindAbovePd,
     BlindConflict,
     BlindUndetermined,
     CrashWithoutPd,
@@ -98,7 +98,7 @@ impl Scenario {
             Self::PushedWriterCommits => serializable::pushed_writer_commits(seed).err(),
             Self::HotKeys => hot_keys::run(seed).err(),
             Self::LostPrewrite => hot_key_races::lost_prewrite(seed).err(),
-            Self::BlindReversed => hot_key_races::blind_writes_in_reverse(seed).err(),
+            Self::BlindAbovePd => hot_key_races::blind_write_above_pd(seed).err(),
             Self::BlindConflict => hot_key_races::blind_write_conflicts(seed).err(),
             Self::BlindUndetermined => hot_key_races::blind_write_is_undetermined(seed).err(),
             Self::CrashWithoutPd => watches::write_without_pd(seed, false).err(),

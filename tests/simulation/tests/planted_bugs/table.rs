@@ -82,7 +82,7 @@ table! {
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
     clock_before_engine: 2, ANY, STALE_READ;
     engine_before_delegate: 13, ANY, STALE_READ;
-    restarted_voter_votes: 0, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    restarted_voter_votes: 17, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 6, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 99, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
     unknown_size_reported: 27, ANY, ["it has"];
@@ -163,11 +163,11 @@ table! {
     never_escalates: 0, HOT_KEYS, ["starves"];
     locked_reads_mix_snapshots: 0, HOT_KEYS, ["lost update"];
     woken_read_skips_lock: 0, HOT_KEYS, ["lost update", "counted together differ"];
-    group_ignores_overlay: 0, HOT_KEYS, ["although it was", "lost update", "wrong version"];
-    group_answers_early: 2, HOT_KEYS, ["lost update", "wrong version"];
+    group_ignores_overlay: 0, HOT_KEYS, ["although it was", "lost update", "wrong version", "which is unlocked there"];
+    group_answers_early: 3, HOT_KEYS, ["lost update", "wrong version"];
     group_keeps_last_memory_lock: 0, HOT_KEYS, ["lost update", "wrong version"];
-    blind_counts_up: 0, BLIND_REVERSED, ["is below the acknowledged commit"];
-    blind_timestamp_before_lock: 0, HOT_KEYS, ["wrong version"];
+    blind_counts_up: 0, BLIND_ABOVE_PD, ["is below the acknowledged commit"];
+    blind_timestamp_before_lock: 0, HOT_KEYS, ["wrong version", "starves"];
     reader_marked_blind: 0, HOT_KEYS, ["lost update"];
     blind_skips_status: 1, HOT_KEYS, ["although it was", "wrong version"];
     blind_conflict_trusted: 0, BLIND_CONFLICT, ["after it has reported a conflict"];

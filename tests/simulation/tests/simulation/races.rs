@@ -65,8 +65,8 @@ fn a_client_with_short_attempts_resolves_a_dead_lock_holder() {
 }
 
 #[test]
-fn blind_writes_that_arrive_in_reverse_stay_below_the_next_timestamp() {
-    passes(hot_key_races::blind_writes_in_reverse);
+fn a_blind_write_is_not_acknowledged_above_the_next_timestamp() {
+    passes(hot_key_races::blind_write_above_pd);
 }
 
 #[test]
