@@ -147,12 +147,20 @@ pub fn blind_write_above_pd(seed: u64) -> Result<(), String> {
         task.scheduler.lock().steady = true;
         let client = warm(task.intercepted(StoreCall::send).await).await?;
         let hook = |mut call: StoreCall| {
-            if let StoreRequest::KvPrewrite(prewrite) = &mut call.request {
+            if let StoreRequest::KvPrewrite(prewrite) = &mut call.request
+                && prewrite.primary_lock.ends_with(b"b")
+            {
                 prewrite.min_commit_ts = Ts(prewrite.start_version).after(AHEAD).0;
             }
             call.send()
         };
-        put(&task.intercepted(hook).await, "b", "ahead").await?;
+        // The script's own client never sends a `min_commit_ts`.
+        let early = ClientTask {
+            client: 1,
+            ..task.clone()
+        };
+        let early = warm(early.intercepted(hook).await).await?;
+        put(&early, "b", "ahead").await?;
 
         let transaction = client.begin().await?;
         transaction.put("b", "blind")?;
