@@ -145,11 +145,11 @@ table! {
     max_ts_raised_late: 0, ANY, TORN_READ;
     memory_locks_ignored: 0, ANY, TORN_READ;
     memory_locks_dropped_early: 0, ANY, TORN_READ;
-    max_ts_not_synced: 11, ANY, TORN_READ;
+    max_ts_not_synced: 26, ANY, TORN_READ;
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
     evaluation_kept_over_terms: 203, REPLICA_READS, PARTIAL_COMMIT;
-    version_before_lock: 1, ANY, TORN_READ;
-    secondary_not_rolled_back: 4, ANY, PARTIAL_COMMIT;
+    version_before_lock: 4, ANY, TORN_READ;
+    secondary_not_rolled_back: 10, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
     max_ts_kept_over_merge: 171, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
@@ -177,11 +177,11 @@ table! {
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
     gc_without_latch: 34, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 2, ANY, PARTIAL_COMMIT;
-    resolver_trusted: 9, ANY, PARTIAL_COMMIT;
+    resolver_trusted: 1, ANY, PARTIAL_COMMIT;
     pessimistic_lock_decides: 5, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
     status_keeps_max_ts: 5, CLIENT_GO, ["had passed its lock"];
-    wait_outlives_hibernation: 18, FIRST_IDLE, ["unanswered"];
+    wait_outlives_hibernation: 6, FIRST_IDLE, ["unanswered"];
     upload_unconfirmed: 12, BACKUP, ["is missing"];
     manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
     pins_ignored: 0, BACKUP, ["the restore fails"];
