@@ -3,6 +3,7 @@
 
 use super::Group;
 use super::member::may_join;
+use crate::planted::{self, Planted};
 use crate::region::latch::{LatchGuard, LockState};
 use crate::region::lock_wait::LockWaitEntry;
 use crate::txn::blocked::Blocked;
@@ -61,6 +62,9 @@ impl Group {
 
     /// Puts the oldest waiter for a freed lock in front, so that a handover needs no round of its own.
     pub(super) fn admit_lock_waiter(&mut self) {
+        if planted::is(Planted::WaiterNotWoken) {
+            return;
+        }
         let Some(latches) = self.latches.as_ref().filter(|_| self.lock_waiters_left > 0) else {
             return;
         };
