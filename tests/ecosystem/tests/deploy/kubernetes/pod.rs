@@ -129,6 +129,10 @@ impl Pod {
         self.state
     }
 
+    pub(super) fn is_terminating(&self) -> bool {
+        self.is_terminating
+    }
+
     /// Returns the output of the container that has started last.
     pub(super) fn log(&self) -> String {
         self.processes.last().unwrap().log()

@@ -1,12 +1,13 @@
 //! Runs the manual's procedures, one after another, on a cluster with TLS.
 
-use super::DEPLOY;
 use super::control_plane::ControlPlane;
 use super::kubelet::Kubelet;
+use super::{DEPLOY, WAIT};
+use crate::deploy::daemon::Daemon;
 use crate::deploy::manual;
 use serde_json::{Value, json};
-use yadkv_test_kit::assert_has;
 use yadkv_test_kit::certificates::NODE;
+use yadkv_test_kit::{assert_has, eventually};
 
 const ZONES: [Option<&str>; 3] = [Some("north"), Some("east"), Some("south")];
 const TLS_FLAGS: &str = "--tls-ca=/etc/yadkv/tls/ca.crt --tls-cert=/etc/yadkv/tls/tls.crt --tls-key=/etc/yadkv/tls/tls.key";
@@ -32,18 +33,15 @@ fn stores_in(kubelet: &Kubelet<'_>, state: &str) -> Vec<Value> {
 
 fn wait_until_held(kubelet: &mut Kubelet<'_>, name: &str) {
     kubelet.wait(&format!("{name} is held"), |kubelet| {
-        kubelet
-            .pods
-            .get(name)?
-            .log()
-            .contains("is held")
-            .then_some(())
+        let pod = kubelet.pods.get(name)?;
+        (!pod.is_terminating() && pod.log().contains("is held")).then_some(())
     });
 }
 
 #[test]
 fn the_procedures_of_the_manual_keep_the_data() {
     let plane = ControlPlane::start();
+    delete_members_while_one_is_replaced(&plane);
     let class = json!({
         "metadata": { "name": "growing" },
         "provisioner": "example.org/disks",
@@ -76,6 +74,35 @@ fn the_procedures_of_the_manual_keep_the_data() {
         kubelet.yadkv("yadkv-pd-1", "raw get greeting").unwrap(),
         "hello\n"
     );
+}
+
+/// The Helm command starts a rolling update, so a member's pod may be missing during the deletion, and be back just
+/// after it. Bare pods in the default namespace make that order certain.
+fn delete_members_while_one_is_replaced(plane: &ControlPlane) {
+    let create = |name: &str| {
+        let pod = json!({
+            "metadata": { "name": name },
+            "spec": { "nodeName": "absent", "containers": [{ "name": "pd", "image": "yadkv" }] },
+        });
+        eventually("the namespace accepts pods", WAIT, || {
+            plane
+                .request("POST", "/api/v1/namespaces/default/pods", &pod)
+                .ok()
+        });
+    };
+    let [first, replaced, last] = MEMBERS;
+    create(first);
+    create(last);
+    let [hold, _, _, _, _] = procedure("recovery.md", "A lost PD on Kubernetes");
+    let (_, delete) = hold.rsplit_once("kubectl ").unwrap();
+    let log = plane.folder().join("delete.log");
+    let mut deletion = Daemon::start(&mut plane.command("kubectl", delete), log);
+    eventually("the last pod is being deleted", WAIT, || {
+        deletion.log().contains(last).then_some(())
+    });
+    create(replaced);
+    plane.kubectl(&format!("delete pod {first} {last} --force --wait=false"));
+    assert!(eventually("the deletion returns", WAIT, || deletion.exit_status()).success());
 }
 
 fn assert_one_store_in_each_zone(kubelet: &Kubelet<'_>) {
