@@ -23,6 +23,11 @@ const SCATTERED_ITEMS: f64 = 1e10;
 /// A key that sorts after all record keys.
 const AFTER_ALL_KEYS: &[u8] = b"userg";
 
+/// Returns the key at a place in the key order.
+pub(crate) fn key_at(place: u64) -> Bytes {
+    Bytes::from(format!("user{place:016x}"))
+}
+
 /// A key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keys {
@@ -104,7 +109,7 @@ impl KeyChooser {
     /// Returns a record's key: `user` and 16 hexadecimal digits. Unless the distribution is
     /// sequential, the number is hashed to spread consecutive records over regions.
     pub(crate) fn key(&self, number: u64) -> Bytes {
-        Bytes::from(format!("user{:016x}", self.place(number)))
+        key_at(self.place(number))
     }
 
     /// Returns the end key of a scan from record `number`, such that the range holds about 1.5 ×
@@ -117,7 +122,7 @@ impl KeyChooser {
         let all = u64::from(count).saturating_mul(3).div_ceil(2);
         let end = self.place(number).checked_add(all.saturating_mul(apart));
         match end {
-            Some(end) => Bytes::from(format!("user{end:016x}")),
+            Some(end) => key_at(end),
             None => Bytes::from_static(AFTER_ALL_KEYS),
         }
     }

@@ -1,5 +1,6 @@
 //! `slow-disk 1ms PROGRAM…` runs a program and its descendants with added fsync latency, so that
-//! benchmarks of any system can emulate a slower disk.
+//! benchmarks of any system can emulate a slower disk. With `--reads` it delays `pread` instead, with which RocksDB
+//! reads its files. That includes reads which the page cache serves.
 //!
 //! A seccomp filter suspends each `fsync` and `fdatasync` and notifies this process, which lets the
 //! call continue after the delay; see seccomp_unotify(2). Concurrent syncs wait in parallel, and
@@ -22,17 +23,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const USAGE: &str =
-    "usage: slow-disk TIME PROGRAM [ARGUMENT…], for example: slow-disk 1ms yadkv bench";
+    "usage: slow-disk [--reads] TIME PROGRAM [ARGUMENT…], for example: slow-disk 1ms yadkv bench";
 
 fn main() -> ExitCode {
-    let mut words = std::env::args_os().skip(1);
+    let mut words = std::env::args_os().skip(1).peekable();
+    let delayed: &[c_long] = if words.next_if(|word| word == "--reads").is_some() {
+        &[libc::SYS_pread64]
+    } else {
+        &[libc::SYS_fsync, libc::SYS_fdatasync]
+    };
     let time = words.next().and_then(|word| word.into_string().ok());
     let time = time.and_then(|word| humantime::parse_duration(&word).ok());
     let (Some(time), Some(program)) = (time, words.next()) else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    match run(time, Command::new(program).args(words)) {
+    match run(delayed, time, Command::new(program).args(words)) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("slow-disk: {error}");
@@ -42,7 +48,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs the program and returns its exit code.
-fn run(time: Duration, command: &mut Command) -> Result<u8> {
+fn run(delayed: &[c_long], time: Duration, command: &mut Command) -> Result<u8> {
     // Spawn the supervisor before installing the filter, so that it does not inherit the filter and
     // wait for itself.
     let (sender, receiver) = channel::<Arc<OwnedFd>>();
@@ -52,7 +58,7 @@ fn run(time: Duration, command: &mut Command) -> Result<u8> {
         }
     });
     // The supervisor must have the listener before the program's first sync.
-    let _ = sender.send(Arc::new(filter()?));
+    let _ = sender.send(Arc::new(filter(delayed)?));
     let status = command.status()?;
     let signal = status.signal().map(|signal| 128 + signal);
     let code = status.code().or(signal).unwrap_or(1);
@@ -61,7 +67,7 @@ fn run(time: Duration, command: &mut Command) -> Result<u8> {
 
 /// Installs the seccomp filter on this thread and its future children, and returns the notification
 /// listener.
-fn filter() -> Result<OwnedFd> {
+fn filter(delayed: &[c_long]) -> Result<OwnedFd> {
     const NUMBER_OF_CALL: c_uint = 0;
     let load = (
         libc::BPF_LD | libc::BPF_W | libc::BPF_ABS,
@@ -69,28 +75,27 @@ fn filter() -> Result<OwnedFd> {
         0,
         NUMBER_OF_CALL,
     );
-    let is = |call: c_long, skips| {
+    let is = |call: c_long| {
         (
             libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
-            skips,
             0,
+            1,
             call as c_uint,
         )
     };
     let end = |what| (libc::BPF_RET | libc::BPF_K, 0, 0, what);
-    let steps = [
-        load,
-        is(libc::SYS_fsync, 2),
-        is(libc::SYS_fdatasync, 1),
-        end(libc::SECCOMP_RET_ALLOW),
-        end(libc::SECCOMP_RET_USER_NOTIF),
-    ];
-    let mut steps = steps.map(|(code, jt, jf, k)| sock_filter {
+    let mut steps = vec![load];
+    for call in delayed {
+        // Any other call skips the notification.
+        steps.extend([is(*call), end(libc::SECCOMP_RET_USER_NOTIF)]);
+    }
+    steps.push(end(libc::SECCOMP_RET_ALLOW));
+    let mut steps = Vec::from_iter(steps.into_iter().map(|(code, jt, jf, k)| sock_filter {
         code: code as u16,
         jt,
         jf,
         k,
-    });
+    }));
     let program = libc::sock_fprog {
         len: steps.len() as u16,
         filter: steps.as_mut_ptr(),

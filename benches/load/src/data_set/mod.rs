@@ -5,6 +5,7 @@
 //! proc(5), and only for stores on this machine.
 
 mod fill;
+mod full_scan;
 mod stores;
 
 pub use stores::LocalStore;
@@ -20,8 +21,6 @@ use std::time::Duration;
 use stores::{Counters, Stores};
 use tokio::task::JoinSet;
 
-/// The workloads that follow the load.
-pub const WORKLOADS: [Workload; 4] = [Workload::A, Workload::B, Workload::C, Workload::E];
 /// The length of a record's key.
 pub const KEY_BYTES: u64 = 20;
 
@@ -45,6 +44,8 @@ pub struct Usage {
     pub peak_disk_per_live_byte: f64,
     /// The highest resident set size of any store since its start.
     pub peak_memory_bytes: u64,
+    /// The bytes that all stores have read from their disks per operation, including those of compactions.
+    pub read_bytes_per_op: f64,
     /// CPU time per operation, by thread name.
     pub thread_us_per_op: BTreeMap<String, f64>,
 }
@@ -94,6 +95,16 @@ impl DataSet {
         Ok(self.phase(report, &before, false))
     }
 
+    /// Runs YCSB C while one more client scans all records again and again. The report covers only the gets.
+    pub async fn run_beside_scan(&self, name: &'static str) -> Result<Phase, Error> {
+        let mut phase = tokio::select! {
+            phase = self.run(Workload::C) => phase?,
+            error = full_scan::repeat(&*self.target, self.options.shape) => return Err(error),
+        };
+        phase.report.workload = name;
+        Ok(phase)
+    }
+
     fn phase(&self, report: Report, before: &Counters, wrote_all: bool) -> Phase {
         let (shape, stores) = (self.options.shape, self.stores.count() as f64);
         let live_bytes = stores * (shape.records * (KEY_BYTES + shape.value_bytes as u64)) as f64;
@@ -105,6 +116,7 @@ impl DataSet {
             disk_per_live_byte: self.stores.disk_bytes() as f64 / live_bytes,
             peak_disk_per_live_byte: self.stores.take_peak_disk_bytes() as f64 / live_bytes,
             peak_memory_bytes: self.stores.peak_memory_bytes(),
+            read_bytes_per_op: stores * used.read_bytes as f64 / operations,
             thread_us_per_op: threads
                 .map(|(name, seconds)| (name, seconds * 1e6 / operations))
                 .collect(),

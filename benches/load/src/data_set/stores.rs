@@ -31,12 +31,14 @@ pub(super) struct Stores {
 /// Totals over all stores since their start.
 pub(super) struct Counters {
     pub(super) written_bytes: u64,
+    pub(super) read_bytes: u64,
     pub(super) thread_seconds: BTreeMap<String, f64>,
 }
 
 impl Counters {
     pub(super) fn since(mut self, before: &Self) -> Self {
         self.written_bytes = self.written_bytes.saturating_sub(before.written_bytes);
+        self.read_bytes = self.read_bytes.saturating_sub(before.read_bytes);
         self.thread_seconds.retain(|name, seconds| {
             *seconds -= before.thread_seconds.get(name).unwrap_or(&0.0);
             *seconds > 0.0
@@ -68,6 +70,7 @@ impl Stores {
         }
         Counters {
             written_bytes: self.proc_values("io", "write_bytes").sum(),
+            read_bytes: self.proc_values("io", "read_bytes").sum(),
             thread_seconds,
         }
     }

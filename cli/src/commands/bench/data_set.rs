@@ -4,14 +4,50 @@ use super::target::Running;
 use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line};
 use bytesize::ByteSize;
+use clap::ValueEnum;
 use std::time::Duration;
 use yadkv_load::Options;
-use yadkv_load::data_set::{DataSet, KEY_BYTES, Phase, WORKLOADS};
+use yadkv_load::data_set::{DataSet, KEY_BYTES, Phase};
+use yadkv_load::workload::Workload;
 
 /// The default memory of the playground's stores.
 pub(super) const STORE_MEMORY: &str = "store.memory=512MiB";
 const HEADER: &str = "| phase | ops/s | p99 | longest stall | errors | bytes written per byte | disk per live byte | its peak | peak memory |\n\
     |---|---:|---:|---:|---:|---:|---:|---:|---:|";
+
+/// The values of `--phases`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum PhaseName {
+    /// Write every record.
+    Load,
+    /// Run YCSB A.
+    A,
+    /// Run YCSB B.
+    B,
+    /// Run YCSB C.
+    C,
+    /// Run YCSB E.
+    E,
+    /// Read batches of 100 uniformly chosen records.
+    BatchGet,
+    /// Run YCSB C while one more client scans all records.
+    CBesideScan,
+}
+
+impl PhaseName {
+    /// Returns the workload that a target must support.
+    fn workload(self) -> Workload {
+        match self {
+            Self::Load => Workload::Put,
+            Self::A => Workload::A,
+            Self::B => Workload::B,
+            Self::C => Workload::C,
+            Self::E => Workload::E,
+            Self::BatchGet => Workload::BatchGet,
+            Self::CBesideScan => Workload::Scan,
+        }
+    }
+}
 
 /// Parses the value of `--data-set`.
 pub(super) fn size(given: &str) -> Result<ByteSize, String> {
@@ -20,11 +56,12 @@ pub(super) fn size(given: &str) -> Result<ByteSize, String> {
     size.ok_or_else(|| "use a size from 2MiB to 64TiB, such as 8GiB".into())
 }
 
-/// Runs all phases. `overwrite` is the idle time of the optional last phase.
+/// Runs the phases in order. `overwrite` is the idle time of the optional last phase.
 pub(super) async fn run(
     running: &Running,
     mut options: Options,
     size: ByteSize,
+    phases: &[PhaseName],
     overwrite: Option<Duration>,
     json: bool,
 ) -> CliResult {
@@ -41,10 +78,14 @@ pub(super) async fn run(
     if !json {
         print_line(HEADER)?;
     }
-    print(data_set.fill("load", Duration::ZERO).await)?;
-    for workload in WORKLOADS {
+    for phase in phases {
+        let workload = phase.workload();
         if running.target.supports(workload) {
-            print(data_set.run(workload).await)?;
+            print(match phase {
+                PhaseName::Load => data_set.fill("load", Duration::ZERO).await,
+                PhaseName::CBesideScan => data_set.run_beside_scan("c-beside-scan").await,
+                _ => data_set.run(workload).await,
+            })?;
         } else {
             let target = running.target.name();
             notice!(

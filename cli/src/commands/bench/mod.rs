@@ -24,6 +24,7 @@ use crate::tls::TlsArgs;
 use bytesize::ByteSize;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
+use data_set::PhaseName;
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_load::report::Report;
@@ -132,6 +133,16 @@ pub struct BenchArgs {
     /// playground needs up to ten times the size in TMPDIR, and its stores get 512 MiB of memory.
     #[arg(long, value_name = "SIZE", value_parser = data_set::size, conflicts_with_all = DATA_SET_CONFLICTS)]
     data_set: Option<ByteSize>,
+    /// Run these phases of --data-set, in this order. They must begin with the load, unless --pd names a cluster that
+    /// has the data set already.
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "load,a,b,c,e",
+        requires = "data_set"
+    )]
+    phases: Vec<PhaseName>,
     /// Finally overwrite the whole data set, and measure its disk space this many seconds later.
     #[arg(long, value_name = "SECONDS", requires = "data_set", value_parser = clap::value_parser!(u64).range(..=86_400))]
     overwrite: Option<u64>,
@@ -213,6 +224,9 @@ impl BenchArgs {
         if self.isolation.is_some() && self.target != TargetName::YadkvTxn {
             return Err(CliError("--isolation needs --target yadkv-txn".into()));
         }
+        if self.pd.is_none() && self.phases.first() != Some(&PhaseName::Load) {
+            return Err(CliError("a new cluster is empty: begin --phases with load, or name a loaded cluster with --pd".into()));
+        }
         let options = self.options();
         let keys = options.workload.keys(&options.shape);
         let mode = match self.target {
@@ -274,7 +288,9 @@ pub async fn run_against(running: Running, args: &BenchArgs) -> CliResult {
     let options = args.options();
     let overwrite = args.overwrite.map(Duration::from_secs);
     let ended = match args.data_set {
-        Some(size) => data_set::run(&running, options, size, overwrite, args.json).await,
+        Some(size) => {
+            data_set::run(&running, options, size, &args.phases, overwrite, args.json).await
+        }
         None => measure(&running, options)
             .await
             .and_then(|report| print(&report, args.json)),

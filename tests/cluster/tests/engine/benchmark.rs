@@ -4,9 +4,13 @@ use super::scrape;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
-use yadkv_test_kit::{Cluster, binary};
+use yadkv_test_kit::{Cluster, assert_has, binary, outcome};
 
 fn phases(flags: &[&str]) -> Vec<Value> {
+    run(flags, &["load", "a", "b", "c", "e", "overwrite"])
+}
+
+fn run(flags: &[&str], expected: &[&str]) -> Vec<Value> {
     let common = "bench --json --data-set 2MiB --seconds 1 --clients 8 --overwrite 0";
     let output = Command::new(binary())
         .args(common.split(' '))
@@ -23,8 +27,11 @@ fn phases(flags: &[&str]) -> Vec<Value> {
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    let names: Vec<_> = phases.iter().map(|phase| &phase["workload"]).collect();
-    assert_eq!(names, ["load", "a", "b", "c", "e", "overwrite"]);
+    let names: Vec<_> = phases
+        .iter()
+        .map(|phase| phase["workload"].as_str().unwrap())
+        .collect();
+    assert_eq!(names, expected);
     assert!(phases.iter().all(|phase| phase["errors"] == 0), "{lines}");
     phases
 }
@@ -61,6 +68,15 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
     for target in ["yadkv", "yadkv-txn"] {
         let load = &phases(&["--pd", &cluster.pd(), "--target", target])[0];
         assert!(load.get("peak_memory_bytes").is_none(), "{load}");
+        let flags = [
+            "--pd",
+            &cluster.pd(),
+            "--target",
+            target,
+            "--phases",
+            "c-beside-scan,batch-get",
+        ];
+        run(&flags, &["c-beside-scan", "batch-get", "overwrite"]);
     }
     let mut calls = BTreeSet::new();
     for (series, count) in cluster.status.iter().flat_map(|store| scrape(store)) {
@@ -72,9 +88,11 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
     let needed = [
         "RawPut",
         "RawGet",
+        "RawBatchGet",
         "RawScan",
         "KvPrewrite",
         "KvGet",
+        "KvBatchGet",
         "KvScan",
     ];
     assert!(needed.iter().all(|call| calls.contains(*call)), "{calls:?}");
@@ -89,4 +107,14 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
     calls.remove("Sweep");
     calls.retain(|call| !needed.contains(&&**call) && !on_conflict.contains(&&**call));
     assert!(calls.is_empty(), "{calls:?}");
+}
+
+#[test]
+fn a_playground_must_be_loaded_first() {
+    let flags = "bench --data-set 2MiB --phases e,load".split(' ');
+    let output = Command::new(binary()).args(flags).output().unwrap();
+    assert_has(
+        &outcome(&output).unwrap_err(),
+        &["begin --phases with load"],
+    );
 }
