@@ -26,6 +26,7 @@ const BY_MACHINE: &[&str] = &[
     "store.memory",
     "store.network_threads",
     "store.read_threads",
+    "store.scan_threads",
     "store.workers",
 ];
 

@@ -122,6 +122,9 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// A callback for each pair of a scan. Returning `Break` ends the scan.
 pub type Visitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
+/// Returns the value of a key. See [`Snapshot::ordered_reader`].
+pub type OrderedReader<'a> = dyn FnMut(&[u8]) -> Result<Option<Bytes>> + 'a;
+
 /// The operations that Raft log storage needs. All methods are thread-safe.
 pub trait LogEngine: Send + Sync {
     /// Returns the value of a key. May block on disk I/O.
@@ -215,6 +218,26 @@ pub trait Snapshot {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()>;
+
+    /// Returns a reader for many of the keys from `first` to `last`, which is fastest if they are asked for in that
+    /// order. The order may be descending. No key may lie outside the two.
+    fn ordered_reader(
+        &self,
+        family: ColumnFamily,
+        _first: &[u8],
+        _last: &[u8],
+    ) -> Box<OrderedReader<'_>> {
+        Box::new(move |key| self.get(family, key))
+    }
+
+    /// Returns whether a [`Self::get`] has waited for the disk since the last call.
+    fn take_disk_wait(&self) -> bool {
+        false
+    }
+
+    /// Starts the disk read that a [`Self::get`] of the key would need first, and does not wait for it. It changes no
+    /// result.
+    fn prefetch(&self, _family: ColumnFamily, _key: &[u8]) {}
 
     /// Returns whether `[start, end)` has any key.
     fn has_keys(&self, family: ColumnFamily, start: &[u8], end: &[u8]) -> Result<bool> {

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 #[cfg(feature = "rocks")]
+mod cold_reads;
+#[cfg(feature = "rocks")]
 mod compaction;
 mod journal;
 mod journal_formats;

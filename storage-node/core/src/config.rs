@@ -10,6 +10,9 @@ use std::time::Duration;
 /// instead, because clients take a short page for the end of the region. A smaller value serialises
 /// large reads; a larger one lets a few readers exhaust memory.
 pub const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The response size above which only a few reads proceed at a time, so that a store's memory does not grow with its
+/// read threads. The SDK's pages stay below it.
+pub const SMALL_RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// See [`Config::tick`].
 const TICK_RANGE: RangeInclusive<Duration> = Duration::from_millis(90)..=Duration::from_millis(150);
 

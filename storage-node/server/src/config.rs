@@ -86,9 +86,12 @@ pub struct StoreSection {
     /// Threads that apply committed entries. Defaults to a quarter of the CPU cores, at most 16; 1
     /// to 64.
     pub apply_threads: usize,
-    /// Threads for reads and transactional commands that need the disk. Defaults to the number of
-    /// CPU cores, at least 4 and at most 64; 1 to 256.
+    /// Threads for point reads and transactional commands that need the disk, each with one disk read in flight.
+    /// Defaults to four times the CPU cores, at least 32 and at most 128; 1 to 256.
     pub read_threads: usize,
+    /// Threads for scans, each with one disk read in flight. Defaults to twice the CPU cores, at least 16 and at most
+    /// 64; 1 to 256.
+    pub scan_threads: usize,
     /// Threads for connections and cached reads. Defaults to half the CPU cores, at most 32; 1 to
     /// 64.
     pub network_threads: usize,
@@ -275,7 +278,8 @@ impl StoreSection {
             log_size: ByteSize::b(core.log_bytes_max),
             workers: (cores / 4).clamp(1, 16),
             apply_threads: (cores / 4).clamp(1, 16),
-            read_threads: cores.clamp(4, 64),
+            read_threads: (4 * cores).clamp(32, 128),
+            scan_threads: (2 * cores).clamp(16, 64),
             network_threads: (cores / 2).clamp(1, 32),
             compaction_threads: (cores / 2).clamp(2, 16),
             snapshots: 4,
@@ -488,12 +492,17 @@ impl StoreSection {
                 "1 to 64",
             )?;
         }
-        check(
-            (1..=256).contains(&self.read_threads),
-            "store.read_threads",
-            self.read_threads.to_string(),
-            "1 to 256",
-        )?;
+        for (name, count) in [
+            ("store.read_threads", self.read_threads),
+            ("store.scan_threads", self.scan_threads),
+        ] {
+            check(
+                (1..=256).contains(&count),
+                name,
+                count.to_string(),
+                "1 to 256",
+            )?;
+        }
         check(
             self.snapshot_rate >= ByteSize::mib(1),
             "store.snapshot_rate",
@@ -535,9 +544,9 @@ mod tests {
     #[test]
     fn defaults_follow_the_machine() {
         for (cores, mib, threads, memtables, cache) in [
-            (1, 100, [1, 1, 4, 1, 2], 24, 12),
-            (16, 65_536, [4, 4, 16, 8, 8], 768, 17_664),
-            (256, 65_536, [16, 16, 64, 32, 16], 768, 17_664),
+            (1, 100, [1, 1, 32, 16, 1, 2], 24, 12),
+            (16, 65_536, [4, 4, 64, 32, 8, 8], 768, 17_664),
+            (256, 65_536, [16, 16, 128, 64, 32, 16], 768, 17_664),
         ] {
             let store = StoreSection::for_machine(Machine {
                 cores,
@@ -547,6 +556,7 @@ mod tests {
                 store.workers,
                 store.apply_threads,
                 store.read_threads,
+                store.scan_threads,
                 store.network_threads,
                 store.compaction_threads,
             ];

@@ -31,7 +31,7 @@ use yadkv_storage_core::raftstore::message::Input;
 
 /// Client writes are rejected below this much free space. Hard states, apply and flushes use the
 /// reserve.
-const RESERVE_BYTES: u64 = 256 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 256 << 20;
 /// Appends from other stores are dropped below this much free space.
 const CRITICAL_BYTES: u64 = RESERVE_BYTES / 2;
 /// A rewrite is worthwhile once `1 / RECLAIM_DIVISOR` of the used log space is dead.

@@ -1,4 +1,4 @@
-//! Blocks the fsyncs of selected threads in a running server, through strace.
+//! Blocks the fsyncs or file reads of selected threads in a running server, through strace.
 
 use crate::{Process, eventually};
 use std::fs;
@@ -9,12 +9,21 @@ use std::time::Duration;
 /// The name of RocksDB's flush threads.
 pub const FLUSH: &str = "rocksdb:high";
 
-/// Blocks every fsync of some threads until it is dropped.
+/// Blocks some system calls of some threads until it is dropped.
 pub struct Stall(Child);
 
 impl Stall {
-    /// Stalls the threads whose names start with `prefix`.
+    /// Stalls the fsyncs of the threads whose names start with `prefix`.
     pub fn start(server: &Process, prefix: &str) -> Self {
+        Self::of_calls(server, prefix, "fsync,fdatasync")
+    }
+
+    /// Stalls their reads of SST files instead.
+    pub fn reads(server: &Process, prefix: &str) -> Self {
+        Self::of_calls(server, prefix, "pread64")
+    }
+
+    fn of_calls(server: &Process, prefix: &str, calls: &str) -> Self {
         let threads = threads(server, prefix);
         assert!(
             !threads.is_empty(),
@@ -23,8 +32,8 @@ impl Stall {
         );
         let mut strace = Command::new("strace");
         strace.args([
-            "--trace=fsync,fdatasync",
-            "--inject=fsync,fdatasync:delay_enter=3600s",
+            format!("--trace={calls}"),
+            format!("--inject={calls}:delay_enter=3600s"),
         ]);
         for thread in &threads {
             strace.arg("-p").args(thread.file_name());

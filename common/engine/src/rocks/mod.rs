@@ -20,8 +20,10 @@ mod files;
 mod flush;
 mod ingest;
 mod options;
+mod ordered_reader;
 mod pressure;
 mod reclaim;
+mod scan_cost;
 mod snapshot;
 mod stats;
 mod verify_manifest;
@@ -29,6 +31,7 @@ mod verify_manifest;
 pub use compaction_filter::CompactionFilter;
 pub use options::{BlockCache, Compression, FamilyOptions, Options};
 pub use reclaim::FamilyRange;
+pub use scan_cost::ScanTotals;
 pub use stats::RocksStats;
 
 use crate::{
@@ -43,6 +46,7 @@ use error_location::{corruption_error, open_error};
 use parking_lot::Mutex;
 use reclaim::ReclaimState;
 use rocksdb::{DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
+use scan_cost::ScanCounters;
 use snapshot::View;
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
@@ -75,6 +79,8 @@ pub struct Rocks {
     /// The compaction filter of each column family.
     filters: Vec<Arc<FilterSlot>>,
     reclaim: ReclaimState,
+    /// The counters of each column family.
+    scans: Vec<ScanCounters>,
     /// Serializes explicit flushes, because each takes one of the few immutable memtables.
     flushing: Mutex<()>,
     poisoned: OnceLock<String>,
@@ -126,6 +132,11 @@ impl Rocks {
             database_options: database,
             filters,
             reclaim: ReclaimState::new(options),
+            scans: options
+                .families
+                .iter()
+                .map(|_| ScanCounters::default())
+                .collect(),
             flushing: Mutex::new(()),
             poisoned: OnceLock::new(),
             buffered,
@@ -166,6 +177,10 @@ impl Rocks {
             .get(usize::from(family.0))
             .expect("the engine was opened with this column family");
         self.handle(name)
+    }
+
+    fn scan_counters(&self, family: ColumnFamily) -> &ScanCounters {
+        &self.scans[usize::from(family.0)]
     }
 
     fn read_error(&self, error: &rocksdb::Error) -> Error {

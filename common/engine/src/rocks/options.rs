@@ -40,6 +40,10 @@ const RESTART_INTERVAL: c_int = 4;
 /// The fraction of a memtable used for its Bloom filter, which lets most lookups skip the memtable.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 
+/// A scan reads 48 KiB ahead from its second block in a file, and RocksDB doubles that up to 256 KiB. Starting at the
+/// first block would multiply the bytes of every seek into level 0.
+const READAHEAD: &str = "block_based_table_factory={num_file_reads_for_auto_readahead=1;initial_auto_readahead_size=49152}";
+
 /// The size of a compaction read. Larger reads would delay Raft log writes, which clients wait for.
 /// At 5 ms per read, this size allows a compaction 50 MB/s.
 const COMPACTION_READ_BYTES: usize = 256 * 1024;
@@ -71,7 +75,7 @@ const LEVEL_BASE_BYTES_MAX: u64 = 8 << 30;
 const LEVEL_MULTIPLIER: f64 = 6.0;
 /// The smallest value that goes to a blob file. Smaller ones would slow scans down, because each
 /// blob needs its own disk read.
-const BLOB_BYTES_MIN: u64 = 32 << 10;
+pub(super) const BLOB_BYTES_MIN: u64 = 32 << 10;
 /// Zstandard's fastest regular level, after RocksDB's default window size.
 const ZSTD_WINDOW_AND_LEVEL: (c_int, c_int) = (-14, 1);
 
@@ -295,6 +299,9 @@ impl Options {
         options
             .set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO / family.memtable_divisor as f64);
         options.set_block_based_table_factory(&self.table(family));
+        let mut options = options
+            .get_options_from_string(READAHEAD)
+            .expect("invariant: RocksDB knows these options");
         options.set_write_buffer_size(self.memtable_bytes());
         let arena = (self.write_buffer_bytes / 256).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX);
         options.set_arena_block_size(arena);

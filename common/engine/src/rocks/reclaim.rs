@@ -3,6 +3,7 @@
 //! The caller decides when these operations run. None of them starts a compaction while a corrupt
 //! file is known.
 
+use super::scan_cost::{Level0, ScanDebt};
 use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Options, Rocks};
 use crate::{ColumnFamily, Error, Operation, Result, WriteBatch};
 use bytes::Bytes;
@@ -19,6 +20,8 @@ const BLOB_GC_BYTES: u64 = 4 << 30;
 const IDLE_AMPLIFICATION_MAX: u64 = 8;
 /// A smaller level 0 is not worth compacting.
 const IDLE_BYTES_MIN: u64 = 4 << 20;
+/// A compaction for scans may take this part of the spare space, because other column families may start theirs too.
+const SPARE_SPACE_DIVISOR: u64 = 4;
 
 /// The keys `[start, end)` of a column family. An empty end is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +50,7 @@ pub(super) struct ReclaimState {
     deleted: Mutex<Vec<FamilyRange>>,
     /// The current tuning of each column family. Changing it rewrites RocksDB's options file.
     tuning: Mutex<Vec<Tuning>>,
+    scan_debts: Mutex<Vec<ScanDebt>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -60,6 +64,7 @@ impl ReclaimState {
         Self {
             deleted: Mutex::default(),
             tuning: Mutex::new(vec![Tuning::default(); options.families.len()]),
+            scan_debts: Mutex::new(vec![ScanDebt::default(); options.families.len()]),
         }
     }
 
@@ -125,15 +130,33 @@ impl Rocks {
         self.property(properties::CURRENT_SUPER_VERSION_NUMBER)
     }
 
-    /// Adapts automatic compaction to the garbage on disk. Call this every few seconds.
+    /// Returns whether scans have spent more on a column family's level 0 than its compaction costs.
+    fn scans_need_compaction(&self, index: usize, level_bytes: &[u64], spare_bytes: u64) -> bool {
+        let family = &self.options.families[index];
+        let base = self.property_of(&family.name, properties::BASE_LEVEL) as usize;
+        let bytes = |level| level_bytes.get(level).copied().unwrap_or(0);
+        let level0 = Level0 {
+            files: self.level0_files_of(&family.name),
+            block_bytes: family.block_bytes as u64,
+            compaction_bytes: IDLE_BYTES_MIN.max(bytes(0) + bytes(base)),
+        };
+        let totals = self.scans[index].totals();
+        let is_due = self.reclaim.scan_debts.lock()[index].update(totals, level0);
+        // A compaction that fills the disk stops the store, which reads must never cause.
+        is_due && level0.compaction_bytes <= spare_bytes / SPARE_SPACE_DIVISOR
+    }
+
+    /// Adapts automatic compaction to the garbage on disk and to scans. Call this every few seconds.
     ///
     /// RocksDB's blob GC rewrites the oldest files in every compaction, even if all their values
     /// are live, so it is enabled only while there is enough garbage. An idle database also
     /// compacts level 0, which drops the values that it has overwritten.
-    pub fn adapt_compaction(&self, is_idle: bool) -> Result<()> {
+    ///
+    /// `spare_bytes` is the free disk space that compactions for scans may use.
+    pub fn adapt_compaction(&self, is_idle: bool, spare_bytes: u64) -> Result<()> {
         let options = &self.options;
-        let tuning = &self.reclaim.tuning;
-        for (family, current) in options.families.iter().zip(tuning.lock().iter_mut()) {
+        for (index, current) in self.reclaim.tuning.lock().iter_mut().enumerate() {
+            let family = &options.families[index];
             let name = &family.name;
             let blobs = self.property_of(name, BLOB_BYTES);
             let garbage = self.property_of(name, BLOB_GARBAGE_BYTES);
@@ -141,9 +164,11 @@ impl Rocks {
                 .property_of(name, properties::LIVE_SST_FILES_SIZE)
                 .min(options.level_base_bytes(family));
             let worthwhile = IDLE_BYTES_MIN.max(rewritten / IDLE_AMPLIFICATION_MAX);
-            let level0 = self.level_bytes(name).first().copied().unwrap_or(0);
+            let levels = self.level_bytes(name);
+            let level0 = levels.first().copied().unwrap_or(0);
+            let slows_scans = self.scans_need_compaction(index, &levels, spare_bytes);
             let wanted = Tuning {
-                drains_level0: is_idle && level0 >= worthwhile,
+                drains_level0: slows_scans || (is_idle && level0 >= worthwhile),
                 collects_blobs: garbage > blobs / BLOB_GARBAGE_DIVISOR
                     && !self.has_unlocated_corruption(),
             };

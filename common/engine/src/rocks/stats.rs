@@ -5,7 +5,7 @@
 //! database mutex, so do not do it per request. RocksDB documents them in `statistics.h` and
 //! `db.h`.
 
-use super::Rocks;
+use super::{Rocks, ScanTotals};
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
 
@@ -19,6 +19,7 @@ pub struct RocksStats {
     /// SST file reads avoided by a Bloom filter.
     pub filtered: u64,
     pub memtable_hits: u64,
+    pub scans: ScanTotals,
     /// Bytes written by flushes.
     pub flush_bytes: u64,
     pub compaction_read_bytes: u64,
@@ -49,7 +50,15 @@ impl Rocks {
             let value = first.and_then(|family| self.db.property_int_value_cf(family, name).ok());
             value.flatten().unwrap_or(0)
         };
+        let mut scans = ScanTotals::default();
+        for counters in &self.scans {
+            let totals = counters.totals();
+            scans.scans += totals.scans;
+            scans.file_reads += totals.file_reads;
+            scans.file_bytes += totals.file_bytes;
+        }
         RocksStats {
+            scans,
             cache_hits: count(Ticker::BlockCacheHit),
             cache_misses: count(Ticker::BlockCacheMiss),
             filtered: count(Ticker::BloomFilterUseful),
@@ -68,13 +77,17 @@ impl Rocks {
         }
     }
 
-    /// Returns the count for each column family. RocksDB exposes this property only as a string.
+    /// Returns the count for each column family.
     pub(super) fn level0_files(&self) -> impl Iterator<Item = u64> + '_ {
+        self.families.iter().map(|name| self.level0_files_of(name))
+    }
+
+    /// RocksDB exposes this property only as a string. An unreadable one counts as 0.
+    pub(super) fn level0_files_of(&self, family: &str) -> u64 {
         let name = properties::num_files_at_level(0);
-        let families = self.families.iter().map(|family| self.handle(family));
-        let texts =
-            families.filter_map(move |family| self.db.property_value_cf(family, &name).ok()?);
-        texts.filter_map(|text| text.parse::<u64>().ok())
+        let text = self.db.property_value_cf(self.handle(family), &name);
+        let text = text.ok().flatten().unwrap_or_default();
+        text.parse().unwrap_or(0)
     }
 
     /// Returns the size of each level, rounded to MiB. RocksDB prints a table with the columns

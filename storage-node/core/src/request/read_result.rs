@@ -1,10 +1,10 @@
 //! The result buffer and the errors of reads.
 //!
-//! A result that grows beyond [`RESPONSE_BYTES_MAX`] must reserve memory from its [`Caller`], and
-//! fails if it cannot.
+//! A result that grows beyond [`SMALL_RESPONSE_BYTES_MAX`] waits for its turn. Beyond [`RESPONSE_BYTES_MAX`] it must
+//! reserve memory from its [`Caller`], and fails if it cannot.
 
 use super::responder::{Caller, ReserveError};
-use crate::config::RESPONSE_BYTES_MAX;
+use crate::config::{RESPONSE_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use bytes::{Bytes, BytesMut};
 use yadkv_proto::kvrpcpb::KvPair;
 
@@ -69,6 +69,7 @@ pub(crate) struct ReadResult<'a> {
     pub(crate) pairs: Vec<KvPair>,
     pub(crate) packer: Packer,
     bytes: usize,
+    turn: Option<Box<dyn Send>>,
 }
 
 impl<'a> ReadResult<'a> {
@@ -78,6 +79,7 @@ impl<'a> ReadResult<'a> {
             pairs: Vec::new(),
             packer: Packer::default(),
             bytes: 0,
+            turn: None,
         }
     }
 
@@ -92,6 +94,9 @@ impl<'a> ReadResult<'a> {
     /// Adds a pair, which may carry an error instead of a value.
     pub(crate) fn push_pair(&mut self, pair: KvPair) -> Result<(), ReadError> {
         self.bytes += size_of::<KvPair>() + pair.key.len() + pair.value.len();
+        if self.bytes > SMALL_RESPONSE_BYTES_MAX && self.turn.is_none() {
+            self.turn = Some(self.caller.wait_for_turn());
+        }
         if self.bytes > RESPONSE_BYTES_MAX {
             self.caller
                 .reserve(self.bytes)

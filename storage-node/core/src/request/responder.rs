@@ -45,6 +45,12 @@ pub trait Caller: Send {
         None
     }
 
+    /// Waits until the read may build a response above [`crate::config::SMALL_RESPONSE_BYTES_MAX`]. Its turn lasts until the
+    /// result is dropped.
+    fn wait_for_turn(&self) -> Box<dyn Send> {
+        Box::new(())
+    }
+
     /// Reserves memory for a response of `bytes` in total. Called repeatedly as the response grows.
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
         if bytes <= RESPONSE_BYTES_MAX {
@@ -194,6 +200,21 @@ impl Kind {
             kind if kind.is_txn_command() => true,
             _ => false,
         }
+    }
+
+    /// Returns whether this is a read of a key range, whose duration the size of the request does not limit.
+    pub fn is_scan(self) -> bool {
+        matches!(
+            self,
+            Self::RawScan
+                | Self::RawBatchScan
+                | Self::RawChecksum
+                | Self::KvScan
+                | Self::KvScanLock
+                | Self::MvccGetByKey
+                | Self::MvccGetByStartTs
+                | Self::Export
+        )
     }
 
     /// Returns whether this is a transactional command that may write.

@@ -21,7 +21,6 @@ use crate::pd::transport;
 use crate::recovery::{RecoveryService, frozen};
 use crate::router::Router;
 use crate::service::RequestHandler;
-use crate::service::read_pool;
 use crate::standby;
 use crate::status::resources;
 use crate::threads::Failure;
@@ -244,10 +243,7 @@ impl Node {
         self.router.wake_all();
         self.feed.wake();
         self.data.rocks.cancel_range_compactions();
-        for _ in 0..self.threads.len() {
-            // Send at least one per read thread. They are still running, so a full queue drains.
-            let _ = self.handler.reads.send(read_pool::ReadJob::Stop);
-        }
+        self.handler.reads.close();
         for thread in self.threads {
             if thread.join().is_err() {
                 tracing::error!("a thread panicked");

@@ -13,9 +13,9 @@ use crate::router::{Mailbox, Message, Router, WorkerHandle};
 use crate::service::RequestHandler;
 use crate::service::admission::Admission;
 use crate::service::flow_control::FlowControl;
-use crate::service::read_pool::{PoolScheduler, ReadThread};
+use crate::service::foreign_locks;
+use crate::service::read_pool::{PoolScheduler, ReadPool, ReadThread};
 use crate::service::response_budget::ResponseBudget;
-use crate::service::{foreign_locks, read_pool};
 use crate::status::resources;
 use crate::threads::apply::{ApplyQueues, ApplyThread};
 use crate::threads::digests::DigestThread;
@@ -126,7 +126,7 @@ impl Node {
         let (sizes, size_tasks) = channel::bounded(size_check::QUEUE);
         let (digests, digest_tasks) = channel::bounded(digests::QUEUE);
         let flush_requests = FlushRequests::default();
-        let (reads, read_jobs) = channel::bounded(read_pool::QUEUE);
+        let reads = ReadPool::new(config.store.read_threads, config.store.scan_threads);
         let (lookups, pending_lookups) = mpsc::channel(lookups::QUEUE);
         let (blocked, blocked_requests) = mpsc::channel(foreign_locks::QUEUE);
         let apply = ApplyQueues::new(config.store.apply_threads, config.core().apply_queue_bytes);
@@ -149,6 +149,7 @@ impl Node {
             response_budget: ResponseBudget::new(
                 config.response_bytes(),
                 config.large_response_bytes(),
+                config.store.network_threads,
             ),
             stop: failure.stop.clone(),
         };
@@ -188,9 +189,9 @@ impl Node {
         };
         node.start_workers(config, inboxes, outputs)?;
         node.start_apply(config, &apply)?;
-        node.start_background(size_tasks, flush_requests)?;
+        node.start_background(config, size_tasks, flush_requests)?;
         node.start_digests(digest_tasks)?;
-        node.start_reads(config, read_jobs)?;
+        node.start_reads()?;
         node.start_feed(feed_thread, &scans)?;
         Ok(node)
     }
@@ -352,6 +353,7 @@ impl Node {
 
     fn start_background(
         &mut self,
+        config: &Config,
         tasks: Receiver<SizeCheckTask>,
         flush_requests: FlushRequests,
     ) -> Result<(), NodeError> {
@@ -375,6 +377,7 @@ impl Node {
         };
         self.threads.push(spawn("flush", move || thread.run())?);
         let thread = ReclaimThread {
+            data_dir: config.store.data_dir.clone(),
             rocks: self.data.rocks.clone(),
             log: self.data.log.engine().clone(),
             store_state: self.handler.dispatcher.store_state.clone(),
@@ -418,22 +421,25 @@ impl Node {
         Ok(())
     }
 
-    fn start_reads(
-        &mut self,
-        config: &Config,
-        jobs: Receiver<read_pool::ReadJob>,
-    ) -> Result<(), NodeError> {
+    fn start_reads(&mut self) -> Result<(), NodeError> {
         let reader = ReadThread {
-            jobs,
+            pool: self.handler.reads.clone(),
             kv: self.data.kv.clone(),
             router: self.router.clone(),
             dispatcher: self.handler.dispatcher.clone(),
             metrics: self.handler.metrics.clone(),
         };
-        for number in 0..config.store.read_threads {
+        for number in 0..reader.pool.points.threads() {
             let reader = reader.clone();
-            self.threads
-                .push(spawn(&format!("read-{number}"), move || reader.run())?);
+            self.threads.push(spawn(&format!("read-{number}"), move || {
+                reader.run_points(number)
+            })?);
+        }
+        for number in 0..reader.pool.scans.threads() {
+            let reader = reader.clone();
+            self.threads.push(spawn(&format!("scan-{number}"), move || {
+                reader.run_scans(number)
+            })?);
         }
         Ok(())
     }

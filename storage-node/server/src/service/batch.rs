@@ -324,7 +324,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_responses_span_frames() {
-        let responses = ResponseBudget::new(64 << 20, 64 << 20);
+        let responses = ResponseBudget::new(64 << 20, 64 << 20, 1);
         let backlog = Arc::new(Backlog::default());
         let (sender, receiver) = mpsc::channel(8);
         for id in 0..5 {
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn small_responses_share_a_frame() {
-        let responses = ResponseBudget::new(64 << 20, 64 << 20);
+        let responses = ResponseBudget::new(64 << 20, 64 << 20, 1);
         let backlog = Arc::new(Backlog::default());
         let mut waiting: VecDeque<_> = (0..FRAME_MAX as u64)
             .map(|id| completion(&responses, &backlog, id, 10))
@@ -360,7 +360,7 @@ mod tests {
 
     #[tokio::test]
     async fn disconnect_with_a_full_backlog_drops_late_responses() {
-        let responses = ResponseBudget::new(64 << 20, 64 << 20);
+        let responses = ResponseBudget::new(64 << 20, 64 << 20, 1);
         let backlog = Arc::new(Backlog::default());
         let (sender, receiver) = mpsc::channel(8);
         let late = sender.clone().reserve_owned().await.expect("a slot");

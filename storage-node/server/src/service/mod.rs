@@ -13,6 +13,7 @@ mod client_go;
 pub mod destroy_range;
 pub mod flow_control;
 pub mod foreign_locks;
+pub mod job_queue;
 pub mod pending_call;
 pub mod purge;
 pub mod read_pool;
@@ -24,10 +25,9 @@ use crate::access::{Access, Client, Terms};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
-use crate::service::read_pool::ReadJob;
+use crate::service::read_pool::{ReadJob, ReadPool};
 use admission::{Admission, Admitted};
 use bytes::Bytes;
-use crossbeam::channel::{Sender, TrySendError};
 use flow_control::FlowControl;
 use pending_call::{Call, Deliver, PendingCall};
 use response_budget::{Charge, ResponseBudget};
@@ -51,8 +51,7 @@ pub struct RequestHandler {
     /// The data engine, for inline reads.
     pub kv: Arc<dyn Engine>,
     pub router: Router,
-    /// The read pool's queue.
-    pub reads: Sender<ReadJob>,
+    pub reads: ReadPool,
     /// Requests that wait for a PD lookup.
     pub lookups: mpsc::Sender<Box<PendingLookup>>,
     pub metrics: Metrics,
@@ -205,16 +204,9 @@ impl RequestHandler {
                     }
                     // After a cache miss or a failed lease check, the read pool retries and falls
                     // back to ReadIndex.
-                    _ => self.read_later(ReadJob::Lease(read, task)),
+                    _ => self.reads.submit(ReadJob::Lease(read, task)),
                 }
             }
-        }
-    }
-
-    fn read_later(&self, job: ReadJob) {
-        if let Err(TrySendError::Full(ReadJob::Lease(_, task))) = self.reads.try_send(job) {
-            task.responder
-                .reject(region_error::busy("the read queue is full"));
         }
     }
 

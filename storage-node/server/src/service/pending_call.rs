@@ -146,6 +146,11 @@ impl<D: Deliver> Caller for PendingCall<D> {
         Some(self.terms.growth.as_deref()?)
     }
 
+    fn wait_for_turn(&self) -> Box<dyn Send> {
+        let is_scan = self.routed.is_some_and(|(kind, _)| kind.is_scan());
+        Box::new(self.budget.wait_for_turn(is_scan))
+    }
+
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
         if bytes <= RESPONSE_BYTES_MAX {
             return Ok(());

@@ -1,9 +1,12 @@
 //! The read pool: threads for reads and transactional commands that may block on the disk.
+//!
+//! Each thread has one disk read in flight, so their number follows the disk rather than the cores. Scans have a queue
+//! and threads of their own, so that no other request waits behind one.
 
+use super::job_queue::JobQueue;
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
-use crossbeam::channel::{Receiver, Sender, TrySendError};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use yadkv_engine::Engine;
@@ -12,11 +15,15 @@ use yadkv_storage_core::dispatch::{Dispatcher, Next};
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::raftstore::task::ReadTask;
+use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work};
 
-/// Maximum queued jobs. Further ones get `ServerIsBusy`, so a worker never blocks.
-pub const QUEUE: usize = 4096;
+/// Maximum jobs in each queue. Further ones get `ServerIsBusy`, so a worker never blocks.
+const QUEUE: usize = 4096;
+/// On busy cores, a scan thread gets a third of another thread's time. At equal priority, their number would let them
+/// starve the compaction that makes scans cheap.
+const SCAN_NICENESS: i32 = 5;
 
 #[derive(Debug)]
 pub enum ReadJob {
@@ -25,13 +32,65 @@ pub enum ReadJob {
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
     Scheduled(Work),
-    /// Stops one thread.
-    Stop,
+}
+
+impl ReadJob {
+    fn is_scan(&self) -> bool {
+        match self {
+            Self::Lease(_, task) => task.responder.kind().is_scan(),
+            Self::Confirmed(read) => read.responder.kind().is_scan(),
+            Self::Scheduled(_) => false,
+        }
+    }
+
+    fn reject_busy(self) {
+        let busy = || region_error::busy("the read queue is full");
+        match self {
+            Self::Lease(_, task) => task.responder.reject(busy()),
+            Self::Confirmed(read) => read.responder.reject(busy()),
+            Self::Scheduled(work) => work.reject_busy(),
+        }
+    }
+}
+
+/// The pool's queues. Cheap to clone.
+#[derive(Clone)]
+pub struct ReadPool {
+    /// Point reads, batch gets and transactional commands.
+    pub points: Arc<JobQueue<ReadJob>>,
+    pub scans: Arc<JobQueue<ReadJob>>,
+}
+
+impl ReadPool {
+    pub fn new(read_threads: usize, scan_threads: usize) -> Self {
+        Self {
+            points: Arc::new(JobQueue::new(read_threads, QUEUE)),
+            scans: Arc::new(JobQueue::new(scan_threads, QUEUE)),
+        }
+    }
+
+    /// Queues a job, or rejects it with `ServerIsBusy`. It never blocks.
+    pub fn submit(&self, job: ReadJob) {
+        let queue = if job.is_scan() {
+            &self.scans
+        } else {
+            &self.points
+        };
+        if let Err(job) = queue.push(job) {
+            job.reject_busy();
+        }
+    }
+
+    /// Lets the threads end once they have finished the queued jobs.
+    pub fn close(&self) {
+        self.points.close();
+        self.scans.close();
+    }
 }
 
 /// Evaluates transactional commands inline from the cache, or else on the read pool.
 pub struct PoolScheduler {
-    pub reads: Sender<ReadJob>,
+    pub reads: ReadPool,
     /// The groups that wait for timestamps from PD.
     pub timestamps: mpsc::Sender<Box<Group>>,
     pub kv: Arc<dyn Engine>,
@@ -39,7 +98,11 @@ pub struct PoolScheduler {
 
 impl std::fmt::Debug for PoolScheduler {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "PoolScheduler({} queued)", self.reads.len())
+        write!(
+            formatter,
+            "PoolScheduler({} queued)",
+            self.reads.points.waiting()
+        )
     }
 }
 
@@ -57,18 +120,15 @@ impl Scheduler for PoolScheduler {
             if let Err(full) = self.timestamps.try_send(group) {
                 Work::Timestamps(full.into_inner()).reject_busy();
             }
-        } else if let Err(TrySendError::Full(ReadJob::Scheduled(work))) =
-            self.reads.try_send(ReadJob::Scheduled(work))
-        {
-            work.reject_busy();
+        } else {
+            self.reads.submit(ReadJob::Scheduled(work));
         }
     }
 }
 
 #[derive(Clone)]
 pub struct ReadThread {
-    /// The queue that all read threads share.
-    pub jobs: Receiver<ReadJob>,
+    pub pool: ReadPool,
     pub kv: Arc<dyn Engine>,
     pub router: Router,
     pub dispatcher: Arc<Dispatcher>,
@@ -76,9 +136,22 @@ pub struct ReadThread {
 }
 
 impl ReadThread {
-    /// Runs until it receives [`ReadJob::Stop`].
-    pub fn run(self) {
-        while let Ok(job) = self.jobs.recv() {
+    /// Runs until the queue is closed. `number` identifies the thread among those of the queue.
+    pub fn run_points(&self, number: usize) {
+        self.run(&self.pool.points, number);
+    }
+
+    /// The same for scans.
+    pub fn run_scans(&self, number: usize) {
+        // On Linux this affects only the calling thread.
+        if let Err(error) = rustix::process::nice(SCAN_NICENESS) {
+            tracing::warn!(%error, "a scan thread keeps its priority, so scans may slow other requests");
+        }
+        self.run(&self.pool.scans, number);
+    }
+
+    fn run(&self, jobs: &JobQueue<ReadJob>, number: usize) {
+        while let Some(job) = jobs.pop(number) {
             match job {
                 ReadJob::Confirmed(read) if read.is_txn_command() => {
                     let command = self.dispatcher.confirmed_command(read, clock::moment());
@@ -87,7 +160,6 @@ impl ReadThread {
                 ReadJob::Confirmed(read) => read.serve(&self.kv),
                 ReadJob::Scheduled(work) => self.run_scheduled(work),
                 ReadJob::Lease(read, task) => self.lease(read, task),
-                ReadJob::Stop => return,
             }
         }
     }

@@ -7,6 +7,9 @@
 //!
 //! One response above [`RESPONSE_BYTES_MAX`] may exist outside the budget, with up to half of
 //! `store.memory` clamped to [`LARGE_BYTES`]. A second one gets `ServerIsBusy`.
+//!
+//! A response that is still being built is not charged. Only a few of those may be more than small, and the others
+//! [wait for their turn](ResponseBudget::wait_for_turn).
 
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -27,13 +30,24 @@ const OVERHEAD_BYTES: usize = 512;
 /// message limit.
 const LARGE_BYTES: RangeInclusive<usize> = 2 * RESPONSE_BYTES_MAX..=512 << 20;
 
+/// The least number of turns of each kind, so that one slow read does not hold up all others.
+const TURNS_MIN: usize = 2;
+
 /// The store-wide response budget. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ResponseBudget {
     held: Arc<AtomicUsize>,
     bytes_max: usize,
-    large: Arc<Semaphore>,
+    permits: Arc<Permits>,
     large_bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct Permits {
+    large: Arc<Semaphore>,
+    /// Scans have their own turns, or the threads of point reads would wait for them.
+    scan_turns: Arc<Semaphore>,
+    batch_turns: Arc<Semaphore>,
 }
 
 /// The permit for the oversized response, released on drop.
@@ -108,18 +122,36 @@ impl<H> AsRef<[u8]> for Tied<H> {
 }
 
 impl ResponseBudget {
-    pub fn new(bytes_max: usize, large_bytes_max: usize) -> Self {
+    /// There is a turn for each network thread, because those cannot send responses faster than that many are built.
+    pub fn new(bytes_max: usize, large_bytes_max: usize, network_threads: usize) -> Self {
+        let turns = || Arc::new(Semaphore::new(network_threads.max(TURNS_MIN)));
         Self {
             held: Arc::default(),
             bytes_max,
-            large: Arc::new(Semaphore::new(1)),
+            permits: Arc::new(Permits {
+                large: Arc::new(Semaphore::new(1)),
+                scan_turns: turns(),
+                batch_turns: turns(),
+            }),
             large_bytes_max: large_bytes_max.clamp(*LARGE_BYTES.start(), *LARGE_BYTES.end()),
         }
     }
 
+    /// Blocks a read thread until it may build a response that is not small. Every holder of a turn is running and
+    /// waits only for the disk, and turns are given in order, so the wait ends.
+    pub fn wait_for_turn(&self, is_scan: bool) -> OwnedSemaphorePermit {
+        let turns = if is_scan {
+            &self.permits.scan_turns
+        } else {
+            &self.permits.batch_turns
+        };
+        futures::executor::block_on(turns.clone().acquire_owned())
+            .expect("invariant: the semaphore is never closed")
+    }
+
     /// Takes the permit for an oversized response, if it is free.
     pub fn large(&self) -> Option<LargePermit> {
-        let permit = self.large.clone().try_acquire_owned();
+        let permit = self.permits.large.clone().try_acquire_owned();
         Some(LargePermit {
             _permit: permit.ok()?,
         })
@@ -215,7 +247,7 @@ mod tests {
 
     #[test]
     fn exhausted_budget_replaces_only_read_responses() {
-        let budget = ResponseBudget::new(1000, 0);
+        let budget = ResponseBudget::new(1000, 0, 1);
         let read = Some(Kind::RawGet);
         let (large, first) = budget.charge(found(5000), read, None);
         assert!(!is_busy(&large), "within the budget");
@@ -237,7 +269,7 @@ mod tests {
 
     #[test]
     fn one_large_response_is_outside_the_budget() {
-        let budget = ResponseBudget::new(2000, 0);
+        let budget = ResponseBudget::new(2000, 0, 1);
         let permit = budget.large();
         assert!(permit.is_some() && budget.large().is_none());
         let read = Some(Kind::RawGet);
@@ -251,7 +283,7 @@ mod tests {
 
     #[tokio::test]
     async fn charge_lasts_until_the_bytes_are_dropped() {
-        let budget = ResponseBudget::new(1000, 0);
+        let budget = ResponseBudget::new(1000, 0, 1);
         let backlog = Arc::new(Backlog::default());
         let (_, held) = budget.charge(found(900), Some(Kind::RawGet), None);
         let mut data = tie(b"sent".to_vec(), held.on(backlog.clone()));

@@ -63,6 +63,9 @@ struct Engine {
     blocks: IntCounterVec,
     filtered: IntCounter,
     memtable_hits: IntCounter,
+    scans: IntCounter,
+    scan_reads: IntCounter,
+    scan_bytes: IntCounter,
     written: IntCounterVec,
     compaction_read: IntCounter,
     stalled: Counter,
@@ -85,7 +88,7 @@ impl Gauges {
             )?,
             queues: gauges(
                 "queue_length",
-                "Length of the Raft workers' inboxes and of the read pool's queue.",
+                "Length of the Raft workers' inboxes and of the read pool's queues.",
                 "Which thread pool is saturated?",
                 "queue",
             )?,
@@ -191,7 +194,8 @@ impl Gauges {
             gauge.set(gauge_value(length));
         };
         show("worker", sources.router.waiting());
-        show("read", sources.handler.reads.len());
+        show("read", sources.handler.reads.points.waiting());
+        show("scan", sources.handler.reads.scans.waiting());
         let refuses = sources.handler.dispatcher.log_full.load(Ordering::Relaxed);
         self.writes_rejected.set(refuses.into());
         self.write_limit
@@ -323,6 +327,21 @@ impl Engine {
                 "Lookups served from a memtable.",
                 "Do reads hit recently written data?",
             )?,
+            scans: counter(
+                "engine_scans_total",
+                "Scans of a column family, without those of snapshots and backups. A transactional scan makes about three.",
+                "How many scans does RocksDB serve?",
+            )?,
+            scan_reads: counter(
+                "engine_scan_file_reads_total",
+                "File reads of those scans, each of one block or of several that are read ahead.",
+                "How many disk reads does a scan cost?",
+            )?,
+            scan_bytes: counter(
+                "engine_scan_file_bytes_total",
+                "Bytes of those file reads.",
+                "How much disk bandwidth do scans use?",
+            )?,
             written: meters.counters(
                 about(
                     "engine_written_bytes_total",
@@ -383,6 +402,9 @@ impl Engine {
         }
         catch_up(&self.filtered, now.filtered);
         catch_up(&self.memtable_hits, now.memtable_hits);
+        catch_up(&self.scans, now.scans.scans);
+        catch_up(&self.scan_reads, now.scans.file_reads);
+        catch_up(&self.scan_bytes, now.scans.file_bytes);
         catch_up(&self.compaction_read, now.compaction_read_bytes);
         catch_up_micros(&self.stalled, now.stall_micros);
         self.stopped.set(now.stopped.into());

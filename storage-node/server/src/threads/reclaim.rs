@@ -6,8 +6,10 @@
 //! next pass continues.
 
 use super::Failure;
+use crate::disk::RESERVE_BYTES;
 use crate::metrics::Metrics;
 use crate::router::Router;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_engine::rocks::{CompactionFilter, FamilyRange, Rocks};
@@ -37,6 +39,7 @@ const FLUSH_AFTER: Duration = Duration::from_secs(20);
 const COMPACT_AFTER: Duration = Duration::from_secs(150);
 
 pub struct ReclaimThread {
+    pub data_dir: PathBuf,
     pub rocks: Arc<Rocks>,
     pub log: Arc<dyn LogEngine>,
     pub store_state: Arc<StoreState>,
@@ -82,7 +85,10 @@ impl ReclaimThread {
             schedule.busy = (began, logged);
         }
         let idle = began - schedule.busy.0;
-        self.rocks.adapt_compaction(idle >= COMPACT_AFTER)?;
+        // A disk that cannot be queried counts as full.
+        let free = fs4::available_space(&self.data_dir).unwrap_or(0);
+        self.rocks
+            .adapt_compaction(idle >= COMPACT_AFTER, free.saturating_sub(RESERVE_BYTES))?;
         // A flush lets compaction see the deletions, and the Raft logs be truncated.
         if idle >= FLUSH_AFTER
             && began - schedule.flushed >= FLUSH_AFTER

@@ -15,12 +15,12 @@ use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::metrics::raft::WORKER_IS_BEHIND;
 use crate::router::{Mailbox, Message, Router};
-use crate::service::read_pool::ReadJob;
+use crate::service::read_pool::{ReadJob, ReadPool};
 use crate::threads::apply::ApplyQueues;
 use crate::threads::log_sync::{LogSync, SyncDone};
 use crate::transport::raft::RaftClient;
 use crate::transport::snapshot::send::OutgoingSnapshots;
-use crossbeam::channel::{Receiver, Select, Sender, TrySendError};
+use crossbeam::channel::{Receiver, Select, Sender};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,7 +36,6 @@ use yadkv_storage_core::raftstore::message::{Effects, Input, SizeCheckTask};
 use yadkv_storage_core::raftstore::read::ConfirmedRead;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_storage_core::request::region_error;
 use yadkv_storage_node_pd::splits::Job;
 
 /// Maximum inputs per round.
@@ -57,7 +56,7 @@ pub struct WorkerThread {
     pub outgoing: RaftClient,
     pub apply: ApplyQueues,
     pub snapshots: OutgoingSnapshots,
-    pub reads: Sender<ReadJob>,
+    pub reads: ReadPool,
     /// Size checks. The worker retries a dropped one.
     pub sizes: Sender<SizeCheckTask>,
     /// Consistency check tasks. If one is dropped, the check reports this replica as unresponsive.
@@ -352,12 +351,7 @@ impl WorkerThread {
 
     fn queue_read(&self, read: ConfirmedRead) {
         self.metrics.requests.index_reads.inc();
-        if let Err(TrySendError::Full(ReadJob::Confirmed(read))) =
-            self.reads.try_send(ReadJob::Confirmed(read))
-        {
-            read.responder
-                .reject(region_error::busy("the read queue is full"));
-        }
+        self.reads.submit(ReadJob::Confirmed(read));
     }
 
     fn update_metrics(&self, reported: &mut Reported) {

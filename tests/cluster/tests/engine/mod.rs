@@ -1,6 +1,7 @@
 //! Stores use a large machine, keep serving during flushes, and give disk space back.
 
 mod benchmark;
+mod cold_reads;
 mod dashboard_metrics;
 mod flushes;
 mod space;

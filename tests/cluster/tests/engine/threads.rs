@@ -6,10 +6,11 @@ use yadkv_test_kit::stall::threads;
 use yadkv_test_kit::{Cluster, eventually, presplit_setting};
 
 /// Each pool's setting, thread name, and default size on 2 and on 64 cores.
-const POOLS: [(&str, &str, [usize; 2]); 5] = [
+const POOLS: [(&str, &str, [usize; 2]); 6] = [
     ("workers", "worker-", [1, 16]),
     ("apply_threads", "apply-", [1, 16]),
-    ("read_threads", "read-", [4, 64]),
+    ("read_threads", "read-", [32, 128]),
+    ("scan_threads", "scan-", [16, 64]),
     ("network_threads", "tokio-", [1, 32]),
     ("compaction_threads", "rocksdb:low", [2, 16]),
 ];

@@ -1,5 +1,6 @@
-// A RocksDB file system wrapper that changes only the buffers used for direct writes. See `mod.rs`.
+// A RocksDB file system wrapper, which `mod.rs` describes.
 
+#include <chrono>
 #include <cstring>
 
 #include "rocksdb/file_system.h"
@@ -28,6 +29,40 @@ class DirectFile final : public FSWritableFileOwnerWrapper {
   }
 };
 
+// The layout is that of `FileReads` in `mod.rs`.
+struct FileReads {
+  uint64_t count;
+  uint64_t bytes;
+  uint64_t slow;
+};
+
+// A read of one block that takes longer has not come from the page cache.
+constexpr std::chrono::microseconds kSlowRead(50);
+
+static thread_local FileReads thread_reads;
+static thread_local bool is_prefetching;
+
+class ReadFile final : public FSRandomAccessFileOwnerWrapper {
+ public:
+  using FSRandomAccessFileOwnerWrapper::FSRandomAccessFileOwnerWrapper;
+
+  IOStatus Read(uint64_t offset, size_t bytes, const IOOptions& options, Slice* result, char* scratch,
+                IODebugContext* debug) const override {
+    if (is_prefetching) {
+      // The real read follows, and reports a failure.
+      target()->Prefetch(offset, bytes, options, debug).PermitUncheckedError();
+      *result = Slice();
+      return IOStatus::Busy();
+    }
+    auto began = std::chrono::steady_clock::now();
+    IOStatus status = target()->Read(offset, bytes, options, result, scratch, debug);
+    thread_reads.count += 1;
+    thread_reads.bytes += bytes;
+    if (std::chrono::steady_clock::now() - began > kSlowRead) thread_reads.slow += 1;
+    return status;
+  }
+};
+
 class Files final : public FileSystemWrapper {
  public:
   static constexpr const char* kName = "yadkv";
@@ -42,7 +77,18 @@ class Files final : public FileSystemWrapper {
     if (status.ok() && (*file)->use_direct_io()) *file = std::make_unique<DirectFile>(std::move(*file));
     return status;
   }
+
+  IOStatus NewRandomAccessFile(const std::string& name, const FileOptions& options,
+                               std::unique_ptr<FSRandomAccessFile>* file, IODebugContext* debug) override {
+    IOStatus status = target()->NewRandomAccessFile(name, options, file, debug);
+    if (status.ok()) *file = std::make_unique<ReadFile>(std::move(*file));
+    return status;
+  }
 };
+
+extern "C" FileReads yadkv_thread_reads() { return thread_reads; }
+
+extern "C" void yadkv_set_prefetching(bool is_on) { is_prefetching = is_on; }
 
 extern "C" void yadkv_register_files(decltype(allocate) allocate_fn, decltype(release) release_fn) {
   allocate = allocate_fn;

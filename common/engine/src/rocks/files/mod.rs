@@ -1,7 +1,9 @@
-//! Makes RocksDB write SST files from a [`Buffer`], which is backed by huge pages.
+//! The file system under RocksDB, which accepts one only as C++ classes. They are in `adapter.cc`, and leave the
+//! contents of files alone.
 //!
-//! RocksDB accepts a custom file system only as C++ classes. Those in `adapter.cc` copy each direct
-//! write into a buffer. The file contents are unaffected.
+//! - A direct write is copied into a [`Buffer`], which is backed by huge pages.
+//! - Reads are counted for each thread ([`FileReads`]).
+//! - A lookup can start its read without waiting for it ([`prefetching`]).
 
 #![allow(unsafe_code)]
 
@@ -22,6 +24,33 @@ unsafe extern "C" {
         allocate: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
         release: extern "C" fn(Box<Buffer>),
     );
+    safe fn yadkv_thread_reads() -> FileReads;
+    safe fn yadkv_set_prefetching(is_on: bool);
+}
+
+/// The reads of SST and blob files, which are the misses of the block cache.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub(super) struct FileReads {
+    pub(super) count: u64,
+    pub(super) bytes: u64,
+    /// The number of reads that took too long for the page cache.
+    pub(super) slow: u64,
+}
+
+impl FileReads {
+    /// Returns the totals of the calling thread.
+    pub(super) fn of_thread() -> Self {
+        yadkv_thread_reads()
+    }
+}
+
+/// Runs a lookup in which a file read only asks the kernel to load the bytes, and then fails. RocksDB caches nothing
+/// from a failed read, and returns the error to that lookup alone.
+pub(super) fn prefetching(lookup: impl FnOnce()) {
+    yadkv_set_prefetching(true);
+    lookup();
+    yadkv_set_prefetching(false);
 }
 
 /// Allocates a buffer and stores its address in `start`. The address is valid until the buffer is

@@ -1,0 +1,59 @@
+//! Reads that need the disk do not wait for each other.
+
+use super::{MIB, TIMEOUT, VALUE_BYTES, assert_present, connect, fill, key, scrape};
+use futures::future::join_all;
+use yadkv_client::ScanOptions;
+use yadkv_test_kit::stall::Stall;
+use yadkv_test_kit::{Cluster, eventually, random_value};
+
+/// Returns the sum of a series over all stores.
+fn total(cluster: &Cluster, series: &str) -> f64 {
+    let stores = cluster.status.iter();
+    stores
+        .filter_map(|store| scrape(store).remove(series))
+        .sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gets_and_batch_gets_pass_scans_that_wait_for_the_disk() {
+    let cluster = Cluster::start(&[
+        "store.memory=64MiB",
+        "store.read_threads=2",
+        "store.scan_threads=2",
+    ]);
+    let raw = connect(&cluster).await.raw();
+    // The memtables hold less than this, so the first keys are in files.
+    fill(&raw, 0..32 * MIB, None).await;
+    let stalls = Vec::from_iter(
+        cluster
+            .stores
+            .iter()
+            .map(|store| Stall::reads(store, "scan-")),
+    );
+    let scan = |_| {
+        let raw = raw.clone();
+        let options = ScanOptions {
+            limit: Some(20),
+            ..ScanOptions::default()
+        };
+        tokio::spawn(async move { raw.scan_all("", "", options).await })
+    };
+    let scans = Vec::from_iter((0..8).map(scan));
+    eventually("the scans queue", TIMEOUT, || {
+        (total(&cluster, "yadkv_store_queue_length{queue=\"scan\"}") > 0.0).then_some(())
+    });
+
+    assert_present(&raw, 0..20).await;
+    // This response is large enough to need a turn.
+    let batch = 20..3 * MIB;
+    let values = raw.batch_get(batch.clone().map(key)).await.unwrap();
+    let expected = batch.map(|number| Some(random_value(number, VALUE_BYTES).into()));
+    assert!(values == Vec::from_iter(expected));
+    assert!(scans.iter().all(|scan| !scan.is_finished()));
+
+    drop(stalls);
+    for scan in join_all(scans).await {
+        assert_eq!(scan.unwrap().unwrap().len(), 20);
+    }
+    assert!(total(&cluster, "yadkv_store_engine_scan_file_reads_total") > 0.0);
+}
