@@ -7,7 +7,7 @@ use super::format::{self, Content, TxnRecord, Version, versioned};
 use crate::region::layout::{DEFAULT, LOCK, RecordError, WRITE};
 use bytes::Bytes;
 use std::ops::ControlFlow;
-use yadkv_engine::{Direction, Error, Snapshot};
+use yadkv_engine::{Direction, Error, OrderedReader, Snapshot};
 use yadkv_proto::codec;
 use yadkv_proto::storagepb::LockRecord;
 use yadkv_proto::ts::Ts;
@@ -135,7 +135,17 @@ impl<'a> KeyReader<'a> {
 
     /// Loads a value that is too long to be inlined in its lock or version.
     pub fn long_value(&self, start_ts: Ts) -> Result<Bytes, Error> {
-        match self.txn_record(start_ts)? {
+        self.long_value_from(start_ts, &mut |key| self.snapshot.get(DEFAULT, key))
+    }
+
+    /// The same, from a reader of the `default` column family in this snapshot.
+    pub(super) fn long_value_from(
+        &self,
+        start_ts: Ts,
+        records: &mut OrderedReader<'_>,
+    ) -> Result<Bytes, Error> {
+        let stored = records(&versioned(self.key, start_ts))?;
+        match self.parsed(stored.map(TxnRecord::decode).transpose())? {
             Some(TxnRecord::Value(value)) => Ok(value),
             other => Err(Error::Corrupt {
                 place: format!("transactional key {:02x?}", self.key),

@@ -7,13 +7,15 @@
 //! to resolve.
 
 use super::errors::{self, locked, newer_than_read};
-use super::format::Commit;
+use super::format::{Commit, Content, Version, versioned};
 use super::key_reader::KeyReader;
 use super::keys::{self, check_api};
 use crate::planted::{self, Planted};
 use crate::region::concurrency_manager::MemoryLocks;
+use crate::region::layout::{DEFAULT, WRITE};
 use crate::region::view::RegionView;
 use crate::request::NO_CONTEXT;
+use crate::request::prefetch::PrefetchWindow;
 use crate::request::read_result::{Invalid, ReadError, ReadResult};
 use crate::request::region_error;
 use crate::request::responder::Caller;
@@ -94,6 +96,15 @@ impl<'a> ReadOptions<'a> {
     /// Returns whether the read fails on anything newer than its timestamp.
     pub(super) fn checks_ts(self) -> bool {
         self.context.isolation_level() == IsolationLevel::RcCheckTs
+    }
+
+    /// Returns the version that the read sees, or on which it fails.
+    pub(super) fn version_of(self, key: &KeyReader<'_>) -> yadkv_engine::Result<Option<Version>> {
+        if self.checks_ts() {
+            key.latest()
+        } else {
+            key.version_at(self.version)
+        }
     }
 
     /// The error for a lock that the read cannot pass.
@@ -194,12 +205,7 @@ impl MvccReader<'_> {
                 LockCheck::Blocked => return Ok(Err(read.blocked_by(user_key, &lock))),
             }
         }
-        let version = if read.checks_ts() {
-            reader.latest()?
-        } else {
-            reader.version_at(read.version)?
-        };
-        let Some(version) = version else {
+        let Some(version) = read.version_of(&reader)? else {
             return Ok(Ok(None));
         };
         let commit_ts = version.commit.commit_ts;
@@ -237,12 +243,32 @@ impl MvccReader<'_> {
         })
     }
 
+    /// Starts the reads of the keys' versions, and then those of their long values. It ignores errors, because
+    /// the read of each key repeats these steps.
+    fn prefetch(&self, user_keys: &[Bytes], read: ReadOptions<'_>) {
+        let to_stored = |key| keys::stored(Some(read.context), key);
+        let stored = Vec::from_iter(user_keys.iter().flat_map(to_stored));
+        for key in &stored {
+            self.snapshot.prefetch(WRITE, key);
+        }
+        for key in &stored {
+            if let Ok(Some(version)) = read.version_of(&KeyReader::new(self.snapshot, key))
+                && version.content == Content::Long
+            {
+                self.snapshot
+                    .prefetch(DEFAULT, &versioned(key, version.commit.start_ts));
+            }
+        }
+    }
+
     /// Evaluates `KvBatchGet`. Returns only existing or locked keys, in request order.
     pub fn batch_get(&self, request: &BatchGetRequest) -> Result<BatchGetResponse, ReadError> {
         let context = request.context.as_deref();
         let read = ReadOptions::new(context, Ts(request.version), request.need_commit_ts)?;
         let mut result = ReadResult::new(self.caller);
-        for key in &request.keys {
+        let mut window = PrefetchWindow::default();
+        for (position, key) in request.keys.iter().enumerate() {
+            self.prefetch(window.advance(self.snapshot, &request.keys, position), read);
             let found = self.point(key, read)?;
             if let Some(pair) = pair(key.clone(), found) {
                 result.push_pair(pair)?;

@@ -5,16 +5,16 @@
 //! leave keys out.
 
 use super::errors::{lock_info, newer_than_read};
-use super::format::{self, Content, Version, split_ts};
+use super::format::{self, Content, Version, split_ts, versioned};
 use super::key_reader::{KeyReader, client_key, corrupt};
 use super::keys;
 use super::reader::{KeyResult, LockCheck, MvccReader, ReadOptions, check_lock, pair};
-use crate::region::layout::{LOCK, WRITE};
+use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::request::read_result::{ReadError, ReadResult};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use yadkv_engine::{ColumnFamily, Direction};
+use yadkv_engine::{ColumnFamily, Direction, OrderedReader};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     KeyError, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
@@ -26,6 +26,10 @@ use yadkv_proto::ts::Ts;
 const CANCEL_CHECK_ROWS: usize = 4096;
 /// Keys that a scan holds in memory beside its page.
 const BATCH_MAX: usize = 4096;
+/// The number of one key's versions that a scan steps over. It then looks the key up, and seeks past it.
+const VERSION_STEPS_MAX: usize = 32;
+/// Fewer long values are looked up one by one, which lets Bloom filters skip most files.
+const ORDERED_VALUES_MIN: usize = 8;
 
 /// The scan's result for one key.
 enum Row {
@@ -118,12 +122,13 @@ impl MvccReader<'_> {
             wanted = wanted.min(BATCH_MAX);
             let batch = self.batch(&range, page.direction, page.read, wanted)?;
             let last = batch.get(wanted - 1).map(|(key, _)| key.clone());
+            let mut values = self.long_values(&batch, page.request);
             for (key, row) in batch {
                 if page.remaining() == 0 {
                     break;
                 }
                 let user_key = client_key(&key)?;
-                match self.found(&key, &user_key, row, page)? {
+                match self.found(&key, &user_key, row, page, &mut values)? {
                     Err(error) if error.conflict.is_some() => return Ok(Some(error)),
                     found => page.add(user_key, found)?,
                 }
@@ -138,12 +143,33 @@ impl MvccReader<'_> {
         Ok(None)
     }
 
+    /// Returns a reader for the long values of a batch's versions, which lie in the same order as their keys.
+    fn long_values(&self, batch: &[(Bytes, Row)], request: &ScanRequest) -> Box<OrderedReader<'_>> {
+        let mut long = batch.iter().filter_map(|(key, row)| match row {
+            Row::Version(version) if version.content == Content::Long => {
+                Some((key, version.commit.start_ts))
+            }
+            _ => None,
+        });
+        if !request.key_only
+            && long.clone().count() >= ORDERED_VALUES_MIN
+            && let Some((first, first_ts)) = long.next()
+            && let Some((last, last_ts)) = long.next_back()
+        {
+            let first = versioned(first, first_ts);
+            let last = versioned(last, last_ts);
+            return self.snapshot.ordered_reader(DEFAULT, &first, &last);
+        }
+        Box::new(|key| self.snapshot.get(DEFAULT, key))
+    }
+
     fn found(
         &self,
         key: &Bytes,
         user_key: &Bytes,
         row: Row,
         page: &Page<'_>,
+        values: &mut OrderedReader<'_>,
     ) -> Result<KeyResult, ReadError> {
         let reader = KeyReader::new(self.snapshot, key);
         let read = page.read;
@@ -157,6 +183,8 @@ impl MvccReader<'_> {
                 let commit_ts = version.commit.commit_ts;
                 let value = if page.request.key_only {
                     Some(Bytes::new())
+                } else if version.content == Content::Long {
+                    Some(reader.long_value_from(version.commit.start_ts, values)?)
                 } else {
                     reader.value(version)?
                 };
@@ -212,17 +240,35 @@ impl MvccReader<'_> {
         wanted: usize,
     ) -> Result<Vec<(Bytes, Version)>, ReadError> {
         let mut found = Vec::new();
-        let mut picker = VersionPicker {
-            read,
-            key: BytesMut::new(),
-            candidate: None,
-        };
-        self.each_row(WRITE, range, direction, |stored_key, stored| {
-            let version = Version::decode(stored).map_err(|error| corrupt(stored_key, &error))?;
-            found.extend(picker.take(split_ts(stored_key).0, version, direction));
-            Ok(found.len() < wanted)
-        })?;
-        found.extend(picker.end());
+        let mut range = range.clone();
+        while found.len() < wanted && !range.is_empty() {
+            let mut picker = VersionPicker {
+                read,
+                key: BytesMut::new(),
+                candidate: None,
+                steps: 0,
+            };
+            self.each_row(WRITE, &range, direction, |stored_key, stored| {
+                let version =
+                    Version::decode(stored).map_err(|error| corrupt(stored_key, &error))?;
+                found.extend(picker.take(split_ts(stored_key).0, version, direction));
+                Ok(found.len() < wanted && picker.steps < VERSION_STEPS_MAX)
+            })?;
+            if picker.steps < VERSION_STEPS_MAX {
+                found.extend(picker.end());
+                break;
+            }
+            if !self.caller.is_waiting() {
+                return Err(ReadError::Abandoned);
+            }
+            // The version that the read sees may be among those that the scan has not reached.
+            picker.candidate = read.version_of(&KeyReader::new(self.snapshot, &picker.key))?;
+            found.extend(picker.end());
+            match direction {
+                Direction::Forward => range.start = after_versions(&picker.key),
+                Direction::Backward => range.end = picker.key.freeze(),
+            }
+        }
         found.truncate(wanted);
         Ok(found)
     }
@@ -308,6 +354,8 @@ struct VersionPicker<'a> {
     key: BytesMut,
     /// The best version of the current key so far.
     candidate: Option<Version>,
+    /// The number of the current key's versions so far.
+    steps: usize,
 }
 
 impl VersionPicker<'_> {
@@ -322,10 +370,12 @@ impl VersionPicker<'_> {
             None
         } else {
             let before = self.end();
+            self.steps = 0;
             self.key.clear();
             self.key.extend_from_slice(key);
             before
         };
+        self.steps += 1;
         // `RCCheckTS` must find versions that are too new.
         let counts = version.commit.commit_ts <= self.read.version || self.read.checks_ts();
         if counts && (direction == Direction::Backward || self.candidate.is_none()) {

@@ -13,6 +13,7 @@ use super::keys::KeySpace;
 use crate::planted::{self, Planted};
 use crate::region::layout::{self, RawValue};
 use crate::region::view::RegionView;
+use crate::request::prefetch::PrefetchWindow;
 use crate::request::read_result::{Invalid, ReadError, ReadResult};
 use crate::request::region_error;
 use crate::request::responder::Caller;
@@ -136,7 +137,13 @@ impl RawReader<'_> {
     ) -> Result<RawBatchGetResponse, ReadError> {
         let keys = key_space(request.context.as_deref(), &request.cf)?;
         let mut result = self.new_result();
-        for key in &request.keys {
+        let mut window = PrefetchWindow::default();
+        for (position, key) in request.keys.iter().enumerate() {
+            let ahead = window.advance(self.snapshot, &request.keys, position);
+            // An invalid key is reported in its turn.
+            for stored in ahead.iter().flat_map(|key| keys.stored(key)) {
+                self.snapshot.prefetch(keys.family(), &stored);
+            }
             if let Some(found) = self.point(keys, key)? {
                 result.push(key.clone(), found.value)?;
             }

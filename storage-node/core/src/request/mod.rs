@@ -4,6 +4,7 @@
 //! back off. An [`Invalid`](read_result::Invalid) request gets a message that the client reports. A
 //! transaction can also get a per-key error ([`crate::mvcc::errors`]).
 
+pub(crate) mod prefetch;
 pub mod read_result;
 pub mod region_error;
 pub mod responder;

@@ -4,6 +4,7 @@ mod async_commit_and_pessimistic;
 mod basic;
 mod gc;
 mod randomized;
+mod read_cost;
 
 use super::commands;
 use crate::mvcc::cached_get::CachedReader;

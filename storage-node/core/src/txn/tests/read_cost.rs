@@ -1,0 +1,187 @@
+//! Tests of the rows that scans visit, and of the disk reads for which batch gets wait.
+
+use super::*;
+use crate::raw::read::RawReader;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use yadkv_engine::{ColumnFamily, Direction, Snapshot, Visitor};
+
+/// A snapshot in which the first get of a row waits for the disk, unless the row was prefetched. Locks are in memory.
+struct ColdSnapshot<'a> {
+    inner: Box<dyn Snapshot + 'a>,
+    loaded: RefCell<BTreeSet<(ColumnFamily, Vec<u8>)>>,
+    has_waited: Cell<bool>,
+    waits: Cell<usize>,
+    prefetches: Cell<usize>,
+    scanned: Cell<usize>,
+}
+
+impl<'a> ColdSnapshot<'a> {
+    fn new(fixture: &'a Fixture) -> Self {
+        Self {
+            inner: fixture.engine.snapshot(),
+            loaded: RefCell::default(),
+            has_waited: Cell::default(),
+            waits: Cell::default(),
+            prefetches: Cell::default(),
+            scanned: Cell::default(),
+        }
+    }
+
+    fn read<T>(&self, fixture: &Fixture, read: impl FnOnce(&MvccReader<'_>) -> T) -> T {
+        fixture.read(|reader| {
+            read(&MvccReader {
+                snapshot: self,
+                ..*reader
+            })
+        })
+    }
+}
+
+impl Snapshot for ColdSnapshot<'_> {
+    fn get(&self, family: ColumnFamily, key: &[u8]) -> yadkv_engine::Result<Option<Bytes>> {
+        if family != layout::LOCK && self.loaded.borrow_mut().insert((family, key.to_vec())) {
+            self.waits.update(|waits| waits + 1);
+            self.has_waited.set(true);
+        }
+        self.inner.get(family, key)
+    }
+
+    fn scan(
+        &self,
+        family: ColumnFamily,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> yadkv_engine::Result<()> {
+        self.inner
+            .scan(family, start, end, direction, &mut |key, value| {
+                self.scanned.update(|rows| rows + 1);
+                visit(key, value)
+            })
+    }
+
+    fn take_disk_wait(&self) -> bool {
+        self.has_waited.take()
+    }
+
+    fn prefetch(&self, family: ColumnFamily, key: &[u8]) {
+        self.prefetches.update(|count| count + 1);
+        self.loaded.borrow_mut().insert((family, key.to_vec()));
+    }
+}
+
+/// Commits version `number` of a key at `10 * number + 1`. Every seventh is a deletion, and the others are long.
+fn write_version(fixture: &Fixture, name: u8, number: u64) {
+    let mutation = if number.is_multiple_of(7) {
+        with(Op::Del, name)
+    } else {
+        put(name, &format!("{name}-{number:0300}"))
+    };
+    assert_eq!(fixture.prewrite(10 * number, name, vec![mutation]), []);
+    assert_eq!(fixture.commit(10 * number, 10 * number + 1, &[name]), None);
+}
+
+#[test]
+fn a_scan_agrees_with_gets_for_any_number_of_versions() {
+    let fixture = Fixture::new();
+    let counts = [80, 1, 31, 32, 33, 2, 35, 64, 65, 1, 7, 3, 80];
+    for (name, count) in (b'a'..).zip(counts) {
+        (1..=count).for_each(|number| write_version(&fixture, name, number));
+    }
+    for ts in (5..820).step_by(10) {
+        let mut expected = Vec::new();
+        for name in b'a'..=b'z' {
+            let found = fixture.get(name, ts);
+            if !found.not_found {
+                expected.push(format!(
+                    "{}={}",
+                    char::from(name),
+                    found.value.escape_ascii()
+                ));
+            }
+        }
+        for reverse in [false, true] {
+            for limit in [1, 2, 4, 20] {
+                let page = expected[..limit.min(expected.len())].join(" ");
+                assert_eq!(
+                    fixture.scan(ts, limit as u32, reverse),
+                    page,
+                    "at {ts}, limit {limit}"
+                );
+            }
+            expected.reverse();
+        }
+    }
+}
+
+#[test]
+fn a_scan_seeks_past_the_versions_of_a_hot_key() {
+    let fixture = Fixture::new();
+    (1..=1000).for_each(|number| write_version(&fixture, b'b', number));
+    write_version(&fixture, b'a', 1);
+    write_version(&fixture, b'c', 1);
+    for (start, end) in [(0, 255), (255, 0)] {
+        let request = ScanRequest {
+            context: context(),
+            start_key: key(start),
+            end_key: key(end),
+            reverse: start > end,
+            limit: 10,
+            version: 5005,
+            ..Default::default()
+        };
+        let snapshot = ColdSnapshot::new(&fixture);
+        let response = snapshot.read(&fixture, |reader| reader.scan(&request));
+        assert_eq!(response.expect("a valid scan").pairs.len(), 3);
+        assert!(snapshot.scanned.get() < 40, "{:?} rows", snapshot.scanned);
+    }
+}
+
+#[test]
+fn a_cold_batch_get_waits_only_for_the_first_key_of_each_window() {
+    let fixture = Fixture::new();
+    (0..100).for_each(|name| write_version(&fixture, name, 1));
+    let request = BatchGetRequest {
+        context: context(),
+        keys: (0..100).map(key).collect(),
+        version: 20,
+        ..Default::default()
+    };
+    let snapshot = ColdSnapshot::new(&fixture);
+    let read = || {
+        snapshot.read(&fixture, |reader| {
+            reader.batch_get(&request).expect("a valid read")
+        })
+    };
+    let cold = read();
+    // There are two windows, and a key has a version and a value.
+    assert_eq!(
+        (snapshot.waits.take(), snapshot.prefetches.take()),
+        (4, 196)
+    );
+    assert_eq!(cold.pairs.len(), 100);
+    assert_eq!(read(), cold);
+    assert_eq!(
+        snapshot.prefetches.get(),
+        0,
+        "cached keys are looked up once"
+    );
+
+    let raw = RawReader {
+        snapshot: &snapshot,
+        region: &fixture.region,
+        clock_ms: 0,
+        caller: &|_: StoreResponse| {},
+    };
+    let request = RawBatchGetRequest {
+        context: context(),
+        keys: (0..100)
+            .map(|name| vec![b'r', 0, 0, 0, name].into())
+            .collect(),
+        ..Default::default()
+    };
+    raw.batch_get(&request).expect("a valid read");
+    assert_eq!((snapshot.waits.get(), snapshot.prefetches.get()), (2, 98));
+}
