@@ -80,12 +80,12 @@ table! {
     sync_counts_for_later: 0, FIRST_SEEDS, ["before it is durable"];
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
-    clock_before_engine: 2, ANY, STALE_READ;
-    engine_before_delegate: 13, ANY, STALE_READ;
+    clock_before_engine: 27, ANY, STALE_READ;
+    engine_before_delegate: 27, ANY, STALE_READ;
     restarted_voter_votes: 17, ANY, ["two lease holders", "not linearizable", "timestamp"];
-    lease_kept_after_transfer: 6, ANY, ["two lease holders", "not linearizable"];
+    lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 99, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
-    unknown_size_reported: 27, ANY, ["it has"];
+    unknown_size_reported: 23, ANY, ["it has"];
     hibernates_with_pending_ttl: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     liveness_renews_lease: 3, BUSY, ["two lease holders", "not linearizable"];
@@ -102,12 +102,12 @@ table! {
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 34, ANY, [
+    split_not_synced: 13, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 44, ANY, ["cannot open"];
+    log_kept_on_resume: 29, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
     snapshot_ahead_of_data: 1, ANY, [
         "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
@@ -120,7 +120,7 @@ table! {
         "not open for apply",
     ];
     lease_kept_by_merge: 3, ANY, ["two lease holders", "not linearizable"];
-    merge_not_synced: 4, ANY, [
+    merge_not_synced: 0, ANY, [
         "cannot open", "do not converge", "finds a difference", "not linearizable",
     ];
     rollback_without_proof: 3, ANY, [
@@ -129,11 +129,11 @@ table! {
     ];
     check_not_paused: 0, ANY, ["finds a difference"];
     corrupt_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
-    corruption_read_as_missing: 20, ANY, ["not linearizable"];
+    corruption_read_as_missing: 1, ANY, ["not linearizable"];
     row_cache_bypassed: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
     pd_old_state_kept: 15, ANY, ["has a different state", "cannot open", "do not converge"];
-    pd_log_kept_on_resume: 13, ANY, ["cannot open"];
+    pd_log_kept_on_resume: 1, ANY, ["cannot open"];
     pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
         "not linearizable", "panic", "map",
@@ -147,11 +147,11 @@ table! {
     memory_locks_dropped_early: 0, ANY, TORN_READ;
     max_ts_not_synced: 26, ANY, TORN_READ;
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
-    evaluation_kept_over_terms: 203, REPLICA_READS, PARTIAL_COMMIT;
+    evaluation_kept_over_terms: 187, REPLICA_READS, PARTIAL_COMMIT;
     version_before_lock: 4, ANY, TORN_READ;
     secondary_not_rolled_back: 10, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    max_ts_kept_over_merge: 171, REPLICA_READS, ["although it was read"];
+    max_ts_kept_over_merge: 235, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
@@ -172,10 +172,10 @@ table! {
     blind_skips_status: 1, HOT_KEYS, ["although it was", "wrong version"];
     blind_conflict_trusted: 0, BLIND_CONFLICT, ["after it has reported a conflict"];
     blind_waiver_unbounded: 0, BLIND_UNDETERMINED, ["overwrites one that began after"];
-    read_below_safe_point: 38, ANY, TORN_READ;
-    read_only_result_unconfirmed: 427, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    read_below_safe_point: 48, ANY, TORN_READ;
+    read_only_result_unconfirmed: 379, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
-    gc_without_latch: 34, ANY, PARTIAL_COMMIT;
+    gc_without_latch: 1, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 2, ANY, PARTIAL_COMMIT;
     resolver_trusted: 1, ANY, PARTIAL_COMMIT;
     pessimistic_lock_decides: 5, CLIENT_GO, ["although"];
@@ -188,7 +188,7 @@ table! {
     ingest_ignores_fence: 0, BACKUP, ["overwrites a later write"];
     ttl_extended: 0, BACKUP, ["expiry"];
     ingest_stops_clock: 0, BACKUP, ["has not expired"];
-    timestamp_before_fence: 5, BACKUP, ["snapshot has changed"];
+    timestamp_before_fence: 8, BACKUP, ["snapshot has changed"];
     cluster_unchecked: 0, BACKUP, ["another cluster"];
     barrier_omitted: 2, BACKUP, ["too old"];
     reads_ignore_fence: 0, BACKUP, ["during the restore"];
@@ -218,9 +218,9 @@ table! {
     scan_misses_live_changes: 1000000, WATCHES, SKIPPED_CHANGE;
     moved_version_is_change: 1000000, WATCHES, ["out of order", "previous value"];
     failed_swap_is_change: 1000000, WATCHES, ["apply publishes", "same timestamp"];
-    merge_drops_changes: 1000000, WATCHES, ["apply publishes", "misses the change"];
-    history_loss_unchecked: 1000003, WATCHES, SKIPPED_CHANGE;
-    history_not_sent: 1000002, WATCHES, SKIPPED_CHANGE;
+    merge_drops_changes: 1000028, WATCHES, ["apply publishes", "misses the change"];
+    history_loss_unchecked: 1000003, WATCHES, ["misses the change", "wrong previous value"];
+    history_not_sent: 1000001, WATCHES, SKIPPED_CHANGE;
     snapshot_keeps_spans: 1000027, WATCHES, SKIPPED_CHANGE;
     new_leader_stops_recording: 1000002, WATCHES, ["history must exist"];
     stamp_per_entry: 1000000, WATCHES, ["same timestamp"];
@@ -228,20 +228,20 @@ table! {
     overflow_drops_silently: 1000000, WATCHES, SKIPPED_CHANGE;
     resume_skips_first_timestamp: 1000000, WATCHES, SKIPPED_CHANGE;
     catch_up_resolves_early: 1000000, CACHES, ["the cache has"];
-    reset_of_one_span: 1000011, CACHES, ["the cache has"];
+    reset_of_one_span: 1000004, CACHES, ["the cache has"];
     snapshot_starts_over: 1000000, CACHES, ["reaches no checkpoint"];
     hole_ignored: 3, POINT_IN_TIME, WRONG_RESTORE;
     interval_unresolved: 0, POINT_IN_TIME, WRONG_RESTORE;
-    too_old_ignored: 0, POINT_IN_TIME, WRONG_RESTORE;
+    too_old_ignored: 3, POINT_IN_TIME, WRONG_RESTORE;
     base_backdated: 0, POINT_IN_TIME, WRONG_RESTORE;
     range_delete_skipped: 0, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 2, POINT_IN_TIME, WRONG_RESTORE;
     parent_pruned: 2, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 4, POINT_IN_TIME, ["the restore fails"];
+    garbage_ignores_pins: 2, POINT_IN_TIME, ["the restore fails"];
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 2, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
-    status_shared_by_timestamp: 1, TENANTS, ["although"];
+    status_shared_by_timestamp: 2, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
 }
