@@ -108,7 +108,7 @@ setup-bench: rocksdb
 
 bench: setup-bench
 	$(if $(filter target/release/yadkv,$(PROGRAM)),cargo build --release --package yadkv)
-	./$(PROGRAM) bench --suite benches --seconds 6 --records 50000
+	./$(PROGRAM) bench --suite target/bench --seconds 6 --records 50000
 
 figures: setup-bench
 	@xtask/scripts/test-tools debian
