@@ -15,8 +15,9 @@ use yadkv_engine::{
 const DATA: ColumnFamily = ColumnFamily(0);
 const KEYS: u16 = 8000;
 
-fn open(directory: &TempDir) -> Rocks {
+fn open(directory: &TempDir, reads_ahead_early: bool) -> Rocks {
     let data = FamilyOptions {
+        reads_ahead_early,
         blobs: true,
         level0_files: 16,
         compression: Compression::None,
@@ -32,7 +33,10 @@ fn value(key: u16) -> Vec<u8> {
 
 /// Spreads the keys over level 0 files that all overlap.
 fn filled(directory: &TempDir, files: u16) -> Rocks {
-    let engine = open(directory);
+    fill(open(directory, true), files)
+}
+
+fn fill(engine: Rocks, files: u16) -> Rocks {
     for file in 0..files {
         let mut batch = WriteBatch::new();
         for key in (file..KEYS).step_by(files.into()) {
@@ -115,14 +119,19 @@ fn short_scans_get_level_0_compacted_although_the_database_is_not_idle() {
 }
 
 #[test]
-fn a_scan_reads_ahead_from_its_second_block() {
-    let directory = tempdir().unwrap();
-    let engine = filled(&directory, 1);
-    scan(&engine, 0, 100);
-    let before = thread_io("read_bytes:");
-    assert_eq!(scan(&engine, 4000, 17), 2);
-    let bytes = thread_io("read_bytes:") - before;
-    assert!(bytes > 75_000, "{bytes} bytes");
+fn a_scan_of_two_blocks_reads_ahead_only_if_its_family_asks_for_that() {
+    let bytes_read = |reads_ahead_early| {
+        let directory = tempdir().unwrap();
+        let engine = fill(open(&directory, reads_ahead_early), 1);
+        scan(&engine, 0, 100);
+        let before = thread_io("read_bytes:");
+        assert_eq!(scan(&engine, 4000, 17), 2);
+        thread_io("read_bytes:") - before
+    };
+    let early = bytes_read(true);
+    assert!(early > 75_000, "{early} bytes");
+    let late = bytes_read(false);
+    assert!(late < 50_000, "{late} bytes");
 }
 
 #[test]
@@ -219,7 +228,7 @@ proptest! {
         shuffled in prop::collection::vec(any::<u8>(), 1..80),
     ) {
         let directory = tempdir().unwrap();
-        let engine = open(&directory);
+        let engine = open(&directory, true);
         let write = |layer: u8, durability| {
             let mut batch = WriteBatch::new();
             for (key, size) in &layers[usize::from(layer)] {

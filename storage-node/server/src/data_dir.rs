@@ -36,6 +36,7 @@ fn family_options(family: ColumnFamily) -> FamilyOptions {
     // User data dominates the disk, so it gets the least write amplification and best compression.
     let data = FamilyOptions {
         level0_files: 16,
+        reads_ahead_early: true,
         compression: Compression::Lz4ThenZstd,
         ..base.clone()
     };
@@ -58,6 +59,7 @@ fn family_options(family: ColumnFamily) -> FamilyOptions {
         // Every transactional read and write looks up one of these small rows.
         layout::WRITE => FamilyOptions {
             block_bytes: 8 << 10,
+            reads_ahead_early: false,
             level0_files: 8,
             memtable_divisor: 2,
             ..versions

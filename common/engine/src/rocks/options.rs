@@ -42,7 +42,7 @@ const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 
 /// A scan reads 48 KiB ahead from its second block in a file, and RocksDB doubles that up to 256 KiB. Starting at the
 /// first block would multiply the bytes of every seek into level 0.
-const READAHEAD: &str = "block_based_table_factory={num_file_reads_for_auto_readahead=1;initial_auto_readahead_size=49152}";
+const EARLY_READAHEAD: &str = "block_based_table_factory={num_file_reads_for_auto_readahead=1;initial_auto_readahead_size=49152}";
 
 /// The size of a compaction read. Larger reads would delay Raft log writes, which clients wait for.
 /// At 5 ms per read, this size allows a compaction 50 MB/s.
@@ -100,6 +100,9 @@ pub struct FamilyOptions {
     /// The uncompressed block size, from 4 to 64 KiB. Small blocks suit point lookups, and large
     /// ones compress better.
     pub block_bytes: usize,
+    /// Reads ahead from a scan's second block instead of its third, and further. That suits large rows. A short scan
+    /// of small ones usually ends in its second block.
+    pub reads_ahead_early: bool,
     /// The Bloom filter size, or 0 for no filter. With 10 bits, about 1% of probes are false
     /// positives.
     pub bloom_bits_per_key: f64,
@@ -127,6 +130,7 @@ impl FamilyOptions {
         Self {
             name: name.into(),
             block_bytes: 16 * 1024,
+            reads_ahead_early: false,
             bloom_bits_per_key: 10.0,
             compression: Compression::Lz4,
             level0_files: 4,
@@ -299,9 +303,11 @@ impl Options {
         options
             .set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO / family.memtable_divisor as f64);
         options.set_block_based_table_factory(&self.table(family));
-        let mut options = options
-            .get_options_from_string(READAHEAD)
-            .expect("invariant: RocksDB knows these options");
+        if family.reads_ahead_early {
+            options = options
+                .get_options_from_string(EARLY_READAHEAD)
+                .expect("invariant: RocksDB knows these options");
+        }
         options.set_write_buffer_size(self.memtable_bytes());
         let arena = (self.write_buffer_bytes / 256).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX);
         options.set_arena_block_size(arena);
