@@ -39,7 +39,7 @@ pub const WAITING_MAX: usize = 4096;
 
 /// A command that waits for latches.
 pub trait LatchWaiter: Any + Send {
-    /// Hands the latches to the command. Runs on the releasing thread and must not block.
+    /// Hands the latches to the command. Runs on a thread that has released latches, and must not block.
     fn wake(self: Box<Self>, guard: LatchGuard);
 }
 
@@ -55,6 +55,10 @@ struct Table {
     /// Command ids per key: the holder, then the waiters.
     queues: BTreeMap<Bytes, VecDeque<u64>>,
     waiting: BTreeMap<u64, Waiting>,
+    /// Commands that head all their queues, and have not been woken yet.
+    granted: VecDeque<Granted>,
+    /// True while a call of [`Latches::wake_granted`] is running.
+    is_waking: bool,
     /// Commands that wait for transaction locks.
     blocked: LockWaitQueue,
     /// Unlocked keys whose woken waiter was rejected, and which need another wake-up.
@@ -64,6 +68,12 @@ struct Table {
 struct Waiting {
     /// The number of queues in which another command is ahead.
     behind: usize,
+    keys: Vec<Bytes>,
+    waiter: Box<dyn LatchWaiter>,
+}
+
+struct Granted {
+    command: u64,
     keys: Vec<Bytes>,
     waiter: Box<dyn LatchWaiter>,
 }
@@ -159,6 +169,30 @@ impl Latches {
         Acquisition::Queued(first_taken)
     }
 
+    /// Wakes the commands that have been granted their latches, unless another call is doing so.
+    ///
+    /// A store that is overloaded or stopping rejects a woken command at once, which releases its latches to the next.
+    /// If that release woke the next one itself, the waiters of a hot key would overflow the stack.
+    fn wake_granted<'a>(self: &'a Arc<Self>, mut table: MutexGuard<'a, Table>) {
+        if table.is_waking {
+            return;
+        }
+        table.is_waking = true;
+        while let Some(granted) = table.granted.pop_front() {
+            // Dropping the guard locks the table again.
+            drop(table);
+            granted.waiter.wake(LatchGuard {
+                latches: self.clone(),
+                command: granted.command,
+                keys: granted.keys,
+                on_release: LockHandover::default(),
+                on_applied: LockHandover::default(),
+            });
+            table = self.table();
+        }
+        table.is_waking = false;
+    }
+
     /// Returns the number of latch waiters.
     pub fn waiting(&self) -> usize {
         self.table().waiting.len()
@@ -246,6 +280,23 @@ impl Latches {
 }
 
 impl Table {
+    /// Records that a waiter has reached the front of one more queue.
+    fn advance(&mut self, command: u64) {
+        let Some(waiting) = self.waiting.get_mut(&command) else {
+            return;
+        };
+        waiting.behind -= 1;
+        if waiting.behind == 0
+            && let Some(Waiting { keys, waiter, .. }) = self.waiting.remove(&command)
+        {
+            self.granted.push_back(Granted {
+                command,
+                keys,
+                waiter,
+            });
+        }
+    }
+
     /// Returns whether a waiter is directly behind `holder` in all of its queues.
     fn follows(&self, holder: u64, waiter: u64, keys: &[Bytes]) -> bool {
         keys.iter().all(|key| {
@@ -363,7 +414,6 @@ impl WriteGuard for Option<LatchGuard> {
 
 impl Drop for LatchGuard {
     fn drop(&mut self) {
-        let mut first = Vec::new();
         let mut table = self.latches.table();
         let next = self.take_woken(&mut table.blocked);
         for key in &self.keys {
@@ -379,30 +429,9 @@ impl Drop for LatchGuard {
             let Some(behind) = behind else {
                 continue;
             };
-            if let Some(waiting) = table.waiting.get_mut(&behind) {
-                waiting.behind -= 1;
-                if waiting.behind == 0 {
-                    first.extend(
-                        table
-                            .waiting
-                            .remove(&behind)
-                            .map(|waiting| (behind, waiting)),
-                    );
-                }
-            }
+            table.advance(behind);
         }
-        // A woken command may be rejected at once, and dropping its guard locks the table again.
-        drop(table);
-        for (command, Waiting { keys, waiter, .. }) in first {
-            let guard = LatchGuard {
-                latches: self.latches.clone(),
-                command,
-                keys,
-                on_release: LockHandover::default(),
-                on_applied: LockHandover::default(),
-            };
-            waiter.wake(guard);
-        }
+        self.latches.wake_granted(table);
         next.into_iter().for_each(|one| one.waiter.wake());
     }
 }
@@ -522,6 +551,34 @@ mod tests {
         let running = std::mem::take(&mut *woken.lock().expect("no test panics"));
         assert_eq!(Vec::from_iter(running.iter().map(|one| one.0)), [6, 3]);
         assert_eq!(latches.waiting(), 2);
+    }
+
+    /// A command that is rejected as soon as it is woken. It records the start and the end of that.
+    struct Rejected(Arc<Mutex<String>>);
+
+    impl LatchWaiter for Rejected {
+        fn wake(self: Box<Self>, guard: LatchGuard) {
+            self.0.lock().expect("no test panics").push('(');
+            drop(guard);
+            self.0.lock().expect("no test panics").push(')');
+        }
+    }
+
+    #[test]
+    fn a_full_queue_of_rejected_waiters_is_woken_without_recursion() {
+        let (latches, calls) = (
+            Arc::new(Latches::default()),
+            Arc::<Mutex<String>>::default(),
+        );
+        let acquire = || latches.acquire(keys(b"a"), Box::new(Rejected(calls.clone())));
+        let holder = acquire();
+        for _ in 0..WAITING_MAX {
+            assert!(matches!(acquire(), Acquisition::Queued(_)));
+        }
+        drop(holder);
+        let calls = calls.lock().expect("no test panics");
+        assert!(*calls == "()".repeat(WAITING_MAX), "{calls:.20}");
+        assert!(latches.is_idle());
     }
 
     /// Counts its wake-ups.
