@@ -100,8 +100,8 @@ pub struct FamilyOptions {
     /// The uncompressed block size, from 4 to 64 KiB. Small blocks suit point lookups, and large
     /// ones compress better.
     pub block_bytes: usize,
-    /// Reads ahead from a scan's second block instead of its third, and further. That suits large rows. A short scan
-    /// of small ones usually ends in its second block.
+    /// Starts a scan's readahead at its second block instead of its third, and with 48 KiB instead of 8. That suits
+    /// large rows, but a short scan of small rows usually ends in its second block.
     pub reads_ahead_early: bool,
     /// The Bloom filter size, or 0 for no filter. With 10 bits, about 1% of probes are false
     /// positives.
