@@ -62,8 +62,14 @@ impl Cursor {
     }
 
     /// Returns the request's `start_key` and `end_key`, which a reverse scan swaps.
-    pub(crate) fn bounds(&self) -> (Bytes, Bytes) {
-        let KeyRange { start, end } = self.left.clone();
+    ///
+    /// They lie within the region, because TiKV refuses a transactional scan that reaches beyond it.
+    pub(crate) fn bounds(&self, keyspace: &Keyspace, route: &Route) -> (Bytes, Bytes) {
+        let region = KeyRange::new(
+            keyspace.decode_boundary(&route.region.start_key),
+            keyspace.decode_boundary(&route.region.end_key),
+        );
+        let KeyRange { start, end } = self.left.intersect(&region);
         if self.reverse {
             (end, start)
         } else {

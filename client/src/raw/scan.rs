@@ -179,8 +179,8 @@ impl Scan {
         let target = self.cursor.target(&self.router.keyspace);
         let (route, response) = self
             .router
-            .send(&mut budget, &target, |context, _| {
-                let (start_key, end_key) = self.cursor.bounds();
+            .send(&mut budget, &target, |context, route| {
+                let (start_key, end_key) = self.cursor.bounds(&self.router.keyspace, route);
                 kvrpcpb::RawScanRequest {
                     context: Some(context),
                     start_key,

@@ -47,8 +47,8 @@ impl Pages {
             let mut limit = self.cursor.limit(wanted);
             let shared = &self.snapshot.shared;
             let target = self.cursor.target(&shared.router.keyspace);
-            let sent = shared.router.send(&mut budget, &target, |context, _| {
-                let (start_key, end_key) = self.cursor.bounds();
+            let sent = shared.router.send(&mut budget, &target, |context, route| {
+                let (start_key, end_key) = self.cursor.bounds(&shared.router.keyspace, route);
                 ScanRequest {
                     context: self.snapshot.context(context),
                     start_key,
