@@ -7,6 +7,7 @@
 mod batch;
 mod range;
 mod scan;
+mod ttl_support;
 
 pub use range::Checksum;
 pub use scan::ScanOptions;
@@ -264,6 +265,8 @@ impl RawClient {
     }
 
     /// Returns a key's remaining TTL, or `None` if the key does not exist.
+    ///
+    /// Do not call it on a TiKV cluster without `storage.enable-ttl`, whose stores it terminates.
     ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {

@@ -68,6 +68,8 @@ pub(crate) struct Cluster {
     pub(crate) last_timestamp: u64,
     /// The timestamp at which the stores start every span of a watch.
     pub(crate) watch_start_ts: u64,
+    /// The error of a get with API version V1TTL. yadkv has none, and TiKV always has one.
+    pub(crate) v1ttl_error: String,
     pub(crate) trace: Vec<String>,
     next_id: u64,
 }

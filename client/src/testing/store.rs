@@ -238,6 +238,12 @@ impl Cluster {
     ) -> StoreResponse {
         let at = |key: &Bytes| routing_key(context, key);
         match request {
+            StoreRequest::RawGet(_) if context.api_version() == ApiVersion::V1ttl => {
+                StoreResponse::RawGet(kvrpcpb::RawGetResponse {
+                    error: self.v1ttl_error.clone(),
+                    ..Default::default()
+                })
+            }
             StoreRequest::RawGet(request) => {
                 let value = self.data.get(&at(&request.key)).cloned();
                 StoreResponse::RawGet(kvrpcpb::RawGetResponse {
@@ -354,6 +360,13 @@ impl Cluster {
         } else {
             (&request.start_key, &request.end_key)
         };
+        // TiKV demands this of transactional scans, which share their cursor with raw ones.
+        let asked = KeyRange::new(boundary(context, start), boundary(context, end));
+        let allowed = match context.api_version() {
+            ApiVersion::V2 => KeyRange::new(codec::ceil(&region.start), codec::ceil(&region.end)),
+            _ => region.clone(),
+        };
+        assert!(allowed.covers(&asked), "the scan leaves its region");
         let mut routing_keys = self.routing_keys(context, region, start, end);
         if request.reverse {
             routing_keys.reverse();

@@ -93,6 +93,26 @@ fn every_call_works_in_both_key_spaces() {
 }
 
 #[test]
+fn ttl_support_is_assumed_only_for_known_responses() {
+    let keeps_ttls = |options: Options, error: &str| {
+        let fake = Fake::new(&[], 1);
+        fake.with(|cluster| cluster.v1ttl_error = error.to_owned());
+        fake.run(fake.client(options).raw().keeps_ttls("key"))
+    };
+    // TiKV 5.3 has only this text, and later versions add the details.
+    let mismatch = "Api version in request does not match with TiKV storage";
+    let tikv = |storage| format!("{mismatch}, cmd: raw_get, storage: {storage}, request: V1ttl");
+    assert_eq!(keeps_ttls(v1(), ""), Ok(true));
+    assert_eq!(keeps_ttls(v1(), &tikv("V1ttl")), Ok(true));
+    assert_eq!(keeps_ttls(v1(), &tikv("V1")), Ok(false));
+    assert_eq!(keeps_ttls(Options::default(), &tikv("V2")), Ok(true));
+    for unknown in [mismatch, &tikv("V2")] {
+        let result = keeps_ttls(v1(), unknown);
+        assert!(matches!(result, Err(Error::Refused { .. })), "{result:?}");
+    }
+}
+
+#[test]
 fn an_unknown_keyspace_is_reported() {
     let fake = Fake::new(&[], 1);
     let keyspace = "missing".to_owned();

@@ -2,8 +2,8 @@
 //!
 //! A pass scans the source, compares it with the fenced target chunk by chunk, writes the differences
 //! and verifies the result. The first pass therefore copies everything, and the final one is a
-//! comparison. The source receives only calls that TiKV serves: scans, `RawGetKeyTTL`, lock resolution
-//! and a service safe point.
+//! comparison. The source receives only calls that TiKV serves: scans, `RawGet`, `RawGetKeyTTL`, lock
+//! resolution and a service safe point.
 
 use super::barrier::Barrier;
 use super::claim::Claim;
@@ -185,24 +185,14 @@ async fn rows<'a>(
         .raw()
         .scan("", "", ScanOptions::default())
         .err_into();
-    if !source.with_ttl {
+    if !source.with_ttl || !keeps_ttls(source).await? {
         return Ok(pairs.map_ok(move |pair| row(pair, 0)).boxed());
     }
     let runtime = claim.client.runtime();
     let started_ms = claim.now_ms().await?;
     let started = runtime.now();
     let with_ttl = move |pair: Pair| async move {
-        let ttl = source
-            .client
-            .raw()
-            .ttl(pair.key.clone())
-            .await
-            .map_err(|error| match error.into() {
-                Error::Refused(reason) => {
-                    Error::Refused(format!("{reason}; pass --no-ttl if the source has no TTLs"))
-                }
-                other => other,
-            })?;
+        let ttl = source.client.raw().ttl(pair.key.clone()).await?;
         let elapsed = runtime.now().since(started);
         // A key without a result has been deleted since the scan.
         Ok(ttl.map(|ttl| match ttl {
@@ -215,6 +205,17 @@ async fn rows<'a>(
     };
     let rows = pairs.map_ok(with_ttl).try_buffered(TTL_LOOKUPS_MAX);
     Ok(rows.try_filter_map(|row| async { Ok(row) }).boxed())
+}
+
+/// Asks whether the source has TTLs at all. Looking one up would terminate a TiKV store that has none.
+async fn keeps_ttls(source: &Source) -> Result<bool> {
+    let result = source.client.raw().keeps_ttls("").await;
+    result.map_err(|error| match error.into() {
+        Error::Refused(reason) => {
+            Error::Refused(format!("{reason}; pass --no-ttl if the source has no TTLs"))
+        }
+        other => other,
+    })
 }
 
 struct Pass<'a> {

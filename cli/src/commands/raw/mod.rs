@@ -271,6 +271,12 @@ async fn cas(
 
 /// Returns the remaining TTL in seconds, or 0 if the key never expires.
 async fn ttl_s(raw: &RawClient, key: &str) -> CliResult<u64> {
+    // The lookup would terminate a TiKV store that has no TTLs.
+    if !raw.keeps_ttls(unescape(key)?).await.context(key)? {
+        return Err(CliError(format!(
+            "{key}: this cluster stores no TTLs, so none of its keys expires"
+        )));
+    }
     match raw.ttl(unescape(key)?).await.context(key)? {
         None => Err(not_found(key)),
         Some(Ttl::Forever) => Ok(0),
