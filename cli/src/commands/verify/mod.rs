@@ -124,8 +124,19 @@ async fn partition(client: &Client) -> CliResult {
                 .start
         })
     });
-    let keys = Vec::from_iter(keys);
-    let finished = client.admin().split_and_scatter(&keys).await;
+    // An earlier run may have made the splits, and TiKV's PD fails a request that yields no new region.
+    let mut missing = Vec::new();
+    for key in Vec::from_iter(keys) {
+        let found = client.admin().region_by_key(key.clone()).await;
+        let region = found.context("region")?.and_then(|found| found.region);
+        if region.is_none_or(|region| region.start_key != key) {
+            missing.push(key);
+        }
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let finished = client.admin().split_and_scatter(&missing).await;
     match finished.context("split")? {
         100.. => Ok(()),
         done => Err(CliError(format!(
