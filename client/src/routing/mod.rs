@@ -300,14 +300,16 @@ impl Router {
         budget: &mut RetryBudget,
         boundary: &Bytes,
     ) -> Result<pdpb::GetRegionResponse> {
-        let request = |header| pdpb::GetRegionRequest {
+        let request = |region_key, header| pdpb::GetRegionRequest {
             header,
-            region_key: self.keyspace.lookup_key(boundary),
+            region_key,
             ..Default::default()
         };
         let around: pdpb::GetRegionResponse = self
             .pd
-            .call(budget, |header| request(header).into())
+            .call(budget, |header| {
+                request(self.keyspace.lookup_key(boundary), header).into()
+            })
             .await?
             .map_err(|error| budget.refused(error.message))?;
         let reaches_below = around.region.as_ref().is_some_and(|region| {
@@ -316,9 +318,12 @@ impl Router {
         if reaches_below {
             return Ok(around);
         }
+        // This needs the boundary itself. The lookup key may lie above it, and PD would return the same region again.
         let before: GetPrevRegionResponse = self
             .pd
-            .call(budget, |header| GetPrevRegion(request(header)).into())
+            .call(budget, |header| {
+                GetPrevRegion(request(boundary.clone(), header)).into()
+            })
             .await?
             .map_err(|error| budget.refused(error.message))?;
         Ok(before.0)
