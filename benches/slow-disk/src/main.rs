@@ -38,10 +38,10 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
-    match run(delayed, time, Command::new(program).args(words)) {
+    match run(delayed, time, Command::new(&program).args(words)) {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
-            eprintln!("slow-disk: {error}");
+            eprintln!("slow-disk: cannot run {}: {error}", program.display());
             ExitCode::FAILURE
         }
     }

@@ -211,7 +211,7 @@ async fn rows<'a>(
 async fn keeps_ttls(source: &Source) -> Result<bool> {
     let result = source.client.raw().keeps_ttls("").await;
     result.map_err(|error| match error.into() {
-        Error::Refused(reason) => {
+        Error::Refused(reason) if reason.contains("TiKV storage") => {
             Error::Refused(format!("{reason}; pass --no-ttl if the source has no TTLs"))
         }
         other => other,

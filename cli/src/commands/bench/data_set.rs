@@ -1,13 +1,14 @@
 //! `yadkv bench --data-set`: runs the phases of [`yadkv_load::data_set`] and prints them.
 
 use super::target::Running;
-use crate::error::{CliResult, Context};
+use crate::error::{CliError, CliResult, Context};
 use crate::output::{notice, print_line};
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use std::time::Duration;
 use yadkv_load::Options;
 use yadkv_load::data_set::{DataSet, KEY_BYTES, Phase};
+use yadkv_load::report::Report;
 use yadkv_load::workload::Workload;
 
 /// The default memory of the playground's stores.
@@ -70,10 +71,11 @@ pub(super) async fn run(
     let print = |phase: Result<Phase, yadkv_load::Error>| {
         let phase = phase.context("benchmark")?;
         if json {
-            print_line(serde_json::to_string(&phase).context("report")?)
+            print_line(serde_json::to_string(&phase).context("report")?)?;
         } else {
-            print_line(row(&phase))
+            print_line(row(&phase))?;
         }
+        check_errors(&phase.report, phases.contains(&PhaseName::Load))
     };
     if !json {
         print_line(HEADER)?;
@@ -97,6 +99,34 @@ pub(super) async fn run(
     match overwrite {
         Some(idle) => print(data_set.fill("overwrite", idle).await),
         None => Ok(()),
+    }
+}
+
+/// Explains the errors of a phase. In a run without a load, they usually mean that its figures are of other data.
+fn check_errors(report: &Report, has_load: bool) -> CliResult {
+    if report.errors == 0 {
+        return Ok(());
+    }
+    let errors = format!("phase {} had errors{}", report.workload, kinds(report));
+    if has_load {
+        notice!("yadkv: {errors}");
+        return Ok(());
+    }
+    Err(CliError(format!(
+        "{errors}. If records are missing, run the load phase with the same --data-set, --value-size and --target"
+    )))
+}
+
+/// Lists the kinds of a report's errors in parentheses, if it has any.
+pub(super) fn kinds(report: &Report) -> String {
+    let kinds = report.errors_by_kind.iter();
+    let kinds: Vec<_> = kinds
+        .map(|(kind, count)| format!("{count} × {kind}"))
+        .collect();
+    if kinds.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", kinds.join(", "))
     }
 }
 

@@ -338,7 +338,7 @@ pub fn print(report: &Report, json: bool) -> CliResult {
             .server_us_per_op
             .map_or("–".into(), |micros| format!("{micros:.1}")),
         report.errors,
-        kinds(report),
+        data_set::kinds(report),
         match report.not_begun {
             0 => String::new(),
             late => format!("  {late} not started (all clients busy)"),
@@ -347,18 +347,6 @@ pub fn print(report: &Report, json: bool) -> CliResult {
             .rounds
             .map_or(String::new(), |rounds| format!("  {rounds}")),
     ))
-}
-
-fn kinds(report: &Report) -> String {
-    let kinds = report.errors_by_kind.iter();
-    let kinds: Vec<_> = kinds
-        .map(|(kind, count)| format!("{count} × {kind}"))
-        .collect();
-    if kinds.is_empty() {
-        String::new()
-    } else {
-        format!(" ({})", kinds.join(", "))
-    }
 }
 
 #[cfg(test)]

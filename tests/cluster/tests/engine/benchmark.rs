@@ -110,6 +110,23 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
 }
 
 #[test]
+fn reading_a_cluster_without_the_data_set_fails() {
+    let cluster = Cluster::start(&[]);
+    let flags = format!(
+        "bench --data-set 2MiB --seconds 1 --phases c --pd {}",
+        cluster.pd()
+    );
+    let output = Command::new(binary())
+        .args(flags.split(' '))
+        .output()
+        .unwrap();
+    assert_has(
+        &outcome(&output).unwrap_err(),
+        &["a record that was written is missing", "run the load phase"],
+    );
+}
+
+#[test]
 fn a_playground_must_be_loaded_first() {
     let flags = "bench --data-set 2MiB --phases e,load".split(' ');
     let output = Command::new(binary()).args(flags).output().unwrap();
