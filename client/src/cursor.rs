@@ -2,7 +2,8 @@
 //!
 //! The position is a key rather than a region, so splits and merges do not disturb a scan. A full
 //! page moves it past the last key, and a short page moves it to the region's boundary. The page
-//! size adapts to the values, aiming at [`PAGE_BYTES`].
+//! size adapts to the values, aiming at [`PAGE_BYTES`]. A store ends a page at that size in any case, but TiKV
+//! and yadkv 0.3 only count its pairs.
 
 use crate::keyspace::Keyspace;
 use crate::routing::Target;
@@ -15,7 +16,7 @@ use yadkv_proto::kvrpcpb::KvPair;
 const PAGE_FIRST: u32 = 128;
 /// The maximum number of pairs in a page, as in TiKV's clients.
 const PAGE_MAX: u32 = 10_240;
-const PAGE_BYTES: usize = 1024 * 1024;
+pub(crate) const PAGE_BYTES: u32 = 1024 * 1024;
 
 pub(crate) struct Cursor {
     /// The remaining range, in wire keys.
@@ -77,7 +78,8 @@ impl Cursor {
         }
     }
 
-    /// Moves past a page and returns the range that the page covers.
+    /// Moves past a page and returns the range that the page covers. A page that has ended early needs its own length as
+    /// the `limit`, or the rest of the region would be skipped.
     pub(crate) fn advance(
         &mut self,
         keyspace: &Keyspace,
@@ -87,9 +89,9 @@ impl Cursor {
     ) -> KeyRange {
         let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len());
         let bytes: usize = bytes.sum();
-        if bytes > PAGE_BYTES {
+        if bytes > PAGE_BYTES as usize {
             self.page = (self.page / 2).max(1);
-        } else if bytes < PAGE_BYTES / 4 && pairs.len() == limit {
+        } else if bytes < PAGE_BYTES as usize / 4 && pairs.len() == limit {
             self.page = (self.page * 2).min(PAGE_MAX);
         }
         let mut covered = self.left.clone();

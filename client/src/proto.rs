@@ -1,7 +1,8 @@
 //! The protocol's messages, and the basic types that appear in the SDK's interface.
 //!
 //! The list is explicit because everything in it is part of the SDK's stable interface. A new module
-//! of `yadkv_proto` stays internal unless an SDK call needs it.
+//! of `yadkv_proto` stays internal unless an SDK call needs it. Messages gain fields, so build them with
+//! `..Default::default()`.
 
 #[cfg(feature = "grpc")]
 pub use yadkv_proto::grpc;

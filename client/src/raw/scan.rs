@@ -4,7 +4,7 @@
 //! the store rejects as too large is retried with half the limit.
 
 use super::{Pair, RawClient, no_pair_error, range};
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, PAGE_BYTES};
 use crate::error::{Error, Result};
 use crate::routing::Router;
 use crate::routing::expect;
@@ -174,7 +174,7 @@ impl Scan {
         }
     }
 
-    async fn ask(&mut self, limit: usize) -> Result<Vec<Pair>> {
+    async fn ask(&mut self, mut limit: usize) -> Result<Vec<Pair>> {
         let mut budget = self.router.budget(CALL, self.reads);
         let target = self.cursor.target(&self.router.keyspace);
         let (route, response) = self
@@ -186,6 +186,7 @@ impl Scan {
                     start_key,
                     end_key,
                     limit: limit as u32,
+                    bytes_limit: PAGE_BYTES,
                     key_only: self.options.keys_only,
                     reverse: self.options.reverse,
                     ..Default::default()
@@ -195,6 +196,9 @@ impl Scan {
             .await?;
         let response: kvrpcpb::RawScanResponse = expect(&budget, response)?;
         no_pair_error(CALL, &response.kvs)?;
+        if response.is_full {
+            limit = response.kvs.len();
+        }
         self.remaining -= response.kvs.len().min(self.remaining);
         self.cursor
             .advance(&self.router.keyspace, &response.kvs, limit, &route);

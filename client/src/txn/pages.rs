@@ -2,7 +2,7 @@
 
 use super::snapshot::Snapshot;
 use super::{TransactionResult, without_effect};
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, PAGE_BYTES};
 use crate::error::Error;
 use crate::raw::ScanOptions;
 use crate::routing::expect;
@@ -54,6 +54,7 @@ impl Pages {
                     start_key,
                     end_key,
                     limit: limit as u32,
+                    bytes_limit: PAGE_BYTES,
                     version: self.snapshot.timestamp().version(),
                     key_only: self.options.keys_only,
                     reverse: self.options.reverse,
@@ -74,6 +75,9 @@ impl Pages {
             if let Some(error) = response.error.take().or(first_error) {
                 self.snapshot.handle_key_error(&mut budget, *error).await?;
                 continue;
+            }
+            if response.is_full {
+                limit = response.pairs.len();
             }
             // The page ends before its first lock. Reading it again could take for ever, because a snapshot
             // remembers only so many pushed transactions.

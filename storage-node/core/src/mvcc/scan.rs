@@ -50,6 +50,9 @@ struct Page<'a> {
 
 impl Page<'_> {
     fn remaining(&self) -> usize {
+        if self.result.is_full() {
+            return 0;
+        }
         self.request.limit as usize - self.result.pairs.len()
     }
 
@@ -93,7 +96,7 @@ impl MvccReader<'_> {
             request,
             read,
             direction,
-            result: ReadResult::new(self.caller),
+            result: ReadResult::new(self.caller).with_bytes_limit(request.bytes_limit),
             values: 0,
         };
         for part in parts {
@@ -105,6 +108,7 @@ impl MvccReader<'_> {
             }
         }
         Ok(ScanResponse {
+            is_full: page.result.is_full(),
             pairs: page.result.pairs,
             ..Default::default()
         })

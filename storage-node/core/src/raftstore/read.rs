@@ -251,6 +251,10 @@ fn evaluate(
     let Some(caller) = responder.caller() else {
         return kind.rejected(region_error::stale_command());
     };
+    // Scans that were queued for a client that has gone would delay all others.
+    if kind.is_scan() && !caller.is_waiting() {
+        return error_response(kind, ReadError::Abandoned);
+    }
     // Raise `max_ts` before taking the snapshot, so that later commits are above this read.
     let manager = region.concurrency_manager();
     let late = planted::is(Planted::MaxTsRaisedLate);

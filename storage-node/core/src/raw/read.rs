@@ -191,7 +191,7 @@ impl RawReader<'_> {
                 keys.stored_range(&request.start_key, &request.end_key),
             )
         };
-        let mut result = self.new_result();
+        let mut result = self.new_result().with_bytes_limit(request.bytes_limit);
         self.collect(
             keys,
             &range,
@@ -201,6 +201,7 @@ impl RawReader<'_> {
             &mut result,
         )?;
         Ok(RawScanResponse {
+            is_full: result.is_full(),
             kvs: result.pairs,
             ..Default::default()
         })
@@ -301,7 +302,7 @@ impl RawReader<'_> {
             let (key, value) = result.packer.pack(key, returned, left);
             pushed = result.push(key, value);
             left -= 1;
-            if left == 0 || pushed.is_err() {
+            if left == 0 || pushed.is_err() || result.is_full() {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())

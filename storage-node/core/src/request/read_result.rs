@@ -69,6 +69,8 @@ pub(crate) struct ReadResult<'a> {
     pub(crate) pairs: Vec<KvPair>,
     pub(crate) packer: Packer,
     bytes: usize,
+    /// The `bytes_limit` of a scan, or 0.
+    bytes_limit: usize,
     turn: Option<Box<dyn Send>>,
 }
 
@@ -79,8 +81,19 @@ impl<'a> ReadResult<'a> {
             pairs: Vec::new(),
             packer: Packer::default(),
             bytes: 0,
+            bytes_limit: 0,
             turn: None,
         }
+    }
+
+    pub(crate) fn with_bytes_limit(mut self, bytes_limit: u32) -> Self {
+        self.bytes_limit = bytes_limit as usize;
+        self
+    }
+
+    /// Returns whether a scan must end its page here. A full page has at least one pair, after which the client continues.
+    pub(crate) fn is_full(&self) -> bool {
+        self.bytes_limit != 0 && self.bytes > self.bytes_limit
     }
 
     pub(crate) fn push(&mut self, key: Bytes, value: Bytes) -> Result<(), ReadError> {
@@ -94,8 +107,14 @@ impl<'a> ReadResult<'a> {
     /// Adds a pair, which may carry an error instead of a value.
     pub(crate) fn push_pair(&mut self, pair: KvPair) -> Result<(), ReadError> {
         self.bytes += size_of::<KvPair>() + pair.key.len() + pair.value.len();
-        if self.bytes > SMALL_RESPONSE_BYTES_MAX && self.turn.is_none() {
-            self.turn = Some(self.caller.wait_for_turn());
+        // A full page grows no further, so waiting would only hold its memory for longer.
+        if self.bytes > SMALL_RESPONSE_BYTES_MAX && !self.is_full() {
+            if self.turn.is_none() {
+                self.turn = Some(self.caller.wait_for_turn());
+            }
+            if !self.caller.is_waiting() {
+                return Err(ReadError::Abandoned);
+            }
         }
         if self.bytes > RESPONSE_BYTES_MAX {
             self.caller

@@ -545,6 +545,7 @@ impl Script {
                 reverse,
                 cf,
                 key_only,
+                bytes_limit: 0,
             }
             .into(),
             "delete_range" => RawDeleteRangeRequest {

@@ -150,6 +150,7 @@ fn read(command: &str, fields: Fields<'_>, context: Option<Box<Context>>) -> Sto
             key_only: fields.flag("key_only"),
             reverse: fields.flag("reverse"),
             sample_step: fields.number("sample_step"),
+            bytes_limit: 0,
         }),
         _ => StoreRequest::KvScanLock(ScanLockRequest {
             context,

@@ -58,11 +58,12 @@ pub fn serve(
 ) {
     let (responses, receiver) = mpsc::channel::<Completion>(IN_FLIGHT_MAX);
     let stop = handler.stop.clone();
+    let backlog = Arc::new(Backlog::default());
     let frames = Frames {
         handler,
         principal,
         completions: responses,
-        backlog: Arc::default(),
+        backlog: backlog.clone(),
     };
     let reader = tokio::spawn(async move {
         let taken = stop.run_until_cancelled(frames.read_frames(requests)).await;
@@ -72,7 +73,32 @@ pub fn serve(
         receiver,
         waiting: VecDeque::new(),
     };
-    tokio::spawn(outgoing.send_all(sending, reader));
+    tokio::spawn(async move {
+        outgoing.send_all(sending, reader).await;
+        backlog.close();
+    });
+}
+
+/// A command in flight, which its client awaits for as long as the stream lasts.
+struct Command {
+    id: u64,
+    slot: mpsc::OwnedPermit<Completion>,
+    client: FromClientGo,
+    backlog: Arc<Backlog>,
+}
+
+impl Deliver for Command {
+    fn deliver(self, response: StoreResponse, held: Charge) {
+        self.slot.send(Completion {
+            id: self.id,
+            cmd: self.client.adapt(response).ok().and_then(encode),
+            held: held.on(self.backlog),
+        });
+    }
+
+    fn is_awaited(&self) -> bool {
+        !self.backlog.is_closed()
+    }
 }
 
 /// The sending half of a stream.
@@ -180,12 +206,11 @@ impl Frames {
             };
             match request.cmd.map_or(Err(None), decode) {
                 Ok(request) => {
-                    let backlog = self.backlog.clone();
-                    let client = FromClientGo::of(&request);
-                    let deliver = move |response: StoreResponse, held: Charge| {
-                        let cmd = client.adapt(response).ok().and_then(encode);
-                        let held = held.on(backlog);
-                        slot.send(Completion { id, cmd, held });
+                    let deliver = Command {
+                        id,
+                        slot,
+                        client: FromClientGo::of(&request),
+                        backlog: self.backlog.clone(),
                     };
                     waiting.extend(
                         self.handler

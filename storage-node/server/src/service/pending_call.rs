@@ -20,22 +20,14 @@ use yadkv_storage_core::request::responder::{Caller, GrowthLimit, Kind, ReserveE
 use yadkv_storage_core::request::tenant;
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 
-/// Delivers a response to its call or stream. A plain closure never cancels.
+/// Delivers a response to its call or stream.
 pub trait Deliver: Send + 'static {
     /// Called once, on any thread. The charge must be kept until the connection has written the
     /// response.
     fn deliver(self, response: StoreResponse, held: Charge);
 
     /// Returns false once the client has gone.
-    fn is_awaited(&self) -> bool {
-        true
-    }
-}
-
-impl<F: FnOnce(StoreResponse, Charge) + Send + 'static> Deliver for F {
-    fn deliver(self, response: StoreResponse, held: Charge) {
-        self(response, held);
-    }
+    fn is_awaited(&self) -> bool;
 }
 
 /// A unary call, which waits until its client disconnects or times out.

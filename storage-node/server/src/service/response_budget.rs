@@ -14,7 +14,7 @@
 use bytes::Bytes;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;
@@ -94,9 +94,19 @@ impl Drop for Charge {
 pub struct Backlog {
     bytes: AtomicUsize,
     taken: Notify,
+    is_closed: AtomicBool,
 }
 
 impl Backlog {
+    /// Records that the stream will send nothing more.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
     /// Waits until the backlog is below `bytes_max`. Only one task may wait.
     pub async fn below(&self, bytes_max: usize) {
         while self.bytes.load(Ordering::Relaxed) >= bytes_max {

@@ -1,18 +1,10 @@
 //! Reads that need the disk do not wait for each other.
 
-use super::{MIB, TIMEOUT, VALUE_BYTES, assert_present, connect, fill, key, scrape};
+use super::{MIB, TIMEOUT, VALUE_BYTES, assert_present, connect, fill, key, total};
 use futures::future::join_all;
 use yadkv_client::ScanOptions;
 use yadkv_test_kit::stall::Stall;
 use yadkv_test_kit::{Cluster, eventually, random_value};
-
-/// Returns the sum of a series over all stores.
-fn total(cluster: &Cluster, series: &str) -> f64 {
-    let stores = cluster.status.iter();
-    stores
-        .filter_map(|store| scrape(store).remove(series))
-        .sum()
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gets_and_batch_gets_pass_scans_that_wait_for_the_disk() {

@@ -4,6 +4,7 @@ mod benchmark;
 mod cold_reads;
 mod dashboard_metrics;
 mod flushes;
+mod scan_pages;
 mod space;
 mod threads;
 
@@ -53,6 +54,14 @@ fn assert_replicas_agree(cluster: &Cluster) {
             cluster.rows(&["region", "check", &region["id"].to_string()])
         });
     }
+}
+
+/// Returns the sum of a series over all stores.
+fn total(cluster: &Cluster, series: &str) -> f64 {
+    let stores = cluster.status.iter();
+    stores
+        .filter_map(|store| scrape(store).remove(series))
+        .sum()
 }
 
 /// Returns a server's metrics by name and labels, or none if it does not respond.

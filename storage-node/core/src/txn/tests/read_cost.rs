@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::raw::read::RawReader;
+use crate::request::read_result::ReadError;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use yadkv_engine::{ColumnFamily, Direction, Snapshot, Visitor};
@@ -137,6 +138,42 @@ fn a_scan_seeks_past_the_versions_of_a_hot_key() {
         assert_eq!(response.expect("a valid scan").pairs.len(), 3);
         assert!(snapshot.scanned.get() < 40, "{:?} rows", snapshot.scanned);
     }
+}
+
+struct GoneClient;
+
+impl Caller for GoneClient {
+    fn respond(self: Box<Self>, _: StoreResponse) {}
+
+    fn is_waiting(&self) -> bool {
+        false
+    }
+}
+
+#[test]
+fn a_scan_of_few_large_values_stops_when_its_client_has_gone() {
+    let fixture = Fixture::new();
+    for name in 1..=4 {
+        let mutation = put(name, &"v".repeat(1 << 20));
+        assert_eq!(fixture.prewrite(10, name, vec![mutation]), []);
+        assert_eq!(fixture.commit(10, 11, &[name]), None);
+    }
+    let request = ScanRequest {
+        context: context(),
+        start_key: key(0),
+        end_key: key(255),
+        limit: 10,
+        version: 20,
+        ..Default::default()
+    };
+    let pairs = fixture.read(|reader| {
+        let reader = MvccReader {
+            caller: &GoneClient,
+            ..*reader
+        };
+        reader.scan(&request).map(|page| page.pairs.len())
+    });
+    assert!(matches!(pairs, Err(ReadError::Abandoned)), "{pairs:?}");
 }
 
 #[test]
