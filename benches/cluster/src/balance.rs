@@ -26,8 +26,10 @@ const DEAD: f64 = 20.0;
 /// The time after balancing during which no replica may move.
 const STABLE_PERIOD: Duration = Duration::from_secs(300);
 const BALANCE_SECONDS_MAX: f64 = 180.0;
-const DATA_MAX: f64 = 0.05;
-const LEADERS_MAX: f64 = 0.10;
+/// The time without a moved replica after which PD counts as finished, however uneven the stores are.
+const QUIET_PERIOD: Duration = Duration::from_secs(60);
+const DATA_PERCENT_MAX: f64 = 5.0;
+const LEADERS_PERCENT_MAX: f64 = 10.0;
 const P99_TIMES_MAX: f64 = 3.0;
 const SURPLUS_MAX: f64 = 1.3;
 const DRAINED_SECONDS_MAX: f64 = 120.0;
@@ -57,10 +59,8 @@ pub(crate) fn measure() -> Vec<Measurement> {
     for _ in 0..JOINING {
         cluster.add_store();
     }
-    eventually("the stores are balanced", TIMEOUT, || {
-        is_balanced(&cluster, NODES + JOINING)
-    });
-    let even = started.elapsed().as_secs_f64();
+    let grown = wait_for_balance(&cluster);
+    let even = grown.since.duration_since(started).as_secs_f64();
     let during = during.stop(&runtime);
     let (copies, sent) = (copies(&cluster), sent(&cluster));
     // At least the new stores' share of the data has to be copied.
@@ -75,9 +75,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let working = load();
     let drained = drain(&cluster, NODES, "drain");
     recommission(&cluster, NODES);
-    eventually("the drained store is used again", TIMEOUT, || {
-        is_balanced(&cluster, NODES + JOINING)
-    });
+    let refilled = wait_for_balance(&cluster);
     let killed = Instant::now();
     cluster.stores[0].kill();
     // The store's replicas count as live until PD notices that it is down.
@@ -89,12 +87,22 @@ pub(crate) fn measure() -> Vec<Measurement> {
     working.stop(&runtime);
     vec![
         Measurement::at_most(
-            format!(
-                "3 → 5 stores, {REGIONS} regions: data within ±5 %, leaders within ±10 % or ±2"
-            ),
+            format!("3 → 5 stores, {REGIONS} regions"),
             BALANCE_SECONDS_MAX,
             even,
             "s",
+        ),
+        Measurement::at_most(
+            "largest deviation from a fair share of data",
+            DATA_PERCENT_MAX,
+            grown.data_percent.max(refilled.data_percent),
+            "%",
+        ),
+        Measurement::at_most(
+            "largest deviation from a fair share of leaders",
+            LEADERS_PERCENT_MAX,
+            grown.leaders_percent.max(refilled.leaders_percent),
+            "%",
         ),
         Measurement::at_most(
             "client p99 relative to baseline",
@@ -124,27 +132,56 @@ pub(crate) fn measure() -> Vec<Measurement> {
     ]
 }
 
-/// Succeeds if `count` stores are up and balanced, and no operator is running.
-fn is_balanced(cluster: &Cluster, count: usize) -> Option<()> {
-    let stores = cluster.rows(&["store"])?;
-    let leaders = |store: &Value| store["leader_count"].as_f64();
-    let up: Vec<_> = stores
-        .iter()
-        .filter(|store| store["state"] == "Up")
-        .collect();
-    let all: f64 = up.iter().copied().filter_map(leaders).sum();
-    let mean = all / up.len() as f64;
-    let even = |store: &&Value| {
-        let off = (leaders(store)? - mean).abs();
-        let data = (store["data_share"].as_f64()? - 1.0).abs();
-        Some(data <= DATA_MAX && off <= (LEADERS_MAX * mean).max(2.0))
-    };
-    let even = up.iter().all(|store| even(store).unwrap_or(false));
-    let running = cluster.rows(&["operator", "list"])?;
-    let still = running
-        .iter()
-        .all(|operator| operator["status"] != "RUNNING");
-    (even && still && up.len() == count).then_some(())
+/// The state in which PD has left the stores, with the largest deviations from a fair share.
+struct Balance {
+    since: Instant,
+    data_percent: f64,
+    leaders_percent: f64,
+}
+
+/// Waits until all stores are within the targets, or PD has stopped moving replicas.
+///
+/// PD weighs data and leaders against load, so under load it may stop short of the targets.
+fn wait_for_balance(cluster: &Cluster) -> Balance {
+    let mut replicas = Vec::new();
+    let mut last_move = Instant::now();
+    eventually("PD has finished balancing", TIMEOUT, || {
+        let mut stores = cluster.rows(&["store"])?;
+        stores.retain(|store| store["state"] == "Up");
+        let current = Vec::from_iter(stores.iter().map(|store| store["region_count"].as_u64()));
+        if current != replicas {
+            replicas = current;
+            last_move = Instant::now();
+        }
+        let operators = cluster.rows(&["operator", "list"])?;
+        let is_moving = operators.iter().any(|one| one["status"] == "RUNNING");
+        if is_moving || stores.len() != NODES + JOINING {
+            return None;
+        }
+        let data_percent = deviation_percent(&stores, "data_share")?;
+        let leaders_percent = deviation_percent(&stores, "leader_share")?;
+        let since = if data_percent <= DATA_PERCENT_MAX && leaders_percent <= LEADERS_PERCENT_MAX {
+            Instant::now()
+        } else if last_move.elapsed() >= QUIET_PERIOD {
+            last_move
+        } else {
+            return None;
+        };
+        Some(Balance {
+            since,
+            data_percent,
+            leaders_percent,
+        })
+    })
+}
+
+/// Returns the largest deviation from a fair share, or `None` if a store has no share yet.
+fn deviation_percent(stores: &[Value], share: &str) -> Option<f64> {
+    let mut largest: f64 = 0.0;
+    for store in stores {
+        largest = largest.max((store[share].as_f64()? - 1.0).abs());
+    }
+    Some(100.0 * largest)
 }
 
 /// Counts the stores that are up.
