@@ -96,7 +96,8 @@ table! {
     moves_uncounted: 0, ANY, ["wrong scheduler counts"];
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
     rules_forget_voters: 173, RULES, ["violates its rule on"];
-    tso_bound_read_too_early: 9, ANY, ["timestamp"];
+    // A read at a timestamp that has gone back misses the client's own last write.
+    tso_bound_read_too_early: 11, ANY, ["timestamp", "was written last"];
     lease_renewed_during_split: 5, ANY, ["two lease holders", "not linearizable"];
     epoch_unchecked_at_apply: 5, ANY, [
         "not linearizable", "do not converge", "finds a difference", "panic",
@@ -140,7 +141,7 @@ table! {
     ];
     latch_freed_early: 0, ANY, ["lost update", "finds", "although", "was written", "latches are held"];
     repeated_prewrite_locks: 0, ANY, PARTIAL_COMMIT;
-    rollback_record_omitted: 1, ANY, PARTIAL_COMMIT;
+    rollback_record_omitted: 2, ANY, PARTIAL_COMMIT;
     commit_below_minimum: 7, ANY, PARTIAL_COMMIT;
     max_ts_raised_late: 0, ANY, TORN_READ;
     memory_locks_ignored: 0, ANY, TORN_READ;
