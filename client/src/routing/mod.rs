@@ -10,7 +10,7 @@ mod merge_tests;
 pub(crate) mod pd;
 pub(crate) mod region_error;
 pub(crate) mod retry;
-mod shard;
+pub(crate) mod shard;
 mod stale;
 
 use crate::error::{Error, Result};

@@ -24,6 +24,20 @@ const SHARD_BYTES_MAX: usize = 512 * 1024;
 const LARGE_TXN_BYTES: usize = 8 << 20;
 const LARGE_TXN_SHARD_BYTES: usize = 32 * 1024;
 
+/// The size of one shard. A single larger item gets a shard of its own.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardLimits {
+    pub(crate) items: usize,
+    pub(crate) bytes: usize,
+}
+
+impl ShardLimits {
+    pub(crate) const USUAL: Self = Self {
+        items: SHARD_ITEMS_MAX,
+        bytes: SHARD_BYTES_MAX,
+    };
+}
+
 /// One item of a batch.
 pub(crate) trait Item: Clone + Send + Sync {
     /// Returns the wire key.
@@ -100,7 +114,10 @@ impl Router {
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
         on_known: &OnKnown<'_, T>,
     ) -> Result<Vec<(Vec<T>, StoreResponse)>> {
-        let bytes_max = T::shard_bytes_max(items.iter().map(Item::bytes).sum());
+        let limits = ShardLimits {
+            bytes: T::shard_bytes_max(items.iter().map(Item::bytes).sum()),
+            ..ShardLimits::USUAL
+        };
         let mut placed: Vec<_> = items
             .into_iter()
             .map(|item| (self.keyspace.routing_key(item.key()), item))
@@ -110,7 +127,7 @@ impl Router {
         let mut responses = Vec::new();
         while !pending.is_empty() {
             let shards = self
-                .shards(budget, std::mem::take(&mut pending), bytes_max)
+                .shards(budget, std::mem::take(&mut pending), limits)
                 .await?;
             let mut sent = stream::iter(by_region(shards))
                 .map(async |shards| {
@@ -166,11 +183,12 @@ impl Router {
         &self,
         budget: &mut RetryBudget,
         items: &[T],
+        limits: ShardLimits,
         make: impl Fn(Box<kvrpcpb::Context>, Vec<T>) -> StoreRequest + Sync,
         on_known: &OnKnown<'_, T>,
     ) -> Result<Option<StoreResponse>> {
         loop {
-            let mut shards = self.shards(budget, items.to_vec(), SHARD_BYTES_MAX).await?;
+            let mut shards = self.shards(budget, items.to_vec(), limits).await?;
             let Some(shard) = shards.pop().filter(|_| shards.is_empty()) else {
                 return Ok(None);
             };
@@ -219,7 +237,7 @@ impl Router {
         &self,
         budget: &mut RetryBudget,
         items: Vec<T>,
-        bytes_max: usize,
+        limits: ShardLimits,
     ) -> Result<Vec<Shard<T>>> {
         let mut shards: Vec<Shard<T>> = Vec::new();
         let mut bytes = 0;
@@ -227,8 +245,8 @@ impl Router {
             let routing_key = self.keyspace.routing_key(item.key());
             let fits = shards.last().is_some_and(|shard| {
                 shard.route.range().contains(&routing_key)
-                    && shard.items.len() < SHARD_ITEMS_MAX
-                    && bytes + item.bytes() <= bytes_max
+                    && shard.items.len() < limits.items
+                    && bytes + item.bytes() <= limits.bytes
             });
             bytes = if fits {
                 bytes + item.bytes()

@@ -8,6 +8,8 @@ pub(super) enum Change {
     /// A put that fails if the key exists.
     Insert(Bytes),
     Delete,
+    /// A delete that fails unless the key exists.
+    DeleteExisting,
     /// Leaves the value unchanged, but conflicts with concurrent writers.
     Lock,
 }
@@ -17,7 +19,7 @@ impl Change {
     pub(super) fn value(&self) -> Option<&Bytes> {
         match self {
             Self::Put(value) | Self::Insert(value) => Some(value),
-            Self::Delete | Self::Lock => None,
+            Self::Delete | Self::DeleteExisting | Self::Lock => None,
         }
     }
 }

@@ -52,6 +52,12 @@ pub enum TransactionError {
         /// The key.
         key: Bytes,
     },
+    /// A key that had to exist does not. Nothing was committed.
+    #[error("key {} does not exist", quote(key))]
+    NotFound {
+        /// The key.
+        key: Bytes,
+    },
     /// The commit's response was lost. The transaction is still atomic, but it may have been
     /// committed or may commit shortly. Read one of its keys to find out.
     #[error(
@@ -110,6 +116,11 @@ impl TransactionError {
         if let Some(exists) = error.already_exist {
             return Self::AlreadyExists {
                 key: user_key(exists.key),
+            };
+        }
+        if let Some(failed) = error.assertion_failed {
+            return Self::NotFound {
+                key: user_key(failed.key),
             };
         }
         if let Some(deadlock) = error.deadlock {

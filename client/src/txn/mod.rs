@@ -43,6 +43,7 @@ use lock_resolver::StatusCache;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use transaction::Mode;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::Context;
@@ -66,7 +67,7 @@ use yadkv_proto::kvrpcpb::Context;
 #[derive(Clone)]
 pub struct TransactionClient {
     shared: Arc<Shared>,
-    isolation: Isolation,
+    mode: Mode,
     escalates: bool,
 }
 
@@ -88,7 +89,7 @@ impl TransactionClient {
         };
         Self {
             shared: Arc::new(shared),
-            isolation: Isolation::default(),
+            mode: Mode::default(),
             escalates: true,
         }
     }
@@ -104,10 +105,27 @@ impl TransactionClient {
     /// ```
     #[must_use]
     pub fn with_isolation(&self, isolation: Isolation) -> Self {
-        Self {
-            isolation,
-            ..self.clone()
-        }
+        let mut client = self.clone();
+        client.mode.isolation = isolation;
+        client
+    }
+
+    /// Returns a client whose transactions commit in one phase with up to 16,384 keys and 4 MiB, if those lie in one
+    /// region. It shares everything else with this one.
+    ///
+    /// Such a commit takes one round of Raft instead of three or more, but the region's other writes wait behind it.
+    /// Use it for a region that has a single writer.
+    ///
+    /// ```no_run
+    /// # fn example(client: yadkv_client::Client) {
+    /// let appender = client.transactions().with_large_one_phase_commits();
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn with_large_one_phase_commits(&self) -> Self {
+        let mut client = self.clone();
+        client.mode.allows_large_one_phase = true;
+        client
     }
 
     /// Returns a client whose [`retry`](Self::retry) takes no locks, and backs off between attempts instead. It
@@ -140,7 +158,7 @@ impl TransactionClient {
     /// # }
     /// ```
     pub async fn begin(&self) -> TransactionResult<Transaction> {
-        Ok(Transaction::new(self.shared.clone(), self.isolation, false))
+        Ok(Transaction::new(self.shared.clone(), self.mode, false))
     }
 
     /// Returns a read-only snapshot of the data that was committed at `timestamp`.
@@ -258,8 +276,7 @@ impl TransactionClient {
         work: &mut impl FnMut(Transaction) -> F,
     ) -> TransactionResult<T> {
         let transaction = loop {
-            let transaction =
-                Transaction::new(self.shared.clone(), self.isolation, escalation.yields());
+            let transaction = Transaction::new(self.shared.clone(), self.mode, escalation.yields());
             if !escalation.is_due() || escalation.prepare(&transaction).await? {
                 break transaction;
             }

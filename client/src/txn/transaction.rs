@@ -51,10 +51,19 @@ pub(super) struct Inner {
     pub(super) snapshot: OnceLock<Snapshot>,
     /// True in an attempt of `retry` that has a next one which can escalate.
     pub(super) yields: bool,
+    /// See [`super::TransactionClient::with_large_one_phase_commits`].
+    pub(super) allows_large_one_phase: bool,
     pub(super) has_committed: AtomicBool,
     pub(super) reads: ReadRecorder,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
+}
+
+/// The choices of a [`super::TransactionClient`] that apply to each of its transactions.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Mode {
+    pub(super) isolation: Isolation,
+    pub(super) allows_large_one_phase: bool,
 }
 
 /// The start of a transaction.
@@ -160,8 +169,8 @@ pub(super) fn ended(call: &'static str) -> TransactionError {
 }
 
 impl Transaction {
-    pub(super) fn new(shared: Arc<Shared>, isolation: Isolation, yields: bool) -> Self {
-        let reads = match isolation {
+    pub(super) fn new(shared: Arc<Shared>, mode: Mode, yields: bool) -> Self {
+        let reads = match mode.isolation {
             Isolation::Snapshot => ReadRecorder::default(),
             Isolation::Serializable => ReadRecorder::enabled(),
         };
@@ -170,6 +179,7 @@ impl Transaction {
             origin: OnceLock::new(),
             snapshot: OnceLock::new(),
             yields,
+            allows_large_one_phase: mode.allows_large_one_phase,
             has_committed: AtomicBool::new(false),
             reads,
             writes: Mutex::default(),
@@ -328,7 +338,7 @@ impl Transaction {
         let value = value.into();
         match self.buffered(&key) {
             // This transaction has deleted the key, so a stored value does not matter.
-            Some(Change::Delete) => self.change(&key, Change::Put(value)),
+            Some(Change::Delete | Change::DeleteExisting) => self.change(&key, Change::Put(value)),
             Some(Change::Put(_) | Change::Insert(_)) => {
                 Err(TransactionError::AlreadyExists { key })
             }
@@ -346,6 +356,30 @@ impl Transaction {
     /// ```
     pub fn delete(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
         self.change(&key.into(), Change::Delete)
+    }
+
+    /// Deletes a key that must exist. If it does not, [`Transaction::commit`] fails with
+    /// [`TransactionError::NotFound`]. The check needs no read. A later write of the key replaces the delete, and its
+    /// check.
+    ///
+    /// ```no_run
+    /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
+    /// // At most one transaction redeems the voucher.
+    /// transaction.delete_existing("voucher/81")?;
+    /// transaction.put("redeemed/81", "ada")?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn delete_existing(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
+        let key = key.into();
+        match self.buffered(&key) {
+            // This transaction has written the key, so a stored value does not matter.
+            Some(Change::Put(_) | Change::Insert(_)) => self.change(&key, Change::Delete),
+            Some(Change::Delete | Change::DeleteExisting) => {
+                Err(TransactionError::NotFound { key })
+            }
+            Some(Change::Lock) | None => self.change(&key, Change::DeleteExisting),
+        }
     }
 
     /// Makes the commit fail if a concurrent transaction writes the key, without changing its

@@ -11,7 +11,7 @@ use crate::planted::{self, Planted};
 use crate::routing::retry::Effect;
 use crate::txn::{TransactionError, TransactionResult};
 use std::time::Duration;
-use yadkv_proto::kvrpcpb::{BatchRollbackResponse, Mutation, Op};
+use yadkv_proto::kvrpcpb::{Assertion, BatchRollbackResponse, Mutation, Op};
 use yadkv_proto::ts::Ts;
 
 /// The time after its start timestamp for which a blind write may overwrite other commits.
@@ -21,7 +21,7 @@ pub(super) const WAIVER: Duration = Duration::from_secs(1);
 pub(super) fn only_overwrites(mutations: &[Mutation]) -> bool {
     mutations
         .iter()
-        .all(|one| matches!(one.op(), Op::Put | Op::Del))
+        .all(|one| matches!(one.op(), Op::Put | Op::Del) && one.assertion() == Assertion::None)
 }
 
 impl Committer {

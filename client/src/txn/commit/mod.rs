@@ -2,7 +2,7 @@
 //!
 //! | protocol | used for | commit point |
 //! |---|---|---|
-//! | one-phase commit (1PC) | few keys in one region | the only prewrite |
+//! | one-phase commit (1PC) | few keys in one region, or [many](large) on request | the only prewrite |
 //! | async commit | few keys in several regions | the last prewrite, at the greatest `min_commit_ts` |
 //! | two-phase commit (2PC) | many keys, reads that need [validation](super::validation), or as a fallback | the commit of the primary key |
 //!
@@ -33,6 +33,7 @@
 
 mod blind;
 mod finish;
+mod large;
 mod prewrite;
 mod reached;
 mod validated;
@@ -44,6 +45,7 @@ use crate::error::Error;
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
+use crate::routing::shard::ShardLimits;
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::future::{Either, select};
@@ -56,7 +58,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{
-    CommitRequest, CommitResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
+    Assertion, CommitRequest, CommitResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
     TxnHeartBeatRequest, TxnHeartBeatResponse,
 };
 use yadkv_proto::time::Moment;
@@ -167,7 +169,8 @@ impl Inner {
         let has_read = known_origin.is_some();
         let is_blind = (!has_read
             || planted::is(Planted::ReaderMarkedBlind) && locks.keys.is_empty())
-            && blind::only_overwrites(&mutations);
+            && blind::only_overwrites(&mutations)
+            && is_small(&mutations);
         let committer = Committer {
             shared: shared.clone(),
             start: origin.timestamp.version(),
@@ -190,6 +193,9 @@ impl Inner {
                 Some(snapshot) if !reads.is_empty() => {
                     let commit = committer.commit_validated(mutations, snapshot, &reads);
                     commit.await.map(Committed::TwoPhase)
+                }
+                _ if self.allows_large_one_phase && !is_small(&mutations) => {
+                    committer.commit_large(mutations, has_read).await
                 }
                 _ => committer.run(mutations, has_read).await,
             }
@@ -220,11 +226,17 @@ fn mutation(key: Bytes, change: Change) -> Mutation {
     let op = match change {
         Change::Put(_) => Op::Put,
         Change::Insert(_) => Op::Insert,
-        Change::Delete => Op::Del,
+        Change::Delete | Change::DeleteExisting => Op::Del,
         Change::Lock => Op::Lock,
+    };
+    let assertion = if change == Change::DeleteExisting {
+        Assertion::Exist
+    } else {
+        Assertion::None
     };
     Mutation {
         op: op as i32,
+        assertion: assertion as i32,
         key,
         value: change.value().cloned().unwrap_or_default(),
         ..Default::default()
@@ -254,7 +266,34 @@ fn is_small(mutations: &[Mutation]) -> bool {
     mutations.len() <= KEYS_MAX && keys_bytes <= KEYS_BYTES_MAX
 }
 
+/// Returns the error to report, given the prewrites that were able to commit the transaction.
+fn after_lost_prewrites(prewrites: &RetryBudget, error: TransactionError) -> TransactionError {
+    if !prewrites.may_have_executed() {
+        return error;
+    }
+    match error {
+        // A prewrite whose response was lost may still commit the transaction.
+        TransactionError::Client(Error::Unavailable { last, .. }) => {
+            TransactionError::Undetermined { last }
+        }
+        // An earlier prewrite may have committed, and GC may have removed the evidence.
+        TransactionError::TooOld { reason } => TransactionError::Undetermined { last: reason },
+        error => error,
+    }
+}
+
 impl Committer {
+    /// Returns the lower bound for a commit timestamp that does not come from PD.
+    async fn min_commit_ts(&self, has_read: bool) -> TransactionResult<u64> {
+        // The bound must be above every commit that has returned before. Without a read, the start timestamp is that
+        // recent itself.
+        if has_read {
+            Ok(self.shared.tso.timestamp().await?.version())
+        } else {
+            Ok(self.start + 1)
+        }
+    }
+
     async fn run(&self, mutations: Vec<Mutation>, has_read: bool) -> TransactionResult<Committed> {
         debug_assert_eq!(mutations[0].key, self.primary, "the primary comes first");
         if !is_small(&mutations) {
@@ -263,21 +302,16 @@ impl Committer {
                 .await
                 .map(Committed::TwoPhase);
         }
-        // No commit timestamp comes from PD here, so this bound must be above every commit that has
-        // returned before. Without a read, the start timestamp is that recent itself.
-        let min_commit_ts = if has_read {
-            self.shared.tso.timestamp().await?.version()
-        } else {
-            self.start + 1
-        };
+        let min_commit_ts = self.min_commit_ts(has_read).await?;
         let secondaries = mutations[1..].iter().map(|one| one.key.clone()).collect();
         let async_commit = AsyncCommit {
             min_commit_ts,
             secondaries,
         };
         let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
+        let locking = Locking::AsyncCommit(&async_commit);
         let ended = match self
-            .try_one_phase(&mut budget, &mutations, &async_commit)
+            .try_one_phase(&mut budget, &mutations, locking, ShardLimits::USUAL)
             .await
         {
             Ok(OnePhase::DoesNotFit) => {
@@ -292,17 +326,7 @@ impl Committer {
             Ok(Some(ended)) => Ok(ended),
             // All keys are locked, but a store has fallen back to 2PC, so nothing is committed yet.
             Ok(None) => self.commit_primary().await.map(Committed::TwoPhase),
-            // A prewrite whose response was lost may still commit the transaction.
-            Err(TransactionError::Client(Error::Unavailable { last, .. }))
-                if budget.may_have_executed() =>
-            {
-                Err(TransactionError::Undetermined { last })
-            }
-            // An earlier prewrite may have committed, and GC may have removed the evidence.
-            Err(TransactionError::TooOld { reason }) if budget.may_have_executed() => {
-                Err(TransactionError::Undetermined { last: reason })
-            }
-            Err(error) => Err(error),
+            Err(error) => Err(after_lost_prewrites(&budget, error)),
         };
         match ended {
             Err(error) if self.is_blind && budget.may_have_executed() => {
@@ -317,7 +341,8 @@ impl Committer {
         &self,
         budget: &mut RetryBudget,
         mutations: &[Mutation],
-        async_commit: &AsyncCommit,
+        locking: Locking<'_>,
+        limits: ShardLimits,
     ) -> TransactionResult<OnePhase> {
         let router = &self.shared.router;
         let mut others = router.budget(PREWRITE, Effect::Checked);
@@ -330,14 +355,14 @@ impl Committer {
                     } else {
                         0
                     },
-                    ..self.prewrite_request(context, mutations, Locking::AsyncCommit(async_commit))
+                    ..self.prewrite_request(context, mutations, locking)
                 }
                 .into()
             };
             let on_known = |sent: &[Mutation], response: Option<&StoreResponse>| {
                 self.reached.on_known(sent, response)
             };
-            let sent = router.send_together(budget, mutations, make, &on_known);
+            let sent = router.send_together(budget, mutations, limits, make, &on_known);
             let Some(answer) = sent.await.map_err(without_effect)? else {
                 return Ok(OnePhase::DoesNotFit);
             };
@@ -349,7 +374,7 @@ impl Committer {
                 }
                 // The store has written async-commit locks instead. This request had all keys, so
                 // the set of locks is complete.
-                if response.min_commit_ts != 0 {
+                if response.min_commit_ts != 0 && matches!(locking, Locking::AsyncCommit(_)) {
                     let commit = Timestamp::from_version(response.min_commit_ts);
                     return Ok(OnePhase::Committed(Committed::Async(commit)));
                 }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use yadkv_proto::kvrpcpb::{
-    Context, KeyError, LockInfo, Mutation, Op, PrewriteRequest, PrewriteResponse,
+    Assertion, AssertionLevel, Context, KeyError, LockInfo, Mutation, Op, PrewriteRequest,
+    PrewriteResponse,
 };
 
 /// The prewrite fields that enable async commit and 1PC.
@@ -27,6 +28,10 @@ pub(super) struct AsyncCommit {
 #[derive(Clone, Copy)]
 pub(super) enum Locking<'a> {
     AsyncCommit(&'a AsyncCommit),
+    /// No lock if the store commits in one phase, at or above this timestamp. Otherwise locks for 2PC.
+    OnePhase {
+        min_commit_ts: u64,
+    },
     /// Locks for 2PC, whose commit timestamp a reader may push above its snapshot.
     Pushable,
     /// Locks for 2PC, for which a reader waits.
@@ -166,8 +171,15 @@ impl Committer {
             }
         };
         let has_primary = mutations.iter().any(|one| one.key == self.primary);
+        let asserts = |one: &Mutation| one.assertion() != Assertion::None;
+        let assertion_level = if mutations.iter().any(asserts) {
+            AssertionLevel::Strict
+        } else {
+            AssertionLevel::Off
+        };
         PrewriteRequest {
             context: Some(context),
+            assertion_level: assertion_level as i32,
             primary_lock: self.primary.clone(),
             start_version: self.start,
             lock_ttl: ttl_ms(&self.shared, self.began),
@@ -181,6 +193,7 @@ impl Committer {
             for_update_ts_constraints: self.constraints(&mutations),
             min_commit_ts: match locking {
                 Locking::AsyncCommit(async_commit) => async_commit.min_commit_ts,
+                Locking::OnePhase { min_commit_ts } => min_commit_ts,
                 Locking::Pushable => self.start + 1,
                 Locking::Unpushable => 0,
             },
