@@ -17,8 +17,8 @@ THREADS := $(shell echo $$(($$(nproc) + 1)))
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # The crates that build without RocksDB.
-CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-import \
-	yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
+CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-etcd-core \
+	yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
 
 # The tutorial's workspace. Its lints have their own directory, because CI runs them beside `make test-tutorial`.
 MINIKV := --manifest-path tutorial/minikv/Cargo.toml --locked --target-dir target/tutorial/lint

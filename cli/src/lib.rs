@@ -54,6 +54,8 @@ enum Command {
         #[command(subcommand)]
         offline: Option<commands::offline::OfflineCommand>,
     },
+    /// Run a front, which serves etcd's API from one keyspace.
+    Etcd(server::etcd::EtcdArgs),
     /// Run a local cluster with one process per server, until Ctrl-C.
     Playground(server::playground::PlaygroundArgs),
     /// Read and write raw keys.
@@ -176,6 +178,7 @@ fn prepare(
             );
             Box::pin(server::store::run(args, config, log))
         }
+        Command::Etcd(args) => Box::pin(server::etcd::run(args)),
         Command::Playground(args) => Box::pin(server::playground::run(args)),
         Command::Raw(args) => Box::pin(commands::raw::run(args)),
         Command::Txn(args) => Box::pin(commands::txn::run(args)),

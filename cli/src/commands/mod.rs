@@ -7,7 +7,6 @@ pub(crate) mod ctl;
 mod isolation;
 mod job;
 pub(crate) mod migrate;
-mod new_keyspace;
 pub(crate) mod offline;
 pub(crate) mod raw;
 mod transfer;

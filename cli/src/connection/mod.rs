@@ -2,6 +2,7 @@
 
 pub(crate) mod args;
 pub(crate) mod http;
+pub(crate) mod new_keyspace;
 pub(crate) mod one_cluster;
 pub(crate) mod wait_notice;
 

@@ -157,6 +157,7 @@ fn only_a_bare_default_is_dropped() {
 fn page_is_current() {
     let pd = facts(yadkv_placement_driver::online::CHANGEABLE);
     let store = facts(yadkv_storage_node::online_config::CHANGEABLE);
+    let front = facts::<yadkv_etcd::config::Config>(&[]);
     let text = [
         INTRODUCTION,
         &server(
@@ -168,7 +169,8 @@ fn page_is_current() {
             &pd,
         ),
         &server("Store", &["storage-node/server/src/config.rs"], &store),
-        "\n## TLS on both servers\n",
+        &server("etcd front", &["etcd/server/src/config.rs"], &front),
+        "\n## TLS on all servers\n",
         &table(
             "tls",
             &fields(&["common/tls/src/settings.rs"], "Settings"),

@@ -98,6 +98,16 @@ impl Certificates {
             ),
         ]
     }
+
+    pub(super) fn etcdctl_usage(&self) -> String {
+        let (cert, key) = self.client.identity.clone().unwrap_or_default();
+        format!(
+            "for etcdctl: export ETCDCTL_CACERT='{}' ETCDCTL_CERT='{}' ETCDCTL_KEY='{}'",
+            self.client.ca.display(),
+            cert.display(),
+            key.display()
+        )
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The commands that run servers: `pd`, `store` and `playground`.
+//! The commands that run servers: `pd`, `store`, `etcd` and `playground`.
 //!
 //! SIGINT or SIGTERM starts a graceful shutdown, in which the server transfers its leadership and
 //! finishes in-flight requests. A second signal exits immediately. A playground's child also stops
@@ -7,6 +7,7 @@
 
 mod certificates;
 pub(crate) mod debug_routes;
+pub(crate) mod etcd;
 pub(crate) mod pd;
 pub(crate) mod playground;
 pub(crate) mod ports;

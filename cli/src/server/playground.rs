@@ -1,7 +1,7 @@
 //! `yadkv playground`: runs a local cluster with one child process per server.
 //!
-//! Each child logs to `NAME.log` next to its data directory. Once every region has a leader and a
-//! read succeeds, the playground prints `ready: pd=…`. If a child exits after that, the playground
+//! Each child logs to `NAME.log` next to its data directory. Once every region has a leader, a
+//! read succeeds and the etcd fronts are healthy, the playground prints `ready: pd=…`. If a child exits after that, the playground
 //! reports it and keeps the others running until Ctrl-C.
 //!
 //! The children stay in the playground's process group and stop when it exits, because their
@@ -10,9 +10,9 @@
 //! cluster failed to become ready.
 
 use super::certificates::Certificates;
-use super::ports::Ports;
+use super::ports::{self, Ports};
 use super::shutdown;
-use crate::connection::Endpoints;
+use crate::connection::{Endpoints, http};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::{notice, print_line};
 use crate::settings;
@@ -31,6 +31,9 @@ const POLL: Duration = Duration::from_millis(50);
 /// Children that have not stopped after this time are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STORE_MEMORY: &str = "store.memory=256MiB";
+const FRONT_KEYSPACE: &str = "etcd";
+/// A front's own check waits for a barrier.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags of `yadkv playground`.
 #[derive(Args, Debug)]
@@ -41,17 +44,20 @@ pub(crate) struct PlaygroundArgs {
     /// Start this many stores.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=30))]
     pub(crate) stores: u16,
+    /// Also start this many fronts, which serve etcd's API from the keyspace `etcd`.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=9))]
+    pub(crate) etcd: u16,
     /// Store data in this directory instead of a temporary one.
     #[arg(long)]
     pub(crate) data_dir: Option<PathBuf>,
-    /// Number PD ports from this port and store ports from 100 above it; 0 picks free ports.
+    /// Number PD ports from this port, store ports from 100 above it and front ports from 200 above it; 0 picks free ports.
     #[arg(long)]
     pub(crate) port_base: Option<u16>,
     /// Enable mutual TLS, with a generated CA and certificates in the data directory.
     #[arg(long)]
     pub(crate) tls: bool,
     /// Override a setting; can be repeated. `schedule.*`, `bootstrap.*`, `log.*` and `gc.*` go to
-    /// PD, `backup.*`, `region.*` and `store.*` to the stores, and `tls.*` to both.
+    /// PD, `backup.*`, `region.*` and `store.*` to the stores, `etcd.*` to the fronts, and `tls.*` to all.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// The servers' binary, if it is not the running one.
@@ -62,6 +68,8 @@ pub(crate) struct PlaygroundArgs {
 pub(crate) struct Playground {
     children: Vec<(String, Child)>,
     pub(crate) pd: Endpoints,
+    /// The addresses of the etcd fronts.
+    fronts: Vec<String>,
     certificates: Option<Certificates>,
     stores: u16,
     binary: PathBuf,
@@ -88,6 +96,7 @@ pub(crate) async fn run(args: PlaygroundArgs) -> CliResult {
     let usage = playground.certificates.as_ref();
     let usage = usage.map(|certificates| certificates.usage(pd));
     usage.iter().flatten().try_for_each(print_line)?;
+    playground.print_fronts()?;
     loop {
         tokio::select! {
             () = token.cancelled() => break,
@@ -111,7 +120,14 @@ impl Playground {
             (None, Some(temporary)) => temporary.path().to_path_buf(),
             (None, None) => PathBuf::from("."),
         };
-        let (pd_settings, store_settings) = partition_settings(&args.set)?;
+        let overrides = partition_settings(&args.set)?;
+        if args.etcd == 0
+            && let Some(unused) = args.set.iter().find(|one| one.starts_with("etcd."))
+        {
+            return Err(CliError(format!(
+                "--set {unused}: add --etcd N to start fronts"
+            )));
+        }
         let certificates = if args.tls {
             Some(Certificates::prepare(&root.join("tls"))?)
         } else {
@@ -121,6 +137,7 @@ impl Playground {
         let mut playground = Self {
             children: Vec::new(),
             pd: Endpoints::new(&ports.pds.join(","), client)?,
+            fronts: ports::of_fronts(args.port_base, args.etcd)?,
             certificates,
             stores: args.stores,
             binary: match &args.binary {
@@ -133,7 +150,7 @@ impl Playground {
         for (number, address) in ports.pds.iter().enumerate() {
             let name = format!("pd-{number}");
             let mut settings = vec![format!("bootstrap.stores={}", args.stores.min(3))];
-            settings.extend(pd_settings.iter().cloned());
+            settings.extend(overrides.pd.iter().cloned());
             playground.spawn("pd", &name, &root, address, &settings)?;
         }
         for (number, (address, status)) in ports.stores.iter().enumerate() {
@@ -142,10 +159,28 @@ impl Playground {
                 STORE_MEMORY.to_string(),
                 format!("store.status_addr={status}"),
             ];
-            settings.extend(store_settings.iter().cloned());
+            settings.extend(overrides.stores.iter().cloned());
             playground.spawn("store", &name, &root, address, &settings)?;
         }
+        for (number, address) in playground.fronts.clone().iter().enumerate() {
+            let name = format!("etcd-{number}");
+            playground.spawn("etcd", &name, &root, address, &overrides.fronts)?;
+        }
         Ok(playground)
+    }
+
+    fn print_fronts(&self) -> CliResult {
+        if self.fronts.is_empty() {
+            return Ok(());
+        }
+        let certificates = self.certificates.as_ref();
+        let scheme = certificates.map_or("http", |_| "https");
+        let urls = self.fronts.iter().map(|one| format!("{scheme}://{one}"));
+        print_line(format_args!(
+            "etcd: endpoints={}",
+            Vec::from_iter(urls).join(",")
+        ))?;
+        certificates.map_or(Ok(()), |files| print_line(files.etcdctl_usage()))
     }
 
     fn spawn(
@@ -164,12 +199,12 @@ impl Playground {
             .open(&log_path)
             .context(log_path.display())?;
         let mut command = Command::new(&self.binary);
-        command
-            .arg(kind)
-            .arg("--addr")
-            .arg(address)
-            .arg("--data-dir")
-            .arg(root.join(name));
+        command.arg(kind).arg("--addr").arg(address);
+        if kind == "etcd" {
+            command.arg("--keyspace").arg(FRONT_KEYSPACE);
+        } else {
+            command.arg("--data-dir").arg(root.join(name));
+        }
         let pd = &self.pd.addresses;
         command.arg("--pd").arg(pd).arg("--stop-with-stdin");
         let server = self.certificates.as_ref().map(|both| &both.server);
@@ -238,6 +273,9 @@ impl Playground {
             return Ok(false);
         }
         client.raw().get("ready").await.context("first read")?;
+        for address in &self.fronts {
+            http::fetch(&self.pd.at(address), "/readyz", HEALTH_TIMEOUT).await?;
+        }
         Ok(true)
     }
 
@@ -309,7 +347,7 @@ impl Drop for Playground {
 /// Returns the configuration, apart from addresses, that a playground with these overrides gives
 /// its stores.
 pub(crate) fn store_config(set: &[String]) -> CliResult<Config> {
-    let (_, of_stores) = partition_settings(set)?;
+    let of_stores = partition_settings(set)?.stores;
     let settings = [vec![STORE_MEMORY.to_string()], of_stores].concat();
     let table = settings::table(None, &settings)?;
     let config: Config = table.try_into().context("settings")?;
@@ -317,24 +355,33 @@ pub(crate) fn store_config(set: &[String]) -> CliResult<Config> {
     Ok(config)
 }
 
-/// Partitions the overrides into those for PD and those for the stores.
-fn partition_settings(set: &[String]) -> CliResult<(Vec<String>, Vec<String>)> {
-    let (mut pd, mut store) = (Vec::new(), Vec::new());
+/// The overrides for each kind of server.
+#[derive(Default)]
+struct Overrides {
+    pd: Vec<String>,
+    stores: Vec<String>,
+    fronts: Vec<String>,
+}
+
+fn partition_settings(set: &[String]) -> CliResult<Overrides> {
+    let mut overrides = Overrides::default();
     for one in set {
         let (name, _) = settings::split(one)?;
         match name.split('.').next() {
-            Some("schedule" | "bootstrap" | "log" | "gc") => pd.push(one.clone()),
-            Some("backup" | "region" | "store") => store.push(one.clone()),
+            Some("schedule" | "bootstrap" | "log" | "gc") => overrides.pd.push(one.clone()),
+            Some("backup" | "region" | "store") => overrides.stores.push(one.clone()),
+            Some("etcd") => overrides.fronts.push(one.clone()),
             Some("tls") => {
-                pd.push(one.clone());
-                store.push(one.clone());
+                overrides.pd.push(one.clone());
+                overrides.stores.push(one.clone());
+                overrides.fronts.push(one.clone());
             }
             _ => {
                 return Err(CliError(format!(
-                    "--set {one}: unknown section; use schedule.*, bootstrap.*, log.*, gc.*, backup.*, region.*, store.* or tls.*"
+                    "--set {one}: unknown section; use schedule.*, bootstrap.*, log.*, gc.*, backup.*, region.*, store.*, etcd.* or tls.*"
                 )));
             }
         }
     }
-    Ok((pd, store))
+    Ok(overrides)
 }

@@ -350,6 +350,20 @@ bugs! {
     BlindWaiverUnbounded = "blind-waiver-unbounded",
     /// `retry` never locks the keys of a transaction that has lost a conflict.
     NeverEscalates = "never-escalates",
+
+    // The etcd front.
+    /// A leader responds to a batch without rows although another front may have taken over.
+    EtcdBatchUnconfirmed = "etcd-batch-unconfirmed",
+    /// A read joins a barrier that has already begun.
+    EtcdBarrierJoined = "etcd-barrier-joined",
+    /// The cleaner deletes the newest rows first.
+    EtcdCleansOutOfOrder = "etcd-cleans-out-of-order",
+    /// A put whose grant has been cleaned is loaded without its lease.
+    EtcdLoadNeedsGrant = "etcd-load-needs-grant",
+    /// A value that is missing from the stores is served as empty.
+    EtcdMissingValueServed = "etcd-missing-value-served",
+    /// A progress notification does not wait for the watchers that are behind.
+    EtcdProgressOvertakes = "etcd-progress-overtakes",
 }
 
 impl Planted {

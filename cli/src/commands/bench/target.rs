@@ -89,6 +89,7 @@ impl Cluster {
 
     async fn start_playground(&self) -> CliResult<Playground> {
         let args = PlaygroundArgs {
+            etcd: 0,
             pd: 3,
             stores: 3,
             data_dir: None,

@@ -3,8 +3,8 @@
 
 use super::pd_api::{self, encoded};
 use super::propagation;
-use crate::commands::new_keyspace;
 use crate::connection::http::KEYSPACES;
+use crate::connection::new_keyspace;
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
 use crate::table::{Output, bytes, columns, date_time, json_rows, optional};

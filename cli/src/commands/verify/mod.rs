@@ -7,9 +7,9 @@ mod tally;
 mod workloads;
 
 use crate::commands::isolation::IsolationName;
-use crate::commands::new_keyspace;
 use crate::connection::Endpoints;
 use crate::connection::args::ClusterArgs;
+use crate::connection::new_keyspace;
 use crate::error::{CliError, CliResult, Context};
 use crate::output::notice;
 use crate::table::{Output, columns};

@@ -18,7 +18,7 @@ use yadkv_placement_driver::KEYSPACE_NOT_SPLIT;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) async fn create(pd: &Endpoints, name: &str) -> CliResult<Verbatim<Keyspace>> {
+pub(crate) async fn create(pd: &Endpoints, name: &str) -> CliResult<Verbatim<Keyspace>> {
     let wanted = json!(CreateBody {
         name: name.to_owned(),
         config: None,

@@ -1,0 +1,133 @@
+//! `yadkv etcd`: runs one front, which serves etcd's API from a keyspace.
+
+use super::shutdown;
+use crate::connection::{Endpoints, new_keyspace};
+use crate::error::{CliError, CliResult, Context};
+use crate::output::print_line;
+use crate::settings;
+use crate::tls::TlsArgs;
+use clap::Args;
+use std::path::PathBuf;
+use std::time::Duration;
+use yadkv_client::{Client, Error, TlsFiles};
+use yadkv_etcd::Server;
+use yadkv_etcd::config::Config;
+
+/// The pause between attempts to reach the cluster, which may start after the front.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The attempts to create the keyspace. One fails if another front creates it at the same time, or PD has no leader.
+const CREATIONS_MAX: u32 = 30;
+
+/// Flags of `yadkv etcd`.
+#[derive(Args, Debug)]
+pub(crate) struct EtcdArgs {
+    /// Set the addresses of the cluster's PD members, separated by commas.
+    #[arg(long)]
+    pd: Option<String>,
+    /// Keep the data in this keyspace, which is created if it does not exist.
+    #[arg(long)]
+    keyspace: Option<String>,
+    /// Listen on this host:port; port 0 picks a free port.
+    #[arg(long)]
+    addr: Option<String>,
+    /// Tell applications and other fronts this host:port instead of --addr.
+    #[arg(long)]
+    advertise_addr: Option<String>,
+    /// Read settings from this TOML file; see --print-default-config.
+    #[arg(long)]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsArgs,
+    /// Override a setting, for example etcd.retention=1h; can be repeated, and the last value wins.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Print all settings with their defaults and exit.
+    #[arg(long)]
+    print_default_config: bool,
+    /// Stop when standard input closes, so that a playground's children exit with it.
+    #[arg(long, hide = true)]
+    stop_with_stdin: bool,
+}
+
+pub(crate) async fn run(args: EtcdArgs) -> CliResult {
+    if args.print_default_config {
+        let settings = toml::to_string_pretty(&Config::default()).context("default settings")?;
+        return print_line(settings.trim_end());
+    }
+    let config = config(&args)?;
+    let subject = format!("etcd front of keyspace {}", config.etcd.keyspace);
+    let signals = shutdown(args.stop_with_stdin)?;
+    let server = Server::bind(config.clone()).await.context(&subject)?;
+    let serving = async {
+        let connecting = signals.leave.run_until_cancelled(connect(&server, &config));
+        let Some(client) = connecting.await else {
+            return Ok(());
+        };
+        let serving = server.serve(client.context(&subject)?, signals.leave.clone());
+        serving.await.context(&subject)
+    };
+    // The cluster is stopping too, so there is nobody to hand over to.
+    let ended = signals.stop.run_until_cancelled(serving).await;
+    ended.unwrap_or(Ok(()))
+}
+
+/// Waits for the cluster, and creates the keyspace if it does not exist.
+async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
+    let mut creations = 0;
+    loop {
+        match server.connect().await {
+            Ok(client) => return Ok(client),
+            Err(Error::UnknownKeyspace(name)) => {
+                creations += 1;
+                match new_keyspace::create(&endpoints(config)?, &name).await {
+                    Ok(_) => {
+                        tracing::info!(keyspace = name, "created the keyspace");
+                        continue;
+                    }
+                    Err(failure) if creations >= CREATIONS_MAX => {
+                        return Err(CliError(format!(
+                            "cannot create it: {failure}. An admin can run `yadkv ctl keyspace create {name}`"
+                        )));
+                    }
+                    Err(failure) => tracing::warn!(%failure, "cannot create the keyspace yet"),
+                }
+            }
+            Err(error @ Error::Unavailable { .. }) => {
+                tracing::warn!(%error, pd = config.etcd.pd.join(","), "waiting for PD");
+            }
+            Err(error) => return Err(CliError(error.to_string())),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+fn endpoints(config: &Config) -> CliResult<Endpoints> {
+    let tls = &config.tls;
+    let files = tls.dials_tls().then(|| TlsFiles {
+        ca: tls.ca.clone(),
+        identity: Some((tls.cert.clone(), tls.key.clone())),
+    });
+    Endpoints::new(&config.etcd.pd.join(","), files)
+}
+
+/// Loads and validates the settings.
+fn config(args: &EtcdArgs) -> CliResult<Config> {
+    let table = settings::table(args.config.as_deref(), &args.set)?;
+    let mut config: Config = table.try_into().context("settings")?;
+    let etcd = &mut config.etcd;
+    if let Some(pd) = &args.pd {
+        etcd.pd = pd.split(',').map(|one| one.trim().to_owned()).collect();
+    }
+    if let Some(keyspace) = &args.keyspace {
+        etcd.keyspace.clone_from(keyspace);
+    }
+    if let Some(addr) = &args.addr {
+        etcd.addr.clone_from(addr);
+    }
+    if let Some(advertise_addr) = &args.advertise_addr {
+        etcd.advertise_addr.clone_from(advertise_addr);
+    }
+    args.tls.set(&mut config.tls);
+    config.validate().context("settings")?;
+    Ok(config)
+}

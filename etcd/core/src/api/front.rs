@@ -1,0 +1,73 @@
+//! The life of a front.
+
+use super::page_counts::PageCounts;
+use crate::config::Config;
+use crate::error::Fatal;
+use crate::ids::Term;
+use crate::node::{self, Node, Peers};
+use crate::proto::frontpb::{ForwardRequest, ForwardResponse};
+use crate::tasks::until;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use yadkv_client::Client;
+use yadkv_client::runtime::Runtime;
+
+/// A server of etcd's API on one keyspace. It is cheap to clone.
+///
+/// Its calls make progress only while [`Front::run`] is polled.
+#[derive(Clone)]
+pub struct Front {
+    pub(super) node: Arc<Node>,
+    pub(super) page_counts: Arc<Mutex<PageCounts>>,
+}
+
+impl Front {
+    /// Loads the log of the client's keyspace, which is created if the keyspace is empty. It waits for as long as the
+    /// cluster is unavailable.
+    pub async fn open(
+        config: Config,
+        client: Client,
+        runtime: Arc<dyn Runtime>,
+    ) -> Result<Self, Fatal> {
+        Ok(Self {
+            node: Arc::new(node::open(config, client, runtime).await?),
+            page_counts: Arc::default(),
+        })
+    }
+
+    /// Follows or leads the log, until the front must stop serving.
+    pub async fn run(&self, peers: &dyn Peers) -> Fatal {
+        node::run(&self.node, peers).await
+    }
+
+    /// Lets another front take over at once, if this one leads. It keeps serving as a follower.
+    pub async fn resign(&self) {
+        node::resign(&self.node).await;
+    }
+
+    /// Executes the commands of a follower.
+    pub async fn forwarded(&self, request: ForwardRequest) -> ForwardResponse {
+        let term = Term(request.term);
+        let commands = request.commands.into_iter();
+        let replies = commands.map(|command| node::execute_forwarded(&self.node, term, command));
+        ForwardResponse {
+            replies: join_all(replies).await,
+        }
+    }
+
+    /// Returns whether the log has grown lately, as it does at least twice a second under a leader.
+    pub fn has_leader(&self) -> bool {
+        self.node.has_leader()
+    }
+
+    /// Waits until there is no leader.
+    pub async fn leader_lost(&self) {
+        let node = &self.node;
+        until(&node.flags_changed, || {
+            let has_lost_leader = node.flags.lock().has_lost_leader;
+            (has_lost_leader && !node.has_leader()).then_some(())
+        })
+        .await;
+    }
+}

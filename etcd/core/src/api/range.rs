@@ -1,0 +1,169 @@
+//! `Range` and `RangeStream`, which any front serves from its index.
+
+use super::front::Front;
+use super::page_counts::Remainder;
+use crate::error::{Error, Result};
+use crate::ids::Revision;
+use crate::index::Span;
+use crate::kv::{Selection, validate};
+use crate::proto::etcdserverpb::{
+    RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
+};
+use crate::tasks::yield_now;
+use futures::stream::{self, BoxStream, StreamExt};
+use yadkv_client::Timestamp;
+
+/// The keys that a walk visits before it lets the next batch be applied.
+const VISITS_PER_LOCK: usize = 4096;
+/// A message of a stream ends with the key that reaches this size.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A walk of the latest revision starts again if the index is trimmed past it, at most this often.
+const RESTARTS_MAX: usize = 3;
+
+/// A range that is being read.
+struct Walk {
+    selection: Selection,
+    header: ResponseHeader,
+    /// A snapshot that has the values of the selection's revision.
+    timestamp: Timestamp,
+}
+
+impl Front {
+    pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
+        validate::range(&request)?;
+        if !request.serializable {
+            self.node.barrier().await?;
+        }
+        let mut restarts = 0;
+        let mut walk = loop {
+            let mut walk = self.begin_walk(request.clone())?;
+            match self.advance(&mut walk, usize::MAX).await {
+                Ok(()) => break walk,
+                // The client has named no revision, so a newer one is as good.
+                Err(Error::Compacted) if request.revision <= 0 && restarts < RESTARTS_MAX => {
+                    restarts += 1;
+                }
+                Err(Error::Compacted) if request.revision <= 0 => return Err(Error::Timeout),
+                Err(error) => return Err(error),
+            }
+        };
+        self.remember_remainder(&walk.selection);
+        self.take_response(&mut walk).await
+    }
+
+    /// Sends a range in chunks, of which only the last has the header and the count.
+    pub async fn range_stream(
+        &self,
+        request: RangeRequest,
+    ) -> Result<BoxStream<'static, Result<RangeStreamResponse>>> {
+        validate::range(&request)?;
+        let shape = Selection::new(request.clone(), Revision::FIRST);
+        if !shape.is_in_key_order() {
+            let reason = "RangeStream does not support custom sort orders";
+            return Err(Error::Unimplemented(reason));
+        }
+        if shape.has_filters() {
+            let reason = "RangeStream does not support revision filters";
+            return Err(Error::Unimplemented(reason));
+        }
+        if !request.serializable {
+            self.node.barrier().await?;
+        }
+        let walk = self.begin_walk(request)?;
+        let front = self.clone();
+        let chunks = stream::try_unfold(Some(walk), move |walk| {
+            let front = front.clone();
+            async move {
+                let Some(mut walk) = walk else {
+                    return Ok(None);
+                };
+                let range_response = Some(front.next_chunk(&mut walk).await?);
+                let rest = Some(walk).filter(|walk| !walk.selection.is_complete());
+                Ok(Some((RangeStreamResponse { range_response }, rest)))
+            }
+        });
+        Ok(chunks.boxed())
+    }
+
+    async fn next_chunk(&self, walk: &mut Walk) -> Result<RangeResponse> {
+        {
+            // The client sets the pace, so the first snapshot may be too old by now. As in etcd, a compaction ends the
+            // stream instead.
+            let state = self.node.state.read();
+            state.check_readable(walk.selection.revision())?;
+            walk.timestamp = state.timestamp;
+        }
+        self.advance(walk, CHUNK_BYTES).await?;
+        self.take_response(walk).await
+    }
+
+    fn begin_walk(&self, request: RangeRequest) -> Result<Walk> {
+        let state = self.node.state.read();
+        let mut selection = Selection::new(request, state.head.revision);
+        state.check_readable(selection.revision())?;
+        if selection.is_page() {
+            let remainder = Remainder {
+                revision: selection.revision(),
+                span: selection.span().clone(),
+            };
+            if let Some(count) = self.page_counts.lock().get(&remainder) {
+                selection.set_count(count);
+            }
+        }
+        Ok(Walk {
+            selection,
+            header: state.header(self.node.member_id),
+            timestamp: state.timestamp,
+        })
+    }
+
+    /// Walks until the selection is complete or has `bytes_max`.
+    async fn advance(&self, walk: &mut Walk, bytes_max: usize) -> Result<()> {
+        let selection = &mut walk.selection;
+        loop {
+            {
+                let state = self.node.state.read();
+                // The index may have lost versions that the rest of the walk should see.
+                if selection.revision() < state.head.cleaning {
+                    return Err(Error::Compacted);
+                }
+                selection.advance(&state.index, VISITS_PER_LOCK, bytes_max)?;
+            }
+            if selection.is_complete() || selection.bytes() >= bytes_max {
+                return Ok(());
+            }
+            yield_now().await;
+        }
+    }
+
+    fn remember_remainder(&self, page: &Selection) {
+        if page.is_page()
+            && page.has_more()
+            && let Some(last) = page.entries().last()
+        {
+            let span = Span {
+                start: [&last.key[..], &[0]].concat().into(),
+                end: page.span().end.clone(),
+            };
+            let remainder = Remainder {
+                revision: page.revision(),
+                span: span.detached(),
+            };
+            let count = page.count() - page.entries().len();
+            self.page_counts.lock().insert(remainder, count);
+        }
+    }
+
+    async fn take_response(&self, walk: &mut Walk) -> Result<RangeResponse> {
+        let selection = &mut walk.selection;
+        let mut values = Vec::new();
+        if selection.needs_values() {
+            let entries = Vec::from_iter(selection.entries());
+            values = self.node.read_values(walk.timestamp, &entries).await?;
+        }
+        Ok(RangeResponse {
+            header: selection.is_complete().then_some(walk.header),
+            ..selection.take_response(&mut values.into_iter())
+        })
+    }
+}

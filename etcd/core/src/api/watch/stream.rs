@@ -1,0 +1,334 @@
+//! The requests and passes of one stream.
+
+use super::delivery::Delivery;
+use super::watchers::Watchers;
+use crate::error::Result;
+use crate::ids::Revision;
+use crate::index::Change;
+use crate::limits::RESPONSE_BYTES_MAX;
+use crate::node::Node;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::tasks::yield_now;
+use crate::wake::WatchId;
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, Fuse};
+use futures::{FutureExt, StreamExt};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use yadkv_planted::{self as planted, Planted};
+
+/// The id in a response that concerns no single watcher.
+const NO_WATCHER: WatchId = WatchId(-1);
+const REVISION_TOO_LARGE: &str =
+    "yadkv: the events of one revision exceed the size of a response: allow fragments";
+
+pub(super) struct WatchStream {
+    node: Arc<Node>,
+    requests: Fuse<BoxStream<'static, Result<WatchRequest>>>,
+    watchers: Watchers,
+    /// The next revision of each watcher that may lack events up to the horizon.
+    behind: BTreeMap<WatchId, Revision>,
+    horizon: Revision,
+    /// The watchers that the current pass has not served yet.
+    pass: VecDeque<WatchId>,
+    /// The responses that come before any other work. A request adds at most two, and a pass one per watcher.
+    ready: VecDeque<WatchResponse>,
+    delivery: Option<Delivery>,
+    progress: Progress,
+}
+
+/// The progress notifications that the stream owes.
+#[derive(Default)]
+struct Progress {
+    is_requested: bool,
+    /// The watchers that have been quiet for a whole interval.
+    due: BTreeSet<WatchId>,
+    /// The revision at the last request. A notification below it would take the client back.
+    floor: Revision,
+    /// It runs while some watcher wants periodic notifications.
+    timer: Option<BoxFuture<'static, ()>>,
+}
+
+impl Progress {
+    fn is_owed(&self) -> bool {
+        self.is_requested || !self.due.is_empty()
+    }
+}
+
+impl WatchStream {
+    pub(super) fn new(node: Arc<Node>, requests: BoxStream<'static, Result<WatchRequest>>) -> Self {
+        Self {
+            requests: requests.fuse(),
+            watchers: Watchers::new(node.clone()),
+            behind: BTreeMap::new(),
+            horizon: Revision::NEVER,
+            pass: VecDeque::new(),
+            ready: VecDeque::new(),
+            delivery: None,
+            progress: Progress::default(),
+            node,
+        }
+    }
+
+    /// Returns the next response. After an error the stream must end, because it may have dropped events.
+    pub(super) async fn next(&mut self) -> Result<WatchResponse> {
+        loop {
+            if let Some(response) = self.ready.pop_front() {
+                return Ok(response);
+            }
+            if let Some(delivery) = &mut self.delivery {
+                let response = delivery.next(&self.node).await?;
+                if !response.fragment {
+                    self.delivery = None;
+                    self.notify_progress();
+                }
+                return Ok(response);
+            }
+            // Each turn takes one request and one step of the pass, so neither can starve the other.
+            poll_fn(|context| self.poll_work(context)).await?;
+            if self.pass.is_empty() {
+                self.begin_pass();
+            }
+            if let Some(id) = self.pass.pop_front() {
+                self.serve(id);
+            }
+            if self.delivery.is_none() {
+                self.notify_progress();
+                if self.ready.is_empty() && !self.behind.is_empty() {
+                    // The watcher has scanned history without a match, which may go on for long.
+                    yield_now().await;
+                }
+            }
+        }
+    }
+
+    /// Takes a request if one has arrived, and waits if there is nothing else to do either.
+    fn poll_work(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        if let Some(timer) = &mut self.progress.timer
+            && timer.poll_unpin(context).is_ready()
+        {
+            self.on_progress_interval();
+            return Poll::Ready(Ok(()));
+        }
+        if let Poll::Ready(Some(request)) = self.requests.poll_next_unpin(context) {
+            self.on_request(request?);
+            return Poll::Ready(Ok(()));
+        }
+        let has_work = !self.behind.is_empty()
+            || self.progress.is_owed()
+            || self
+                .node
+                .hub
+                .has_news(self.watchers.stream, context.waker());
+        if has_work {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
+    }
+
+    fn on_request(&mut self, request: WatchRequest) {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => self.create(&create),
+            Some(RequestUnion::CancelRequest(cancel)) => {
+                let id = WatchId(cancel.watch_id);
+                if self.remove(id) {
+                    let response = self.response(id, self.current_revision());
+                    self.ready.push_back(WatchResponse {
+                        canceled: true,
+                        ..response
+                    });
+                }
+            }
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.progress.is_requested = true;
+                self.progress.floor = self.current_revision();
+            }
+            // etcd ignores it too.
+            None => {}
+        }
+    }
+
+    fn create(&mut self, request: &WatchCreateRequest) {
+        let (id, watcher) = match self.watchers.add(request) {
+            Ok(added) => added,
+            Err(reason) => {
+                let response = self.response(NO_WATCHER, self.current_revision());
+                self.ready.push_back(WatchResponse {
+                    created: true,
+                    canceled: true,
+                    cancel_reason: reason.into(),
+                    ..response
+                });
+                return;
+            }
+        };
+        let start = watcher.start;
+        let created_at = watcher.created_at;
+        if watcher.wants_progress && self.progress.timer.is_none() {
+            self.start_progress_timer();
+        }
+        self.progress.floor = created_at;
+        self.ready.push_back(WatchResponse {
+            created: true,
+            ..self.response(id, created_at)
+        });
+        if start.0 == 0 || start > created_at {
+            return;
+        }
+        let compacted = self.node.state.read().head.compacted;
+        if start < compacted {
+            self.cancel_as_compacted(id, compacted);
+        } else {
+            self.behind.insert(id, start);
+        }
+    }
+
+    fn remove(&mut self, id: WatchId) -> bool {
+        self.behind.remove(&id);
+        self.progress.due.remove(&id);
+        self.watchers.remove(id)
+    }
+
+    fn cancel_as_compacted(&mut self, id: WatchId, compacted: Revision) {
+        self.remove(id);
+        // The header has no revision, because the client must not resume from it.
+        self.ready.push_back(WatchResponse {
+            canceled: true,
+            compact_revision: compacted.0,
+            ..self.response(id, Revision(0))
+        });
+    }
+
+    fn begin_pass(&mut self) {
+        let news = self.node.hub.take_news(self.watchers.stream);
+        self.horizon = news.revision;
+        for (id, first) in news.woken {
+            let Some(watcher) = self.watchers.by_id.get(&id) else {
+                continue;
+            };
+            // A watcher that is already behind has an earlier cursor. One that starts in the future is woken again.
+            if watcher.start <= self.horizon {
+                self.behind.entry(id).or_insert(first.max(watcher.start));
+            }
+        }
+        self.pass.extend(self.behind.keys());
+    }
+
+    /// Prepares a watcher's next response, if it has events before the horizon.
+    fn serve(&mut self, id: WatchId) {
+        let (Some(watcher), Some(&from)) = (self.watchers.by_id.get_mut(&id), self.behind.get(&id))
+        else {
+            return;
+        };
+        // The client has reused the id during this pass, and the hub's events for the new watcher follow its creation.
+        if watcher.created_at > self.horizon {
+            return;
+        }
+        let state = self.node.state.read();
+        if from < state.head.cleaning {
+            let compacted = state.head.compacted;
+            drop(state);
+            return self.cancel_as_compacted(id, compacted);
+        }
+        // A watcher that keeps up gets the writes of one client in separate responses, as from etcd.
+        let batch_end = state.batch_end(from).filter(|_| from > watcher.created_at);
+        let until = batch_end.map_or(self.horizon, |end| end.min(self.horizon));
+        let page = state.index.changes(&watcher.interest, from, until);
+        let mut header = state.header(self.node.member_id);
+        header.revision = page.through.0;
+        let timestamp = state.timestamp;
+        drop(state);
+        if page.through < self.horizon {
+            self.behind.insert(id, page.through.next());
+        } else {
+            self.behind.remove(&id);
+        }
+        if page.changes.is_empty() {
+            return;
+        }
+        watcher.has_had_events = true;
+        let allows_fragments = watcher.allows_fragments;
+        let bytes: usize = page.changes.iter().map(Change::response_bytes).sum();
+        if bytes > RESPONSE_BYTES_MAX && !allows_fragments {
+            self.remove(id);
+            return self.ready.push_back(WatchResponse {
+                canceled: true,
+                cancel_reason: REVISION_TOO_LARGE.into(),
+                ..self.response(id, Revision(0))
+            });
+        }
+        self.progress.due.remove(&id);
+        self.delivery = Some(Delivery {
+            id,
+            changes: page.changes.into(),
+            allows_fragments,
+            header,
+            timestamp,
+        });
+    }
+
+    /// Sends the notifications that are owed and true.
+    fn notify_progress(&mut self) {
+        if !self.progress.is_owed() || self.horizon < self.progress.floor {
+            return;
+        }
+        let horizon = self.horizon;
+        let is_reckless = planted::is(Planted::EtcdProgressOvertakes);
+        // A watcher that is behind skips this interval. One that starts later would resume too early.
+        for id in std::mem::take(&mut self.progress.due) {
+            let has_started = self
+                .watchers
+                .by_id
+                .get(&id)
+                .is_some_and(|one| one.start <= horizon);
+            if has_started && (is_reckless || !self.behind.contains_key(&id)) {
+                self.ready.push_back(self.response(id, horizon));
+            }
+        }
+        if self.progress.is_requested && (is_reckless || self.behind.is_empty()) {
+            self.progress.is_requested = false;
+            let watchers = &self.watchers.by_id;
+            // As in etcd, the request otherwise has no response.
+            if !watchers.is_empty() && watchers.values().all(|one| one.start <= horizon) {
+                self.ready.push_back(self.response(NO_WATCHER, horizon));
+            }
+        }
+    }
+
+    fn start_progress_timer(&mut self) {
+        let interval = self.node.config.progress_interval;
+        self.progress.timer = Some(self.node.runtime.sleep(interval));
+    }
+
+    fn on_progress_interval(&mut self) {
+        self.progress.timer = None;
+        self.progress.floor = self.current_revision();
+        let mut is_wanted = false;
+        for (id, watcher) in &mut self.watchers.by_id {
+            is_wanted |= watcher.wants_progress;
+            if watcher.wants_progress && !watcher.has_had_events {
+                self.progress.due.insert(*id);
+            }
+            watcher.has_had_events = false;
+        }
+        if is_wanted {
+            self.start_progress_timer();
+        }
+    }
+
+    fn current_revision(&self) -> Revision {
+        self.node.state.read().head.revision
+    }
+
+    fn response(&self, id: WatchId, revision: Revision) -> WatchResponse {
+        WatchResponse {
+            header: self.node.header(revision),
+            watch_id: id.0,
+            ..WatchResponse::default()
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! The choices of one front.
+
+use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The URL at which clients and the other fronts reach this one. It also identifies the member.
+    pub url: String,
+    /// The size of the index above which the leader refuses puts and grants.
+    pub index_bytes_max: usize,
+    /// The size of the cache of values.
+    pub cache_bytes: usize,
+    /// The time between the periodic progress notifications of a watcher without events.
+    pub progress_interval: Duration,
+    /// The age at which the leader compacts history by itself, if any.
+    pub retention: Option<Duration>,
+    /// The rows that the cleaner deletes in one transaction.
+    pub cleaned_rows_max: usize,
+}
+
+impl Config {
+    /// Returns the defaults.
+    pub fn new(url: String) -> Self {
+        Self {
+            url,
+            index_bytes_max: 2 << 30,
+            cache_bytes: 256 << 20,
+            progress_interval: Duration::from_secs(600),
+            retention: None,
+            cleaned_rows_max: 1000,
+        }
+    }
+}

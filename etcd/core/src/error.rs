@@ -1,0 +1,174 @@
+//! The errors of requests, and those that stop a front.
+
+use crate::limits::{KEY_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::proto::frontpb::Failure;
+
+/// A gRPC status code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Code(pub i32);
+
+impl Code {
+    pub const UNKNOWN: Self = Self(2);
+    pub const INVALID_ARGUMENT: Self = Self(3);
+    pub const NOT_FOUND: Self = Self(5);
+    pub const PERMISSION_DENIED: Self = Self(7);
+    pub const RESOURCE_EXHAUSTED: Self = Self(8);
+    pub const FAILED_PRECONDITION: Self = Self(9);
+    pub const OUT_OF_RANGE: Self = Self(11);
+    pub const UNIMPLEMENTED: Self = Self(12);
+    pub const INTERNAL: Self = Self(13);
+    pub const UNAVAILABLE: Self = Self(14);
+    pub const DATA_LOSS: Self = Self(15);
+    pub const UNAUTHENTICATED: Self = Self(16);
+}
+
+/// The failure of a request. Clients recognize etcd's errors by their exact texts.
+///
+/// A write has had no effect, unless the code is [`Code::UNAVAILABLE`] or [`Code::DATA_LOSS`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("etcdserver: key is not provided")]
+    EmptyKey,
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    #[error("etcdserver: value is provided")]
+    ValueProvided,
+    #[error("etcdserver: lease is provided")]
+    LeaseProvided,
+    #[error("etcdserver: too many operations in txn request")]
+    TooManyOperations,
+    #[error("etcdserver: duplicate key given in txn request")]
+    DuplicateKey,
+    #[error("etcdserver: invalid sort option")]
+    InvalidSortOption,
+    #[error("etcdserver: request is too large")]
+    RequestTooLarge,
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+    #[error("etcdserver: mvcc: required revision is a future revision")]
+    FutureRevision,
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    #[error("etcdserver: too many requests")]
+    TooManyRequests,
+    #[error("etcdserver: requested lease not found")]
+    LeaseNotFound,
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    #[error("etcdserver: too large lease TTL")]
+    LeaseTtlTooLarge,
+    #[error("etcdserver: authentication is not enabled")]
+    AuthNotEnabled,
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    #[error("etcdserver: server stopped")]
+    Stopped,
+    #[error("etcdserver: request timed out")]
+    Timeout,
+    #[error("etcdserver: request timed out, possibly due to previous leader failure")]
+    LeaderFailed,
+    #[error("mutex: session is expired")]
+    SessionExpired,
+    #[error("election: not leader")]
+    NotElected,
+    #[error("election: no leader")]
+    NobodyElected,
+    #[error("\"leader\" field must be provided")]
+    MissingLeaderKey,
+
+    #[error("yadkv: the key has {0} bytes, and at most {KEY_BYTES_MAX} are allowed")]
+    KeyTooLong(usize),
+    #[error(
+        "yadkv: the request needs more than {} MiB of keys and values: set a limit, or use a smaller range",
+        RESPONSE_BYTES_MAX >> 20
+    )]
+    ResponseTooLarge,
+    #[error("yadkv: the transaction visits too many keys: use fewer or smaller ranges")]
+    TooManyVisits,
+    #[error("{0}")]
+    Unimplemented(&'static str),
+    /// The stores have failed or refused a read or a commit.
+    #[error("yadkv: {0}")]
+    Stores(String),
+    #[error("yadkv: the log is corrupt: {0}. Restore the keyspace from a backup")]
+    Corrupt(String),
+    /// An error that was reported elsewhere, such as by the leader.
+    #[error("{message}")]
+    Relayed { code: Code, message: String },
+}
+
+impl Error {
+    pub fn relayed(code: Code, message: impl Into<String>) -> Self {
+        let message = message.into();
+        Self::Relayed { code, message }
+    }
+
+    pub fn code(&self) -> Code {
+        match self {
+            Self::EmptyKey
+            | Self::KeyNotFound
+            | Self::ValueProvided
+            | Self::LeaseProvided
+            | Self::TooManyOperations
+            | Self::DuplicateKey
+            | Self::InvalidSortOption
+            | Self::RequestTooLarge
+            | Self::KeyTooLong(_) => Code::INVALID_ARGUMENT,
+            Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OUT_OF_RANGE,
+            Self::NoSpace
+            | Self::TooManyRequests
+            | Self::ResponseTooLarge
+            | Self::TooManyVisits => Code::RESOURCE_EXHAUSTED,
+            Self::LeaseNotFound => Code::NOT_FOUND,
+            Self::LeaseExists | Self::AuthNotEnabled => Code::FAILED_PRECONDITION,
+            Self::NoLeader
+            | Self::Stopped
+            | Self::Timeout
+            | Self::LeaderFailed
+            | Self::Stores(_) => Code::UNAVAILABLE,
+            Self::SessionExpired
+            | Self::NotElected
+            | Self::NobodyElected
+            | Self::MissingLeaderKey => Code::UNKNOWN,
+            Self::Unimplemented(_) => Code::UNIMPLEMENTED,
+            Self::Corrupt(_) => Code::DATA_LOSS,
+            Self::Relayed { code, .. } => *code,
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self {
+            code: error.code().0,
+            message: error.to_string(),
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        Self::relayed(Code(failure.code), failure.message)
+    }
+}
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A reason for which a front must not serve. Trying again does not help.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Fatal {
+    #[error(
+        "the keyspace holds other data, such as the key \"{0}\": give the front a new keyspace"
+    )]
+    OtherData(String),
+    #[error("the log has format {0}, which a later release wrote: upgrade this front")]
+    NewerFormat(u32),
+    #[error("the log is corrupt: {0}. Restore the keyspace from a backup")]
+    Corrupt(String),
+    #[error(
+        "the log has lost rows that this front has served, as after a restore: restart all fronts, and then their clients"
+    )]
+    RolledBack,
+    #[error("{0}")]
+    Refused(String),
+}

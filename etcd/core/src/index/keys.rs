@@ -1,0 +1,160 @@
+//! The retained versions of all keys, and the keys that each lease holds.
+
+use super::span::{Bounds, Span};
+use super::version::{Entry, Key, Version, visible};
+use crate::ids::{LeaseId, Position, Revision};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+/// The memory of a key apart from its text: its place in the map, and two allocations.
+const KEY_BYTES: usize = 120;
+/// The memory of a version, with its event in the history.
+const VERSION_BYTES: usize = 100;
+
+#[derive(Default)]
+pub(crate) struct Keys {
+    /// No list is empty, and each is in log order.
+    versions: BTreeMap<Key, Vec<Version>>,
+    /// The keys whose newest version has a lease. It is independent of the grants, because the cleaner may have removed a
+    /// grant, but not yet the revocation that must still find these keys.
+    attached: BTreeMap<LeaseId, BTreeSet<Key>>,
+    bytes: usize,
+}
+
+impl Keys {
+    /// Returns the number of keys, including deleted ones that are still retained.
+    pub(crate) fn len(&self) -> usize {
+        self.versions.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<Entry> {
+        let (key, versions) = self.versions.get_key_value(key)?;
+        Some(Entry::new(key, visible(versions, revision)?))
+    }
+
+    /// Visits the retained keys of a span that follow `after`, each with its put if it exists at the revision.
+    pub(crate) fn walk<'a>(
+        &'a self,
+        span: &Span,
+        after: Option<&[u8]>,
+        revision: Revision,
+    ) -> impl Iterator<Item = (&'a Key, Option<&'a Version>)> + use<'a> {
+        let bounds = span.bounds(after);
+        let range = bounds.map(|bounds| self.versions.range::<[u8], Bounds<'_>>(bounds));
+        let keys = range.into_iter().flatten();
+        keys.map(move |(key, versions)| (key, visible(versions, revision)))
+    }
+
+    /// Returns the keys from `first` to `last` whose newest version is a put.
+    pub(super) fn existing(&self, first: &[u8], last: &[u8]) -> Vec<Key> {
+        let bounds = (Bound::Included(first), Bound::Included(last));
+        let mut keys = Vec::new();
+        for (key, versions) in self.versions.range::<[u8], Bounds<'_>>(bounds) {
+            if versions.last().is_some_and(|last| !last.is_tombstone()) {
+                keys.push(key.clone());
+            }
+        }
+        keys
+    }
+
+    /// Returns the keys of a lease in order.
+    pub(crate) fn attached(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
+        self.attached.get(&lease).into_iter().flatten()
+    }
+
+    pub(super) fn versions(&self, key: &[u8]) -> &[Version] {
+        self.versions.get(key).map_or(&[], Vec::as_slice)
+    }
+
+    /// Adds a key's newest version, and returns the shared key.
+    pub(super) fn push(&mut self, key: &[u8], version: Version) -> Key {
+        let only_key = (Bound::Included(key), Bound::Included(key));
+        let found = self.versions.range_mut::<[u8], Bounds<'_>>(only_key).next();
+        let mut old_lease = LeaseId::NONE;
+        let key = if let Some((key, versions)) = found {
+            old_lease = newest_lease(versions);
+            // Most keys have few versions, for which doubling would waste too much.
+            if versions.len() == versions.capacity() {
+                versions.reserve_exact(versions.len() / 4 + 1);
+            }
+            versions.push(version);
+            key.clone()
+        } else {
+            let key = Key::from(key);
+            self.versions.insert(key.clone(), vec![version]);
+            self.bytes += KEY_BYTES + key.len();
+            key
+        };
+        self.bytes += VERSION_BYTES;
+        self.move_between_leases(&key, old_lease, version.put.lease);
+        key
+    }
+
+    /// Undoes the last [`Self::push`] of a key.
+    pub(super) fn pop(&mut self, key: &Key) {
+        let Some(versions) = self.versions.get_mut(key) else {
+            return;
+        };
+        let old_lease = newest_lease(versions);
+        versions.pop();
+        let new_lease = newest_lease(versions);
+        let is_empty = versions.is_empty();
+        self.bytes -= VERSION_BYTES;
+        self.move_between_leases(key, old_lease, new_lease);
+        if is_empty {
+            self.forget(key);
+        }
+    }
+
+    /// Removes what was superseded before a revision, and reports the positions of the removed puts.
+    pub(super) fn trim(&mut self, key: &Key, before: Revision, removed: &mut Vec<Position>) {
+        let Some(versions) = self.versions.get_mut(key) else {
+            return;
+        };
+        let mut count = versions.partition_point(|version| version.put.revision < before);
+        // The last of those is the key's value, or the previous value of its next event.
+        if count > 0 && !versions[count - 1].is_tombstone() {
+            count -= 1;
+        }
+        if count == 0 {
+            return;
+        }
+        let puts = versions.drain(..count).filter(|one| !one.is_tombstone());
+        removed.extend(puts.map(|version| version.position));
+        if versions.capacity() >= 2 * versions.len() {
+            versions.shrink_to_fit();
+        }
+        self.bytes -= count * VERSION_BYTES;
+        if versions.is_empty() {
+            self.forget(key);
+        }
+    }
+
+    fn forget(&mut self, key: &Key) {
+        self.versions.remove(key);
+        self.bytes -= KEY_BYTES + key.len();
+    }
+
+    fn move_between_leases(&mut self, key: &Key, old: LeaseId, new: LeaseId) {
+        if old == new {
+            return;
+        }
+        if let Some(keys) = self.attached.get_mut(&old) {
+            keys.remove(key);
+            if keys.is_empty() {
+                self.attached.remove(&old);
+            }
+        }
+        if new != LeaseId::NONE {
+            self.attached.entry(new).or_default().insert(key.clone());
+        }
+    }
+}
+
+fn newest_lease(versions: &[Version]) -> LeaseId {
+    versions.last().map_or(LeaseId::NONE, |last| last.put.lease)
+}

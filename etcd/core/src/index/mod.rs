@@ -1,0 +1,200 @@
+//! The index: all that the log's rows say, apart from the values.
+//!
+//! [`Index::apply`] is the only way in, on the leader, on followers and at startup. The leader applies rows before they
+//! are committed, so that each request sees those before it, and [undoes](Index::undo) them if the commit fails. Readers
+//! never see such rows, because they read at or below the revision of the last committed head.
+
+mod garbage;
+mod history;
+mod keys;
+mod span;
+mod version;
+
+pub(crate) use history::{Change, Interest};
+pub(crate) use span::Span;
+pub(crate) use version::{Entry, Key, Version};
+
+use crate::ids::{LeaseId, Position, Revision};
+use crate::log::{Record, Row};
+use garbage::{EndedLease, Removal, SpentLease};
+use history::History;
+use keys::Keys;
+use std::collections::{BTreeMap, VecDeque};
+use yadkv_planted::{self as planted, Planted};
+
+/// The memory of a lease, with its set of keys and the leader's deadline.
+const LEASE_BYTES: usize = 400;
+/// The memory of a deletion or revocation until it is cleaned.
+const REMOVAL_BYTES: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Grant {
+    position: Position,
+    /// In seconds.
+    pub(crate) ttl: i64,
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    keys: Keys,
+    history: History,
+    grants: BTreeMap<LeaseId, Grant>,
+    /// The rows that have deleted keys, in log order.
+    removals: VecDeque<Removal>,
+    /// The leases that have ended without keys, in log order.
+    spent_leases: VecDeque<SpentLease>,
+}
+
+impl Index {
+    /// Returns an index for a log that is cleaned up to a revision.
+    pub(crate) fn new(cleaned: Revision) -> Self {
+        Self {
+            history: History::starting_at(cleaned),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    pub(crate) fn grants(&self) -> &BTreeMap<LeaseId, Grant> {
+        &self.grants
+    }
+
+    /// Returns an estimate of the index's memory.
+    pub(crate) fn bytes(&self) -> usize {
+        let removals = self.removals.len() + self.spent_leases.len();
+        self.keys.bytes() + self.grants.len() * LEASE_BYTES + removals * REMOVAL_BYTES
+    }
+
+    /// Applies the next row. Rows that the cleaner has removed may be missing before it.
+    pub(crate) fn apply(&mut self, row: &Row) {
+        let position = row.position;
+        match &row.record {
+            Record::Put { key, put } => {
+                let mut put = *put;
+                if planted::is(Planted::EtcdLoadNeedsGrant) && !self.grants.contains_key(&put.lease)
+                {
+                    put.lease = LeaseId::NONE;
+                }
+                self.push(key, Version { position, put });
+            }
+            Record::Deletion {
+                revision,
+                first,
+                last,
+            } => {
+                let removal = Removal {
+                    position,
+                    revision: *revision,
+                    ended: None,
+                };
+                self.remove(self.keys.existing(first, last), removal);
+            }
+            Record::Grant { lease, ttl } => {
+                let ttl = *ttl;
+                self.grants.insert(*lease, Grant { position, ttl });
+            }
+            Record::Revocation { lease, revision } => {
+                let ended = EndedLease {
+                    lease: *lease,
+                    grant: self.grants.remove(lease),
+                };
+                let Some(revision) = *revision else {
+                    self.spent_leases.push_back(SpentLease { position, ended });
+                    return;
+                };
+                let removal = Removal {
+                    position,
+                    revision,
+                    ended: Some(ended),
+                };
+                self.remove(self.keys.attached(*lease).cloned().collect(), removal);
+            }
+        }
+    }
+
+    /// Undoes the row that was applied last.
+    pub(crate) fn undo(&mut self, row: &Row) {
+        while let Some(key) = self.history.pop_if_at(row.position) {
+            self.keys.pop(&key);
+        }
+        let ended = match &row.record {
+            Record::Put { .. } => None,
+            Record::Grant { lease, .. } => {
+                self.grants.remove(lease);
+                None
+            }
+            Record::Revocation { revision: None, .. } => {
+                self.spent_leases.pop_back().map(|spent| spent.ended)
+            }
+            Record::Deletion { .. } | Record::Revocation { .. } => {
+                self.removals.pop_back().and_then(|removal| removal.ended)
+            }
+        };
+        if let Some(ended) = ended
+            && let Some(grant) = ended.grant
+        {
+            self.grants.insert(ended.lease, grant);
+        }
+    }
+
+    /// Returns the changes from `from` on, which the history must still have. See [`History::read`].
+    pub(crate) fn changes(
+        &self,
+        interest: &Interest,
+        from: Revision,
+        until: Revision,
+    ) -> history::Page {
+        self.history.read(&self.keys, interest, from, until)
+    }
+
+    /// Visits the changed keys of the revisions from `from` to `until`, in order.
+    pub(crate) fn changed_keys(
+        &self,
+        from: Revision,
+        until: Revision,
+    ) -> impl Iterator<Item = (Revision, &Key)> {
+        let events = self.history.from(from);
+        let events = events.take_while(move |event| event.revision <= until);
+        events.map(|event| (event.revision, &event.key))
+    }
+
+    /// Returns the keys and versions that the next pass of the cleaner deletes. See [`garbage`].
+    pub(crate) fn garbage(&self, before: Revision) -> garbage::Pass {
+        garbage::next_pass(&self.keys, &self.history, &self.removals, before)
+    }
+
+    /// Returns the rows of some leases that have ended without keys at or before a position.
+    pub(crate) fn spent_leases(&self, until: Position) -> Option<garbage::SpentRows> {
+        garbage::spent_rows(&self.spent_leases, until)
+    }
+
+    /// Forgets what the cleaner has deleted, and returns the positions of the forgotten puts.
+    pub(crate) fn trim(&mut self, cleaned: Revision, leases_cleaned: Position) -> Vec<Position> {
+        let mut removed = Vec::new();
+        for key in self.history.trim(cleaned) {
+            self.keys.trim(&key, cleaned, &mut removed);
+        }
+        let is_cleaned = |removal: &Removal| removal.revision < cleaned;
+        let count = self.removals.partition_point(is_cleaned);
+        self.removals.drain(..count);
+        let is_cleaned = |spent: &SpentLease| spent.position <= leases_cleaned;
+        let count = self.spent_leases.partition_point(is_cleaned);
+        self.spent_leases.drain(..count);
+        removed
+    }
+
+    fn push(&mut self, key: &[u8], version: Version) {
+        let key = self.keys.push(key, version);
+        self.history.push(key, &version);
+    }
+
+    fn remove(&mut self, keys: Vec<Key>, removal: Removal) {
+        for key in keys {
+            self.push(&key, Version::tombstone(removal.position, removal.revision));
+        }
+        self.removals.push_back(removal);
+    }
+}

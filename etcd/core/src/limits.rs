@@ -1,0 +1,50 @@
+//! The limits that clients can reach. `docs/reference/limits.md` lists them.
+
+use std::time::Duration;
+
+/// The longest key that a put accepts. A row's key has 45 more bytes, and the stores allow 8 KiB.
+pub const KEY_BYTES_MAX: usize = 8000;
+
+/// The largest write request, which is etcd's default.
+pub const REQUEST_BYTES_MAX: usize = 3 << 19;
+
+/// The largest message that is decoded. As in etcd, the margin lets a slightly larger write get a specific error.
+pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+
+/// The largest response. A request for more is refused, and changes nothing.
+pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
+
+/// The most comparisons or operations in a branch, which is etcd's default. A nested transaction has what its
+/// parents leave.
+pub const TXN_OPERATIONS_MAX: usize = 128;
+
+/// The deepest nesting of transactions. A forwarded one must stay within the protobuf decoder's limit of 100 messages.
+pub const TXN_DEPTH_MAX: usize = 32;
+
+/// A transaction holds the index while it is evaluated. It is refused if it visits more keys than this, and than twice
+/// the number of all keys.
+pub const TXN_VISITS_MAX: usize = 1 << 20;
+
+/// The shortest TTL in seconds. A shorter one is raised, because a takeover takes about as long.
+pub const LEASE_TTL_MIN: i64 = 2;
+
+/// The longest TTL in seconds, as in etcd.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+
+/// Further grants get etcd's no-space error.
+pub const LEASES_MAX: usize = 1_000_000;
+
+/// The memory for one front's watchers, at about 500 bytes each plus their keys. Further ones are refused.
+pub const WATCHERS_BYTES_MAX: usize = 256 << 20;
+
+/// The requests that wait for the leader on one front. Further ones get etcd's error for too many requests.
+pub const QUEUED_REQUESTS_MAX: usize = 32_768;
+
+/// The same limit for their size.
+pub const QUEUED_BYTES_MAX: usize = 256 << 20;
+
+/// Further fronts work, but `MemberList` leaves them out.
+pub const MEMBERS_MAX: usize = 64;
+
+/// The longest wait for a leader, a commit or a barrier, which is etcd's default.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);

@@ -1,0 +1,97 @@
+//! The log's last row, which says who leads and how much history is left.
+
+use crate::error::Fatal;
+use crate::ids::{Position, Revision, Term};
+use crate::proto::frontpb::StoredHead;
+use bytes::Bytes;
+use prost::Message;
+
+/// The format of the log. A front stops at a higher one, so it may rise only once every front can read it.
+const FORMAT: u32 = 1;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HeadKey {
+    pub(crate) position: Position,
+    pub(crate) term: Term,
+}
+
+/// Its revisions keep the order `cleaned <= cleaning <= compacted <= revision`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Head {
+    pub(crate) key: HeadKey,
+    /// The timestamp at which the log was created. Clients see it as the cluster id.
+    pub(crate) log_id: u64,
+    /// The leader's URL. Without one, any front may take over at once.
+    pub(crate) leader: Option<String>,
+    /// The URLs of the fronts from which the leader has heard lately.
+    pub(crate) members: Vec<String>,
+    pub(crate) revision: Revision,
+    /// Reads and new watchers below this revision are refused.
+    pub(crate) compacted: Revision,
+    /// Rows that were superseded before this revision may be gone.
+    pub(crate) cleaning: Revision,
+    /// Rows that were superseded before this revision are gone.
+    pub(crate) cleaned: Revision,
+    /// The rows of the leases that ended without keys are gone up to this position.
+    pub(crate) leases_cleaned: Position,
+}
+
+impl Head {
+    /// Returns the head of an empty log. Its key is fixed, so that two fronts that create a log conflict.
+    pub(crate) fn first(log_id: u64) -> Self {
+        Self {
+            key: HeadKey::default(),
+            log_id,
+            leader: None,
+            members: Vec::new(),
+            revision: Revision::FIRST,
+            compacted: Revision::NEVER,
+            cleaning: Revision::NEVER,
+            cleaned: Revision::NEVER,
+            leases_cleaned: Position::default(),
+        }
+    }
+
+    pub(crate) fn encode_value(&self) -> Bytes {
+        let stored = StoredHead {
+            format: FORMAT,
+            log_id: self.log_id,
+            leader: self.leader.clone().unwrap_or_default(),
+            members: self.members.clone(),
+            revision: self.revision.0,
+            compacted: self.compacted.0,
+            cleaning: self.cleaning.0,
+            cleaned: self.cleaned.0,
+            leases_cleaned: self.leases_cleaned.0,
+        };
+        stored.encode_to_vec().into()
+    }
+
+    pub(crate) fn decode(key: HeadKey, value: &[u8]) -> Result<Self, Fatal> {
+        let malformed = || Fatal::Corrupt(format!("the head at {} is malformed", key.position));
+        let stored = StoredHead::decode(value).map_err(|_| malformed())?;
+        if stored.format > FORMAT {
+            return Err(Fatal::NewerFormat(stored.format));
+        }
+        let revisions = [
+            stored.cleaned,
+            stored.cleaning,
+            stored.compacted,
+            stored.revision,
+        ];
+        if stored.format == 0 || !revisions.is_sorted() {
+            return Err(malformed());
+        }
+        Ok(Self {
+            key,
+            log_id: stored.log_id,
+            leader: Some(stored.leader).filter(|url| !url.is_empty()),
+            members: stored.members,
+            revision: Revision(stored.revision),
+            compacted: Revision(stored.compacted),
+            cleaning: Revision(stored.cleaning),
+            cleaned: Revision(stored.cleaned),
+            leases_cleaned: Position(stored.leases_cleaned),
+        })
+    }
+}

@@ -1,0 +1,294 @@
+//! Reads and writes the log through the SDK.
+
+use super::Batch;
+use super::head::{Head, HeadKey};
+use super::row::{Row, RowKey, quote};
+use crate::error::Fatal;
+use crate::ids::{Position, Term};
+use crate::tasks::race;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use std::time::Duration;
+use yadkv_client::runtime::Runtime;
+use yadkv_client::watch::{Cursor, Watch, WatchError};
+use yadkv_client::{Client, ScanOptions, Timestamp, TransactionClient, TransactionError};
+use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
+
+/// The log's keys lie below this one. Text that someone writes into the keyspace by mistake does not.
+const END: Bytes = Bytes::from_static(&[1]);
+/// The rows of a scan that are decoded together. Their deletions share one request for values.
+const SCAN_ROWS: usize = 4096;
+/// The rows at the start of the tail whose locks one call resolves. A batch has fewer.
+const RESOLVED_ROWS_MAX: usize = 20_000;
+/// The time for which the GC barrier of a front outlives it.
+const GC_BARRIER_TTL: Duration = Duration::from_secs(60);
+/// The time between its renewals, and before it is first set. A shorter scan needs none.
+const GC_BARRIER_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LogError {
+    /// The stores are unavailable, or have refused the request. It may be repeated.
+    #[error(transparent)]
+    Stores(#[from] TransactionError),
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
+}
+
+impl From<yadkv_client::Error> for LogError {
+    fn from(error: yadkv_client::Error) -> Self {
+        Self::Stores(error.into())
+    }
+}
+
+/// The ways in which a batch fails.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AppendError {
+    /// The batch is not in the log, and never will be.
+    #[error("another batch has replaced the head")]
+    Outrun,
+    /// The same, because the cluster was unavailable.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The same, for a reason that will not pass by itself, such as a quota.
+    #[error("{0}")]
+    Refused(String),
+    /// The batch may be in the log, or get there until another one replaces the head.
+    #[error("{0}")]
+    Undetermined(String),
+}
+
+impl From<TransactionError> for AppendError {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Conflict { .. } | TransactionError::NotFound { .. } => Self::Outrun,
+            TransactionError::TooOld { .. }
+            | TransactionError::Client(yadkv_client::Error::Unavailable { .. }) => {
+                Self::Unavailable(error.to_string())
+            }
+            TransactionError::Client(
+                yadkv_client::Error::Refused { .. } | yadkv_client::Error::TooLarge { .. },
+            ) => Self::Refused(error.to_string()),
+            // Only an error that is known to leave no trace allows a request to be evaluated again.
+            _ => Self::Undetermined(error.to_string()),
+        }
+    }
+}
+
+fn keys_only(limit: Option<usize>) -> ScanOptions {
+    ScanOptions {
+        limit,
+        reverse: false,
+        keys_only: true,
+    }
+}
+
+fn last_row(keys_only: bool) -> ScanOptions {
+    ScanOptions {
+        limit: Some(1),
+        reverse: true,
+        keys_only,
+    }
+}
+
+fn start_of(position: Position) -> Bytes {
+    Bytes::copy_from_slice(&position.0.to_be_bytes())
+}
+
+fn as_head(key: &Bytes) -> Result<HeadKey, Fatal> {
+    match RowKey::decode(key)? {
+        RowKey::Head(head) => Ok(head),
+        other => Err(Fatal::Corrupt(format!(
+            "its last row, at {}, is not a head",
+            other.position()
+        ))),
+    }
+}
+
+pub(crate) struct Log {
+    client: Client,
+    transactions: TransactionClient,
+}
+
+impl Log {
+    pub(crate) fn new(client: Client) -> Self {
+        Self {
+            transactions: client.transactions().with_large_one_phase_commits(),
+            client,
+        }
+    }
+
+    pub(crate) async fn now(&self) -> Result<Timestamp, yadkv_client::Error> {
+        self.client.timestamp().await
+    }
+
+    /// Writes the first head, unless the keyspace has a log.
+    pub(crate) async fn create(&self) -> Result<(), LogError> {
+        let transaction = self.transactions.begin().await?;
+        let mut keys = transaction.scan("", "", keys_only(Some(1)));
+        if let Some(first) = keys.try_next().await? {
+            return match RowKey::decode(&first.key) {
+                Ok(_) => Ok(()),
+                Err(_) => Err(Fatal::OtherData(quote(&first.key)).into()),
+            };
+        }
+        let mut raw_keys = self.client.raw().scan("", "", keys_only(Some(1)));
+        if let Some(first) = raw_keys.try_next().await? {
+            return Err(Fatal::OtherData(quote(&first.key)).into());
+        }
+        let head = Head::first(transaction.start().await?.version());
+        // A log that was created after the scan has written this key, even if it has deleted it again.
+        transaction.insert(RowKey::of_head(head.key), head.encode_value())?;
+        match transaction.commit().await {
+            Ok(_) | Err(TransactionError::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Commits a batch if `last` is still the head, and returns its commit timestamp.
+    pub(crate) async fn append(
+        &self,
+        last: HeadKey,
+        batch: &Batch,
+    ) -> Result<Timestamp, AppendError> {
+        let transaction = self.transactions.begin().await?;
+        transaction.delete_existing(RowKey::of_head(last))?;
+        for written in &batch.rows {
+            let row = &written.row;
+            transaction.put(row.encode_key(), row.encode_value(&written.value))?;
+        }
+        transaction.put(RowKey::of_head(batch.head.key), batch.head.encode_value())?;
+        Ok(transaction.commit().await?)
+    }
+
+    /// Returns the key of a head that is at least as new as every batch that has committed before the call.
+    pub(crate) async fn last_head(&self) -> Result<HeadKey, LogError> {
+        let snapshot = self.transactions.snapshot(self.now().await?);
+        let last = snapshot.scan("", END, last_row(true)).try_next().await?;
+        Ok(as_head(&last.ok_or(Fatal::RolledBack)?.key)?)
+    }
+
+    pub(crate) async fn head_at(&self, timestamp: Timestamp) -> Result<Head, LogError> {
+        let snapshot = self.transactions.snapshot(timestamp);
+        let last = snapshot.scan("", END, last_row(false)).try_next().await?;
+        let last = last.ok_or(Fatal::RolledBack)?;
+        Ok(Head::decode(as_head(&last.key)?, &last.value)?)
+    }
+
+    /// Visits the rows before a head in order. `timestamp` is the snapshot in which that is the head.
+    pub(crate) async fn scan(
+        &self,
+        timestamp: Timestamp,
+        head: HeadKey,
+        mut visit: impl FnMut(Row),
+    ) -> Result<(), LogError> {
+        let snapshot = self.transactions.snapshot(timestamp);
+        let pairs = snapshot.scan("", start_of(head.position), keys_only(None));
+        let mut pages = pairs.chunks(SCAN_ROWS);
+        while let Some(page) = pages.next().await {
+            let mut keys = Vec::with_capacity(page.len());
+            let mut deletions = Vec::new();
+            for pair in page {
+                let pair = pair?;
+                let key = RowKey::decode(&pair.key)?;
+                if matches!(key, RowKey::Deletion { .. }) {
+                    deletions.push(pair.key);
+                }
+                keys.push(key);
+            }
+            let mut values = snapshot.batch_get(deletions).await?.into_iter();
+            for key in keys {
+                match key {
+                    RowKey::Row(row) => visit(row),
+                    RowKey::Deletion { position, revision } => {
+                        // A missing value is refused as a malformed one.
+                        let value = values.next().flatten().unwrap_or_default();
+                        visit(Row::deletion(position, revision, value)?);
+                    }
+                    RowKey::Head(second) => {
+                        let reason = format!("it has a second head at {}", second.position);
+                        return Err(Fatal::Corrupt(reason).into());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps GC from passing a snapshot while `work` reads it.
+    pub(crate) async fn protect<T>(
+        &self,
+        runtime: &dyn Runtime,
+        name: &str,
+        timestamp: Timestamp,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let renewals = async {
+            loop {
+                runtime.sleep(GC_BARRIER_INTERVAL).await;
+                let request = |header| {
+                    let request = UpdateServiceGcSafePointRequest {
+                        header,
+                        service_id: name.to_owned().into(),
+                        ttl: GC_BARRIER_TTL.as_secs() as i64,
+                        safe_point: timestamp.version(),
+                    };
+                    request.into()
+                };
+                let admin = self.client.admin();
+                let set = admin.ask::<UpdateServiceGcSafePointResponse>("GC barrier", request);
+                // The work goes on, because the stores refuse a read that GC has passed.
+                if let Err(error) = set.await {
+                    tracing::warn!(%error, "cannot hold back GC: loading must end within gc.life");
+                }
+            }
+        };
+        race(work, renewals).await
+    }
+
+    pub(crate) async fn values(
+        &self,
+        timestamp: Timestamp,
+        keys: Vec<Bytes>,
+    ) -> Result<Vec<Option<Bytes>>, TransactionError> {
+        self.transactions.snapshot(timestamp).batch_get(keys).await
+    }
+
+    /// Watches the rows after a head. All of them are committed after `timestamp`.
+    pub(crate) async fn follow(
+        &self,
+        head: HeadKey,
+        timestamp: Timestamp,
+    ) -> Result<Watch, WatchError> {
+        let cursor = Cursor::new(self.client.cluster_id(), timestamp);
+        let tail = self.transactions.watch(start_of(head.position.next()), END);
+        tail.after(cursor).await
+    }
+
+    /// Finishes the commit of a leader that died between its two phases, for which the change feed waits.
+    pub(crate) async fn resolve_locks_after(&self, head: HeadKey) -> Result<(), TransactionError> {
+        let snapshot = self.transactions.snapshot(self.now().await?);
+        let options = keys_only(Some(RESOLVED_ROWS_MAX));
+        let rows = snapshot.scan(start_of(head.position), END, options);
+        rows.try_for_each(|_| std::future::ready(Ok(()))).await
+    }
+
+    /// Deletes rows if the head has the term, and `allows` it. Returns whether it did.
+    pub(crate) async fn delete(
+        &self,
+        term: Term,
+        allows: impl Fn(&Head) -> bool,
+        keys: &[Bytes],
+    ) -> Result<bool, LogError> {
+        let transaction = self.transactions.begin().await?;
+        // After a restore, these keys may name rows that are needed again.
+        let head = self.head_at(transaction.start().await?).await?;
+        if head.key.term != term || !allows(&head) {
+            return Ok(false);
+        }
+        for key in keys {
+            transaction.delete(key.clone())?;
+        }
+        transaction.commit().await?;
+        Ok(true)
+    }
+}

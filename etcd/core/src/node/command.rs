@@ -1,0 +1,138 @@
+//! Takes one command to the leader, and its reply back.
+//!
+//! A command that changes something is repeated only if it is known to have had no effect.
+
+use super::queue::{Answer, Outcome, Work};
+use super::shared::Node;
+use crate::error::{Error, Result};
+use crate::ids::{Position, Term};
+use crate::kv::validate;
+use crate::limits::{LEASE_TTL_MAX, REQUEST_BYTES_MAX};
+use crate::proto::frontpb::command::Kind;
+use crate::proto::frontpb::reply::Body;
+use crate::proto::frontpb::{Command, Reply};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause before a command is sent again, in which the fronts find a new leader.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// It keeps the head small.
+const URL_BYTES_MAX: usize = 300;
+
+/// Executes a client's command. Afterwards, even a serializable read on this front sees its effect.
+pub(crate) async fn execute(node: &Node, kind: Kind) -> Result<Reply> {
+    let reply = node
+        .in_time(async {
+            let reply = submit(node, kind, None).await?;
+            node.wait_until_applied(Position(reply.position)).await;
+            Ok(reply)
+        })
+        .await?;
+    match reply.body {
+        Some(Body::Failure(failure)) => Err(failure.into()),
+        _ => Ok(reply),
+    }
+}
+
+/// Executes a command from a follower, if this front leads in the term.
+pub(crate) async fn execute_forwarded(node: &Node, term: Term, command: Command) -> Reply {
+    let reply = match command.kind {
+        Some(kind) => node.in_time(submit(node, kind, Some(term))).await,
+        None => Err(Error::Unimplemented(
+            "yadkv: the leader does not know this call: finish upgrading the fronts",
+        )),
+    };
+    reply.unwrap_or_else(|error| Reply {
+        body: Some(Body::Failure(error.into())),
+        ..Reply::default()
+    })
+}
+
+/// Tells the leader that this front is running.
+pub(super) async fn announce(node: &Node) -> Result<()> {
+    execute(node, Kind::Announce(node.config.url.clone())).await?;
+    Ok(())
+}
+
+/// Returns the command's size.
+fn check(kind: &Kind) -> Result<usize> {
+    match kind {
+        Kind::Txn(txn) => validate::txn(txn)?,
+        Kind::Grant(grant) if grant.ttl > LEASE_TTL_MAX => return Err(Error::LeaseTtlTooLarge),
+        Kind::Announce(url) if url.len() > URL_BYTES_MAX => return Err(Error::RequestTooLarge),
+        _ => {}
+    }
+    let bytes = kind.encoded_len();
+    if bytes > REQUEST_BYTES_MAX {
+        return Err(Error::RequestTooLarge);
+    }
+    Ok(bytes)
+}
+
+fn is_repeatable(kind: &Kind) -> bool {
+    matches!(
+        kind,
+        Kind::KeepAlive(_) | Kind::TimeToLive(_) | Kind::Leases(_) | Kind::Announce(_)
+    )
+}
+
+/// Queues a command until it has an outcome. The caller limits the time.
+async fn submit(node: &Node, kind: Kind, only_in: Option<Term>) -> Result<Reply> {
+    let bytes = check(&kind)?;
+    let kind = Arc::new(kind);
+    let mut values: Option<Arc<BTreeMap<_, _>>> = None;
+    loop {
+        let is_leader = |term| node.state.read().head.key.term == term;
+        if only_in.is_some_and(|term| !is_leader(term)) {
+            return Ok(not_leader());
+        }
+        let work = Work::Command {
+            kind: kind.clone(),
+            values: values.clone(),
+        };
+        match node.queue.submit(work, only_in, bytes).await {
+            Outcome::Committed {
+                answer,
+                revision,
+                position,
+                timestamp,
+            } => {
+                let body = match answer {
+                    Ok(Answer::Txn(draft)) => {
+                        let values = node.read_values(timestamp, &draft.entries()).await?;
+                        Some(Body::Txn(draft.finish(&mut values.into_iter())))
+                    }
+                    Ok(Answer::Other(body)) => body,
+                    Err(error) => Some(Body::Failure(error.into())),
+                };
+                return Ok(Reply {
+                    revision: revision.0,
+                    position: position.0,
+                    body,
+                });
+            }
+            Outcome::Replied(reply) => return Ok(reply),
+            Outcome::Needs { entries, timestamp } => {
+                let entries = Vec::from_iter(&entries);
+                let found = node.read_values(timestamp, &entries).await?;
+                // They travel with the command, because the cache may not hold all of them at once.
+                let positions = entries.iter().map(|entry| entry.version.position);
+                Arc::make_mut(values.get_or_insert_default()).extend(positions.zip(found));
+            }
+            Outcome::Refused(error) => return Err(error),
+            Outcome::Undetermined if !is_repeatable(&kind) => return Err(Error::LeaderFailed),
+            Outcome::NotExecuted | Outcome::Undetermined if only_in.is_some() => {
+                return Ok(not_leader());
+            }
+            Outcome::NotExecuted | Outcome::Undetermined => node.runtime.sleep(RETRY_DELAY).await,
+        }
+    }
+}
+
+fn not_leader() -> Reply {
+    Reply {
+        body: Some(Body::NotLeader(true)),
+        ..Reply::default()
+    }
+}

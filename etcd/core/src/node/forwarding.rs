@@ -1,0 +1,142 @@
+//! Sends a follower's queued commands to the leader, many in one call.
+
+use super::queue::{Outcome, Responder, Work};
+use super::shared::Node;
+use crate::error::Error;
+use crate::ids::Term;
+use crate::limits::REQUEST_TIMEOUT;
+use crate::proto::frontpb::reply::Body;
+use crate::proto::frontpb::{Command, ForwardRequest, ForwardResponse};
+use crate::tasks::{race, until, within};
+use futures::future::BoxFuture;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use yadkv_client::runtime::CallError;
+
+/// The calls in flight. Commands that arrive meanwhile share the next one.
+const CALLS_MAX: usize = 4;
+/// A call ends with the command that reaches either limit.
+const CALL_COMMANDS: usize = 1024;
+const CALL_BYTES: usize = 1 << 20;
+/// The wait for a response after the leader's term has ended. One that has resigned responds well within it.
+const DEPOSED_WAIT: Duration = Duration::from_millis(500);
+
+/// The network between the fronts.
+pub trait Peers: Send + Sync + 'static {
+    /// Calls [`crate::Front::forwarded`] on the front with a URL. The caller limits the time by dropping the future.
+    ///
+    /// [`CallError::NotSent`] must be certain, because the commands are then sent again.
+    fn forward(
+        &self,
+        url: &str,
+        request: ForwardRequest,
+    ) -> BoxFuture<'static, Result<ForwardResponse, CallError>>;
+}
+
+/// Forwards commands for as long as it is polled. Calls in flight outlive it.
+pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
+    let in_flight = Arc::new(AtomicUsize::new(0));
+    loop {
+        until(&node.queue.pushed, || {
+            let has_room = in_flight.load(Ordering::Acquire) < CALLS_MAX;
+            (has_room && node.queue.len() > 0).then_some(())
+        })
+        .await;
+        let (url, term) = until(&node.applied, || other_leader(node)).await;
+        let mut commands = Vec::new();
+        let mut responders = Vec::new();
+        let mut bytes = 0;
+        while commands.len() < CALL_COMMANDS
+            && bytes < CALL_BYTES
+            && let Some(queued) = node.queue.pop()
+        {
+            match queued.work {
+                Work::Command { kind, .. } if queued.only_in.is_none() => {
+                    let kind = Some(Arc::unwrap_or_clone(kind));
+                    commands.push(Command { kind });
+                    responders.push(queued.responder);
+                    bytes += queued.bytes;
+                }
+                _ => queued.responder.send(Outcome::NotExecuted),
+            }
+        }
+        if commands.is_empty() {
+            continue;
+        }
+        let request = ForwardRequest {
+            term: term.0,
+            commands,
+        };
+        let call = peers.forward(&url, request);
+        in_flight.fetch_add(1, Ordering::AcqRel);
+        let task_node = node.clone();
+        let in_flight = in_flight.clone();
+        node.runtime.spawn(Box::pin(async move {
+            let result = wait_for_call(&task_node, term, call).await;
+            in_flight.fetch_sub(1, Ordering::AcqRel);
+            task_node.queue.pushed.notify(1);
+            respond(&url, responders, result);
+        }));
+    }
+}
+
+fn other_leader(node: &Node) -> Option<(String, Term)> {
+    let head = &node.state.read().head;
+    let url = head.leader.clone().filter(|url| *url != node.config.url)?;
+    Some((url, head.key.term))
+}
+
+async fn wait_for_call(
+    node: &Node,
+    term: Term,
+    call: BoxFuture<'static, Result<ForwardResponse, CallError>>,
+) -> Result<ForwardResponse, CallError> {
+    // A paused leader keeps its connections open.
+    let deposed = async {
+        let has_ended = || node.state.read().head.key.term != term;
+        until(&node.applied, || has_ended().then_some(())).await;
+        node.runtime.sleep(DEPOSED_WAIT).await;
+        Err(CallError::Lost("its term has ended".into()))
+    };
+    let ended = within(&*node.runtime, REQUEST_TIMEOUT, race(call, deposed)).await;
+    ended.unwrap_or_else(|| Err(CallError::Lost("it has not responded in time".into())))
+}
+
+fn respond(url: &str, responders: Vec<Responder>, result: Result<ForwardResponse, CallError>) {
+    match result {
+        Ok(response) => {
+            // A responder without a reply is dropped, which leaves its command undetermined.
+            for (responder, reply) in responders.into_iter().zip(response.replies) {
+                if matches!(reply.body, Some(Body::NotLeader(_))) {
+                    responder.send(Outcome::NotExecuted);
+                } else {
+                    responder.send(Outcome::Replied(reply));
+                }
+            }
+        }
+        Err(CallError::NotSent(reason)) => {
+            // A failed announcement reports this if it lasts.
+            tracing::debug!(leader = url, reason, "cannot reach the leader");
+            for responder in responders {
+                responder.send(Outcome::NotExecuted);
+            }
+        }
+        Err(CallError::Lost(reason)) => {
+            let commands = responders.len();
+            tracing::warn!(
+                leader = url,
+                reason,
+                commands,
+                "a call to the leader has no result"
+            );
+        }
+        Err(CallError::Refused(reason) | CallError::NotServed(reason)) => {
+            let error = Error::Stores(format!("the leader {url} refuses this front: {reason}"));
+            for responder in responders {
+                responder.send(Outcome::Refused(error.clone()));
+            }
+        }
+    }
+}

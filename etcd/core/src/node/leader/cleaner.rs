@@ -1,0 +1,119 @@
+//! Deletes the rows that a compaction has made obsolete. Ordinary GC then reclaims their space.
+//!
+//! | step | head | effect on every front |
+//! |---|---|---|
+//! | A client compacts to C. | `compacted = C` | Reads and new watchers below C are refused. |
+//! | The cleaner begins, a moment later. | `cleaning = C` | Watchers that are still below C are cancelled. |
+//! | It has deleted the rows of a pass. | `cleaned` rises towards C | The index forgets them. |
+//!
+//! Each step is committed before the next begins, so no front reads a row that may be gone.
+
+use crate::error::Fatal;
+use crate::ids::{Revision, Term};
+use crate::log::{Head, LogError};
+use crate::node::queue::{CleaningStep, Outcome, Work};
+use crate::node::shared::Node;
+use crate::tasks::yield_now;
+use bytes::Bytes;
+use std::time::Duration;
+use yadkv_planted::{self as planted, Planted};
+
+/// The time between looks for garbage. The cleaner begins one such time after it has seen a compaction, in which watchers
+/// that are only a little behind pass it.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+enum Halt {
+    /// The cleaner starts over after a pause, unless the term has ended by then.
+    Retry(String),
+    Fatal(Fatal),
+}
+
+impl From<LogError> for Halt {
+    fn from(error: LogError) -> Self {
+        match error {
+            LogError::Stores(error) => Self::Retry(error.to_string()),
+            LogError::Fatal(fatal) => Self::Fatal(fatal),
+        }
+    }
+}
+
+pub(super) async fn run(node: &Node, term: Term) -> Fatal {
+    let cleaner = Cleaner { node, term };
+    loop {
+        let compacted = node.state.read().head.compacted;
+        node.runtime.sleep(INTERVAL).await;
+        let cleaned = async {
+            cleaner.clean_history(compacted).await?;
+            cleaner.clean_spent_leases().await
+        };
+        match cleaned.await {
+            Ok(()) => {}
+            Err(Halt::Retry(reason)) => {
+                tracing::warn!(reason, "cannot clean the log: trying again")
+            }
+            Err(Halt::Fatal(fatal)) => return fatal,
+        }
+    }
+}
+
+struct Cleaner<'a> {
+    node: &'a Node,
+    term: Term,
+}
+
+impl Cleaner<'_> {
+    async fn clean_history(&self, compacted: Revision) -> Result<(), Halt> {
+        if self.node.state.read().head.cleaning < compacted {
+            self.record(CleaningStep::Begin(compacted)).await?;
+        }
+        loop {
+            let pass = {
+                let state = self.node.state.read();
+                if state.head.cleaned == state.head.cleaning {
+                    return Ok(());
+                }
+                state.index.garbage(state.head.cleaning)
+            };
+            let cleaned = pass.cleaned;
+            yield_now().await;
+            let mut keys = pass.into_keys();
+            if planted::is(Planted::EtcdCleansOutOfOrder) {
+                keys.reverse();
+            }
+            self.delete(&keys, |head| head.cleaning >= cleaned).await?;
+            self.record(CleaningStep::Cleaned(cleaned)).await?;
+        }
+    }
+
+    async fn clean_spent_leases(&self) -> Result<(), Halt> {
+        // Leases that end meanwhile wait for the next round, so that compactions get their turn.
+        let until = self.node.state.read().head.key.position;
+        loop {
+            let Some(spent) = self.node.state.read().index.spent_leases(until) else {
+                return Ok(());
+            };
+            self.delete(&spent.keys, |head| head.key.position >= spent.through)
+                .await?;
+            self.record(CleaningStep::LeasesCleaned(spent.through))
+                .await?;
+        }
+    }
+
+    /// Deletes rows in their order. A transaction begins only after the one before it is known to have committed.
+    async fn delete(&self, keys: &[Bytes], allows: impl Fn(&Head) -> bool) -> Result<(), Halt> {
+        for keys in keys.chunks(self.node.config.cleaned_rows_max) {
+            if !self.node.log.delete(self.term, &allows, keys).await? {
+                return Err(Halt::Retry("the head is no longer this front's".into()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn record(&self, step: CleaningStep) -> Result<(), Halt> {
+        let work = Work::Cleaning(step);
+        match self.node.queue.submit(work, Some(self.term), 0).await {
+            Outcome::Committed { .. } => Ok(()),
+            _ => Err(Halt::Retry("its progress was not committed".into())),
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Turns the queued commands into one batch. It never waits for a store.
+
+use super::deadlines::Deadlines;
+use super::members::Members;
+use crate::error::{Error, Result};
+use crate::ids::{LeaseId, Position, Revision, Term};
+use crate::index::{Entry, Index};
+use crate::kv::{self, Blocked, Staged, View};
+use crate::limits::{LEASE_TTL_MIN, LEASES_MAX};
+use crate::log::{Batch, Head, Record};
+use crate::node::queue::{Answer, CleaningStep, Outcome, Queued, Responder, Work};
+use crate::node::shared::Node;
+use crate::proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
+    LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, TxnRequest,
+};
+use crate::proto::frontpb::command::Kind;
+use crate::proto::frontpb::reply::Body;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use yadkv_proto::time::Moment;
+
+/// A batch ends with the command that reaches one of these limits. With the largest request it then has 4 MiB, which the
+/// SDK commits in one phase.
+const BATCH_BYTES: usize = 5 << 19;
+const BATCH_ROWS: usize = 4096;
+const BATCH_COMMANDS: usize = 8192;
+/// The same for the time of its evaluation, so that expensive commands do not delay the heartbeat into a takeover.
+const BATCH_TIME: Duration = Duration::from_millis(100);
+/// The leases that expire in one batch.
+const EXPIRIES_MAX: usize = 1000;
+
+/// What a leader keeps between batches. A later term starts afresh.
+pub(super) struct Leadership {
+    term: Term,
+    pub(super) deadlines: Deadlines,
+    members: Members,
+    /// It counts up from the term, and so stays below the ids that later leaders choose.
+    last_lease: i64,
+}
+
+impl Leadership {
+    pub(super) fn new(node: &Node, term: Term) -> Self {
+        let now = node.runtime.now();
+        let state = node.state.read();
+        let mut deadlines = Deadlines::default();
+        for (lease, grant) in state.index.grants() {
+            deadlines.set(*lease, grant.ttl, now);
+        }
+        Self {
+            term,
+            deadlines,
+            members: Members::inherit(&state.head.members, now),
+            last_lease: (term.0 & i64::MAX as u64) as i64,
+        }
+    }
+}
+
+/// A command whose response waits for its batch.
+pub(super) struct Evaluated {
+    pub(super) responder: Responder,
+    pub(super) answer: Result<Answer>,
+    pub(super) revision: Revision,
+}
+
+pub(super) struct Evaluation<'a> {
+    node: &'a Node,
+    leadership: &'a mut Leadership,
+    /// The next head. Its position and revision are set at the end.
+    head: Head,
+    staged: Staged,
+    evaluated: Vec<Evaluated>,
+    now: Moment,
+}
+
+impl<'a> Evaluation<'a> {
+    /// Evaluates queued commands and expired leases, and leaves their rows in the index.
+    pub(super) fn run(
+        node: &'a Node,
+        leadership: &'a mut Leadership,
+        last: &Head,
+    ) -> (Batch, Vec<Evaluated>) {
+        let mut this = Self {
+            node,
+            leadership,
+            head: last.clone(),
+            staged: Staged::after(last),
+            evaluated: Vec::new(),
+            now: node.runtime.now(),
+        };
+        let began = this.now;
+        // Commands that arrive meanwhile wait for the next batch, so that this one ends.
+        for _ in 0..node.queue.len().min(BATCH_COMMANDS) {
+            let is_full = this.staged.bytes() >= BATCH_BYTES
+                || this.staged.len() >= BATCH_ROWS
+                || this.now.since(began) >= BATCH_TIME;
+            if is_full {
+                break;
+            }
+            let Some(queued) = node.queue.pop() else {
+                break;
+            };
+            this.evaluate(queued);
+            this.now = node.runtime.now();
+        }
+        // Expiry comes last, so that a renewal that has waited in the queue still saves its lease.
+        this.expire_leases();
+        let mut head = this.head;
+        head.key.position = this.staged.next_position();
+        head.revision = this.staged.revision;
+        head.members = this.leadership.members.current(this.now);
+        let rows = this.staged.into_rows();
+        (Batch { rows, head }, this.evaluated)
+    }
+
+    fn evaluate(&mut self, queued: Queued) {
+        let responder = queued.responder;
+        if queued
+            .only_in
+            .is_some_and(|term| term != self.leadership.term)
+        {
+            return responder.send(Outcome::NotExecuted);
+        }
+        // The lock is taken for each command, so that reads get their turn.
+        let mut state = self.node.state.write();
+        let result = match &queued.work {
+            Work::Command { kind, values } => {
+                self.command(&mut state.index, kind, values.as_deref())
+            }
+            Work::Cleaning(step) => Ok(self.cleaning(*step)),
+        };
+        let answer = match result {
+            Ok(answer) => Ok(answer),
+            Err(Blocked::Failed(error)) => Err(error),
+            Err(Blocked::Needs(entries)) => {
+                let timestamp = state.timestamp;
+                return responder.send(Outcome::Needs { entries, timestamp });
+            }
+        };
+        self.evaluated.push(Evaluated {
+            responder,
+            answer,
+            revision: self.staged.revision,
+        });
+    }
+
+    fn command(
+        &mut self,
+        index: &mut Index,
+        kind: &Kind,
+        loaded: Option<&BTreeMap<Position, Bytes>>,
+    ) -> Result<Answer, Blocked> {
+        let body = match kind {
+            Kind::Txn(request) => return self.txn(index, request, loaded),
+            Kind::Compact(request) => {
+                self.compact(Revision(request.revision))?;
+                None
+            }
+            Kind::Grant(request) => Some(Body::Grant(self.grant(index, request)?)),
+            Kind::Revoke(request) => {
+                self.revoke(index, LeaseId(request.id))?;
+                None
+            }
+            Kind::KeepAlive(request) => {
+                Some(Body::KeepAlive(self.renew(index, LeaseId(request.id))))
+            }
+            Kind::TimeToLive(request) => Some(Body::TimeToLive(self.time_to_live(index, request))),
+            Kind::Leases(_) => {
+                let leases = self.leadership.deadlines.leases();
+                Some(Body::Leases(LeaseLeasesResponse {
+                    header: None,
+                    leases: leases.map(|lease| LeaseStatus { id: lease.0 }).collect(),
+                }))
+            }
+            Kind::Announce(url) => {
+                self.leadership.members.on_announcement(url, self.now);
+                None
+            }
+        };
+        Ok(Answer::Other(body))
+    }
+
+    fn is_full(&self, index: &Index) -> bool {
+        index.bytes() >= self.node.config.index_bytes_max
+    }
+
+    fn txn(
+        &mut self,
+        index: &mut Index,
+        request: &TxnRequest,
+        loaded: Option<&BTreeMap<Position, Bytes>>,
+    ) -> Result<Answer, Blocked> {
+        let value = |entry: &Entry| {
+            let position = entry.version.position;
+            self.staged
+                .value(position)
+                .or_else(|| loaded?.get(&position).cloned())
+                .or_else(|| self.node.values.cached(entry))
+        };
+        let view = View {
+            index,
+            revision: self.staged.revision,
+            compacted: self.head.compacted,
+            is_full: self.is_full(index),
+            value: &value,
+        };
+        let plan = kv::plan(&view, request)?;
+        let draft = kv::execute::write(index, &mut self.staged, &plan)?;
+        Ok(Answer::Txn(draft))
+    }
+
+    fn compact(&mut self, revision: Revision) -> Result<()> {
+        if revision <= self.head.compacted {
+            return Err(Error::Compacted);
+        }
+        if revision > self.staged.revision {
+            return Err(Error::FutureRevision);
+        }
+        self.head.compacted = revision;
+        Ok(())
+    }
+
+    fn cleaning(&mut self, step: CleaningStep) -> Answer {
+        let head = &mut self.head;
+        match step {
+            CleaningStep::Begin(revision) => head.cleaning = revision,
+            CleaningStep::Cleaned(revision) => head.cleaned = revision,
+            CleaningStep::LeasesCleaned(position) => head.leases_cleaned = position,
+        }
+        assert!(head.cleaned <= head.cleaning && head.cleaning <= head.compacted);
+        Answer::Other(None)
+    }
+
+    fn grant(
+        &mut self,
+        index: &mut Index,
+        request: &LeaseGrantRequest,
+    ) -> Result<LeaseGrantResponse> {
+        if self.is_full(index) || index.grants().len() >= LEASES_MAX {
+            return Err(Error::NoSpace);
+        }
+        let mut lease = LeaseId(request.id);
+        if index.grants().contains_key(&lease) {
+            return Err(Error::LeaseExists);
+        }
+        while lease == LeaseId::NONE || index.grants().contains_key(&lease) {
+            self.leadership.last_lease += 1;
+            lease = LeaseId(self.leadership.last_lease);
+        }
+        let ttl = request.ttl.max(LEASE_TTL_MIN);
+        self.staged
+            .append(index, Record::Grant { lease, ttl }, Bytes::new());
+        self.leadership.deadlines.promise(lease, ttl, self.now);
+        Ok(LeaseGrantResponse {
+            header: None,
+            id: lease.0,
+            ttl,
+        })
+    }
+
+    fn revoke(&mut self, index: &mut Index, lease: LeaseId) -> Result<()> {
+        if !index.grants().contains_key(&lease) {
+            return Err(Error::LeaseNotFound);
+        }
+        let mut revision = None;
+        if index.keys().attached(lease).next().is_some() {
+            self.staged.revision = self.staged.revision.next();
+            revision = Some(self.staged.revision);
+        }
+        self.staged
+            .append(index, Record::Revocation { lease, revision }, Bytes::new());
+        self.leadership.deadlines.remove(lease);
+        Ok(())
+    }
+
+    fn renew(&mut self, index: &Index, lease: LeaseId) -> LeaseKeepAliveResponse {
+        let ttl = index.grants().get(&lease).map(|grant| grant.ttl);
+        if let Some(ttl) = ttl {
+            self.leadership.deadlines.promise(lease, ttl, self.now);
+        }
+        LeaseKeepAliveResponse {
+            header: None,
+            id: lease.0,
+            ttl: ttl.unwrap_or(0),
+        }
+    }
+
+    fn time_to_live(
+        &self,
+        index: &Index,
+        request: &LeaseTimeToLiveRequest,
+    ) -> LeaseTimeToLiveResponse {
+        let lease = LeaseId(request.id);
+        let mut response = LeaseTimeToLiveResponse {
+            id: lease.0,
+            ttl: -1,
+            ..LeaseTimeToLiveResponse::default()
+        };
+        let Some(grant) = index.grants().get(&lease) else {
+            return response;
+        };
+        response.granted_ttl = grant.ttl;
+        response.ttl = self
+            .leadership
+            .deadlines
+            .remaining(lease, self.now)
+            .as_secs() as i64;
+        if request.keys {
+            let keys = index.keys().attached(lease);
+            response.keys = keys.map(|key| Bytes::copy_from_slice(key)).collect();
+        }
+        response
+    }
+
+    fn expire_leases(&mut self) {
+        for _ in 0..EXPIRIES_MAX {
+            let Some(lease) = self.leadership.deadlines.first_expired(self.now) else {
+                return;
+            };
+            let revoked = self.revoke(&mut self.node.state.write().index, lease);
+            assert!(revoked.is_ok(), "only a granted lease has a deadline");
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Orders all writes, with one batch in flight.
+//!
+//! 1. Take the queued commands, and evaluate them in order against the index and the batch's earlier rows.
+//! 2. Commit the rows with a new head. If nothing has changed, check instead that the head is still the last row.
+//! 3. Make the batch visible, and respond.
+//!
+//! Nothing is answered before step 2, because a failed comparison, an error or a renewed lease also depend on a state that
+//! another leader may have left behind. If step 2 fails, the front undoes the rows and becomes a follower.
+
+mod cleaner;
+mod deadlines;
+mod evaluation;
+mod members;
+mod retention;
+
+use super::queue::{Outcome, Responder};
+use super::shared::Node;
+use crate::error::{Error, Fatal};
+use crate::ids::Term;
+use crate::log::{AppendError, Batch, Head, HeadKey, LogError};
+use crate::tasks::{race, until, within};
+use evaluation::{Evaluated, Evaluation, Leadership};
+use std::time::Duration;
+use yadkv_client::Timestamp;
+use yadkv_planted::{self as planted, Planted};
+
+/// An idle leader commits an empty batch after this time, which keeps the followers from taking over.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after the stores have refused a batch, because this front takes over from itself at once.
+const REFUSED_DELAY: Duration = Duration::from_millis(250);
+
+/// Leads until a batch fails or the front resigns, and returns the reason.
+pub(super) async fn lead(node: &Node, term: Term) -> Result<String, Fatal> {
+    let cleaning = async { Err(cleaner::run(node, term).await) };
+    let retention = async { match retention::run(node, term).await {} };
+    // The other two never end the term while rows are staged, except by stopping the front.
+    race(append_batches(node, term), race(cleaning, retention)).await
+}
+
+async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
+    let mut leadership = Leadership::new(node, term);
+    loop {
+        wait_for_work(node, &leadership).await;
+        let (last, applied_at) = {
+            let state = node.state.read();
+            (state.head.clone(), state.applied_at)
+        };
+        assert_eq!(last.key.term, term, "a leader continues its own head");
+        let is_resigning = node.flags.lock().is_resigning;
+        let (mut batch, evaluated) = Evaluation::run(node, &mut leadership, &last);
+        if is_resigning {
+            batch.head.leader = None;
+        }
+        let is_heartbeat_due = node.runtime.now().since(applied_at) >= HEARTBEAT_INTERVAL;
+        let must_commit = is_heartbeat_due || has_changes(&last, &batch);
+        if !must_commit && evaluated.is_empty() {
+            continue;
+        }
+        let ticket = node.barriers.begin();
+        let settled = if must_commit {
+            commit(node, last.key, batch).await
+        } else {
+            confirm(node, last.key).await?
+        };
+        if let Err(error) = settled {
+            for one in evaluated {
+                fail(one.responder, &error);
+            }
+            if matches!(error, AppendError::Refused(_)) {
+                tracing::error!(%error, "the stores have refused a batch");
+                node.runtime.sleep(REFUSED_DELAY).await;
+            }
+            return Ok(error.to_string());
+        }
+        let (head, timestamp) = {
+            let state = node.state.read();
+            (state.head.key, state.timestamp)
+        };
+        node.barriers.end(ticket, head.position);
+        leadership.deadlines.on_settled(node.runtime.now());
+        respond(evaluated, head, timestamp);
+        if is_resigning {
+            return Ok("it is stopping".into());
+        }
+    }
+}
+
+async fn wait_for_work(node: &Node, leadership: &Leadership) {
+    let heartbeat_at = node.state.read().applied_at.after(HEARTBEAT_INTERVAL);
+    let expiry = leadership.deadlines.earliest();
+    let due_at = expiry.map_or(heartbeat_at, |expiry| expiry.min(heartbeat_at));
+    let has_work = || node.queue.len() > 0 || node.flags.lock().is_resigning;
+    let work = until(&node.queue.pushed, || has_work().then_some(()));
+    within(&*node.runtime, due_at.since(node.runtime.now()), work).await;
+}
+
+fn has_changes(last: &Head, batch: &Batch) -> bool {
+    let unchanged = Head {
+        key: batch.head.key,
+        ..last.clone()
+    };
+    !batch.rows.is_empty() || batch.head != unchanged
+}
+
+async fn commit(node: &Node, last: HeadKey, batch: Batch) -> Result<(), AppendError> {
+    match node.log.append(last, &batch).await {
+        Ok(committed) => {
+            node.apply_staged(batch, committed);
+            Ok(())
+        }
+        Err(error) => {
+            // If the batch has committed after all, the change feed brings it back.
+            let mut state = node.state.write();
+            for written in batch.rows.iter().rev() {
+                state.index.undo(&written.row);
+            }
+            Err(error)
+        }
+    }
+}
+
+/// Checks that no other front has taken over. That is cheaper than a commit.
+async fn confirm(node: &Node, own: HeadKey) -> Result<Result<(), AppendError>, Fatal> {
+    if planted::is(Planted::EtcdBatchUnconfirmed) {
+        return Ok(Ok(()));
+    }
+    match node.log.last_head().await {
+        Ok(last) if last == own => Ok(Ok(())),
+        Ok(_) => Ok(Err(AppendError::Outrun)),
+        Err(LogError::Stores(error)) => Ok(Err(AppendError::Unavailable(error.to_string()))),
+        Err(LogError::Fatal(fatal)) => Err(fatal),
+    }
+}
+
+fn respond(evaluated: Vec<Evaluated>, head: HeadKey, timestamp: Timestamp) {
+    for one in evaluated {
+        one.responder.send(Outcome::Committed {
+            answer: one.answer,
+            revision: one.revision,
+            position: head.position,
+            timestamp,
+        });
+    }
+}
+
+fn fail(responder: Responder, error: &AppendError) {
+    responder.send(match error {
+        AppendError::Outrun | AppendError::Unavailable(_) => Outcome::NotExecuted,
+        AppendError::Refused(reason) => Outcome::Refused(Error::Stores(reason.clone())),
+        AppendError::Undetermined(_) => Outcome::Undetermined,
+    });
+}

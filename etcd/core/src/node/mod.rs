@@ -1,0 +1,20 @@
+//! The tasks of a front, and what they share with its requests.
+//!
+//! A front alternates between two roles. As a [`follower`] it applies the change feed, forwards commands, and takes over
+//! when the log stands still. As the [`leader`] it evaluates commands and appends them. Clocks decide only who tries to
+//! lead. The log's fence decides who does.
+
+mod barrier;
+mod command;
+mod follower;
+mod forwarding;
+mod leader;
+mod load;
+mod queue;
+mod roles;
+mod shared;
+
+pub(crate) use command::{execute, execute_forwarded};
+pub use forwarding::Peers;
+pub(crate) use roles::{open, resign, run};
+pub(crate) use shared::{Node, member_id};

@@ -1,0 +1,97 @@
+//! Starts a front, and runs its tasks.
+
+use super::command::announce;
+use super::forwarding::Peers;
+use super::load::{load, patiently};
+use super::shared::{Node, member_id};
+use super::{follower, leader};
+use crate::config::Config;
+use crate::error::Fatal;
+use crate::log::Log;
+use crate::tasks::{race, until};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_client::Client;
+use yadkv_client::runtime::Runtime;
+
+/// The time between checks for a leader.
+const TICK: Duration = Duration::from_millis(250);
+/// The time between a front's messages that keep it in the list of members.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Creates the log if the keyspace is empty, and loads it.
+pub(crate) async fn open(
+    config: Config,
+    client: Client,
+    runtime: Arc<dyn Runtime>,
+) -> Result<Node, Fatal> {
+    let log = Log::new(client);
+    patiently(&*runtime, || log.create()).await?;
+    let state = load(&*runtime, &log, member_id(&config.url)).await?;
+    Ok(Node::new(config, runtime, log, state))
+}
+
+/// Runs until the front must stop.
+pub(crate) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Fatal {
+    let barriers = node.barriers.serve(&*node.runtime, &node.log, &node.state);
+    let chores = async { match race(tick(node), stay_listed(node)).await {} };
+    race(alternate(node, peers), race(barriers, chores)).await
+}
+
+/// Hands the leadership over, if this front has it, and gives up all later ones.
+pub(crate) async fn resign(node: &Node) {
+    node.change_flags(|flags| flags.is_resigning = true);
+    node.queue.pushed.notify(1);
+    until(&node.flags_changed, || {
+        (!node.flags.lock().is_leading).then_some(())
+    })
+    .await;
+}
+
+async fn alternate(node: &Arc<Node>, peers: &dyn Peers) -> Fatal {
+    let mut last_term = None;
+    loop {
+        let term = match follower::follow(node, peers, last_term).await {
+            Ok(term) => term,
+            Err(fatal) => return fatal,
+        };
+        tracing::info!(term = term.0, "this front leads");
+        node.change_flags(|flags| flags.is_leading = true);
+        let ended = leader::lead(node, term).await;
+        node.change_flags(|flags| flags.is_leading = false);
+        match ended {
+            Ok(reason) => tracing::info!(term = term.0, reason, "this front no longer leads"),
+            Err(fatal) => return fatal,
+        }
+        last_term = Some(term);
+    }
+}
+
+async fn tick(node: &Node) -> Infallible {
+    loop {
+        node.runtime.sleep(TICK).await;
+        node.queue.purge();
+        let has_leader = node.has_leader();
+        node.change_flags(|flags| flags.has_lost_leader = !has_leader);
+    }
+}
+
+async fn stay_listed(node: &Node) -> Infallible {
+    loop {
+        let announced = announce(node).await;
+        node.change_flags(|flags| flags.reaches_leader = announced.is_ok());
+        match announced {
+            Ok(()) => node.runtime.sleep(ANNOUNCE_INTERVAL).await,
+            Err(error) => {
+                let leader = node.state.read().head.leader.clone();
+                tracing::warn!(
+                    %error,
+                    leader,
+                    "cannot reach a leader: check the stores, and the address that the leader advertises"
+                );
+                node.runtime.sleep(4 * TICK).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The state that a front's tasks and requests share.
+
+use super::barrier::Barriers;
+use super::queue::Queue;
+use crate::config::Config;
+use crate::error::{Error, Result};
+use crate::ids::{Position, Revision};
+use crate::index::Entry;
+use crate::limits::REQUEST_TIMEOUT;
+use crate::log::{Batch, Log};
+use crate::proto::etcdserverpb::ResponseHeader;
+use crate::state::{State, Values};
+use crate::tasks::{until, within};
+use crate::wake::Hub;
+use bytes::Bytes;
+use event_listener::Event;
+use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
+use std::time::Duration;
+use yadkv_client::Timestamp;
+use yadkv_client::runtime::Runtime;
+
+/// A front that has applied nothing for this long reports that there is no leader.
+const NO_LEADER_AFTER: Duration = Duration::from_secs(5);
+
+pub(crate) struct Node {
+    pub(crate) config: Config,
+    pub(crate) member_id: u64,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) state: RwLock<State>,
+    /// Is notified after each applied batch.
+    pub(crate) applied: Event,
+    pub(crate) values: Values,
+    pub(crate) hub: Hub,
+    pub(crate) flags: Mutex<Flags>,
+    /// Is notified after a change of the flags.
+    pub(crate) flags_changed: Event,
+    pub(super) log: Log,
+    pub(super) queue: Queue,
+    pub(super) barriers: Barriers,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Flags {
+    /// The front is about to stop, and must not lead any longer.
+    pub(crate) is_resigning: bool,
+    pub(crate) is_leading: bool,
+    /// The last announcement has reached the leader, so writes can.
+    pub(crate) reaches_leader: bool,
+    /// A recent result of [`Node::has_leader`], for the streams that wait for it.
+    pub(crate) has_lost_leader: bool,
+}
+
+/// Returns a member's id, which stays the same when it restarts. It is positive, because some clients read it as signed.
+pub(crate) fn member_id(url: &str) -> u64 {
+    (xxhash_rust::xxh3::xxh3_64(url.as_bytes()) >> 1).max(1)
+}
+
+impl Node {
+    pub(super) fn new(config: Config, runtime: Arc<dyn Runtime>, log: Log, state: State) -> Self {
+        Self {
+            member_id: member_id(&config.url),
+            values: Values::new(config.cache_bytes),
+            hub: Hub::new(state.head.revision),
+            state: RwLock::new(state),
+            applied: Event::new(),
+            flags: Mutex::default(),
+            flags_changed: Event::new(),
+            queue: Queue::default(),
+            barriers: Barriers::default(),
+            config,
+            runtime,
+            log,
+        }
+    }
+
+    pub(crate) fn change_flags(&self, change: impl FnOnce(&mut Flags)) {
+        let mut flags = self.flags.lock();
+        let before = *flags;
+        change(&mut flags);
+        if *flags != before {
+            self.flags_changed.notify(usize::MAX);
+        }
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        let applied_at = self.state.read().applied_at;
+        self.runtime.now().since(applied_at) < NO_LEADER_AFTER
+    }
+
+    pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            revision: revision.0,
+            ..self.state.read().header(self.member_id)
+        })
+    }
+
+    /// Applies a batch that another front, or an earlier term of this one, has committed.
+    pub(super) fn apply(&self, batch: Batch, committed: Timestamp) {
+        self.cache_values(&batch);
+        let mut state = self.state.write();
+        // A takeover reaches this front twice: as its own commit, and through the change feed.
+        if batch.head.key.position <= state.head.key.position {
+            return;
+        }
+        let expected = state.head.key.position.0 + batch.rows.len() as u64 + 1;
+        assert_eq!(batch.head.key.position.0, expected, "a batch was skipped");
+        for written in &batch.rows {
+            state.index.apply(&written.row);
+        }
+        self.publish(&mut state, batch, committed);
+        drop(state);
+        self.applied.notify(usize::MAX);
+    }
+
+    /// Makes a batch visible whose rows this front has staged in its index.
+    pub(super) fn apply_staged(&self, batch: Batch, committed: Timestamp) {
+        self.cache_values(&batch);
+        self.publish(&mut self.state.write(), batch, committed);
+        self.applied.notify(usize::MAX);
+    }
+
+    fn cache_values(&self, batch: &Batch) {
+        for written in &batch.rows {
+            self.values.insert(written.row.position, &written.value);
+        }
+    }
+
+    fn publish(&self, state: &mut State, batch: Batch, committed: Timestamp) {
+        let head = batch.head;
+        // The state is still locked, so whoever reads the new revision finds the hub there too.
+        if head.revision > state.head.revision {
+            let first = state.head.revision.next();
+            let changes = state.index.changed_keys(first, head.revision);
+            self.hub.publish(head.revision, changes);
+        }
+        if head.cleaned != state.head.cleaned || head.leases_cleaned != state.head.leases_cleaned {
+            for position in state.index.trim(head.cleaned, head.leases_cleaned) {
+                self.values.remove(position);
+            }
+        }
+        state.advance(head, committed, self.runtime.now());
+    }
+
+    pub(crate) async fn wait_until_applied(&self, position: Position) {
+        let is_applied = || self.state.read().head.key.position >= position;
+        until(&self.applied, || is_applied().then_some(())).await;
+    }
+
+    /// Waits until this front has applied every write that was acknowledged before the call.
+    pub(crate) async fn barrier(&self) -> Result<()> {
+        self.in_time(async {
+            self.wait_until_applied(self.barriers.pass().await).await;
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn in_time<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let ended = within(&*self.runtime, REQUEST_TIMEOUT, work).await;
+        ended.unwrap_or(Err(Error::Timeout))
+    }
+
+    /// Returns the entries' values in their order. `timestamp` is the state's from when the entries were taken.
+    pub(crate) async fn read_values(
+        &self,
+        timestamp: Timestamp,
+        entries: &[&Entry],
+    ) -> Result<Vec<Bytes>> {
+        self.values.read(&self.log, timestamp, entries).await
+    }
+}

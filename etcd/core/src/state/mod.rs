@@ -1,0 +1,84 @@
+//! What a front knows of the log: the index at the last applied batch, and some values.
+
+mod values;
+
+pub(crate) use values::Values;
+
+use crate::error::{Error, Result};
+use crate::ids::Revision;
+use crate::index::Index;
+use crate::log::Head;
+use crate::proto::etcdserverpb::ResponseHeader;
+use std::collections::VecDeque;
+use yadkv_client::Timestamp;
+use yadkv_proto::time::Moment;
+
+/// The number of recent batches whose ends are remembered.
+const BATCH_ENDS_MAX: usize = 16;
+
+pub(crate) struct State {
+    /// On the leader, it may also have staged rows above the head.
+    pub(crate) index: Index,
+    pub(crate) head: Head,
+    /// A snapshot in which `head` is the last row. It has every value that the head does not allow to be cleaned.
+    pub(crate) timestamp: Timestamp,
+    /// The time at which the head was applied.
+    pub(crate) applied_at: Moment,
+    /// The revisions at which the last batches with changes have ended.
+    batch_ends: VecDeque<Revision>,
+}
+
+impl State {
+    pub(crate) fn new(index: Index, head: Head, timestamp: Timestamp, now: Moment) -> Self {
+        Self {
+            index,
+            batch_ends: VecDeque::from([head.revision]),
+            head,
+            timestamp,
+            applied_at: now,
+        }
+    }
+
+    /// Moves on to the next head, whose rows the index has.
+    pub(crate) fn advance(&mut self, head: Head, committed: Timestamp, now: Moment) {
+        if head.revision > self.head.revision {
+            if self.batch_ends.len() == BATCH_ENDS_MAX {
+                self.batch_ends.pop_front();
+            }
+            self.batch_ends.push_back(head.revision);
+        }
+        self.head = head;
+        self.timestamp = committed;
+        self.applied_at = now;
+    }
+
+    /// Returns the last revision of the batch that has a revision, if that batch is a recent one.
+    pub(crate) fn batch_end(&self, revision: Revision) -> Option<Revision> {
+        let earlier = self.batch_ends.partition_point(|end| *end < revision);
+        self.batch_ends
+            .get(earlier)
+            .copied()
+            .filter(|_| earlier > 0)
+    }
+
+    /// Checks that a read may begin at a revision.
+    pub(crate) fn check_readable(&self, revision: Revision) -> Result<()> {
+        if revision > self.head.revision {
+            return Err(Error::FutureRevision);
+        }
+        if revision < self.head.compacted {
+            return Err(Error::Compacted);
+        }
+        Ok(())
+    }
+
+    /// Returns the header with which a member responds now.
+    pub(crate) fn header(&self, member_id: u64) -> ResponseHeader {
+        ResponseHeader {
+            cluster_id: self.head.log_id,
+            member_id,
+            revision: self.head.revision.0,
+            raft_term: self.head.key.term.0,
+        }
+    }
+}

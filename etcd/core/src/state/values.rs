@@ -1,0 +1,138 @@
+//! Reads values from the stores, through a cache.
+//!
+//! The cache is keyed by position, and has only committed rows. Those never change, so nothing is ever invalidated.
+
+use crate::error::{Error, Result};
+use crate::ids::Position;
+use crate::index::Entry;
+use crate::log::Log;
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, Weighter};
+use rustc_hash::FxBuildHasher;
+use yadkv_client::Timestamp;
+use yadkv_planted::{self as planted, Planted};
+
+/// The memory of a cached value apart from its bytes.
+const CACHED_BYTES: u64 = 100;
+/// It is fixed, so that evictions do not depend on the machine.
+const SHARDS: usize = 8;
+/// The part of the cache for values that were read again. The rest keeps new values until their watchers have read them.
+const HOT_SHARE: f64 = 0.75;
+/// One request to the stores ends with the value that reaches either limit.
+const READ_ROWS: usize = 256;
+const READ_BYTES: usize = 1 << 20;
+/// The requests that one call has in flight.
+const READS_MAX: usize = 4;
+
+#[derive(Clone)]
+struct BySize;
+
+impl Weighter<Position, Bytes> for BySize {
+    fn weight(&self, _: &Position, value: &Bytes) -> u64 {
+        CACHED_BYTES + value.len() as u64
+    }
+}
+
+pub(crate) struct Values {
+    cache: Cache<Position, Bytes, BySize, FxBuildHasher>,
+}
+
+impl Values {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        let options = OptionsBuilder::new()
+            .shards(SHARDS)
+            .hot_allocation(HOT_SHARE)
+            .estimated_items_capacity(bytes_max / 1024 + 1)
+            .weight_capacity(bytes_max as u64)
+            .build()
+            .expect("both capacities are set");
+        let lifecycle = DefaultLifecycle::default();
+        Self {
+            cache: Cache::with_options(options, BySize, FxBuildHasher, lifecycle),
+        }
+    }
+
+    pub(crate) fn cached(&self, entry: &Entry) -> Option<Bytes> {
+        if entry.value_bytes() == 0 {
+            return Some(Bytes::new());
+        }
+        self.cache.get(&entry.version.position)
+    }
+
+    pub(crate) fn insert(&self, position: Position, value: &[u8]) {
+        // The value is part of a whole message, which the cache should not keep alive.
+        if !value.is_empty() {
+            self.cache.insert(position, Bytes::copy_from_slice(value));
+        }
+    }
+
+    pub(crate) fn remove(&self, position: Position) {
+        self.cache.remove(&position);
+    }
+
+    /// Returns the entries' values in their order. Their rows must exist at `timestamp`.
+    pub(crate) async fn read(
+        &self,
+        log: &Log,
+        timestamp: Timestamp,
+        entries: &[&Entry],
+    ) -> Result<Vec<Bytes>> {
+        let mut values = Vec::with_capacity(entries.len());
+        // The places in `entries` that each request reads.
+        let mut requests: Vec<Vec<usize>> = Vec::new();
+        let mut bytes = 0;
+        for (place, entry) in entries.iter().enumerate() {
+            if let Some(value) = self.cached(entry) {
+                values.push(value);
+                continue;
+            }
+            values.push(Bytes::new());
+            match requests.last_mut() {
+                Some(last) if last.len() < READ_ROWS && bytes < READ_BYTES => last.push(place),
+                _ => {
+                    requests.push(vec![place]);
+                    bytes = 0;
+                }
+            }
+            bytes += entry.value_bytes();
+        }
+        if requests.is_empty() {
+            return Ok(values);
+        }
+        let reads = stream::iter(requests).map(|places| async move {
+            let keys = places.iter().map(|place| entries[*place].row_key());
+            let found = log.values(timestamp, keys.collect()).await;
+            (places, found)
+        });
+        let mut reads = Box::pin(reads.buffer_unordered(READS_MAX));
+        while let Some((places, found)) = reads.next().await {
+            let found = found.map_err(|error| Error::Stores(error.to_string()))?;
+            for (place, value) in places.into_iter().zip(found) {
+                values[place] = self.accept(entries[place], value)?;
+            }
+        }
+        Ok(values)
+    }
+
+    fn accept(&self, entry: &Entry, value: Option<Bytes>) -> Result<Bytes> {
+        let position = entry.version.position;
+        match value {
+            Some(value) if value.len() == entry.value_bytes() => {
+                self.insert(position, &value);
+                Ok(value)
+            }
+            None if planted::is(Planted::EtcdMissingValueServed) => Ok(Bytes::new()),
+            // The index proves that the key exists. A client that saw it absent or empty would act on that.
+            _ => {
+                let revision = entry.version.put.revision.0;
+                let reason = format!(
+                    "the value at position {position}, of revision {revision}, is missing or has the wrong size"
+                );
+                tracing::error!(key = %entry.key.escape_ascii(), "{reason}");
+                Err(Error::Corrupt(reason))
+            }
+        }
+    }
+}

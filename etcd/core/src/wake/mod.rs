@@ -1,0 +1,160 @@
+//! Tells each watch stream which of its watchers a batch concerns.
+//!
+//! The [`Hub`] stores no events. For a woken watcher it keeps only the first revision that the stream has not asked
+//! about, so a stalled stream costs no memory and slows nobody. Any other watcher is complete up to the hub's revision.
+
+mod spans;
+
+use crate::ids::Revision;
+use crate::index::{Key, Span};
+use crate::limits::WATCHERS_BYTES_MAX;
+use parking_lot::Mutex;
+use spans::Spans;
+use std::collections::BTreeMap;
+use std::task::Waker;
+
+/// The memory of a watcher apart from its keys, in the hub and in its stream.
+const WATCHER_BYTES: usize = 500;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StreamId(u64);
+
+/// The number of a watcher within its stream, which the client may choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WatchId(pub(crate) i64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WatcherKey {
+    pub(crate) stream: StreamId,
+    pub(crate) id: WatchId,
+}
+
+/// What has happened since a stream last asked.
+pub(crate) struct News {
+    /// The first revision with an event, for each watcher that has one up to `revision`.
+    pub(crate) woken: BTreeMap<WatchId, Revision>,
+    pub(crate) revision: Revision,
+}
+
+#[derive(Default)]
+struct Slot {
+    woken: BTreeMap<WatchId, Revision>,
+    waker: Option<Waker>,
+}
+
+/// Its lock is taken after that of the state, if both are needed.
+pub(crate) struct Hub(Mutex<Inner>);
+
+struct Inner {
+    revision: Revision,
+    spans: Spans<WatcherKey>,
+    streams: BTreeMap<StreamId, Slot>,
+    next_stream: u64,
+    bytes: usize,
+}
+
+fn wake(streams: &mut BTreeMap<StreamId, Slot>, watcher: WatcherKey, revision: Revision) {
+    if let Some(slot) = streams.get_mut(&watcher.stream) {
+        slot.woken.entry(watcher.id).or_insert(revision);
+        if let Some(waker) = slot.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+impl Hub {
+    pub(crate) fn new(revision: Revision) -> Self {
+        Self(Mutex::new(Inner {
+            revision,
+            spans: Spans::new(),
+            streams: BTreeMap::new(),
+            next_stream: 0,
+            bytes: 0,
+        }))
+    }
+
+    pub(crate) fn open(&self) -> StreamId {
+        let mut inner = self.0.lock();
+        let stream = StreamId(inner.next_stream);
+        inner.next_stream += 1;
+        inner.streams.insert(stream, Slot::default());
+        stream
+    }
+
+    /// Forgets a stream whose watchers are all removed.
+    pub(crate) fn close(&self, stream: StreamId) {
+        self.0.lock().streams.remove(&stream);
+    }
+
+    /// Wakes a watcher for the events after the returned revision. Returns `None` if there are too many watchers.
+    pub(crate) fn add(&self, watcher: WatcherKey, span: &Span) -> Option<Revision> {
+        let mut inner = self.0.lock();
+        let bytes = inner.bytes + WATCHER_BYTES + span.bytes();
+        if bytes > WATCHERS_BYTES_MAX {
+            return None;
+        }
+        inner.bytes = bytes;
+        inner.spans.insert(span, watcher);
+        Some(inner.revision)
+    }
+
+    pub(crate) fn remove(&self, watcher: WatcherKey, span: &Span) {
+        let mut inner = self.0.lock();
+        inner.bytes -= WATCHER_BYTES + span.bytes();
+        inner.spans.remove(span, watcher);
+        if let Some(slot) = inner.streams.get_mut(&watcher.stream) {
+            slot.woken.remove(&watcher.id);
+        }
+    }
+
+    /// Moves on to a revision, given the keys that have changed since the last one in order.
+    pub(crate) fn publish<'a>(
+        &self,
+        revision: Revision,
+        changes: impl Iterator<Item = (Revision, &'a Key)>,
+    ) {
+        let inner = &mut *self.0.lock();
+        inner.revision = revision;
+        if inner.spans.is_empty() {
+            return;
+        }
+        for (changed_at, key) in changes {
+            inner.spans.visit_once(key, revision, |watcher| {
+                wake(&mut inner.streams, watcher, changed_at);
+            });
+        }
+    }
+
+    /// Moves on to a revision without knowing what has changed.
+    pub(crate) fn publish_unknown(&self, revision: Revision) {
+        let inner = &mut *self.0.lock();
+        if revision > inner.revision {
+            for watcher in inner.spans.watchers() {
+                wake(&mut inner.streams, watcher, inner.revision.next());
+            }
+            inner.revision = revision;
+        }
+    }
+
+    pub(crate) fn take_news(&self, stream: StreamId) -> News {
+        let mut inner = self.0.lock();
+        let slot = inner.streams.get_mut(&stream);
+        let woken = slot.map(|slot| std::mem::take(&mut slot.woken));
+        News {
+            woken: woken.unwrap_or_default(),
+            revision: inner.revision,
+        }
+    }
+
+    /// Returns whether one of the stream's watchers is woken. If not, `waker` is woken with the next one.
+    pub(crate) fn has_news(&self, stream: StreamId, waker: &Waker) -> bool {
+        let mut inner = self.0.lock();
+        let Some(slot) = inner.streams.get_mut(&stream) else {
+            return false;
+        };
+        if slot.woken.is_empty() {
+            slot.waker = Some(waker.clone());
+        }
+        !slot.woken.is_empty()
+    }
+}

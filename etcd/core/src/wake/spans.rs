@@ -1,0 +1,88 @@
+//! Finds the watchers of a key.
+//!
+//! Each span is filed under a prefix that all of its keys have: a single key under itself, and `[pods/, pods0)` under
+//! `pods`. A search therefore looks only under the prefixes of its key.
+
+use crate::ids::Revision;
+use crate::index::Span;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The watchers of one span.
+struct Group<W> {
+    watchers: BTreeSet<W>,
+    /// The last revision of the batch that has last woken them.
+    woken_by: Revision,
+}
+
+pub(super) struct Spans<W> {
+    by_prefix: BTreeMap<Box<[u8]>, BTreeMap<Span, Group<W>>>,
+    /// The number of prefixes with each length.
+    lengths: BTreeMap<usize, usize>,
+}
+
+impl<W: Copy + Ord> Spans<W> {
+    pub(super) fn new() -> Self {
+        Self {
+            by_prefix: BTreeMap::new(),
+            lengths: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_prefix.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, span: &Span, watcher: W) {
+        let prefix = span.common_prefix();
+        let groups = self.by_prefix.entry(prefix.into()).or_default();
+        if groups.is_empty() {
+            *self.lengths.entry(prefix.len()).or_default() += 1;
+        }
+        let group = groups.entry(span.clone()).or_insert_with(|| Group {
+            watchers: BTreeSet::new(),
+            woken_by: Revision::NEVER,
+        });
+        group.watchers.insert(watcher);
+    }
+
+    pub(super) fn remove(&mut self, span: &Span, watcher: W) {
+        let prefix = span.common_prefix();
+        let Some(groups) = self.by_prefix.get_mut(prefix) else {
+            return;
+        };
+        if let Some(group) = groups.get_mut(span) {
+            group.watchers.remove(&watcher);
+            if group.watchers.is_empty() {
+                groups.remove(span);
+            }
+        }
+        if !groups.is_empty() {
+            return;
+        }
+        self.by_prefix.remove(prefix);
+        if let Some(count) = self.lengths.get_mut(&prefix.len()) {
+            *count -= 1;
+            if *count == 0 {
+                self.lengths.remove(&prefix.len());
+            }
+        }
+    }
+
+    /// Visits the watchers of a key, except those that an earlier key of the same batch has reached.
+    pub(super) fn visit_once(&mut self, key: &[u8], batch: Revision, mut visit: impl FnMut(W)) {
+        for (length, _) in self.lengths.range(..=key.len()) {
+            let groups = self.by_prefix.get_mut(&key[..*length]);
+            for (span, group) in groups.into_iter().flatten() {
+                if group.woken_by != batch && span.contains(key) {
+                    group.woken_by = batch;
+                    group.watchers.iter().copied().for_each(&mut visit);
+                }
+            }
+        }
+    }
+
+    pub(super) fn watchers(&self) -> impl Iterator<Item = W> {
+        let groups = self.by_prefix.values().flat_map(BTreeMap::values);
+        groups.flat_map(|group| group.watchers.iter().copied())
+    }
+}

@@ -1,0 +1,85 @@
+//! What applies to a call whichever transport brings it: who may make it, and what ends it early.
+
+use crate::method::{Method, Requests, Responses};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use std::task::Poll;
+use tokio_util::sync::CancellationToken;
+use yadkv_etcd_core::{Code, Error, Front, Result};
+use yadkv_tls::Caller;
+
+pub(crate) struct Call<'a> {
+    pub(crate) front: &'a Front,
+    /// Is cancelled when the front stops.
+    pub(crate) stopping: &'a CancellationToken,
+    pub(crate) caller: &'a Caller,
+    /// The client has sent the metadata `hasleader`, in order to move to another front rather than wait.
+    pub(crate) requires_leader: bool,
+}
+
+impl Call<'_> {
+    pub(crate) async fn run(&self, method: &Method, requests: Requests) -> Result<Responses> {
+        self.admit(method)?;
+        let responding = (method.handler)(self.front.clone(), requests);
+        if !method.is_open_ended {
+            return responding.await;
+        }
+        let mut interruption = self.interruption();
+        let responses = tokio::select! {
+            biased;
+            responses = responding => responses?,
+            error = &mut interruption => return Err(error),
+        };
+        if !method.streams_responses {
+            return Ok(responses);
+        }
+        Ok(until_error(responses, interruption))
+    }
+
+    fn admit(&self, method: &Method) -> Result<()> {
+        if self.caller.only_probes {
+            let reason =
+                "yadkv: this front needs a client certificate for everything but its probes";
+            return Err(Error::relayed(Code::UNAUTHENTICATED, reason));
+        }
+        if method.is_for_fronts && !self.caller.is_node {
+            let reason = "yadkv: only fronts may forward: add this one's name to tls.node_names";
+            return Err(Error::relayed(Code::PERMISSION_DENIED, reason));
+        }
+        if self.requires_leader && !self.front.has_leader() {
+            return Err(Error::NoLeader);
+        }
+        Ok(())
+    }
+
+    fn interruption(&self) -> BoxFuture<'static, Error> {
+        let front = self.front.clone();
+        // A token of its own keeps the streams from contending for one lock at every poll.
+        let stopping = self.stopping.child_token();
+        let requires_leader = self.requires_leader;
+        let interrupted = async move {
+            tokio::select! {
+                () = stopping.cancelled() => Error::Stopped,
+                () = front.leader_lost(), if requires_leader => Error::NoLeader,
+            }
+        };
+        interrupted.boxed()
+    }
+}
+
+/// Ends a stream with its first error, or with the interruption.
+fn until_error(mut responses: Responses, mut interruption: BoxFuture<'static, Error>) -> Responses {
+    let mut has_failed = false;
+    let responses = stream::poll_fn(move |context| {
+        if has_failed {
+            return Poll::Ready(None);
+        }
+        let next = match interruption.poll_unpin(context) {
+            Poll::Ready(error) => Poll::Ready(Some(Err(error))),
+            Poll::Pending => responses.poll_next_unpin(context),
+        };
+        has_failed = matches!(next, Poll::Ready(Some(Err(_))));
+        next
+    });
+    responses.boxed()
+}

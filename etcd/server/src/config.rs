@@ -1,0 +1,131 @@
+//! The settings of `yadkv etcd`.
+
+use bytesize::ByteSize;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use yadkv_proto::limits::check_keyspace_name;
+use yadkv_settings::address;
+
+const MEMORY_MIN: ByteSize = ByteSize::mib(1);
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const RETENTION_MIN: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    /// The front's addresses, keyspace and memory. Give all fronts of a keyspace the same `memory` and `retention`,
+    /// because the leader's apply.
+    pub etcd: EtcdSection,
+    /// TLS towards applications, other fronts and the cluster.
+    pub tls: yadkv_tls::Settings,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct EtcdSection {
+    /// The listen address for applications and other fronts. It is also advertised unless `advertise_addr` is set.
+    pub addr: String,
+    /// The address at which applications and other fronts reach this one, and which `MemberList` reports. Each front
+    /// needs its own.
+    pub advertise_addr: String,
+    /// The addresses of the cluster's PD members.
+    pub pd: Vec<String>,
+    /// The keyspace that holds the data, which is required. It is created if it does not exist, and nothing else may write
+    /// to it.
+    pub keyspace: String,
+    /// The size of the index, at which puts and lease grants fail with etcd's no-space error; at least 1 MiB. A key takes
+    /// about 120 bytes plus its length, and each of its retained versions 100.
+    pub memory: ByteSize,
+    /// The memory for values, in addition to the index. Other values are read from the stores.
+    pub cache: ByteSize,
+    /// The age at which the leader compacts history by itself; at least 1 s. With `0s`, history lasts until a client
+    /// compacts it, as Kubernetes does.
+    #[serde(with = "humantime_serde")]
+    pub retention: Duration,
+    /// The time between the progress notifications of a watcher that has asked for them; at least 10 ms. `0s` means the
+    /// default.
+    #[serde(with = "humantime_serde")]
+    pub progress_interval: Duration,
+}
+
+impl Default for EtcdSection {
+    fn default() -> Self {
+        let core = yadkv_etcd_core::Config::new(String::new());
+        Self {
+            addr: "127.0.0.1:12379".into(),
+            advertise_addr: String::new(),
+            pd: vec!["127.0.0.1:2379".into()],
+            keyspace: String::new(),
+            memory: ByteSize::b(core.index_bytes_max as u64),
+            cache: ByteSize::b(core.cache_bytes as u64),
+            retention: Duration::ZERO,
+            progress_interval: core.progress_interval,
+        }
+    }
+}
+
+/// A setting that is missing or out of range.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(String);
+
+fn refuse(reason: impl Into<String>) -> Result<(), ConfigError> {
+    Err(ConfigError(reason.into()))
+}
+
+impl Config {
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let etcd = &self.etcd;
+        if etcd.keyspace.is_empty() {
+            return refuse("no keyspace is named: add --keyspace NAME");
+        }
+        if let Err(reason) = check_keyspace_name(&etcd.keyspace) {
+            return refuse(format!("etcd.keyspace = {:?}: {reason}", etcd.keyspace));
+        }
+        // Clients that name no keyspace write there.
+        if etcd.keyspace == yadkv_client::DEFAULT_KEYSPACE {
+            return refuse("a front needs a keyspace of its own: choose another than DEFAULT");
+        }
+        if etcd.pd.iter().all(|address| address.is_empty()) {
+            return refuse("no PD member is named: add --pd HOST:PORT");
+        }
+        if let Err(invalid) = address::advertised("etcd", &etcd.advertise_addr, &etcd.addr) {
+            return refuse(invalid.to_string());
+        }
+        if etcd.memory < MEMORY_MIN {
+            return refuse(format!("etcd.memory must be at least {MEMORY_MIN}"));
+        }
+        if !etcd.retention.is_zero() && etcd.retention < RETENTION_MIN {
+            return refuse(format!(
+                "etcd.retention must be 0s or at least {RETENTION_MIN:?}"
+            ));
+        }
+        if !etcd.progress_interval.is_zero() && etcd.progress_interval < PROGRESS_INTERVAL_MIN {
+            return refuse(format!(
+                "etcd.progress_interval must be 0s or at least {PROGRESS_INTERVAL_MIN:?}"
+            ));
+        }
+        if let Some(missing) = self.tls.missing() {
+            return refuse(format!(
+                "{missing} is missing: TLS needs tls.ca, tls.cert and tls.key"
+            ));
+        }
+        if !self.tls.has_valid_interval() {
+            return refuse("tls.reload_interval must be between 10 ms and 1 h");
+        }
+        Ok(())
+    }
+}
+
+impl EtcdSection {
+    pub(crate) fn for_core(&self, url: String) -> yadkv_etcd_core::Config {
+        let mut core = yadkv_etcd_core::Config::new(url);
+        core.index_bytes_max = self.memory.as_u64() as usize;
+        core.cache_bytes = self.cache.as_u64() as usize;
+        core.retention = Some(self.retention).filter(|age| !age.is_zero());
+        if !self.progress_interval.is_zero() {
+            core.progress_interval = self.progress_interval;
+        }
+        core
+    }
+}

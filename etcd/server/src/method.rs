@@ -1,0 +1,186 @@
+//! A call of the API with its message types erased, so that each transport is written and compiled once.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use prost::{Message, Name};
+use tonic::codec::EncodeBuf;
+use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
+use yadkv_etcd_core::{Code, Error, Front, Result};
+
+/// The encoded requests of one call.
+pub(crate) type Requests = BoxStream<'static, Result<Bytes>>;
+pub(crate) type Responses = BoxStream<'static, Result<Box<dyn Response>>>;
+
+/// Any protobuf message.
+pub(crate) trait Response: Send {
+    fn write_to(&self, buffer: &mut EncodeBuf<'_>);
+    fn to_vec(&self) -> Vec<u8>;
+}
+
+impl<T: Message> Response for T {
+    fn write_to(&self, buffer: &mut EncodeBuf<'_>) {
+        buffer.reserve(self.encoded_len());
+        self.encode_raw(buffer);
+    }
+
+    fn to_vec(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+}
+
+type Handler = Box<dyn Fn(Front, Requests) -> BoxFuture<'static, Result<Responses>> + Send + Sync>;
+
+pub(crate) struct Method {
+    /// The path of gRPC's requests.
+    pub(crate) path: &'static str,
+    /// The gateway's paths, below `/v3/`.
+    pub(crate) json_paths: &'static [&'static str],
+    /// The full names of the two messages, if the gateway offers the call.
+    pub(crate) request_name: String,
+    pub(crate) response_name: String,
+    pub(crate) streams_requests: bool,
+    pub(crate) streams_responses: bool,
+    /// Whether the call can last for ever, so that the front must end it when it stops or has no leader.
+    pub(crate) is_open_ended: bool,
+    pub(crate) is_for_fronts: bool,
+    pub(crate) request_bytes_max: usize,
+    pub(crate) handler: Handler,
+}
+
+pub(crate) fn decode<T: Message + Default>(encoded: Bytes) -> Result<T> {
+    T::decode(encoded).map_err(|error| {
+        let reason = error.to_string();
+        // Only transactions nest. The decoder has no kind of error for this.
+        if reason.ends_with("recursion limit reached") {
+            return Error::TooManyOperations;
+        }
+        Error::relayed(Code::INTERNAL, format!("malformed request: {reason}"))
+    })
+}
+
+async fn only_request<T: Message + Default>(mut requests: Requests) -> Result<T> {
+    let first = requests.try_next().await?;
+    // Reading to the end also keeps the transport from resetting a stream that is about to close.
+    match (first, requests.try_next().await?) {
+        (Some(only), None) => decode(only),
+        _ => Err(Error::relayed(
+            Code::INTERNAL,
+            "the call takes exactly one request",
+        )),
+    }
+}
+
+fn erase<T: Message + 'static>(response: T) -> Box<dyn Response> {
+    Box::new(response)
+}
+
+impl Method {
+    fn new(path: &'static str, handler: Handler) -> Self {
+        Self {
+            path,
+            json_paths: &[],
+            request_name: String::new(),
+            response_name: String::new(),
+            streams_requests: false,
+            streams_responses: false,
+            is_open_ended: false,
+            is_for_fronts: false,
+            request_bytes_max: MESSAGE_BYTES_MAX,
+            handler,
+        }
+    }
+
+    fn named<Q: Name, R: Name>(self) -> Self {
+        Self {
+            request_name: Q::full_name(),
+            response_name: R::full_name(),
+            ..self
+        }
+    }
+
+    /// One request and one response, of messages that only gRPC carries.
+    pub(crate) fn foreign<Q, R, F>(path: &'static str, call: fn(Front, Q) -> F) -> Self
+    where
+        Q: Message + Default + 'static,
+        R: Message + 'static,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        let handler = move |front, requests| {
+            let responded = async move {
+                let response = call(front, only_request(requests).await?).await?;
+                Ok(stream::iter([Ok(erase(response))]).boxed())
+            };
+            responded.boxed()
+        };
+        Self::new(path, Box::new(handler))
+    }
+
+    /// One request and one response.
+    pub(crate) fn unary<Q, R, F>(path: &'static str, call: fn(Front, Q) -> F) -> Self
+    where
+        Q: Name + Default + 'static,
+        R: Name + 'static,
+        F: Future<Output = Result<R>> + Send + 'static,
+    {
+        Self::foreign(path, call).named::<Q, R>()
+    }
+
+    /// One request and a stream of responses.
+    pub(crate) fn streaming<Q, R, F>(path: &'static str, call: fn(Front, Q) -> F) -> Self
+    where
+        Q: Name + Default + 'static,
+        R: Name + 'static,
+        F: Future<Output = Result<BoxStream<'static, Result<R>>>> + Send + 'static,
+    {
+        let handler = move |front, requests| {
+            let responded = async move {
+                let responses = call(front, only_request(requests).await?).await?;
+                Ok(responses.map_ok(erase).boxed())
+            };
+            responded.boxed()
+        };
+        Self {
+            streams_responses: true,
+            is_open_ended: true,
+            ..Self::new(path, Box::new(handler)).named::<Q, R>()
+        }
+    }
+
+    /// A stream in each direction.
+    pub(crate) fn duplex<Q, R>(
+        path: &'static str,
+        call: impl Fn(Front, BoxStream<'static, Result<Q>>) -> BoxStream<'static, Result<R>>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Self
+    where
+        Q: Name + Default + 'static,
+        R: Name + 'static,
+    {
+        let handler = move |front, requests: Requests| {
+            let requests = requests.map(|encoded| decode(encoded?));
+            let responses = call(front, requests.boxed()).map_ok(erase);
+            std::future::ready(Ok(responses.boxed())).boxed()
+        };
+        Self {
+            streams_requests: true,
+            streams_responses: true,
+            is_open_ended: true,
+            ..Self::new(path, Box::new(handler)).named::<Q, R>()
+        }
+    }
+
+    pub(crate) fn json(self, json_paths: &'static [&'static str]) -> Self {
+        Self { json_paths, ..self }
+    }
+
+    pub(crate) fn open_ended(self) -> Self {
+        Self {
+            is_open_ended: true,
+            ..self
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The calls that a front serves.
+
+use crate::method::Method;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
+use yadkv_etcd_core::proto::etcdserverpb::{
+    AuthStatusRequest, AuthenticateRequest, AuthenticateResponse, DefragmentRequest,
+    DefragmentResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusRequest,
+};
+use yadkv_etcd_core::{Error, Front, Result};
+
+/// The call with which followers send commands to the leader.
+pub(crate) const FORWARD: &str = "/yadkv.etcd.Front/Forward";
+/// The keep-alives of one stream that wait for the leader together. The stream then stops reading.
+const KEEP_ALIVES_MAX: usize = 1024;
+
+/// Declares a unary call that a method of the front serves.
+macro_rules! unary {
+    ($path:literal, $method:ident) => {
+        Method::unary($path, |front: Front, request| async move {
+            front.$method(request).await
+        })
+    };
+}
+
+pub(crate) fn all() -> Vec<Method> {
+    [keys(), leases(), coordination(), administration()]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+/// Explains why a path of gRPC or of the gateway has no call, if etcd has one there.
+pub(crate) fn unimplemented(path: &str) -> Option<Error> {
+    let path = path.to_ascii_lowercase();
+    let has = |words: &[&str]| words.iter().any(|word| path.contains(word));
+    let reason = if has(&["/etcdserverpb.auth/", "/auth/"]) {
+        "yadkv: users and roles are not implemented: use TLS with client certificates"
+    } else if has(&["/etcdserverpb.cluster/", "/cluster/member/"]) {
+        "yadkv: member changes are not implemented: a front joins by starting, and leaves by stopping"
+    } else if has(&["maintenance/snapshot"]) {
+        "yadkv: snapshots are not implemented: back the keyspace up with `yadkv backup`"
+    } else if has(&["maintenance/moveleader", "maintenance/transfer-leadership"]) {
+        "yadkv: moving the leader is not implemented: a front hands over when it stops"
+    } else if has(&["maintenance/hash", "maintenance/downgrade"]) {
+        "yadkv: hashes and downgrades are not implemented, because a front has no data of its own"
+    } else {
+        return None;
+    };
+    Some(Error::Unimplemented(reason))
+}
+
+fn keys() -> Vec<Method> {
+    vec![
+        unary!("/etcdserverpb.KV/Range", range).json(&["kv/range"]),
+        unary!("/etcdserverpb.KV/Put", put).json(&["kv/put"]),
+        unary!("/etcdserverpb.KV/DeleteRange", delete_range).json(&["kv/deleterange"]),
+        unary!("/etcdserverpb.KV/Txn", txn).json(&["kv/txn"]),
+        unary!("/etcdserverpb.KV/Compact", compact).json(&["kv/compaction"]),
+        Method::streaming(
+            "/etcdserverpb.KV/RangeStream",
+            |front, request| async move { front.range_stream(request).await },
+        ),
+        Method::duplex("/etcdserverpb.Watch/Watch", |front, requests| {
+            front.watch(requests)
+        })
+        .json(&["watch"]),
+    ]
+}
+
+fn leases() -> Vec<Method> {
+    vec![
+        unary!("/etcdserverpb.Lease/LeaseGrant", lease_grant).json(&["lease/grant"]),
+        unary!("/etcdserverpb.Lease/LeaseRevoke", lease_revoke)
+            .json(&["lease/revoke", "kv/lease/revoke"]),
+        unary!("/etcdserverpb.Lease/LeaseTimeToLive", lease_time_to_live)
+            .json(&["lease/timetolive", "kv/lease/timetolive"]),
+        unary!("/etcdserverpb.Lease/LeaseLeases", lease_leases)
+            .json(&["lease/leases", "kv/lease/leases"]),
+        Method::duplex("/etcdserverpb.Lease/LeaseKeepAlive", keep_alive).json(&["lease/keepalive"]),
+    ]
+}
+
+fn keep_alive(
+    front: Front,
+    requests: BoxStream<'static, Result<LeaseKeepAliveRequest>>,
+) -> BoxStream<'static, Result<LeaseKeepAliveResponse>> {
+    let renewals = requests.map_ok(move |request| {
+        let front = front.clone();
+        async move { front.lease_keep_alive(request).await }
+    });
+    renewals.try_buffered(KEEP_ALIVES_MAX).boxed()
+}
+
+fn coordination() -> Vec<Method> {
+    vec![
+        unary!("/v3lockpb.Lock/Lock", lock)
+            .json(&["lock/lock"])
+            .open_ended(),
+        unary!("/v3lockpb.Lock/Unlock", unlock).json(&["lock/unlock"]),
+        unary!("/v3electionpb.Election/Campaign", campaign)
+            .json(&["election/campaign"])
+            .open_ended(),
+        unary!("/v3electionpb.Election/Proclaim", proclaim).json(&["election/proclaim"]),
+        unary!("/v3electionpb.Election/Leader", election_leader).json(&["election/leader"]),
+        unary!("/v3electionpb.Election/Resign", resign_election).json(&["election/resign"]),
+        Method::streaming(
+            "/v3electionpb.Election/Observe",
+            |front, request| async move { Ok(front.observe(request)) },
+        )
+        .json(&["election/observe"]),
+    ]
+}
+
+fn administration() -> Vec<Method> {
+    let forward = Method::foreign(FORWARD, |front, request| async move {
+        Ok(front.forwarded(request).await)
+    });
+    vec![
+        Method {
+            is_for_fronts: true,
+            // A call ends with the command that reaches 1 MiB.
+            request_bytes_max: 2 * MESSAGE_BYTES_MAX,
+            ..forward
+        },
+        unary!("/etcdserverpb.Cluster/MemberList", member_list).json(&["cluster/member/list"]),
+        Method::unary(
+            "/etcdserverpb.Maintenance/Status",
+            |front, _: StatusRequest| async move { Ok(front.status()) },
+        )
+        .json(&["maintenance/status"]),
+        Method::unary(
+            "/etcdserverpb.Maintenance/Alarm",
+            |front, request| async move { front.alarm(&request) },
+        )
+        .json(&["maintenance/alarm"]),
+        // The stores reclaim space by themselves.
+        Method::unary(
+            "/etcdserverpb.Maintenance/Defragment",
+            |_, _: DefragmentRequest| async { Ok(DefragmentResponse {}) },
+        )
+        .json(&["maintenance/defragment"]),
+        Method::unary(
+            "/etcdserverpb.Auth/AuthStatus",
+            |front, _: AuthStatusRequest| async move { Ok(front.auth_status()) },
+        )
+        .json(&["auth/status"]),
+        // Clients that are given a password go on without one after this error.
+        Method::unary(
+            "/etcdserverpb.Auth/Authenticate",
+            |_, _: AuthenticateRequest| async {
+                Err::<AuthenticateResponse, _>(Error::AuthNotEnabled)
+            },
+        )
+        .json(&["auth/authenticate"]),
+        Method::foreign("/grpc.health.v1.Health/Check", check_health),
+    ]
+}
+
+async fn check_health(front: Front, _: HealthCheckRequest) -> Result<HealthCheckResponse> {
+    let status = if front.has_leader() {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::NotServing
+    };
+    Ok(HealthCheckResponse {
+        status: status.into(),
+    })
+}

@@ -1,0 +1,144 @@
+//! Starts and stops a front.
+
+use crate::config::Config;
+use crate::listener;
+use crate::peers::GrpcPeers;
+use crate::routing::Routes;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpSocket;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+use yadkv_client::grpc::GrpcRuntime;
+use yadkv_client::{Api, Client, Options};
+use yadkv_etcd_core::{Fatal, Front};
+use yadkv_tls::{LoadError, Protocol, Tls};
+
+/// The SDK's deadline for one call. It outlasts an election in the stores, and ends before a client's request does.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest wait for the batch with which a stopping leader hands over.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
+const BACKLOG: u32 = 4096;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ServerError {
+    #[error("cannot listen on {address} (is it in use? choose another --addr): {source}")]
+    Listen { address: String, source: io::Error },
+    #[error("TLS: {0}")]
+    Tls(#[from] LoadError),
+    #[error(transparent)]
+    Cluster(#[from] yadkv_client::Error),
+    #[error(transparent)]
+    Log(#[from] Fatal),
+}
+
+/// A front that has its port, and does not accept connections yet.
+///
+/// It listens only once it has loaded the log. Until then, clients are refused at once and use another front.
+pub struct Server {
+    config: Config,
+    socket: TcpSocket,
+    url: String,
+    tls: Tls,
+    runtime: Arc<GrpcRuntime>,
+}
+
+impl Server {
+    /// Binds the port and loads the certificates. The settings must be valid.
+    pub async fn bind(config: Config) -> Result<Self, ServerError> {
+        let etcd = &config.etcd;
+        let socket = bind(&etcd.addr).await.map_err(listen_error(&etcd.addr))?;
+        let mut address = etcd.advertise_addr.clone();
+        if address.is_empty() {
+            let port = socket
+                .local_addr()
+                .map_err(listen_error(&etcd.addr))?
+                .port();
+            let host = etcd.addr.rsplit_once(':').map_or("", |(host, _)| host);
+            address = format!("{host}:{port}");
+        }
+        let tls = Tls::server(&config.tls)?;
+        tls.require_address(&address)?;
+        Ok(Self {
+            url: format!("{}://{address}", tls.scheme()),
+            runtime: Arc::new(GrpcRuntime::new(tls.clone())),
+            config,
+            socket,
+            tls,
+        })
+    }
+
+    /// Connects to the front's keyspace.
+    pub async fn connect(&self) -> Result<Client, yadkv_client::Error> {
+        let etcd = &self.config.etcd;
+        let options = Options {
+            api: Api::V2 {
+                keyspace: etcd.keyspace.clone(),
+            },
+            timeout: CLUSTER_TIMEOUT,
+            ..Options::default()
+        };
+        Client::connect_with(self.runtime.clone(), &etcd.pd, options).await
+    }
+
+    /// Loads the log and serves until `stop` is cancelled. A leader then hands over, and open calls may finish.
+    pub async fn serve(self, client: Client, stop: CancellationToken) -> Result<(), ServerError> {
+        let etcd = &self.config.etcd;
+        let opening = Front::open(etcd.for_core(self.url.clone()), client, self.runtime);
+        let Some(front) = stop.run_until_cancelled(opening).await.transpose()? else {
+            return Ok(());
+        };
+        let socket = self
+            .socket
+            .listen(BACKLOG)
+            .map_err(listen_error(&etcd.addr))?;
+        let incoming = self.tls.incoming(socket, Protocol::Both);
+        tracing::info!(
+            url = self.url,
+            keyspace = etcd.keyspace,
+            "serving etcd's API"
+        );
+        let peers = GrpcPeers::new(self.tls);
+        let running = front.clone();
+        // It is a task of its own, so that it runs on the threads that serve the requests.
+        let running = tokio::spawn(async move { running.run(&peers).await });
+        let stopping = CancellationToken::new();
+        let routes = Routes::new(front.clone(), stopping.clone());
+        let serving = listener::serve(incoming, routes, stopping.clone());
+        let leaving = async {
+            stop.cancelled().await;
+            if tokio::time::timeout(RESIGN_TIMEOUT, front.resign())
+                .await
+                .is_err()
+            {
+                tracing::warn!("cannot hand over: another front takes over after its usual delay");
+            }
+            stopping.cancel();
+        };
+        tokio::select! {
+            // A panic ends the process, so the task has no other error.
+            Ok(fatal) = AbortOnDropHandle::new(running) => Err(fatal.into()),
+            _ = async { tokio::join!(serving, leaving) } => Ok(()),
+        }
+    }
+}
+
+fn listen_error(address: &str) -> impl FnOnce(io::Error) -> ServerError {
+    let address = address.to_owned();
+    |source| ServerError::Listen { address, source }
+}
+
+async fn bind(address: &str) -> io::Result<TcpSocket> {
+    let resolved = tokio::net::lookup_host(address).await?.next();
+    let resolved = resolved.ok_or_else(|| io::Error::other("the name has no address"))?;
+    let socket = if resolved.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        TcpSocket::new_v6()?
+    };
+    // A restarted front must not wait for its old connections to time out.
+    socket.set_reuseaddr(true)?;
+    socket.bind(resolved)?;
+    Ok(socket)
+}
