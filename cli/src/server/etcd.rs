@@ -15,7 +15,7 @@ use yadkv_etcd::config::Config;
 
 /// The pause between attempts to reach the cluster, which may start after the front.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The attempts to create the keyspace. One fails if another front creates it at the same time, or PD has no leader.
+/// The attempts to create the keyspace. They fail until the stores have joined.
 const CREATIONS_MAX: u32 = 30;
 
 /// Flags of `yadkv etcd`.
@@ -74,30 +74,31 @@ pub(crate) async fn run(args: EtcdArgs) -> CliResult {
 /// Waits for the cluster, and creates the keyspace if it does not exist.
 async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
     let mut creations = 0;
+    let mut last_failure: Option<CliError> = None;
     loop {
         match server.connect().await {
             Ok(client) => return Ok(client),
             Err(Error::UnknownKeyspace(name)) => {
-                creations += 1;
-                match new_keyspace::create(&endpoints(config)?, &name).await {
-                    Ok(_) => {
-                        tracing::info!(keyspace = name, "created the keyspace");
-                        continue;
-                    }
-                    Err(failure) if creations >= CREATIONS_MAX => {
+                // A failure counts only now, because it may have meant that another front was faster.
+                if let Some(failure) = last_failure.take() {
+                    if creations >= CREATIONS_MAX {
                         return Err(CliError(format!(
                             "cannot create it: {failure}. An admin can run `yadkv ctl keyspace create {name}`"
                         )));
                     }
-                    Err(failure) => tracing::warn!(%failure, "cannot create the keyspace yet"),
+                    tracing::warn!(%failure, "cannot create the keyspace yet");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    continue;
                 }
+                creations += 1;
+                last_failure = new_keyspace::create(&endpoints(config)?, &name).await.err();
             }
             Err(error @ Error::Unavailable { .. }) => {
                 tracing::warn!(%error, pd = config.etcd.pd.join(","), "waiting for PD");
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error) => return Err(CliError(error.to_string())),
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

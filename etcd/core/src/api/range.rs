@@ -5,7 +5,8 @@ use super::page_counts::Remainder;
 use crate::error::{Error, Result};
 use crate::ids::Revision;
 use crate::index::Span;
-use crate::kv::{Selection, validate};
+use crate::kv::{Chunk, Selection, validate};
+use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
 };
@@ -15,8 +16,11 @@ use yadkv_client::Timestamp;
 
 /// The keys that a walk visits before it lets the next batch be applied.
 const VISITS_PER_LOCK: usize = 4096;
-/// A message of a stream ends with the key that reaches this size.
-const CHUNK_BYTES: usize = 1 << 20;
+/// The first message of a stream is small, as etcd's is. Each later one may have twice as many keys.
+const FIRST_CHUNK: Chunk = Chunk {
+    keys: 10,
+    bytes: 1 << 20,
+};
 /// A walk of the latest revision starts again if the index is trimmed past it, at most this often.
 const RESTARTS_MAX: usize = 3;
 
@@ -26,6 +30,7 @@ struct Walk {
     header: ResponseHeader,
     /// A snapshot that has the values of the selection's revision.
     timestamp: Timestamp,
+    chunk: Chunk,
 }
 
 impl Front {
@@ -37,7 +42,7 @@ impl Front {
         let mut restarts = 0;
         let mut walk = loop {
             let mut walk = self.begin_walk(request.clone())?;
-            match self.advance(&mut walk, usize::MAX).await {
+            match self.advance(&mut walk).await {
                 Ok(()) => break walk,
                 // The client has named no revision, so a newer one is as good.
                 Err(Error::Compacted) if request.revision <= 0 && restarts < RESTARTS_MAX => {
@@ -58,7 +63,7 @@ impl Front {
     ) -> Result<BoxStream<'static, Result<RangeStreamResponse>>> {
         validate::range(&request)?;
         let shape = Selection::new(request.clone(), Revision::FIRST);
-        if !shape.is_in_key_order() {
+        if !shape.is_in_key_order() && request.sort_order() != SortOrder::None {
             let reason = "RangeStream does not support custom sort orders";
             return Err(Error::Unimplemented(reason));
         }
@@ -69,7 +74,11 @@ impl Front {
         if !request.serializable {
             self.node.barrier().await?;
         }
-        let walk = self.begin_walk(request)?;
+        let mut walk = self.begin_walk(request)?;
+        // etcd accepts a sort target without an order. The first key is then known only at the end.
+        if shape.is_in_key_order() {
+            walk.chunk = FIRST_CHUNK;
+        }
         let front = self.clone();
         let chunks = stream::try_unfold(Some(walk), move |walk| {
             let front = front.clone();
@@ -93,7 +102,8 @@ impl Front {
             state.check_readable(walk.selection.revision())?;
             walk.timestamp = state.timestamp;
         }
-        self.advance(walk, CHUNK_BYTES).await?;
+        self.advance(walk).await?;
+        walk.chunk.keys = walk.chunk.keys.saturating_mul(2);
         self.take_response(walk).await
     }
 
@@ -114,11 +124,12 @@ impl Front {
             selection,
             header: state.header(self.node.member_id),
             timestamp: state.timestamp,
+            chunk: Chunk::WHOLE,
         })
     }
 
-    /// Walks until the selection is complete or has `bytes_max`.
-    async fn advance(&self, walk: &mut Walk, bytes_max: usize) -> Result<()> {
+    /// Walks until the selection is complete or fills a chunk.
+    async fn advance(&self, walk: &mut Walk) -> Result<()> {
         let selection = &mut walk.selection;
         loop {
             {
@@ -127,9 +138,9 @@ impl Front {
                 if selection.revision() < state.head.cleaning {
                     return Err(Error::Compacted);
                 }
-                selection.advance(&state.index, VISITS_PER_LOCK, bytes_max)?;
+                selection.advance(&state.index, VISITS_PER_LOCK, walk.chunk)?;
             }
-            if selection.is_complete() || selection.bytes() >= bytes_max {
+            if selection.is_complete() || selection.fills(walk.chunk) {
                 return Ok(());
             }
             yield_now().await;

@@ -1,7 +1,7 @@
 //! Finds the rows that the cleaner may delete.
 //!
-//! A row is garbage once it was superseded **before** the compaction revision, so the events at that revision keep their
-//! previous values. Deletions and revocations supersede themselves.
+//! A row is garbage once it was superseded **before** the compaction revision, so the events at that revision can still be
+//! derived. Deletions and revocations supersede themselves.
 //!
 //! The rows of a pass must be deleted in log order, because a front may load the log between any two transactions:
 //!

@@ -31,7 +31,8 @@ pub(crate) struct Interest {
     pub(crate) span: Span,
     pub(crate) puts: bool,
     pub(crate) deletions: bool,
-    pub(crate) previous: bool,
+    /// The events after this revision come with the version that they replace.
+    pub(crate) previous_after: Option<Revision>,
 }
 
 /// An event, before its values are read.
@@ -75,7 +76,10 @@ impl Event {
         }
         let is_creation = version.put.create_revision == self.revision;
         let mut previous = None;
-        if interest.previous && !is_creation {
+        let wants_previous = interest
+            .previous_after
+            .is_some_and(|after| self.revision > after);
+        if wants_previous && !is_creation {
             previous = visible(versions, self.revision.previous());
         }
         Some(Change {

@@ -3,7 +3,7 @@
 use super::allowance::Allowance;
 use super::draft::{Draft, Operation};
 use super::plan::{Plan, Step};
-use super::selection::Selection;
+use super::selection::{Chunk, Selection};
 use super::staged::Staged;
 use crate::error::{Error, Result};
 use crate::ids::{LeaseId, Revision};
@@ -57,7 +57,7 @@ fn range(
     allowance: &mut Allowance,
 ) -> Result<Operation> {
     let mut selection = Selection::new(request.clone(), revision);
-    allowance.visit(selection.advance(index, usize::MAX, usize::MAX)?)?;
+    allowance.visit(selection.advance(index, usize::MAX, Chunk::WHOLE)?)?;
     allowance.hold(selection.bytes())?;
     Ok(Operation::Range {
         revision,

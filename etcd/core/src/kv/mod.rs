@@ -17,5 +17,5 @@ pub(crate) mod validate;
 
 pub(crate) use draft::Draft;
 pub(crate) use plan::{Blocked, View, plan};
-pub(crate) use selection::Selection;
+pub(crate) use selection::{Chunk, Selection};
 pub(crate) use staged::Staged;

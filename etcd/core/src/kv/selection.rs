@@ -12,6 +12,20 @@ use std::cmp::Ordering;
 /// A sorted selection with a limit is cut back to it once it has this many entries beyond twice the limit.
 const SORT_SLACK: usize = 1024;
 
+/// The part of a range that one message carries. It ends with the key that reaches either size.
+#[derive(Clone, Copy)]
+pub(crate) struct Chunk {
+    pub(crate) keys: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Chunk {
+    pub(crate) const WHOLE: Self = Self {
+        keys: usize::MAX,
+        bytes: usize::MAX,
+    };
+}
+
 pub(crate) struct Selection {
     request: RangeRequest,
     span: Span,
@@ -119,12 +133,17 @@ impl Selection {
         limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX)
     }
 
-    /// Walks on until it has visited `visits_max` keys or holds `bytes_max`, and returns the number of visited keys.
+    /// Returns whether the entries so far fill a chunk.
+    pub(crate) fn fills(&self, chunk: Chunk) -> bool {
+        self.entries.len() >= chunk.keys || self.bytes >= chunk.bytes
+    }
+
+    /// Walks on until it has visited `visits_max` keys or fills the chunk, and returns the number of visited keys.
     pub(crate) fn advance(
         &mut self,
         index: &Index,
         visits_max: usize,
-        bytes_max: usize,
+        chunk: Chunk,
     ) -> Result<usize> {
         let after = self.after.take();
         let keys = index
@@ -139,7 +158,7 @@ impl Selection {
             if self.known_count.is_some() && self.has_more() {
                 break;
             }
-            if visits >= visits_max || self.bytes >= bytes_max {
+            if visits >= visits_max || self.fills(chunk) {
                 self.after = Some(key.clone());
                 return Ok(visits);
             }

@@ -63,13 +63,15 @@ impl Watchers {
         let span = span.detached();
         let id = self.choose_id(WatchId(request.watch_id))?;
         let created_at = self.node.hub.add(self.key(id), &span).ok_or(TOO_MANY)?;
+        // As in etcd, the events at the compaction revision lack their previous values. Kubernetes then lists again.
+        let compacted = self.node.state.read().head.compacted;
         let wants = |filter: FilterType| !request.filters.contains(&filter.into());
         let watcher = Watcher {
             interest: Interest {
                 span,
                 puts: wants(FilterType::Noput),
                 deletions: wants(FilterType::Nodelete),
-                previous: request.prev_kv,
+                previous_after: request.prev_kv.then_some(compacted),
             },
             start: Revision(request.start_revision),
             created_at,
