@@ -2,7 +2,7 @@
 //!
 //! | subject | modules |
 //! |---|---|
-//! | servers | [`Cluster`], [`Process`], [`shared_cluster`], [`access`], [`certificates`], [`mock_stores`] |
+//! | servers | [`Cluster`], [`Process`], [`fronts`], [`shared_cluster`], [`access`], [`certificates`], [`mock_stores`] |
 //! | workloads | [`workers`], [`load`], [`recorder`], [`bank`], [`hot_region`], [`demo`], [`watch`] |
 //! | faults | [`random_faults`], [`network`], [`clocks`], [`disk`], [`stall`], [`repair`], [`doctor`] |
 //! | administration | [`regions`], [`scatter`], [`backup`] |
@@ -20,6 +20,7 @@ mod cluster;
 pub mod demo;
 pub mod disk;
 pub mod doctor;
+pub mod fronts;
 pub mod hot_region;
 pub mod http;
 pub mod load;

@@ -59,6 +59,11 @@ impl Process {
         for setting in settings {
             args.extend(["--set".into(), setting.clone()]);
         }
+        Self::new(folder, name, address, args)
+    }
+
+    /// Configures a process that runs `yadkv` with these arguments, and logs to a file in `folder`.
+    pub(crate) fn new(folder: &Path, name: String, address: &str, args: Vec<String>) -> Self {
         Self {
             log: folder.join(format!("{name}.log")),
             name,

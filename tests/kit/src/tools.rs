@@ -8,13 +8,22 @@ use std::process::Command;
 /// # Panics
 /// Panics with the command that installs the program if it is missing.
 pub fn command(name: &str) -> Command {
+    find(name, "make setup-ecosystem")
+}
+
+/// Does the same as [`command`] for a program that only the long tests need.
+pub fn long_test_command(name: &str) -> Command {
+    find(name, "make setup-long")
+}
+
+fn find(name: &str, installer: &str) -> Command {
     let installed = repository("target/tools/bin");
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::iter::once(installed).chain(std::env::split_paths(&path));
     let mut candidates = folders.map(|folder| folder.join(name));
     match candidates.find(|candidate| candidate.is_file()) {
         Some(program) => Command::new(program),
-        None => panic!("{name} is not installed: run `make setup-ecosystem`"),
+        None => panic!("{name} is not installed: run `{installer}`"),
     }
 }
 
