@@ -1,7 +1,7 @@
 //! Static checks of the Dockerfile and all shell scripts, and tests of the image's health check.
 
-use crate::deploy::daemon::Daemon;
 use crate::deploy::files::{below, manifest, output_text, root, run, text, version};
+use crate::support::daemon::Daemon;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};

@@ -3,7 +3,6 @@
 //! Each check also has a test that injects an error and expects it to be reported.
 
 mod compose;
-mod daemon;
 mod files;
 mod hand_over;
 mod helm;

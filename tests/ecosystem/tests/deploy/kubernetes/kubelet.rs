@@ -1,9 +1,9 @@
 //! Stands in for the scheduler and the kubelets of one namespace. It acts only while a test waits through it.
 
 use super::WAIT;
-use super::control_plane::ControlPlane;
 use super::pod::{Pod, State, Surroundings, items, text};
-use crate::deploy::daemon::Daemon;
+use crate::support::control_plane::ControlPlane;
+use crate::support::daemon::Daemon;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,12 +1,11 @@
 //! Applies the manifests and the chart to a real control plane, and runs the pods that it creates as local processes.
 
-mod control_plane;
 mod kubelet;
 mod pod;
 mod procedures;
 
 use crate::deploy::helm::{OTHER_VALUES, template};
-use control_plane::ControlPlane;
+use crate::support::control_plane::ControlPlane;
 use kubelet::Kubelet;
 use std::time::Duration;
 use yadkv_test_kit::assert_has;

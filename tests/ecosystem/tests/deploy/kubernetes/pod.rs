@@ -9,8 +9,8 @@
 //!
 //! A container that exits is not restarted, so a test cannot pass by way of a crash loop.
 
-use super::control_plane::ControlPlane;
-use crate::deploy::daemon::Daemon;
+use crate::support::control_plane::ControlPlane;
+use crate::support::daemon::Daemon;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,10 +1,10 @@
 //! Runs the manual's procedures, one after another, on a cluster with TLS.
 
-use super::control_plane::ControlPlane;
 use super::kubelet::Kubelet;
 use super::{DEPLOY, WAIT};
-use crate::deploy::daemon::Daemon;
 use crate::deploy::manual;
+use crate::support::control_plane::ControlPlane;
+use crate::support::daemon::Daemon;
 use serde_json::{Value, json};
 use yadkv_test_kit::certificates::NODE;
 use yadkv_test_kit::{assert_has, eventually};

@@ -1,7 +1,7 @@
 //! A Kubernetes control plane on loopback: etcd, the API server, and the controllers that create pods. It has no
-//! scheduler and no kubelet, for which [`super::kubelet`] stands in.
+//! scheduler and no kubelet, so nothing runs its pods.
 
-use crate::deploy::daemon::Daemon;
+use crate::support::daemon::Daemon;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use yadkv_test_kit::certificates::Certificates;
 use yadkv_test_kit::{eventually, free_addresses, outcome, tools};
 
-pub(super) struct ControlPlane {
+pub(crate) struct ControlPlane {
     daemons: Vec<Daemon>,
     /// The address of the API server.
     api: String,
@@ -19,16 +19,30 @@ pub(super) struct ControlPlane {
 }
 
 impl ControlPlane {
-    pub(super) fn start() -> Self {
-        let [etcd, peer, api] = &free_addresses(3)[..] else {
+    /// Starts a control plane with an etcd of its own, and the controllers that the deployment files need.
+    pub(crate) fn start() -> Self {
+        let [etcd, peer] = &free_addresses(2)[..] else {
             unreachable!()
         };
-        let mut plane = Self {
+        let mut plane = Self::new();
+        plane.run("kube-etcd", &format!(
+            "--data-dir=etcd --listen-client-urls=http://{etcd} --advertise-client-urls=http://{etcd} \
+             --listen-peer-urls=http://{peer} --initial-advertise-peer-urls=http://{peer} --initial-cluster=default=http://{peer}"
+        ));
+        plane.start_api_server(&format!("--etcd-servers=http://{etcd}"));
+        plane.start_controllers("statefulset,serviceaccount,disruption,job,garbagecollector");
+        plane
+    }
+
+    /// Creates the certificates and the client's configuration, but starts nothing.
+    pub(crate) fn new() -> Self {
+        let api = free_addresses(1).remove(0);
+        let plane = Self {
             daemons: Vec::new(),
             api: api.clone(),
             folder: TempDir::new().unwrap(),
         };
-        let (host, port) = api.split_once(':').unwrap();
+        let (host, _) = api.split_once(':').unwrap();
         Certificates::new(plane.folder().to_owned(), vec![host.into()]);
         let config = serde_json::json!({
             "apiVersion": "v1",
@@ -39,30 +53,38 @@ impl ControlPlane {
             "users": [{ "name": "test", "user": { "client-certificate": "client.pem", "client-key": "client-key.pem" } }],
         });
         fs::write(plane.folder().join("config"), config.to_string()).unwrap();
-        plane.run("kube-etcd", &format!(
-            "--data-dir=etcd --listen-client-urls=http://{etcd} --advertise-client-urls=http://{etcd} \
-             --listen-peer-urls=http://{peer} --initial-advertise-peer-urls=http://{peer} --initial-cluster=default=http://{peer}"
-        ));
-        plane.run("kube-apiserver", &format!(
-            "--etcd-servers=http://{etcd} --bind-address={host} --advertise-address={host} --secure-port={port} \
+        plane
+    }
+
+    /// Starts the API server and waits until it is ready. The flags must name its etcd.
+    pub(crate) fn start_api_server(&mut self, flags: &str) {
+        let (host, port) = self.api.split_once(':').unwrap();
+        self.run("kube-apiserver", &format!(
+            "{flags} --bind-address={host} --advertise-address={host} --secure-port={port} \
              --endpoint-reconciler-type=none --service-cluster-ip-range=10.0.0.0/24 --authorization-mode=AlwaysAllow \
              --feature-gates=PodTopologyLabelsAdmission=true \
              --client-ca-file=ca.pem --tls-cert-file=server.pem --tls-private-key-file=server-key.pem \
              --service-account-issuer=test --service-account-key-file=server.pem --service-account-signing-key-file=server-key.pem"
         ));
         eventually("the API server is ready", Duration::from_secs(180), || {
-            plane.try_kubectl("get --raw=/readyz").ok()
+            self.try_kubectl("get --raw=/readyz").ok()
         });
-        plane.run("kube-controller-manager", "--kubeconfig=config --secure-port=0 --leader-elect=false --controllers=statefulset,serviceaccount,disruption,job,garbagecollector");
-        plane
     }
 
-    pub(super) fn folder(&self) -> &Path {
+    /// Starts the controller manager with a comma-separated list of controllers.
+    pub(crate) fn start_controllers(&mut self, controllers: &str) {
+        let flags = format!(
+            "--kubeconfig=config --secure-port=0 --leader-elect=false --controllers={controllers}"
+        );
+        self.run("kube-controller-manager", &flags);
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
     /// Returns a command that knows no cluster but this one.
-    pub(super) fn command(&self, program: &str, args: &str) -> Command {
+    pub(crate) fn command(&self, program: &str, args: &str) -> Command {
         let mut command = tools::command(program);
         command
             .args(args.split_whitespace())
@@ -80,13 +102,20 @@ impl ControlPlane {
             .insert(0, Daemon::start(&mut self.command(program, args), log));
     }
 
-    /// Sends a request to the API server, which takes a fraction of the time that starting `kubectl` does.
-    pub(super) fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
+    /// Returns a `curl` command for a path of the API server.
+    pub(crate) fn curl(&self, path: &str) -> Command {
         let mut curl = self.command(
             "curl",
             "--silent --show-error --fail --cacert ca.pem --cert client.pem --key client-key.pem",
         );
-        curl.args(["--request", method, &format!("https://{}{path}", self.api)]);
+        curl.arg(format!("https://{}{path}", self.api));
+        curl
+    }
+
+    /// Sends a request to the API server, which takes a fraction of the time that starting `kubectl` does.
+    pub(crate) fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
+        let mut curl = self.curl(path);
+        curl.args(["--request", method]);
         if !body.is_null() {
             let kind = match method {
                 "PATCH" => "Content-Type: application/merge-patch+json",
@@ -97,22 +126,22 @@ impl ControlPlane {
         outcome(&curl.output().unwrap()).map(|text| serde_json::from_str(&text).unwrap())
     }
 
-    pub(super) fn try_kubectl(&self, args: &str) -> Result<String, String> {
+    pub(crate) fn try_kubectl(&self, args: &str) -> Result<String, String> {
         outcome(&self.command("kubectl", args).output().unwrap())
     }
 
     #[track_caller]
-    pub(super) fn kubectl(&self, args: &str) -> String {
+    pub(crate) fn kubectl(&self, args: &str) -> String {
         self.try_kubectl(args).unwrap()
     }
 
     #[track_caller]
-    pub(super) fn get(&self, namespace: &str, what: &str) -> Value {
+    pub(crate) fn get(&self, namespace: &str, what: &str) -> Value {
         serde_json::from_str(&self.kubectl(&format!("-n {namespace} get {what} -o json"))).unwrap()
     }
 
     #[track_caller]
-    pub(super) fn helm(&self, args: &str) -> String {
+    pub(crate) fn helm(&self, args: &str) -> String {
         outcome(&self.command("helm", args).output().unwrap()).unwrap()
     }
 }
