@@ -11,6 +11,7 @@ mod console;
 mod cross_site;
 mod deploy;
 mod disks;
+mod etcd;
 mod hot_keys;
 mod juicefs;
 mod lock_cleanup;
