@@ -3,7 +3,9 @@
 //! `make test-etcd` runs all of these tests, and `make test-ecosystem` those that are quick to install and to run.
 //! Their scripts and Go programs are in `tests/ecosystem/etcd`, and the client programs in `tests/ecosystem/clients/etcd`.
 
+mod recordings;
 mod robustness;
+mod transcript;
 mod upstream;
 
 use std::path::PathBuf;
