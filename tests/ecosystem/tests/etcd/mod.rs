@@ -3,6 +3,7 @@
 //! `make test-etcd` runs all of these tests, and `make test-ecosystem` those that are quick to install and to run.
 //! Their scripts and Go programs are in `tests/ecosystem/etcd`, and the client programs in `tests/ecosystem/clients/etcd`.
 
+mod clients;
 mod kubernetes;
 mod recordings;
 mod robustness;
