@@ -4,11 +4,14 @@
 //! Their scripts and Go programs are in `tests/ecosystem/etcd`, and the client programs in `tests/ecosystem/clients/etcd`.
 
 mod clients;
+mod coredns;
 mod kubernetes;
+mod patroni;
 mod recordings;
 mod robustness;
 mod transcript;
 mod upstream;
+mod vault;
 
 use std::path::PathBuf;
 use yadkv_test_kit::repository;
