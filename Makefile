@@ -26,7 +26,7 @@ MINIKV := --manifest-path tutorial/minikv/Cargo.toml --locked --target-dir targe
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground check build-tests test test-tutorial test-ecosystem test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground check build-tests test test-tutorial test-ecosystem test-etcd test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-long setup-bench bench figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # A quick release build that optimises the request path and omits `yadkv-bench`.
 playground: rocksdb
@@ -55,10 +55,16 @@ test-tutorial:
 test-ecosystem: setup-ecosystem build-tests
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS)
 
-# Ten minutes of mixed clients and five of a continuous backup under faults, then the injected bugs of the simulation
-# and the tutorial's exercises.
-test-long: setup-ecosystem build-tests
+# Every test with programs that were written for etcd. They run one at a time, because many of them have deadlines.
+test-etcd: THREADS := 1
+test-etcd: setup-long build-tests
+	cargo test --workspace --test ecosystem -- $(TEST_FLAGS) --include-ignored etcd::
+
+# Ten minutes of mixed clients and five of a continuous backup under faults, then etcd's programs, the injected bugs of
+# the simulation and the tutorial's exercises.
+test-long: setup-long build-tests
 	cargo test --workspace --test ecosystem -- $(TEST_FLAGS) --ignored mixed_clients:: backup::
+	$(MAKE) test-etcd
 	$(MAKE) planted-bugs
 	xtask/scripts/test-exercises
 
@@ -74,10 +80,13 @@ dist: rocksdb
 lint: lint-clients lint-rust
 
 lint-clients:
-	@xtask/scripts/test-tools go protoc ruff
-	@files=$$(gofmt -l tests/ecosystem/clients/go) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
+	@xtask/scripts/test-tools go protoc ruff shellcheck
+	@files=$$(gofmt -l tests/ecosystem) && [ -z "$$files" ] || { echo "Format the Go code with: gofmt -w" $$files >&2; exit 1; }
 	cd tests/ecosystem/clients/go && go generate ./... && go vet ./...
 	cd tests/ecosystem/clients/python && ruff check --no-cache --exclude walk.py
+	cd tests/ecosystem/etcd/suites && go vet ./...
+	ruff check --no-cache tests/ecosystem/etcd tests/ecosystem/clients/etcd
+	shellcheck tests/ecosystem/etcd/recordings/commands.sh
 
 # `--all-targets` leaves the ecosystem tests out, even if they are named beside it.
 lint-rust: rocksdb
@@ -102,6 +111,9 @@ setup-test:
 
 setup-ecosystem:
 	@xtask/scripts/test-tools
+
+setup-long: setup-ecosystem
+	@xtask/scripts/test-tools etcd-suites etcd-users
 
 setup-bench: rocksdb
 	@xtask/scripts/install-packages $(BENCH_PACKAGES)
