@@ -20,8 +20,8 @@ use yadkv_test_kit::{Cluster, free_addresses, repository};
 const PARALLEL_TESTS: usize = 3;
 /// The subtests that give their server certificates, which the protocol cannot pass on.
 const TLS_SUBTESTS: &str = "/TLS_and";
-/// The number of lines of a failed test's output that are shown.
-const OUTPUT_LINES: usize = 60;
+/// Marks of the lines that a failure does not show: progress, and the logs of the unused members that etcd's framework embeds.
+const NOISE: [&str; 5] = ["=== ", "--- PASS", "--- SKIP", "cluster.go:", "logger.go:"];
 
 #[test]
 #[ignore = "slow to build; `make test-long` runs it"]
@@ -75,7 +75,7 @@ fn run_suite(suite: &str) {
     );
 }
 
-/// Runs one line of a list. The error has the end of the test's output, and the logs of its fronts.
+/// Runs one line of a list. The error has the test's output, and the logs of its fronts.
 fn run_test(cluster: &Cluster, module: &Path, line: &str) -> Result<(), String> {
     let (package, name) = line.split_once(' ').unwrap();
     let program = package.rsplit('/').next().unwrap();
@@ -102,14 +102,10 @@ fn run_test(cluster: &Cluster, module: &Path, line: &str) -> Result<(), String> 
     if has_passed && front_logs.is_ok() {
         return Ok(());
     }
-    // The members that etcd's framework embeds, and that serve no client, write most of the output.
-    let lines: Vec<_> = printed
-        .lines()
-        .filter(|line| !line.contains("logger.go:"))
-        .collect();
-    let tail = lines[lines.len().saturating_sub(OUTPUT_LINES)..].join("\n");
+    let is_noise = |line: &str| NOISE.iter().any(|mark| line.contains(mark));
+    let lines: Vec<_> = printed.lines().filter(|line| !is_noise(line)).collect();
     let front_logs = front_logs.unwrap_or_else(|_| "A front has crashed or did not start.".into());
-    Err(format!("{tail}\n{front_logs}"))
+    Err(format!("{}\n{front_logs}", lines.join("\n")))
 }
 
 /// Serves the requests of one upstream test, and returns the logs of the last fronts that it got.
