@@ -127,7 +127,7 @@ impl Front {
     }
 
     fn is_full(&self) -> bool {
-        self.node.state.read().index.bytes() >= self.node.config.index_bytes_max
+        self.node.is_full(&self.node.state.read().index)
     }
 
     fn current_header(&self) -> Option<ResponseHeader> {

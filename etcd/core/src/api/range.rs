@@ -135,7 +135,7 @@ impl Front {
             {
                 let state = self.node.state.read();
                 // The index may have lost versions that the rest of the walk should see.
-                if selection.revision() < state.head.cleaning {
+                if selection.revision().next() < state.head.cleaning {
                     return Err(Error::Compacted);
                 }
                 selection.advance(&state.index, VISITS_PER_LOCK, walk.chunk)?;

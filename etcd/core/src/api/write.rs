@@ -67,7 +67,12 @@ impl Front {
         let node = &*self.node;
         let reply = node::execute(node, Kind::Compact(request)).await?;
         if request.physical {
-            let is_cleaned = || node.state.read().head.cleaned >= Revision(request.revision);
+            let revision = Revision(request.revision);
+            let is_cleaned = || {
+                let head = &node.state.read().head;
+                // The cleaner of a full index goes one revision further.
+                head.cleaning >= revision && head.cleaned >= head.cleaning.min(revision.next())
+            };
             let cleaned = until(&node.applied, || is_cleaned().then_some(()));
             let ended = within(&*node.runtime, CLEANING_TIMEOUT, cleaned).await;
             ended.ok_or(Error::Timeout)?;

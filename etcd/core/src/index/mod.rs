@@ -8,6 +8,8 @@ mod garbage;
 mod history;
 mod keys;
 mod span;
+#[cfg(test)]
+mod tests;
 mod version;
 
 pub(crate) use history::{Change, Interest};

@@ -15,7 +15,6 @@ pub(crate) struct HeadKey {
     pub(crate) term: Term,
 }
 
-/// Its revisions keep the order `cleaned <= cleaning <= compacted <= revision`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) key: HeadKey,
@@ -28,7 +27,7 @@ pub(crate) struct Head {
     pub(crate) revision: Revision,
     /// Reads and new watchers below this revision are refused.
     pub(crate) compacted: Revision,
-    /// Rows that were superseded before this revision may be gone.
+    /// Rows that were superseded before this revision may be gone. It may be one above `compacted`.
     pub(crate) cleaning: Revision,
     /// Rows that were superseded before this revision are gone.
     pub(crate) cleaned: Revision,
@@ -73,16 +72,7 @@ impl Head {
         if stored.format > FORMAT {
             return Err(Fatal::NewerFormat(stored.format));
         }
-        let revisions = [
-            stored.cleaned,
-            stored.cleaning,
-            stored.compacted,
-            stored.revision,
-        ];
-        if stored.format == 0 || !revisions.is_sorted() {
-            return Err(malformed());
-        }
-        Ok(Self {
+        let head = Self {
             key,
             log_id: stored.log_id,
             leader: Some(stored.leader).filter(|url| !url.is_empty()),
@@ -92,6 +82,20 @@ impl Head {
             cleaning: Revision(stored.cleaning),
             cleaned: Revision(stored.cleaned),
             leases_cleaned: Position(stored.leases_cleaned),
-        })
+        };
+        if stored.format == 0 || !head.is_consistent() || head.compacted > head.revision {
+            return Err(malformed());
+        }
+        Ok(head)
+    }
+
+    /// Returns whether the cleaner has stayed behind the compaction.
+    pub(crate) fn is_consistent(&self) -> bool {
+        self.cleaned <= self.cleaning && self.cleaning <= self.compacted.next()
+    }
+
+    /// Returns the first revision at which a new watcher may start.
+    pub(crate) fn first_watchable(&self) -> Revision {
+        self.compacted.max(self.cleaning)
     }
 }

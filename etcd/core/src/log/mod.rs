@@ -12,6 +12,8 @@ mod head;
 mod row;
 mod storage;
 mod tail;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use head::{Head, HeadKey};
 pub(crate) use row::{Put, Record, Row, RowKey};

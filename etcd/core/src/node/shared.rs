@@ -5,7 +5,7 @@ use super::queue::Queue;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision};
-use crate::index::Entry;
+use crate::index::{Entry, Index};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::log::{Batch, Log};
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -86,6 +86,11 @@ impl Node {
     pub(crate) fn has_leader(&self) -> bool {
         let applied_at = self.state.read().applied_at;
         self.runtime.now().since(applied_at) < NO_LEADER_AFTER
+    }
+
+    /// Returns whether the index is too large for further puts and grants.
+    pub(crate) fn is_full(&self, index: &Index) -> bool {
+        index.bytes() >= self.config.index_bytes_max
     }
 
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {

@@ -86,3 +86,47 @@ impl<W: Copy + Ord> Spans<W> {
         groups.flat_map(|group| group.watchers.iter().copied())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    fn key() -> impl Strategy<Value = Bytes> {
+        vec(0..3_u8, 0..4).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn a_batch_visits_each_watcher_of_its_keys_once(
+            watched in vec((key(), key(), any::<bool>()), 0..12),
+            changed in vec(key(), 0..4),
+        ) {
+            let mut spans = Spans::new();
+            let mut kept = BTreeMap::new();
+            for (watcher, (start, end, _)) in watched.iter().enumerate() {
+                spans.insert(&Span::new(start, end), watcher);
+            }
+            for (watcher, (start, end, is_kept)) in watched.iter().enumerate() {
+                if *is_kept {
+                    kept.insert(watcher, Span::new(start, end));
+                } else {
+                    spans.remove(&Span::new(start, end), watcher);
+                }
+            }
+            let mut visited = Vec::new();
+            for key in &changed {
+                spans.visit_once(key, Revision(2), |watcher| visited.push(watcher));
+            }
+            visited.sort_unstable();
+            let concerned = kept.iter().filter(|(_, span)| changed.iter().any(|key| span.contains(key)));
+            prop_assert_eq!(visited, Vec::from_iter(concerned.map(|(watcher, _)| *watcher)));
+            for (watcher, span) in &kept {
+                spans.remove(span, *watcher);
+            }
+            prop_assert!(spans.is_empty() && spans.lengths.is_empty());
+        }
+    }
+}

@@ -179,7 +179,7 @@ impl WatchStream {
         if start.0 == 0 || start > created_at {
             return;
         }
-        let compacted = self.node.state.read().head.compacted;
+        let compacted = self.node.state.read().head.first_watchable();
         if start < compacted {
             self.cancel_as_compacted(id, compacted);
         } else {
@@ -230,7 +230,7 @@ impl WatchStream {
         }
         let state = self.node.state.read();
         if from < state.head.cleaning {
-            let compacted = state.head.compacted;
+            let compacted = state.head.first_watchable();
             drop(state);
             return self.cancel_as_compacted(id, compacted);
         }

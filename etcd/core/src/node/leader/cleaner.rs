@@ -7,6 +7,9 @@
 //! | It has deleted the rows of a pass. | `cleaned` rises towards C | The index forgets them. |
 //!
 //! Each step is committed before the next begins, so no front reads a row that may be gone.
+//!
+//! The events at C keep the keys that C has deleted. If the index is full, the cleaner gives those events up too, and
+//! continues to C + 1. Otherwise nobody could free a full index by deleting its keys, because no put can move it past C.
 
 use crate::error::Fatal;
 use crate::ids::{Revision, Term};
@@ -40,10 +43,10 @@ impl From<LogError> for Halt {
 pub(super) async fn run(node: &Node, term: Term) -> Fatal {
     let cleaner = Cleaner { node, term };
     loop {
-        let compacted = node.state.read().head.compacted;
+        let goal = cleaner.goal();
         node.runtime.sleep(INTERVAL).await;
         let cleaned = async {
-            cleaner.clean_history(compacted).await?;
+            cleaner.clean_history(goal).await?;
             cleaner.clean_spent_leases().await
         };
         match cleaned.await {
@@ -62,9 +65,18 @@ struct Cleaner<'a> {
 }
 
 impl Cleaner<'_> {
-    async fn clean_history(&self, compacted: Revision) -> Result<(), Halt> {
-        if self.node.state.read().head.cleaning < compacted {
-            self.record(CleaningStep::Begin(compacted)).await?;
+    fn goal(&self) -> Revision {
+        let state = self.node.state.read();
+        if self.node.is_full(&state.index) {
+            state.head.compacted.next()
+        } else {
+            state.head.compacted
+        }
+    }
+
+    async fn clean_history(&self, goal: Revision) -> Result<(), Halt> {
+        if self.node.state.read().head.cleaning < goal {
+            self.record(CleaningStep::Begin(goal)).await?;
         }
         loop {
             let pass = {

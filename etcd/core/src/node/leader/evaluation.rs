@@ -181,10 +181,6 @@ impl<'a> Evaluation<'a> {
         Ok(Answer::Other(body))
     }
 
-    fn is_full(&self, index: &Index) -> bool {
-        index.bytes() >= self.node.config.index_bytes_max
-    }
-
     fn txn(
         &mut self,
         index: &mut Index,
@@ -202,7 +198,7 @@ impl<'a> Evaluation<'a> {
             index,
             revision: self.staged.revision,
             compacted: self.head.compacted,
-            is_full: self.is_full(index),
+            is_full: self.node.is_full(index),
             value: &value,
         };
         let plan = kv::plan(&view, request)?;
@@ -228,7 +224,7 @@ impl<'a> Evaluation<'a> {
             CleaningStep::Cleaned(revision) => head.cleaned = revision,
             CleaningStep::LeasesCleaned(position) => head.leases_cleaned = position,
         }
-        assert!(head.cleaned <= head.cleaning && head.cleaning <= head.compacted);
+        assert!(head.is_consistent(), "the cleaner has run ahead: {head:?}");
         Answer::Other(None)
     }
 
@@ -237,7 +233,7 @@ impl<'a> Evaluation<'a> {
         index: &mut Index,
         request: &LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse> {
-        if self.is_full(index) || index.grants().len() >= LEASES_MAX {
+        if self.node.is_full(index) || index.grants().len() >= LEASES_MAX {
             return Err(Error::NoSpace);
         }
         let mut lease = LeaseId(request.id);

@@ -1,0 +1,180 @@
+//! Pins the stored format, and checks its decoders and the assembly of batches.
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::error::Fatal;
+use crate::ids::{LeaseId, Position, Revision, Term};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use yadkv_client::Timestamp;
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn put(position: u64) -> Written {
+    let put = Put {
+        revision: Revision(5),
+        create_revision: Revision(3),
+        version: 2,
+        lease: LeaseId(-1),
+        size: 1,
+    };
+    let key = "k".into();
+    Written {
+        row: row(position, Record::Put { key, put }),
+        value: "v".into(),
+    }
+}
+
+fn row(position: u64, record: Record) -> Row {
+    let position = Position(position);
+    Row { position, record }
+}
+
+fn head(position: u64) -> Head {
+    Head {
+        key: HeadKey {
+            position: Position(position),
+            term: Term(9),
+        },
+        log_id: 7,
+        leader: Some("a".into()),
+        members: vec!["a".into(), "b".into()],
+        revision: Revision(5),
+        compacted: Revision(4),
+        cleaning: Revision(3),
+        cleaned: Revision(2),
+        leases_cleaned: Position(6),
+    }
+}
+
+fn decode(key: &Bytes, value: Bytes) -> Row {
+    match RowKey::decode(key).unwrap() {
+        RowKey::Row(row) => row,
+        RowKey::Deletion { position, revision } => {
+            Row::deletion(position, revision, value).unwrap()
+        }
+        RowKey::Head(_) => panic!("a head"),
+    }
+}
+
+#[test]
+fn rows_keep_their_bytes() {
+    let deletion = |last: &'static str| Record::Deletion {
+        revision: Revision(5),
+        first: "a".into(),
+        last: last.into(),
+    };
+    let lease = LeaseId(8);
+    let revocation = |revision| Record::Revocation { lease, revision };
+    let cases = [
+        (
+            put(1).row.record,
+            "70 0000000000000005 0000000000000003 0000000000000002 ffffffffffffffff 00000001 6b",
+            "",
+        ),
+        (deletion("a"), "64 0000000000000005", "0a0161"),
+        (deletion("c"), "64 0000000000000005", "0a0161120163"),
+        (
+            Record::Grant { lease, ttl: 60 },
+            "67 0000000000000008 000000000000003c",
+            "",
+        ),
+        (revocation(None), "72 0000000000000008 0000000000000000", ""),
+        (
+            revocation(Some(Revision(5))),
+            "72 0000000000000008 0000000000000005",
+            "",
+        ),
+    ];
+    for (record, rest_of_key, value) in cases {
+        let row = row(258, record);
+        let key = row.encode_key();
+        let stored = row.encode_value(&Bytes::new());
+        let expected = format!("0000000000000102{}", rest_of_key.replace(' ', ""));
+        assert_eq!(hex(&key), expected);
+        assert_eq!(hex(&stored), value);
+        assert_eq!(decode(&key, stored), row);
+    }
+}
+
+#[test]
+fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
+    let head = head(258);
+    let key = RowKey::of_head(head.key);
+    let value = head.encode_value();
+    assert_eq!(hex(&key), "0000000000000102680000000000000009");
+    assert_eq!(
+        hex(&value),
+        "080110071a016122016122016228053004380340024806"
+    );
+    assert_eq!(RowKey::decode(&key), Ok(RowKey::Head(head.key)));
+    assert_eq!(Head::decode(head.key, &value).as_ref(), Ok(&head));
+    assert_eq!(Head::decode(head.key, &[8, 2]), Err(Fatal::NewerFormat(2)));
+    assert!(matches!(
+        Head::decode(head.key, &[]),
+        Err(Fatal::Corrupt(_))
+    ));
+}
+
+/// Returns keys that have a position and a known letter, and any rest.
+fn near_key() -> impl Strategy<Value = Bytes> {
+    let letter = prop::sample::select(&b"pdgrhx"[..]);
+    (0..2_u8, letter, vec(0..3_u8, 0..48)).prop_map(|(first, letter, rest)| {
+        [&[first, 0, 0, 0, 0, 0, 0, 1, letter][..], &rest]
+            .concat()
+            .into()
+    })
+}
+
+proptest! {
+    #[test]
+    fn a_key_is_refused_or_encodes_to_itself(key in near_key()) {
+        let encoded = match RowKey::decode(&key) {
+            Ok(RowKey::Row(row)) => row.encode_key(),
+            Ok(RowKey::Head(head)) => RowKey::of_head(head),
+            Ok(RowKey::Deletion { position, revision }) => RowKey::of_deletion(position, revision),
+            Err(_) => return Ok(()),
+        };
+        prop_assert_eq!(encoded, key);
+    }
+
+    #[test]
+    fn an_accepted_deletion_is_a_range(value in vec(prop::sample::select(&[0x0a, 0x12, 0, 1, 2][..]), 0..8)) {
+        if let Ok(Row { record: Record::Deletion { first, last, .. }, .. }) =
+            Row::deletion(Position(1), Revision(2), value.into())
+        {
+            prop_assert!(!first.is_empty() && first <= last);
+        }
+    }
+
+    #[test]
+    fn batches_are_assembled_from_any_order_with_repeats(
+        order in Just(Vec::from_iter((1..=9).chain(1..=9))).prop_shuffle(),
+    ) {
+        let expected = [
+            Batch { rows: vec![put(3), put(4)], head: head(5) },
+            Batch { rows: vec![], head: head(6) },
+            Batch { rows: vec![put(7)], head: head(8) },
+        ];
+        let mut tail = Tail::after(Position(2));
+        let mut assembled = Vec::new();
+        for position in order {
+            let committed = Timestamp::from_version(position);
+            if [2, 5, 6, 8].contains(&position) {
+                let head = head(position);
+                tail.receive(&RowKey::of_head(head.key), head.encode_value(), committed).unwrap();
+            } else {
+                let Written { row, value } = put(position);
+                tail.receive(&row.encode_key(), value, committed).unwrap();
+            }
+            while let Some((batch, committed)) = tail.next_batch() {
+                prop_assert_eq!(committed.version(), batch.head.key.position.0);
+                assembled.push(batch);
+            }
+        }
+        prop_assert_eq!(assembled, expected);
+        prop_assert_eq!(tail.waiting_bytes(), 0);
+    }
+}
