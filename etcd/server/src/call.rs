@@ -1,17 +1,19 @@
 //! What applies to a call whichever transport brings it: who may make it, and what ends it early.
 
+use crate::admission::Admission;
 use crate::method::{Method, Requests, Responses};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use std::task::Poll;
 use tokio_util::sync::CancellationToken;
-use yadkv_etcd_core::{Code, Error, Front, Result};
+use yadkv_etcd_core::{Error, Front, Result};
 use yadkv_tls::Caller;
 
 pub(crate) struct Call<'a> {
     pub(crate) front: &'a Front,
     /// Is cancelled when the front stops.
     pub(crate) stopping: &'a CancellationToken,
+    pub(crate) admission: &'a Admission,
     pub(crate) caller: &'a Caller,
     /// The client has sent the metadata `hasleader`, in order to move to another front rather than wait.
     pub(crate) requires_leader: bool,
@@ -19,7 +21,10 @@ pub(crate) struct Call<'a> {
 
 impl Call<'_> {
     pub(crate) async fn run(&self, method: &Method, requests: Requests) -> Result<Responses> {
-        self.admit(method)?;
+        self.admission.check(self.caller, method)?;
+        if self.requires_leader && !self.front.has_leader() {
+            return Err(Error::NoLeader);
+        }
         let responding = (method.handler)(self.front.clone(), requests);
         if !method.is_open_ended {
             return responding.await;
@@ -34,22 +39,6 @@ impl Call<'_> {
             return Ok(responses);
         }
         Ok(until_error(responses, interruption))
-    }
-
-    fn admit(&self, method: &Method) -> Result<()> {
-        if self.caller.only_probes {
-            let reason =
-                "yadkv: this front needs a client certificate for everything but its probes";
-            return Err(Error::relayed(Code::UNAUTHENTICATED, reason));
-        }
-        if method.is_for_fronts && !self.caller.is_node {
-            let reason = "yadkv: only fronts may forward: add this one's name to tls.node_names";
-            return Err(Error::relayed(Code::PERMISSION_DENIED, reason));
-        }
-        if self.requires_leader && !self.front.has_leader() {
-            return Err(Error::NoLeader);
-        }
-        Ok(())
     }
 
     fn interruption(&self) -> BoxFuture<'static, Error> {

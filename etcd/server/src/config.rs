@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use yadkv_proto::limits::check_keyspace_name;
 use yadkv_settings::address;
+use yadkv_tls::ClientAuth;
 
 const MEMORY_MIN: ByteSize = ByteSize::mib(1);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(10);
@@ -33,6 +34,9 @@ pub struct EtcdSection {
     /// The keyspace that holds the data, which is required. It is created if it does not exist, and nothing else may write
     /// to it.
     pub keyspace: String,
+    /// The names of the client certificates that may use this front. A `*` at the end of a name stands for any text. If the
+    /// list is empty, every certificate from a trusted CA may. Other fronts must be in this list or in `tls.node_names`.
+    pub client_names: Vec<String>,
     /// The size of the index, at which puts and lease grants fail with etcd's no-space error; at least 1 MiB. A key takes
     /// about 120 bytes plus its length, and each of its retained versions 100.
     pub memory: ByteSize,
@@ -56,6 +60,7 @@ impl Default for EtcdSection {
             advertise_addr: String::new(),
             pd: vec!["127.0.0.1:2379".into()],
             keyspace: String::new(),
+            client_names: Vec::new(),
             memory: ByteSize::b(core.index_bytes_max as u64),
             cache: ByteSize::b(core.cache_bytes as u64),
             retention: Duration::ZERO,
@@ -109,6 +114,13 @@ impl Config {
             return refuse(format!(
                 "{missing} is missing: TLS needs tls.ca, tls.cert and tls.key"
             ));
+        }
+        let is_anonymous =
+            self.tls.accepts_plain_text() || self.tls.client_auth == ClientAuth::None;
+        if is_anonymous && !etcd.client_names.is_empty() {
+            return refuse(
+                "etcd.client_names needs a certificate from every caller: set the TLS files, end tls.transition, and do not set tls.client_auth to none",
+            );
         }
         if !self.tls.has_valid_interval() {
             return refuse("tls.reload_interval must be between 10 ms and 1 h");

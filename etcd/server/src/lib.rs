@@ -2,6 +2,7 @@
 //!
 //! [`methods`] lists every call once. [`grpc`] and [`gateway`] are two encodings of that list.
 
+mod admission;
 mod call;
 pub mod config;
 mod gateway;

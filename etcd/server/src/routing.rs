@@ -1,5 +1,6 @@
 //! Decides from a request's path and headers which transport and method serve it.
 
+use crate::admission::Admission;
 use crate::call::Call;
 use crate::method::Method;
 use crate::{gateway, grpc, methods, probes};
@@ -18,13 +19,14 @@ const JSON_PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 
 pub(crate) struct Routes {
     front: Front,
+    admission: Admission,
     stopping: CancellationToken,
     by_grpc_path: FxHashMap<&'static str, Arc<Method>>,
     by_json_path: FxHashMap<&'static str, Arc<Method>>,
 }
 
 impl Routes {
-    pub(crate) fn new(front: Front, stopping: CancellationToken) -> Self {
+    pub(crate) fn new(front: Front, admission: Admission, stopping: CancellationToken) -> Self {
         let mut by_grpc_path = FxHashMap::default();
         let mut by_json_path = FxHashMap::default();
         for method in methods::all().into_iter().map(Arc::new) {
@@ -35,6 +37,7 @@ impl Routes {
         }
         Self {
             front,
+            admission,
             stopping,
             by_grpc_path,
             by_json_path,
@@ -51,6 +54,7 @@ impl Routes {
         let call = Call {
             front: &self.front,
             stopping: &self.stopping,
+            admission: &self.admission,
             caller,
             requires_leader: is_true("hasleader") || is_true("grpc-metadata-hasleader"),
         };

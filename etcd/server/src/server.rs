@@ -1,5 +1,6 @@
 //! Starts and stops a front.
 
+use crate::admission::Admission;
 use crate::config::Config;
 use crate::listener;
 use crate::peers::GrpcPeers;
@@ -104,7 +105,11 @@ impl Server {
         // It is a task of its own, so that it runs on the threads that serve the requests.
         let running = tokio::spawn(async move { running.run(&peers).await });
         let stopping = CancellationToken::new();
-        let routes = Routes::new(front.clone(), stopping.clone());
+        let routes = Routes::new(
+            front.clone(),
+            Admission::new(&self.config),
+            stopping.clone(),
+        );
         let serving = listener::serve(incoming, routes, stopping.clone());
         let leaving = async {
             stop.cancelled().await;
