@@ -28,6 +28,14 @@ impl Fronts {
     pub fn start_with(cluster: &Cluster, count: usize, settings: &[&str]) -> Self {
         static KEYSPACES: AtomicU64 = AtomicU64::new(0);
         let keyspace = format!("etcd-{}", KEYSPACES.fetch_add(1, Ordering::Relaxed));
+        let mut fronts = Self::new(cluster, keyspace, count, settings);
+        fronts.processes.iter_mut().for_each(Process::start);
+        fronts.wait_until_healthy();
+        fronts
+    }
+
+    /// Configures fronts on any keyspace, without starting them.
+    pub fn new(cluster: &Cluster, keyspace: String, count: usize, settings: &[&str]) -> Self {
         let pd = cluster.pd();
         let mut processes = Vec::new();
         for (index, address) in free_addresses(count).iter().enumerate() {
@@ -46,15 +54,12 @@ impl Fronts {
             for setting in settings {
                 process.set(setting);
             }
-            process.start();
             processes.push(process);
         }
-        let fronts = Self {
+        Self {
             processes,
             keyspace,
-        };
-        fronts.wait_until_healthy();
-        fronts
+        }
     }
 
     /// Returns the URL of a front.

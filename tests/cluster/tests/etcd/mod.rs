@@ -1,0 +1,14 @@
+//! `yadkv etcd` as real processes: takeovers, limits, startup and TLS.
+//!
+//! The simulation checks the protocol, and `tests/ecosystem` checks etcd's semantics with etcd's own programs.
+
+mod client;
+mod limits;
+mod startup;
+mod takeover;
+mod tls;
+
+use yadkv_test_kit::shared_cluster::SharedCluster;
+
+/// Each test has a keyspace of its own.
+static CLUSTER: SharedCluster = SharedCluster::new(&[]);
