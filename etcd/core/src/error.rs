@@ -169,6 +169,10 @@ pub enum Fatal {
         "the log has lost rows that this front has served, as after a restore: restart all fronts, and then their clients"
     )]
     RolledBack,
+    #[error(
+        "this front has been cut off for too long to tell whether the log was restored: restart it"
+    )]
+    TooFarBehind,
     #[error("{0}")]
     Refused(String),
 }

@@ -2,12 +2,14 @@
 
 use crate::error::Fatal;
 use crate::ids::{Position, Revision, Term};
-use crate::proto::frontpb::StoredHead;
+use crate::proto::frontpb::{EndedTerm, StoredHead};
 use bytes::Bytes;
 use prost::Message;
 
 /// The format of the log. A front stops at a higher one, so it may rise only once every front can read it.
 const FORMAT: u32 = 1;
+/// A front that has missed more takeovers, and the rows between them, must be restarted.
+const ENDED_TERMS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HeadKey {
@@ -33,6 +35,8 @@ pub(crate) struct Head {
     pub(crate) cleaned: Revision,
     /// The rows of the leases that ended without keys are gone up to this position.
     pub(crate) leases_cleaned: Position,
+    /// The last head of each of the terms before this one, oldest first.
+    pub(crate) ended_terms: Vec<HeadKey>,
 }
 
 impl Head {
@@ -48,10 +52,46 @@ impl Head {
             cleaning: Revision::NEVER,
             cleaned: Revision::NEVER,
             leases_cleaned: Position::default(),
+            ended_terms: Vec::new(),
         }
     }
 
+    /// Returns the head with which a front takes over from this one.
+    pub(crate) fn taken_over(mut self, term: Term, leader: String) -> Self {
+        if self.ended_terms.len() >= ENDED_TERMS_MAX {
+            self.ended_terms.remove(0);
+        }
+        self.ended_terms.push(self.key);
+        self.key = HeadKey {
+            position: self.key.position.next(),
+            term,
+        };
+        self.leader = Some(leader);
+        self
+    }
+
+    /// Checks that the log that ends with this head once had another.
+    ///
+    /// A term has one unbroken run of rows, so it is enough that the other's term has lasted until its position. After a
+    /// restore, a new term takes the positions that the log has lost.
+    pub(crate) fn check_continues(&self, earlier: HeadKey) -> Result<(), Fatal> {
+        let mut ends = self.ended_terms.iter().chain([&self.key]);
+        if ends.any(|end| end.term == earlier.term && end.position >= earlier.position) {
+            return Ok(());
+        }
+        let is_forgotten =
+            self.ended_terms.len() >= ENDED_TERMS_MAX && earlier.term < self.ended_terms[0].term;
+        if is_forgotten {
+            return Err(Fatal::TooFarBehind);
+        }
+        Err(Fatal::RolledBack)
+    }
+
     pub(crate) fn encode_value(&self) -> Bytes {
+        let ended_terms = self.ended_terms.iter().map(|end| EndedTerm {
+            term: end.term.0,
+            last_position: end.position.0,
+        });
         let stored = StoredHead {
             format: FORMAT,
             log_id: self.log_id,
@@ -62,6 +102,7 @@ impl Head {
             cleaning: self.cleaning.0,
             cleaned: self.cleaned.0,
             leases_cleaned: self.leases_cleaned.0,
+            ended_terms: ended_terms.collect(),
         };
         stored.encode_to_vec().into()
     }
@@ -72,6 +113,10 @@ impl Head {
         if stored.format > FORMAT {
             return Err(Fatal::NewerFormat(stored.format));
         }
+        let ended_terms = stored.ended_terms.iter().map(|end| HeadKey {
+            position: Position(end.last_position),
+            term: Term(end.term),
+        });
         let head = Self {
             key,
             log_id: stored.log_id,
@@ -82,6 +127,7 @@ impl Head {
             cleaning: Revision(stored.cleaning),
             cleaned: Revision(stored.cleaned),
             leases_cleaned: Position(stored.leases_cleaned),
+            ended_terms: ended_terms.collect(),
         };
         if stored.format == 0 || !head.is_consistent() || head.compacted > head.revision {
             return Err(malformed());

@@ -32,12 +32,16 @@ fn row(position: u64, record: Record) -> Row {
     Row { position, record }
 }
 
+fn head_key(position: u64, term: u64) -> HeadKey {
+    HeadKey {
+        position: Position(position),
+        term: Term(term),
+    }
+}
+
 fn head(position: u64) -> Head {
     Head {
-        key: HeadKey {
-            position: Position(position),
-            term: Term(9),
-        },
+        key: head_key(position, 9),
         log_id: 7,
         leader: Some("a".into()),
         members: vec!["a".into(), "b".into()],
@@ -46,6 +50,7 @@ fn head(position: u64) -> Head {
         cleaning: Revision(3),
         cleaned: Revision(2),
         leases_cleaned: Position(6),
+        ended_terms: vec![head_key(1, 8)],
     }
 }
 
@@ -107,7 +112,7 @@ fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
     assert_eq!(hex(&key), "0000000000000102680000000000000009");
     assert_eq!(
         hex(&value),
-        "080110071a016122016122016228053004380340024806"
+        "080110071a016122016122016228053004380340024806520408081001"
     );
     assert_eq!(RowKey::decode(&key), Ok(RowKey::Head(head.key)));
     assert_eq!(Head::decode(head.key, &value).as_ref(), Ok(&head));
@@ -116,6 +121,31 @@ fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
         Head::decode(head.key, &[]),
         Err(Fatal::Corrupt(_))
     ));
+}
+
+#[test]
+fn a_head_knows_which_others_came_before_it() {
+    let mut last = head(20).taken_over(Term(12), "b".into());
+    assert_eq!(last.key, head_key(21, 12));
+    for own in [head_key(1, 8), head_key(5, 9), head_key(20, 9), last.key] {
+        assert_eq!(last.check_continues(own), Ok(()));
+    }
+    for lost in [
+        head_key(2, 8),
+        head_key(21, 9),
+        head_key(21, 10),
+        head_key(22, 12),
+    ] {
+        assert_eq!(last.check_continues(lost), Err(Fatal::RolledBack));
+    }
+    for term in 13..20 {
+        last = last.taken_over(Term(term), "b".into());
+    }
+    assert_eq!(last.check_continues(head_key(5, 9)), Ok(()));
+    assert_eq!(
+        last.check_continues(head_key(1, 8)),
+        Err(Fatal::TooFarBehind)
+    );
 }
 
 /// Returns keys that have a position and a known letter, and any rest.

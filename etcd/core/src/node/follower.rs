@@ -8,7 +8,7 @@ use super::load::load;
 use super::shared::Node;
 use crate::error::Fatal;
 use crate::ids::Term;
-use crate::log::{AppendError, Batch, Head, HeadKey, Tail};
+use crate::log::{AppendError, Batch, Head, Tail};
 use crate::tasks::{race, until, within};
 use futures::StreamExt;
 use std::sync::Arc;
@@ -118,11 +118,10 @@ async fn after_failed_watch(node: &Node, error: WatchError) -> FeedEnd {
 }
 
 async fn reload(node: &Node) -> Result<(), Fatal> {
-    let before = node.state.read().head.clone();
+    let before = node.state.read().head.key;
     let loaded = load(&*node.runtime, &node.log, node.member_id).await?;
-    if !continues(&before, &loaded.head) {
-        return Err(Fatal::RolledBack);
-    }
+    // The cache and the watchers carry over, and would otherwise mix two histories.
+    loaded.head.check_continues(before)?;
     let mut state = node.state.write();
     // A takeover of this front may have committed meanwhile.
     if loaded.head.key.position < state.head.key.position {
@@ -135,17 +134,6 @@ async fn reload(node: &Node) -> Result<(), Fatal> {
     // Freeing a large index takes long, so that happens outside the lock.
     drop(outdated);
     Ok(())
-}
-
-/// Returns whether a head can follow another in the same log.
-fn continues(earlier: &Head, later: &Head) -> bool {
-    if later.key.position == earlier.key.position {
-        return later == earlier;
-    }
-    later.log_id == earlier.log_id
-        && later.key.position > earlier.key.position
-        && later.key.term >= earlier.key.term
-        && later.revision >= earlier.revision
 }
 
 async fn campaign(node: &Node, last_term: Option<Term>) -> Term {
@@ -212,18 +200,9 @@ async fn take_over(
     let now = now.map_err(|error| AppendError::Unavailable(error.to_string()))?;
     let term = Term(now.version());
     let replaced = last.key;
-    let key = HeadKey {
-        position: replaced.position.next(),
-        term,
-    };
-    let head = Head {
-        key,
-        leader: Some(node.config.url.clone()),
-        ..last
-    };
     let batch = Batch {
         rows: Vec::new(),
-        head,
+        head: last.taken_over(term, node.config.url.clone()),
     };
     match node.log.append(replaced, &batch).await {
         Ok(committed) => {
