@@ -12,7 +12,7 @@ use yadkv_etcd_core::proto::etcdserverpb::{
 };
 use yadkv_etcd_core::{Error, Front, Result};
 
-/// The call with which followers send commands to the leader.
+/// The call with which followers send commands to the leader, and poll it for batches.
 pub(crate) const FORWARD: &str = "/yadkv.etcd.Front/Forward";
 /// The keep-alives of one stream that wait for the leader together. The stream then stops reading.
 const KEEP_ALIVES_MAX: usize = 1024;

@@ -3,7 +3,7 @@
 use super::page_counts::PageCounts;
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::ids::Term;
+use crate::ids::{Position, Term};
 use crate::node::{self, Node, Peers};
 use crate::proto::frontpb::{ForwardRequest, ForwardResponse};
 use crate::tasks::until;
@@ -46,14 +46,17 @@ impl Front {
         node::resign(&self.node).await;
     }
 
-    /// Executes the commands of a follower.
+    /// Executes the commands of a follower, and passes on the batches that it asks for.
     pub async fn forwarded(&self, request: ForwardRequest) -> ForwardResponse {
         let term = Term(request.term);
         let commands = request.commands.into_iter();
         let replies = commands.map(|command| node::execute_forwarded(&self.node, term, command));
-        ForwardResponse {
-            replies: join_all(replies).await,
-        }
+        let replies = join_all(replies).await;
+        let rows = match request.rows_after {
+            Some(head) => node::rows_after(&self.node, term, Position(head)).await,
+            None => Vec::new(),
+        };
+        ForwardResponse { replies, rows }
     }
 
     /// Returns whether the log has grown lately, as it does at least twice a second under a leader.

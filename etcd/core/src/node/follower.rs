@@ -1,19 +1,17 @@
-//! Applies the log as the change feed delivers it, and takes over when it stands still.
+//! The follower's role, which ends with a takeover when the log stands still.
 //!
 //! A takeover is a batch without rows whose head has this front's URL and a new term. It commits only on top of the last
 //! head, so a new leader has applied the whole log and can serve at once.
 
 use super::forwarding::{self, Peers};
-use super::load::load;
+use super::replication;
 use super::shared::Node;
 use crate::error::Fatal;
 use crate::ids::Term;
-use crate::log::{AppendError, Batch, Head, Tail};
+use crate::log::{AppendError, Batch, Head};
 use crate::tasks::{race, until, within};
-use futures::StreamExt;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_client::watch::{Event, WatchError};
 
 /// The silence after which a follower tries to take over. An idle leader commits four batches in this time.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
@@ -21,12 +19,8 @@ const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 const TAKEOVER_JITTER: Duration = Duration::from_millis(500);
 /// The random delay if no other front claims to lead.
 const VACANCY_JITTER: Duration = Duration::from_millis(20);
-/// The pause after a failed takeover or watch.
+/// The pause after a failed takeover.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The watch then starts again at the current head, so that it leaves the regions that the tail has moved out of.
-const WATCH_LIFETIME: Duration = Duration::from_secs(60);
-/// The limit on rows that have arrived before an earlier one. Beyond it, the watch starts again.
-const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// Follows the log until this front leads, and returns its term. `last_term` is the term in which it has last led.
 pub(super) async fn follow(
@@ -34,106 +28,10 @@ pub(super) async fn follow(
     peers: &dyn Peers,
     last_term: Option<Term>,
 ) -> Result<Term, Fatal> {
-    let feed = async { Err(apply_feed(node).await) };
+    let feed = async { Err(replication::run(node, peers).await) };
     let forward = async { match forwarding::run(node, peers).await {} };
     let candidacy = async { Ok(campaign(node, last_term).await) };
     race(feed, race(forward, candidacy)).await
-}
-
-enum FeedEnd {
-    /// A new watch continues after the last applied batch.
-    Restart,
-    TooOld(String),
-    Fatal(Fatal),
-}
-
-async fn apply_feed(node: &Node) -> Fatal {
-    loop {
-        match watch_tail(node).await {
-            FeedEnd::Restart => {}
-            FeedEnd::TooOld(reason) => {
-                tracing::warn!(reason, "the change feed has a gap: loading the log again");
-                if let Err(fatal) = reload(node).await {
-                    return fatal;
-                }
-            }
-            FeedEnd::Fatal(fatal) => return fatal,
-        }
-    }
-}
-
-async fn watch_tail(node: &Node) -> FeedEnd {
-    let (head, timestamp) = {
-        let state = node.state.read();
-        (state.head.key, state.timestamp)
-    };
-    let ends_at = node.runtime.now().after(WATCH_LIFETIME);
-    let mut tail = Tail::after(head.position);
-    let mut watch = match node.log.follow(head, timestamp).await {
-        Ok(watch) => watch,
-        Err(error) => return after_failed_watch(node, error).await,
-    };
-    while let Some(event) = watch.next().await {
-        match event {
-            Ok(Event::Put {
-                key,
-                value,
-                timestamp,
-                ..
-            }) => {
-                if let Err(fatal) = tail.receive(&key, value, timestamp) {
-                    return FeedEnd::Fatal(fatal);
-                }
-            }
-            // Old heads and cleaned rows are deleted, which the heads say too.
-            Ok(_) => continue,
-            Err(error) if error.is_transient() => {
-                tracing::warn!(%error, "the change feed stands still");
-                continue;
-            }
-            Err(error) => return after_failed_watch(node, error).await,
-        }
-        let mut has_applied = false;
-        while let Some((batch, committed)) = tail.next_batch() {
-            node.apply(batch, committed);
-            has_applied = true;
-        }
-        if has_applied && node.runtime.now() >= ends_at {
-            break;
-        }
-        if tail.waiting_bytes() > WAITING_BYTES_MAX {
-            return FeedEnd::TooOld("too many rows wait for an earlier one".into());
-        }
-    }
-    FeedEnd::Restart
-}
-
-async fn after_failed_watch(node: &Node, error: WatchError) -> FeedEnd {
-    if let WatchError::TooOld { reason, .. } = error {
-        return FeedEnd::TooOld(reason);
-    }
-    tracing::warn!(%error, "cannot follow the log: trying again");
-    node.runtime.sleep(RETRY_DELAY).await;
-    FeedEnd::Restart
-}
-
-async fn reload(node: &Node) -> Result<(), Fatal> {
-    let before = node.state.read().head.key;
-    let loaded = load(&*node.runtime, &node.log, node.member_id).await?;
-    // The cache and the watchers carry over, and would otherwise mix two histories.
-    loaded.head.check_continues(before)?;
-    let mut state = node.state.write();
-    // A takeover of this front may have committed meanwhile.
-    if loaded.head.key.position < state.head.key.position {
-        return Ok(());
-    }
-    node.hub.publish_unknown(loaded.head.revision);
-    let outdated = std::mem::replace(&mut *state, loaded);
-    drop(state);
-    node.applied.notify(usize::MAX);
-    // Freeing a large index takes long, so that happens outside the lock.
-    drop(outdated);
-    Ok(())
 }
 
 async fn campaign(node: &Node, last_term: Option<Term>) -> Term {

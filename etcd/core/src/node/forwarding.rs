@@ -5,6 +5,7 @@ use super::shared::Node;
 use crate::error::Error;
 use crate::ids::Term;
 use crate::limits::REQUEST_TIMEOUT;
+use crate::log::HeadKey;
 use crate::proto::frontpb::reply::Body;
 use crate::proto::frontpb::{Command, ForwardRequest, ForwardResponse};
 use crate::tasks::{race, until, within};
@@ -44,7 +45,8 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
             (has_room && node.queue.len() > 0).then_some(())
         })
         .await;
-        let (url, term) = until(&node.applied, || other_leader(node)).await;
+        let Leader { url, head } = until(&node.applied, || other_leader(node)).await;
+        let term = head.term;
         let mut commands = Vec::new();
         let mut responders = Vec::new();
         let mut bytes = 0;
@@ -68,6 +70,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
         let request = ForwardRequest {
             term: term.0,
             commands,
+            rows_after: None,
         };
         let call = peers.forward(&url, request);
         in_flight.fetch_add(1, Ordering::AcqRel);
@@ -82,10 +85,20 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
     }
 }
 
-fn other_leader(node: &Node) -> Option<(String, Term)> {
+/// The front that the last applied head names.
+pub(super) struct Leader {
+    pub(super) url: String,
+    pub(super) head: HeadKey,
+}
+
+/// Returns the leader, unless there is none or it has this front's URL.
+pub(super) fn other_leader(node: &Node) -> Option<Leader> {
     let head = &node.state.read().head;
     let url = head.leader.clone().filter(|url| *url != node.config.url)?;
-    Some((url, head.key.term))
+    Some(Leader {
+        url,
+        head: head.key,
+    })
 }
 
 async fn wait_for_call(

@@ -2,6 +2,7 @@
 
 use super::barrier::Barriers;
 use super::queue::Queue;
+use super::recent::Recent;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision};
@@ -38,6 +39,7 @@ pub(crate) struct Node {
     pub(super) log: Log,
     pub(super) queue: Queue,
     pub(super) barriers: Barriers,
+    pub(super) recent: Mutex<Recent>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -68,6 +70,7 @@ impl Node {
             flags_changed: Event::new(),
             queue: Queue::default(),
             barriers: Barriers::default(),
+            recent: Mutex::default(),
             config,
             runtime,
             log,
@@ -104,7 +107,7 @@ impl Node {
     pub(super) fn apply(&self, batch: Batch, committed: Timestamp) {
         self.cache_values(&batch);
         let mut state = self.state.write();
-        // A takeover reaches this front twice: as its own commit, and through the change feed.
+        // A batch may arrive from the leader, from the change feed, and as this front's own takeover.
         if batch.head.key.position <= state.head.key.position {
             return;
         }
@@ -121,6 +124,7 @@ impl Node {
     /// Makes a batch visible whose rows this front has staged in its index.
     pub(super) fn apply_staged(&self, batch: Batch, committed: Timestamp) {
         self.cache_values(&batch);
+        self.recent.lock().push(&batch, committed);
         self.publish(&mut self.state.write(), batch, committed);
         self.applied.notify(usize::MAX);
     }
