@@ -12,7 +12,8 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/shop/configmaps";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";
 const EVENTS: &str = "/api/v1/namespaces/shop/events";
 const PODS: &str = "/api/v1/namespaces/shop/pods";
-const PAGE_SIZE: usize = 7;
+/// The number of pages of a list. It must end before the API server compacts its revision.
+const PAGES: usize = 4;
 
 #[test]
 fn a_control_plane_with_its_watch_cache_survives_compactions_and_a_takeover() {
@@ -174,10 +175,11 @@ impl<'a> ConfigMaps<'a> {
     }
 
     fn assert_pages_list_each_once(&self) {
+        let page_size = self.created.len().div_ceil(PAGES);
         let mut listed = Vec::new();
         let mut token = String::new();
         loop {
-            let path = format!("{CONFIG_MAPS}?limit={PAGE_SIZE}&continue={token}");
+            let path = format!("{CONFIG_MAPS}?limit={page_size}&continue={token}");
             let page = get(self.plane, &path).unwrap();
             listed.extend(names(&page));
             let Some(next) = page["metadata"]["continue"].as_str() else {
