@@ -24,9 +24,8 @@ pub use operator::Report as OperatorReport;
 
 use crate::check::changes::SharedModel;
 use crate::machine::EPOCH_MS;
-use crate::run::{self, panic_message};
+use crate::run::{self, catching_panics};
 use crate::world::World;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::job::physical_ms;
@@ -58,11 +57,6 @@ pub fn run_point_in_time(seed: u64) -> Result<Report, String> {
 /// Runs a seed of an operator's random steps, each of which is followed by a restore with random options.
 pub fn run_operator(seed: u64) -> Result<OperatorReport, String> {
     catching_panics(|| operator::run(seed))
-}
-
-fn catching_panics<R>(run: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
-    let ended = catch_unwind(AssertUnwindSafe(run));
-    ended.unwrap_or_else(|panic| Err(format!("panic: {}", panic_message(&*panic))))
 }
 
 fn phases(seed: u64) -> Result<Report, String> {

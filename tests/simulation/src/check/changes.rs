@@ -112,6 +112,18 @@ impl Model {
             .map(|((_, key), timeline)| (key, timeline))
     }
 
+    /// Returns the timelines of the keys from `start` on, without visiting those before it.
+    pub fn timelines_from(
+        &self,
+        kind: DataKind,
+        start: Bytes,
+    ) -> impl Iterator<Item = (&Bytes, &Timeline)> {
+        self.timelines
+            .range((kind, start)..)
+            .take_while(move |((of, _), _)| *of == kind)
+            .map(|((_, key), timeline)| (key, timeline))
+    }
+
     /// Returns the keys at a timestamp, including those that have expired.
     pub fn state_at(&self, kind: DataKind, ts: u64) -> Keys {
         let all = KeyRange::default();

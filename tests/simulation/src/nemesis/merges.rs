@@ -165,7 +165,7 @@ impl World {
     }
 
     /// Asks the leader on one side of a boundary to merge its region into the other side.
-    pub(super) fn merge(&mut self, boundary: &[u8], left: bool) {
+    pub(crate) fn merge(&mut self, boundary: &[u8], left: bool) {
         let Some((source, target)) = self.sides(boundary, left) else {
             return;
         };

@@ -173,7 +173,8 @@ impl World {
         }
     }
 
-    fn split(&mut self, boundary: &[u8]) {
+    /// Asks the leader of a region to split it at a key.
+    pub(crate) fn split(&mut self, boundary: &[u8]) {
         let Some((store, view)) = self.leading(boundary) else {
             return;
         };

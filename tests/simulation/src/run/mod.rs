@@ -209,6 +209,12 @@ impl FinishedRun {
     }
 }
 
+/// Runs a scenario, and turns a panic into its failure.
+pub(crate) fn catching_panics<R>(run: impl FnOnce() -> Result<R, String>) -> Result<R, String> {
+    let ended = catch_unwind(AssertUnwindSafe(run));
+    ended.unwrap_or_else(|panic| Err(format!("panic: {}", panic_message(&*panic))))
+}
+
 pub(crate) fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or(panic.downcast_ref::<&str>().copied())
@@ -297,7 +303,7 @@ pub(crate) fn start_faults(world: &mut World, time: Duration) {
 }
 
 /// Returns how far timestamps are, or may get, ahead of the true time because of clock jumps.
-fn timestamp_lead(world: &World) -> Duration {
+pub(crate) fn timestamp_lead(world: &World) -> Duration {
     let present_ms = EPOCH_MS + world.now() / 1_000_000;
     let scheduler = world.scheduler.lock();
     let ahead = world.pds.iter().filter_map(|pd| {
