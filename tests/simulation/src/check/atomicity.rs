@@ -21,6 +21,9 @@ pub struct AtomicityCheck {
     ended: BTreeMap<u64, u64>,
     /// The highest `commit_ts`.
     latest: u64,
+    /// PD's GC safe point, if the scenario reports it. Otherwise `latest` shows how far GC may have come, which holds only
+    /// while some transactions commit.
+    pub safe_point: u64,
     /// The key prefixes of a client that breaks the protocol, and may do so with its own keys.
     pub exempt: Vec<&'static [u8]>,
 }
@@ -74,7 +77,8 @@ impl AtomicityCheck {
         let age_ms = Ts(self.latest)
             .physical_ms()
             .saturating_sub(Ts(first).physical_ms());
-        let is_forgotten = first > 0 && u128::from(age_ms) >= GC_LIFE.as_millis();
+        let is_old = u128::from(age_ms) >= GC_LIFE.as_millis() || first <= self.safe_point;
+        let is_forgotten = first > 0 && is_old;
         if !counts && is_forgotten {
             return Ok(());
         }
