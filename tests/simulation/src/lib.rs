@@ -10,7 +10,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | Running seeds | [`run`], [`backup`], [`recovery`], [`tenants`], [`parallel`], [`shrink`], [`failure_report`] |
+//! | Running seeds | [`run`], [`backup`], [`etcd`], [`recovery`], [`tenants`], [`parallel`], [`shrink`], [`failure_report`] |
 //! | The cluster and its faults | [`world`], [`nemesis`] |
 //! | Simulated processes | [`pd`], [`store`], [`workload`] |
 //! | Checkers | [`check`] |
@@ -26,6 +26,7 @@
 pub mod backup;
 pub mod calls;
 pub mod check;
+pub mod etcd;
 pub mod event;
 pub mod event_log;
 pub mod failure_report;

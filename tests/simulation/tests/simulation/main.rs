@@ -5,6 +5,7 @@ mod checks;
 mod counting;
 mod deaths;
 mod disasters;
+mod etcd;
 mod fleet;
 mod hot_keys;
 mod races;

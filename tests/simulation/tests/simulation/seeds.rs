@@ -3,7 +3,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `YADKV_SEEDS=few` | Every test runs only its first seed. |
-//! | `SEED=7` | The tests in `random`, `disasters` and `serializable`, and that of the caches, run this seed. |
+//! | `SEED=7` | The tests in `random`, `disasters`, `etcd` and `serializable`, and that of the caches, run this seed. |
 //! | `SEEDS=500` | They run that many, starting at `SEED` or 0. |
 
 use std::ops::Range;

@@ -1,0 +1,105 @@
+//! Situations that random faults produce rarely or never.
+
+use super::check::log::Row;
+use super::clients::App;
+use super::clients::keys::{list, put, put_if};
+use super::cluster::{Cluster, TASK_TIME};
+use super::ending::stored_rows;
+use super::fronts::process::Status;
+use super::fronts::{Settings, connect};
+use crate::machine::Machine;
+use crate::run::catching_panics;
+use std::time::Duration;
+use yadkv_etcd_core::Code;
+
+/// Two fronts that read every value from the stores.
+const SETTINGS: Settings = Settings {
+    fronts: 2,
+    cache_bytes: 1,
+    cleaned_rows_max: 1000,
+};
+
+/// A leader learns of its commit only after a rival has taken over, so it believes that its state is fresh. It must not
+/// fail a comparison on that state.
+pub fn deposed_leader(seed: u64) -> Result<(), String> {
+    catching_panics(|| {
+        let cluster = &mut Cluster::start(seed, SETTINGS)?;
+        cluster.world.scheduler.lock().steady = true;
+        let leader = cluster.leader().ok_or("no front leads")?;
+        let rival = 1 - leader;
+        let process = cluster.app.fronts.process(leader);
+        let process = process.ok_or("the leader does not run")?;
+
+        // The stores' responses are slow, so that the pause begins before the leader has one.
+        for store in 0..cluster.world.stores.len() {
+            let link = (Machine::Store(store), Machine::Client(leader));
+            let network = &mut cluster.world.scheduler.lock().network;
+            network.slow.insert(link, Duration::from_millis(100));
+        }
+        let first =
+            cluster.spawn(|mut app| async move { app.demand(leader, put("k", "1", 0)).await });
+        let has_key = |cluster: &Cluster| {
+            let log = cluster.app.log.lock();
+            log.timeline.latest().keys.contains_key(&b"k"[..])
+        };
+        cluster.run_until(TASK_TIME, has_key)?;
+        process.set(Status::Paused);
+        if !cluster.run_until(TASK_TIME, |cluster| cluster.leader() == Some(rival))? {
+            return Err("no front takes over from a paused leader".into());
+        }
+        // Until the rival knows of its takeover, it would forward the write, and give the paused leader rows to commit.
+        cluster.run_for(Duration::from_millis(100))?;
+        let second = cluster.finish("the rival's write", |mut app| async move {
+            app.demand(rival, put("k", "2", 0)).await
+        })?;
+
+        process.set(Status::Running);
+        cluster.finish("the comparison", |mut app| async move {
+            app.demand(leader, put_if("k", second.revision, "3")).await
+        })?;
+        cluster.wait("the first write", TASK_TIME, first)??;
+        cluster.check()?;
+        Ok(())
+    })
+}
+
+/// A put's row is deleted behind the fronts' backs. Ranges and watches must report that, and not serve the key as absent
+/// or empty.
+pub fn missing_value(seed: u64) -> Result<(), String> {
+    catching_panics(|| {
+        let cluster = &mut Cluster::start(seed, SETTINGS)?;
+        cluster.finish("reading a lost value", |mut app| async move {
+            let revision = app.demand(0, put("k", "lost", 0)).await?.revision;
+            delete_rows_of(&app, "k").await?;
+            for number in 0..SETTINGS.fronts {
+                // A front reads values at the timestamp of its last batch, which must follow the deletion.
+                app.demand(number, put("other", "kept", 0)).await?;
+                let server = app.fronts.server(number).ok_or("a front has gone")?;
+                let read = server.execute(list(0, false)).await;
+                if !matches!(&read, Err(error) if error.code() == Code::DATA_LOSS) {
+                    return Err(format!("a range hides a missing value: {read:?}"));
+                }
+                let watched = app.replay(&server, revision, revision).await;
+                if !matches!(&watched, Err(error) if error.code() == Code::DATA_LOSS) {
+                    return Err(format!("a watch hides a missing value: {watched:?}"));
+                }
+            }
+            Ok(())
+        })
+    })
+}
+
+async fn delete_rows_of(app: &App, key: &str) -> Result<(), String> {
+    let client = connect(&app.process).await;
+    let rows = stored_rows(&client).await;
+    for pair in rows.map_err(|error| error.to_string())? {
+        if matches!(Row::decode(&pair.key, &pair.value)?, Row::Put(kv) if kv.key == key) {
+            let row = &pair.key;
+            let transactions = client.transactions();
+            let deletion =
+                transactions.retry(|transaction| async move { transaction.delete(row.clone()) });
+            deletion.await.map_err(|error| error.to_string())?;
+        }
+    }
+    Ok(())
+}
