@@ -14,7 +14,7 @@ use yadkv_simulation::run::serializable::{self, Workload};
 use yadkv_simulation::run::{
     caches, hot_key_races, hot_keys, late_commit, races, run_untraced, watches,
 };
-use yadkv_simulation::{backup, recovery, seed, tenants};
+use yadkv_simulation::{backup, etcd, recovery, seed, tenants};
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
@@ -55,6 +55,9 @@ pub(crate) const OPERATOR: Seeds = Seeds::of(Scenario::Operator);
 pub(crate) const RECOVERY: Seeds = Seeds::of(Scenario::Recovery);
 pub(crate) const MISTAKES: Seeds = Seeds::of(Scenario::Mistakes);
 pub(crate) const TENANTS: Seeds = Seeds::of(Scenario::Tenants);
+pub(crate) const ETCD: Seeds = Seeds::of(Scenario::Etcd);
+pub(crate) const DEPOSED_LEADER: Seeds = Seeds::of(Scenario::DeposedLeader);
+pub(crate) const MISSING_VALUE: Seeds = Seeds::of(Scenario::MissingValue);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scenario {
@@ -81,6 +84,9 @@ enum Scenario {
     Recovery,
     Mistakes,
     Tenants,
+    Etcd,
+    DeposedLeader,
+    MissingValue,
 }
 
 impl Scenario {
@@ -110,6 +116,9 @@ impl Scenario {
             Self::Recovery => recovery::run(seed).err(),
             Self::Mistakes => recovery::mistakes::run(seed).err(),
             Self::Tenants => tenants::run(seed).err(),
+            Self::Etcd => etcd::run(seed).err(),
+            Self::DeposedLeader => etcd::deposed_leader(seed).err(),
+            Self::MissingValue => etcd::missing_value(seed).err(),
         };
         set(None);
         failure

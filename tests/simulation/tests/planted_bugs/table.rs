@@ -245,4 +245,11 @@ table! {
     status_shared_by_timestamp: 2, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
+    etcd_batch_unconfirmed: 0, DEPOSED_LEADER, ["not linearizable"];
+    etcd_barrier_joined: 5, ETCD, ["not linearizable"];
+    etcd_cleans_out_of_order: 0, ETCD, ["differs from the model", "cannot follow"];
+    // A put's lease is part of its row's key, so its value cannot be found either.
+    etcd_load_needs_grant: 0, ETCD, ["differs from the model", "is missing", "the cleaner leaves"];
+    etcd_missing_value_served: 0, MISSING_VALUE, ["hides a missing value"];
+    etcd_progress_overtakes: 0, ETCD, ["overtakes"];
 }
