@@ -239,7 +239,6 @@ fn mutation(key: Bytes, change: Change) -> Mutation {
         assertion: assertion as i32,
         key,
         value: change.value().cloned().unwrap_or_default(),
-        ..Default::default()
     }
 }
 
