@@ -6,6 +6,10 @@ use std::time::Duration;
 pub struct Config {
     /// The URL at which clients and the other fronts reach this one. It also identifies the member.
     pub url: String,
+    /// The name of the client's keyspace.
+    pub keyspace: String,
+    /// The size of all retained values above which the leader refuses puts and grants, or zero for no limit.
+    pub value_bytes_max: u64,
     /// The size of the index above which the leader refuses puts and grants.
     pub index_bytes_max: usize,
     /// The size of the cache of values.
@@ -23,6 +27,8 @@ impl Config {
     pub fn new(url: String) -> Self {
         Self {
             url,
+            keyspace: yadkv_client::DEFAULT_KEYSPACE.into(),
+            value_bytes_max: 0,
             index_bytes_max: 2 << 30,
             cache_bytes: 256 << 20,
             progress_interval: Duration::from_secs(600),

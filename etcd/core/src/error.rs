@@ -87,7 +87,7 @@ pub enum Error {
     TooManyVisits,
     #[error("{0}")]
     Unimplemented(&'static str),
-    /// The stores have failed or refused a read or a commit.
+    /// The stores or the leader have failed or refused a request.
     #[error("yadkv: {0}")]
     Stores(String),
     #[error("yadkv: the log is corrupt: {0}. Restore the keyspace from a backup")]
@@ -158,7 +158,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fatal {
     #[error(
-        "the keyspace holds other data, such as the key \"{0}\": give the front a new keyspace"
+        "the keyspace holds other data, such as the key \"{0}\": give the front a new keyspace, or delete that key if it was written by mistake"
     )]
     OtherData(String),
     #[error("the log has format {0}, which a later release wrote: upgrade this front")]
@@ -173,6 +173,10 @@ pub enum Fatal {
         "this front has been cut off for too long to tell whether the log was restored: restart it"
     )]
     TooFarBehind,
+    #[error(
+        "the keyspace has been deleted: stop its fronts, or restart them to create an empty one"
+    )]
+    Deleted,
     #[error("{0}")]
     Refused(String),
 }

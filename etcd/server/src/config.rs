@@ -8,13 +8,14 @@ use yadkv_settings::address;
 use yadkv_tls::ClientAuth;
 
 const MEMORY_MIN: ByteSize = ByteSize::mib(1);
+const UNSENT_MIN: ByteSize = ByteSize::mib(8);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The front's addresses, keyspace and memory. Give all fronts of a keyspace the same `memory` and `retention`,
+    /// The front's addresses, keyspace and memory. Give all fronts of a keyspace the same `memory`, `storage` and `retention`,
     /// because the leader's apply.
     pub etcd: EtcdSection,
     /// TLS towards applications, other fronts and the cluster.
@@ -40,6 +41,12 @@ pub struct EtcdSection {
     /// The size of the index, at which puts and lease grants fail with etcd's no-space error; at least 1 MiB. A key takes
     /// about 120 bytes plus its length, and each of its retained versions 100.
     pub memory: ByteSize,
+    /// The size of all retained values, at which puts and lease grants fail in the same way. `0` is no limit. Use it instead
+    /// of a storage quota on the keyspace.
+    pub storage: ByteSize,
+    /// The memory for responses that clients have not read yet; at least 8 MiB. Beyond it, the front closes the connection
+    /// that holds the most.
+    pub unsent: ByteSize,
     /// The memory for values, in addition to the index. Other values are read from the stores.
     pub cache: ByteSize,
     /// The age at which the leader compacts history by itself; at least 1 s. With `0s`, history lasts until a client
@@ -62,6 +69,8 @@ impl Default for EtcdSection {
             keyspace: String::new(),
             client_names: Vec::new(),
             memory: ByteSize::b(core.index_bytes_max as u64),
+            storage: ByteSize::b(0),
+            unsent: ByteSize::gib(2),
             cache: ByteSize::b(core.cache_bytes as u64),
             retention: Duration::ZERO,
             progress_interval: core.progress_interval,
@@ -100,6 +109,9 @@ impl Config {
         if etcd.memory < MEMORY_MIN {
             return refuse(format!("etcd.memory must be at least {MEMORY_MIN}"));
         }
+        if etcd.unsent < UNSENT_MIN {
+            return refuse(format!("etcd.unsent must be at least {UNSENT_MIN}"));
+        }
         if !etcd.retention.is_zero() && etcd.retention < RETENTION_MIN {
             return refuse(format!(
                 "etcd.retention must be 0s or at least {RETENTION_MIN:?}"
@@ -132,6 +144,8 @@ impl Config {
 impl EtcdSection {
     pub(crate) fn for_core(&self, url: String) -> yadkv_etcd_core::Config {
         let mut core = yadkv_etcd_core::Config::new(url);
+        core.keyspace.clone_from(&self.keyspace);
+        core.value_bytes_max = self.storage.as_u64();
         core.index_bytes_max = self.memory.as_u64() as usize;
         core.cache_bytes = self.cache.as_u64() as usize;
         core.retention = Some(self.retention).filter(|age| !age.is_zero());

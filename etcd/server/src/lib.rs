@@ -14,5 +14,6 @@ mod peers;
 mod probes;
 mod routing;
 mod server;
+mod unsent;
 
 pub use server::{Server, ServerError};

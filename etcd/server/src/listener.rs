@@ -1,6 +1,7 @@
 //! Accepts connections, and serves HTTP/1.1 and HTTP/2 on each.
 
 use crate::routing::Routes;
+use crate::unsent::{Account, Unsent};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -24,7 +25,12 @@ const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves until `stopping` is cancelled, and then until the open calls have ended.
-pub(crate) async fn serve(mut incoming: Incoming, routes: Routes, stopping: CancellationToken) {
+pub(crate) async fn serve(
+    mut incoming: Incoming,
+    routes: Routes,
+    unsent: Arc<Unsent>,
+    stopping: CancellationToken,
+) {
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());
     builder
@@ -40,10 +46,22 @@ pub(crate) async fn serve(mut incoming: Incoming, routes: Routes, stopping: Canc
     let builder = Arc::new(builder);
     let routes = Arc::new(routes);
     let connections = TaskTracker::new();
-    while let Some((connection, _)) = stopping.run_until_cancelled(incoming.accept()).await {
+    while let Some((connection, client)) = stopping.run_until_cancelled(incoming.accept()).await {
         let stopping = stopping.child_token();
-        let serving = serve_connection(builder.clone(), routes.clone(), connection, stopping);
-        connections.spawn(serving);
+        let account = unsent.open();
+        let evicted = account.evicted.clone();
+        let serving = serve_connection(
+            builder.clone(),
+            routes.clone(),
+            account,
+            connection,
+            stopping,
+        );
+        connections.spawn(async move {
+            if evicted.run_until_cancelled(serving).await.is_none() {
+                tracing::warn!(%client, "closed a connection whose unread responses exceed etcd.unsent");
+            }
+        });
     }
     drop(incoming);
     connections.close();
@@ -56,6 +74,7 @@ pub(crate) async fn serve(mut incoming: Incoming, routes: Routes, stopping: Canc
 async fn serve_connection(
     builder: Arc<Builder<TokioExecutor>>,
     routes: Arc<Routes>,
+    account: Arc<Account>,
     connection: Connection,
     stopping: CancellationToken,
 ) {
@@ -63,7 +82,11 @@ async fn serve_connection(
     let service = service_fn(move |request| {
         let routes = routes.clone();
         let caller = caller.clone();
-        async move { Ok::<_, Infallible>(routes.serve(&caller, request).await) }
+        let account = account.clone();
+        async move {
+            let response = routes.serve(&caller, request).await;
+            Ok::<_, Infallible>(response.map(|body| account.count(body)))
+        }
     });
     let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(connection), service));
     let ended = match stopping.run_until_cancelled(serving.as_mut()).await {

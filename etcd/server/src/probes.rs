@@ -24,7 +24,7 @@ pub(crate) async fn serve(front: &Front, uri: &Uri) -> Option<Response<Body>> {
                 Health::Serving => String::new(),
                 Health::Full if has_parameter("exclude=NOSPACE") => String::new(),
                 Health::Full => "ALARM NOSPACE".into(),
-                Health::Unavailable(error) => error.to_string(),
+                Health::Unavailable(reason) => reason,
             };
             let is_healthy = reason.is_empty();
             let report = json!({"health": is_healthy.to_string(), "reason": reason});
@@ -34,7 +34,7 @@ pub(crate) async fn serve(front: &Front, uri: &Uri) -> Option<Response<Body>> {
         "/livez" => Some(text(StatusCode::OK, "ok\n".into())),
         "/readyz" => Some(match front.health(false).await {
             Health::Serving | Health::Full => text(StatusCode::OK, "ok\n".into()),
-            Health::Unavailable(error) => text(status(false), format!("{error}\n")),
+            Health::Unavailable(reason) => text(status(false), reason + "\n"),
         }),
         _ => None,
     }

@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::listener;
 use crate::peers::GrpcPeers;
 use crate::routing::Routes;
+use crate::unsent::Unsent;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,10 @@ pub enum ServerError {
     Listen { address: String, source: io::Error },
     #[error("TLS: {0}")]
     Tls(#[from] LoadError),
+    #[error(
+        "this front's name {0:?} is not in tls.node_names: add it on every front, but not on PD or the stores"
+    )]
+    NotListed(String),
     #[error(transparent)]
     Cluster(#[from] yadkv_client::Error),
     #[error(transparent)]
@@ -59,7 +64,11 @@ impl Server {
             let host = etcd.addr.rsplit_once(':').map_or("", |(host, _)| host);
             address = format!("{host}:{port}");
         }
-        let tls = Tls::server(&config.tls)?;
+        let tls = match Tls::server(&config.tls) {
+            // The advice for the other servers would make the front an admin of the cluster.
+            Err(LoadError::NotANode { name, .. }) => return Err(ServerError::NotListed(name)),
+            loaded => loaded?,
+        };
         tls.require_address(&address)?;
         Ok(Self {
             url: format!("{}://{address}", tls.scheme()),
@@ -110,7 +119,8 @@ impl Server {
             Admission::new(&self.config),
             stopping.clone(),
         );
-        let serving = listener::serve(incoming, routes, stopping.clone());
+        let unsent = Unsent::new(etcd.unsent.as_u64() as usize);
+        let serving = listener::serve(incoming, routes, unsent, stopping.clone());
         let leaving = async {
             stop.cancelled().await;
             if tokio::time::timeout(RESIGN_TIMEOUT, front.resign())

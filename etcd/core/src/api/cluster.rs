@@ -18,7 +18,7 @@ pub enum Health {
     Serving,
     /// Reads and deletions work, but the index is too large for puts.
     Full,
-    Unavailable(Error),
+    Unavailable(String),
 }
 
 impl Front {
@@ -70,7 +70,7 @@ impl Front {
             storage_version: VERSION.into(),
             db_size: size,
             db_size_in_use: size,
-            db_size_quota: i64::try_from(self.node.config.index_bytes_max).unwrap_or(i64::MAX),
+            db_size_quota: i64::try_from(head.capacity.index_bytes).unwrap_or(i64::MAX),
             leader: leader.map_or(0, member_id),
             raft_index: head.key.position.0,
             raft_applied_index: head.key.position.0,
@@ -114,10 +114,14 @@ impl Front {
     pub async fn health(&self, is_serializable: bool) -> Health {
         if !is_serializable {
             if !self.has_leader() || !self.node.flags.lock().reaches_leader {
-                return Health::Unavailable(Error::NoLeader);
+                let mut reason = Error::NoLeader.to_string();
+                if let Some(obstacle) = &*self.node.obstacle.lock() {
+                    reason = format!("{reason}: {}", obstacle.reason);
+                }
+                return Health::Unavailable(reason);
             }
             if let Err(error) = self.node.barrier().await {
-                return Health::Unavailable(error);
+                return Health::Unavailable(error.to_string());
             }
         }
         if self.is_full() {
@@ -127,7 +131,7 @@ impl Front {
     }
 
     fn is_full(&self) -> bool {
-        self.node.is_full(&self.node.state.read().index)
+        self.node.state.read().is_full()
     }
 
     fn current_header(&self) -> Option<ResponseHeader> {

@@ -19,6 +19,20 @@ pub(crate) struct Keys {
     /// grant, but not yet the revocation that must still find these keys.
     attached: BTreeMap<LeaseId, BTreeSet<Key>>,
     bytes: usize,
+    /// The size of all retained values.
+    value_bytes: u64,
+    /// The XOR of the [`checksum`] of each key's newest put.
+    digest: u64,
+}
+
+/// Returns what a row adds to a digest.
+pub(super) fn checksum(position: Position) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&position.0.to_be_bytes())
+}
+
+fn newest_checksum(versions: &[Version]) -> u64 {
+    let put = versions.last().filter(|last| !last.is_tombstone());
+    put.map_or(0, |put| checksum(put.position))
 }
 
 impl Keys {
@@ -29,6 +43,14 @@ impl Keys {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn value_bytes(&self) -> u64 {
+        self.value_bytes
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.digest
     }
 
     pub(crate) fn get(&self, key: &[u8], revision: Revision) -> Option<Entry> {
@@ -77,6 +99,7 @@ impl Keys {
         let mut old_lease = LeaseId::NONE;
         let key = if let Some((key, versions)) = found {
             old_lease = newest_lease(versions);
+            self.digest ^= newest_checksum(versions);
             // Most keys have few versions, for which doubling would waste too much.
             if versions.len() == versions.capacity() {
                 versions.reserve_exact(versions.len() / 4 + 1);
@@ -90,6 +113,8 @@ impl Keys {
             key
         };
         self.bytes += VERSION_BYTES;
+        self.value_bytes += u64::from(version.put.size);
+        self.digest ^= newest_checksum(&[version]);
         self.move_between_leases(&key, old_lease, version.put.lease);
         key
     }
@@ -100,7 +125,9 @@ impl Keys {
             return;
         };
         let old_lease = newest_lease(versions);
-        versions.pop();
+        self.digest ^= newest_checksum(versions);
+        self.value_bytes -= versions.pop().map_or(0, |last| u64::from(last.put.size));
+        self.digest ^= newest_checksum(versions);
         let new_lease = newest_lease(versions);
         let is_empty = versions.is_empty();
         self.bytes -= VERSION_BYTES;
@@ -123,8 +150,10 @@ impl Keys {
         if count == 0 {
             return;
         }
-        let puts = versions.drain(..count).filter(|one| !one.is_tombstone());
-        removed.extend(puts.map(|version| version.position));
+        for put in versions.drain(..count).filter(|one| !one.is_tombstone()) {
+            self.value_bytes -= u64::from(put.put.size);
+            removed.push(put.position);
+        }
         if versions.capacity() >= 2 * versions.len() {
             versions.shrink_to_fit();
         }

@@ -16,8 +16,9 @@ pub(crate) use history::{Change, Interest};
 pub(crate) use span::Span;
 pub(crate) use version::{Entry, Key, Version};
 
+use crate::error::Fatal;
 use crate::ids::{LeaseId, Position, Revision};
-use crate::log::{Record, Row};
+use crate::log::{Capacity, Head, Record, Row};
 use garbage::{EndedLease, Removal, SpentLease};
 use history::History;
 use keys::Keys;
@@ -41,6 +42,8 @@ pub(crate) struct Index {
     keys: Keys,
     history: History,
     grants: BTreeMap<LeaseId, Grant>,
+    /// The XOR of the checksums of those grants.
+    grants_digest: u64,
     /// The rows that have deleted keys, in log order.
     removals: VecDeque<Removal>,
     /// The leases that have ended without keys, in log order.
@@ -70,6 +73,38 @@ impl Index {
         self.keys.bytes() + self.grants.len() * LEASE_BYTES + removals * REMOVAL_BYTES
     }
 
+    /// Returns whether the leader must refuse puts and grants.
+    pub(crate) fn exceeds(&self, capacity: Capacity) -> bool {
+        let reaches = |size: u64, limit: u64| limit > 0 && size >= limit;
+        reaches(self.bytes() as u64, capacity.index_bytes)
+            || reaches(self.keys.value_bytes(), capacity.value_bytes)
+    }
+
+    /// Returns a checksum of the rows of the existing keys and leases.
+    pub(crate) fn digest(&self) -> u64 {
+        self.keys.digest() ^ self.grants_digest
+    }
+
+    /// Checks a loaded index. The log has gaps, so only this shows that it has lost or regained a row.
+    pub(crate) fn check(&self, head: &Head) -> Result<(), Fatal> {
+        let mut complete = head.cleaning.previous().max(Revision::FIRST);
+        for event in self.history.from(complete.next()) {
+            if event.revision > complete.next() {
+                break;
+            }
+            complete = event.revision;
+        }
+        if complete < head.revision {
+            let reason = format!("it lacks revision {}", complete.next().0);
+            return Err(Fatal::Corrupt(reason));
+        }
+        if self.digest() != head.digest {
+            let reason = "its keys and leases are not those that its head has recorded";
+            return Err(Fatal::Corrupt(reason.into()));
+        }
+        Ok(())
+    }
+
     /// Applies the next row. Rows that the cleaner has removed may be missing before it.
     pub(crate) fn apply(&mut self, row: &Row) {
         let position = row.position;
@@ -96,12 +131,12 @@ impl Index {
             }
             Record::Grant { lease, ttl } => {
                 let ttl = *ttl;
-                self.grants.insert(*lease, Grant { position, ttl });
+                self.insert_grant(*lease, Grant { position, ttl });
             }
             Record::Revocation { lease, revision } => {
                 let ended = EndedLease {
                     lease: *lease,
-                    grant: self.grants.remove(lease),
+                    grant: self.remove_grant(*lease),
                 };
                 let Some(revision) = *revision else {
                     self.spent_leases.push_back(SpentLease { position, ended });
@@ -125,7 +160,7 @@ impl Index {
         let ended = match &row.record {
             Record::Put { .. } => None,
             Record::Grant { lease, .. } => {
-                self.grants.remove(lease);
+                self.remove_grant(*lease);
                 None
             }
             Record::Revocation { revision: None, .. } => {
@@ -138,7 +173,7 @@ impl Index {
         if let Some(ended) = ended
             && let Some(grant) = ended.grant
         {
-            self.grants.insert(ended.lease, grant);
+            self.insert_grant(ended.lease, grant);
         }
     }
 
@@ -152,15 +187,12 @@ impl Index {
         self.history.read(&self.keys, interest, from, until)
     }
 
-    /// Visits the changed keys of the revisions from `from` to `until`, in order.
-    pub(crate) fn changed_keys(
-        &self,
-        from: Revision,
-        until: Revision,
-    ) -> impl Iterator<Item = (Revision, &Key)> {
-        let events = self.history.from(from);
-        let events = events.take_while(move |event| event.revision <= until);
-        events.map(|event| (event.revision, &event.key))
+    /// Returns the keys that have changed from a revision on, sorted and without repeats.
+    pub(crate) fn changed_keys(&self, from: Revision) -> Vec<&[u8]> {
+        let mut keys = Vec::from_iter(self.history.from(from).map(|event| &event.key[..]));
+        keys.sort_unstable();
+        keys.dedup();
+        keys
     }
 
     /// Returns the keys and versions that the next pass of the cleaner deletes. See [`garbage`].
@@ -186,6 +218,17 @@ impl Index {
         let count = self.spent_leases.partition_point(is_cleaned);
         self.spent_leases.drain(..count);
         removed
+    }
+
+    fn insert_grant(&mut self, lease: LeaseId, grant: Grant) {
+        self.grants_digest ^= keys::checksum(grant.position);
+        self.grants.insert(lease, grant);
+    }
+
+    fn remove_grant(&mut self, lease: LeaseId) -> Option<Grant> {
+        let grant = self.grants.remove(&lease)?;
+        self.grants_digest ^= keys::checksum(grant.position);
+        Some(grant)
     }
 
     fn push(&mut self, key: &[u8], version: Version) {

@@ -112,6 +112,7 @@ struct Visible {
     changes: Vec<Change>,
     grants: BTreeMap<LeaseId, Grant>,
     attached: Vec<Vec<Key>>,
+    digest: u64,
 }
 
 fn visible(index: &Index, from: Revision, until: Revision) -> Visible {
@@ -130,6 +131,7 @@ fn visible(index: &Index, from: Revision, until: Revision) -> Visible {
         keys,
         changes: index.changes(&everything, from, until).changes,
         grants: index.grants().clone(),
+        digest: index.digest(),
         attached: (1..3).map(attached).collect(),
     }
 }

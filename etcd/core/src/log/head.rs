@@ -17,11 +17,24 @@ pub(crate) struct HeadKey {
     pub(crate) term: Term,
 }
 
+/// The sizes at which the leader refuses puts and grants. Zero is no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Capacity {
+    pub(crate) index_bytes: u64,
+    pub(crate) value_bytes: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) key: HeadKey,
-    /// The timestamp at which the log was created. Clients see it as the cluster id.
+    /// The cluster id that clients see.
     pub(crate) log_id: u64,
+    /// A hash of the cluster and the keyspace in which the head was written.
+    pub(crate) home: u64,
+    /// The index's checksum of the rows that are not superseded.
+    pub(crate) digest: u64,
+    /// The leader's settings, so that every front reports the same alarm.
+    pub(crate) capacity: Capacity,
     /// The leader's URL. Without one, any front may take over at once.
     pub(crate) leader: Option<String>,
     /// The URLs of the fronts from which the leader has heard lately.
@@ -41,10 +54,13 @@ pub(crate) struct Head {
 
 impl Head {
     /// Returns the head of an empty log. Its key is fixed, so that two fronts that create a log conflict.
-    pub(crate) fn first(log_id: u64) -> Self {
+    pub(crate) fn first(log_id: u64, home: u64) -> Self {
         Self {
             key: HeadKey::default(),
             log_id,
+            home,
+            digest: 0,
+            capacity: Capacity::default(),
             leader: None,
             members: Vec::new(),
             revision: Revision::FIRST,
@@ -56,8 +72,22 @@ impl Head {
         }
     }
 
+    /// Makes a loaded head that of a separate etcd cluster, if a restore or an import has copied it from elsewhere.
+    ///
+    /// The fronts that it names may still serve the original. They would execute the writes that are meant for the copy.
+    pub(crate) fn adopt(&mut self, home: u64) {
+        if self.home != home {
+            // Every front of the copy derives the same id. It is positive, because some clients read it as signed.
+            self.log_id = (self.log_id ^ self.home ^ home) & (u64::MAX >> 1);
+            self.home = home;
+            self.leader = None;
+            self.members.clear();
+        }
+    }
+
     /// Returns the head with which a front takes over from this one.
-    pub(crate) fn taken_over(mut self, term: Term, leader: String) -> Self {
+    pub(crate) fn taken_over(mut self, term: Term, leader: String, capacity: Capacity) -> Self {
+        self.capacity = capacity;
         if self.ended_terms.len() >= ENDED_TERMS_MAX {
             self.ended_terms.remove(0);
         }
@@ -95,6 +125,10 @@ impl Head {
         let stored = StoredHead {
             format: FORMAT,
             log_id: self.log_id,
+            home: self.home,
+            digest: self.digest,
+            index_bytes_max: self.capacity.index_bytes,
+            value_bytes_max: self.capacity.value_bytes,
             leader: self.leader.clone().unwrap_or_default(),
             members: self.members.clone(),
             revision: self.revision.0,
@@ -120,6 +154,12 @@ impl Head {
         let head = Self {
             key,
             log_id: stored.log_id,
+            home: stored.home,
+            digest: stored.digest,
+            capacity: Capacity {
+                index_bytes: stored.index_bytes_max,
+                value_bytes: stored.value_bytes_max,
+            },
             leader: Some(stored.leader).filter(|url| !url.is_empty()),
             members: stored.members,
             revision: Revision(stored.revision),

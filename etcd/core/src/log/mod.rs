@@ -15,7 +15,7 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use head::{Head, HeadKey};
+pub(crate) use head::{Capacity, Head, HeadKey};
 pub(crate) use row::{Put, Record, Row, RowKey};
 pub(crate) use storage::{AppendError, Log, LogError};
 pub(crate) use tail::Tail;

@@ -136,7 +136,7 @@ impl RowKey {
 
     pub(crate) fn decode(key: &Bytes) -> Result<Self, Fatal> {
         let decoded = Self::parse(key.clone());
-        decoded.ok_or_else(|| Fatal::Corrupt(format!("\"{}\" is not a row's key", quote(key))))
+        decoded.ok_or_else(|| Fatal::OtherData(quote(key)))
     }
 
     fn parse(mut rest: Bytes) -> Option<Self> {

@@ -9,6 +9,7 @@ use crate::tasks::race;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::watch::{Cursor, Watch, WatchError};
 use yadkv_client::{Client, ScanOptions, Timestamp, TransactionClient, TransactionError};
@@ -107,11 +108,14 @@ fn as_head(key: &Bytes) -> Result<HeadKey, Fatal> {
 pub(crate) struct Log {
     client: Client,
     transactions: TransactionClient,
+    /// See [`Head::home`].
+    home: u64,
 }
 
 impl Log {
-    pub(crate) fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client, keyspace: &str) -> Self {
         Self {
+            home: xxh3_64_with_seed(keyspace.as_bytes(), client.cluster_id()),
             transactions: client.transactions().with_large_one_phase_commits(),
             client,
         }
@@ -124,18 +128,19 @@ impl Log {
     /// Writes the first head, unless the keyspace has a log.
     pub(crate) async fn create(&self) -> Result<(), LogError> {
         let transaction = self.transactions.begin().await?;
+        if let Some(last) = transaction.scan("", END, last_row(true)).try_next().await? {
+            RowKey::decode(&last.key)?;
+            return Ok(());
+        }
         let mut keys = transaction.scan("", "", keys_only(Some(1)));
         if let Some(first) = keys.try_next().await? {
-            return match RowKey::decode(&first.key) {
-                Ok(_) => Ok(()),
-                Err(_) => Err(Fatal::OtherData(quote(&first.key)).into()),
-            };
+            return Err(Fatal::OtherData(quote(&first.key)).into());
         }
         let mut raw_keys = self.client.raw().scan("", "", keys_only(Some(1)));
         if let Some(first) = raw_keys.try_next().await? {
             return Err(Fatal::OtherData(quote(&first.key)).into());
         }
-        let head = Head::first(transaction.start().await?.version());
+        let head = Head::first(transaction.start().await?.version(), self.home);
         // A log that was created after the scan has written this key, even if it has deleted it again.
         transaction.insert(RowKey::of_head(head.key), head.encode_value())?;
         match transaction.commit().await {
@@ -171,7 +176,9 @@ impl Log {
         let snapshot = self.transactions.snapshot(timestamp);
         let last = snapshot.scan("", END, last_row(false)).try_next().await?;
         let last = last.ok_or(Fatal::RolledBack)?;
-        Ok(Head::decode(as_head(&last.key)?, &last.value)?)
+        let mut head = Head::decode(as_head(&last.key)?, &last.value)?;
+        head.adopt(self.home);
+        Ok(head)
     }
 
     /// Visits the rows before a head in order. `timestamp` is the snapshot in which that is the head.
@@ -189,7 +196,14 @@ impl Log {
             let mut deletions = Vec::new();
             for pair in page {
                 let pair = pair?;
-                let key = RowKey::decode(&pair.key)?;
+                // If this was a row, the checks of the loaded index find that it is missing.
+                let Ok(key) = RowKey::decode(&pair.key) else {
+                    tracing::warn!(
+                        key = quote(&pair.key),
+                        "skipping a key that no front has written: delete it"
+                    );
+                    continue;
+                };
                 if matches!(key, RowKey::Deletion { .. }) {
                     deletions.push(pair.key);
                 }

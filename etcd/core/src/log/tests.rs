@@ -43,6 +43,12 @@ fn head(position: u64) -> Head {
     Head {
         key: head_key(position, 9),
         log_id: 7,
+        home: 1,
+        digest: 2,
+        capacity: Capacity {
+            index_bytes: 3,
+            value_bytes: 4,
+        },
         leader: Some("a".into()),
         members: vec!["a".into(), "b".into()],
         revision: Revision(5),
@@ -112,7 +118,7 @@ fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
     assert_eq!(hex(&key), "0000000000000102680000000000000009");
     assert_eq!(
         hex(&value),
-        "080110071a016122016122016228053004380340024806520408081001"
+        "080110071a01612201612201622805300438034002480652040808100159010000000000000061020000000000000068037004"
     );
     assert_eq!(RowKey::decode(&key), Ok(RowKey::Head(head.key)));
     assert_eq!(Head::decode(head.key, &value).as_ref(), Ok(&head));
@@ -125,7 +131,7 @@ fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
 
 #[test]
 fn a_head_knows_which_others_came_before_it() {
-    let mut last = head(20).taken_over(Term(12), "b".into());
+    let mut last = head(20).taken_over(Term(12), "b".into(), Capacity::default());
     assert_eq!(last.key, head_key(21, 12));
     for own in [head_key(1, 8), head_key(5, 9), head_key(20, 9), last.key] {
         assert_eq!(last.check_continues(own), Ok(()));
@@ -139,7 +145,7 @@ fn a_head_knows_which_others_came_before_it() {
         assert_eq!(last.check_continues(lost), Err(Fatal::RolledBack));
     }
     for term in 13..20 {
-        last = last.taken_over(Term(term), "b".into());
+        last = last.taken_over(Term(term), "b".into(), Capacity::default());
     }
     assert_eq!(last.check_continues(head_key(5, 9)), Ok(()));
     assert_eq!(

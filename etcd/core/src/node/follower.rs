@@ -8,7 +8,7 @@ use super::replication;
 use super::shared::Node;
 use crate::error::Fatal;
 use crate::ids::Term;
-use crate::log::{AppendError, Batch, Head};
+use crate::log::{AppendError, Batch, Capacity, Head};
 use crate::tasks::{race, until, within};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,11 +30,11 @@ pub(super) async fn follow(
 ) -> Result<Term, Fatal> {
     let feed = async { Err(replication::run(node, peers).await) };
     let forward = async { match forwarding::run(node, peers).await {} };
-    let candidacy = async { Ok(campaign(node, last_term).await) };
+    let candidacy = campaign(node, last_term);
     race(feed, race(forward, candidacy)).await
 }
 
-async fn campaign(node: &Node, last_term: Option<Term>) -> Term {
+async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
     let mut last_term = last_term;
     loop {
         let head = wait_for_silence(node, last_term).await;
@@ -43,13 +43,19 @@ async fn campaign(node: &Node, last_term: Option<Term>) -> Term {
         }
         let applied = head.key;
         let error = match take_over(node, head, &mut last_term).await {
-            Ok(term) if node.state.read().head.key.term == term => return term,
+            Ok(term) if node.state.read().head.key.term == term => return Ok(term),
             // The change feed has already brought the next takeover.
             Ok(_) => continue,
             Err(error) => error,
         };
+        // The SDK has no kind of error for this. A keyspace of the same name would have another id.
+        if error.to_string().contains("has been deleted") {
+            return Err(Fatal::Deleted);
+        }
         if !matches!(error, AppendError::Outrun) {
             tracing::warn!(%error, "cannot take over");
+            let is_lasting = matches!(error, AppendError::Refused(_));
+            node.report(format!("no front can write the log: {error}"), is_lasting);
         }
         node.runtime.sleep(RETRY_DELAY).await;
         if node.state.read().head.key == applied
@@ -69,6 +75,15 @@ async fn wait_for_silence(node: &Node, last_term: Option<Term>) -> Head {
             let state = node.state.read();
             let is_own = Some(state.head.key.term) == last_term;
             let is_vacant = state.head.leader.is_none() || is_own;
+            // The batch that this front had in flight before a restart has the same look, but an announcement soon
+            // clears that report.
+            if !is_own && state.has_advanced && state.head.leader.as_ref() == Some(&node.config.url)
+            {
+                let url = &node.config.url;
+                let reason =
+                    format!("the leader advertises {url} too: give each front its own address");
+                node.report(reason, true);
+            }
             (state.head.key, is_vacant, state.applied_at)
         };
         let delay = if is_vacant {
@@ -98,9 +113,13 @@ async fn take_over(
     let now = now.map_err(|error| AppendError::Unavailable(error.to_string()))?;
     let term = Term(now.version());
     let replaced = last.key;
+    let capacity = Capacity {
+        index_bytes: node.config.index_bytes_max as u64,
+        value_bytes: node.config.value_bytes_max,
+    };
     let batch = Batch {
         rows: Vec::new(),
-        head: last.taken_over(term, node.config.url.clone()),
+        head: last.taken_over(term, node.config.url.clone(), capacity),
     };
     match node.log.append(replaced, &batch).await {
         Ok(committed) => {

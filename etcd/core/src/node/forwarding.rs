@@ -80,7 +80,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
             let result = wait_for_call(&task_node, term, call).await;
             in_flight.fetch_sub(1, Ordering::AcqRel);
             task_node.queue.pushed.notify(1);
-            respond(&url, responders, result);
+            respond(&task_node, &url, responders, result);
         }));
     }
 }
@@ -117,7 +117,12 @@ async fn wait_for_call(
     ended.unwrap_or_else(|| Err(CallError::Lost("it has not responded in time".into())))
 }
 
-fn respond(url: &str, responders: Vec<Responder>, result: Result<ForwardResponse, CallError>) {
+fn respond(
+    node: &Node,
+    url: &str,
+    responders: Vec<Responder>,
+    result: Result<ForwardResponse, CallError>,
+) {
     match result {
         Ok(response) => {
             // A responder without a reply is dropped, which leaves its command undetermined.
@@ -130,8 +135,9 @@ fn respond(url: &str, responders: Vec<Responder>, result: Result<ForwardResponse
             }
         }
         Err(CallError::NotSent(reason)) => {
-            // A failed announcement reports this if it lasts.
-            tracing::debug!(leader = url, reason, "cannot reach the leader");
+            // A failed announcement logs this.
+            let reason = format!("this front cannot reach the leader at {url}: {reason}");
+            node.report(reason, false);
             for responder in responders {
                 responder.send(Outcome::NotExecuted);
             }

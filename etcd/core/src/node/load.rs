@@ -38,6 +38,7 @@ pub(super) async fn load(runtime: &dyn Runtime, log: &Log, member_id: u64) -> Re
         let mut index = Index::new(head.cleaned);
         let scan = log.scan(timestamp, head.key, |row| index.apply(&row));
         log.protect(runtime, &barrier, timestamp, scan).await?;
+        index.check(&head)?;
         tracing::info!(
             revision = head.revision.0,
             keys = index.keys().len(),

@@ -60,7 +60,9 @@ pub(crate) async fn rows_after(node: &Node, term: Term, head: Position) -> Vec<C
 
 /// Returns whether the leader has sent a batch.
 async fn poll_leader(node: &Node, peers: &dyn Peers) -> Result<bool, Fatal> {
-    let Some(leader) = other_leader(node) else {
+    // After a restore, the leader of the loaded head may still have the batches that the log has lost.
+    let has_advanced = node.state.read().has_advanced;
+    let Some(leader) = other_leader(node).filter(|_| has_advanced) else {
         return Ok(false);
     };
     let request = ForwardRequest {

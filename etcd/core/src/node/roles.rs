@@ -26,7 +26,7 @@ pub(crate) async fn open(
     client: Client,
     runtime: Arc<dyn Runtime>,
 ) -> Result<Node, Fatal> {
-    let log = Log::new(client);
+    let log = Log::new(client, &config.keyspace);
     patiently(&*runtime, || log.create()).await?;
     let state = load(&*runtime, &log, member_id(&config.url)).await?;
     Ok(Node::new(config, runtime, log, state))
@@ -69,8 +69,16 @@ async fn alternate(node: &Arc<Node>, peers: &dyn Peers) -> Fatal {
 }
 
 async fn tick(node: &Node) -> Infallible {
+    let mut was_full = false;
     loop {
         node.runtime.sleep(TICK).await;
+        let is_full = node.state.read().is_full();
+        if is_full && !was_full {
+            tracing::warn!(
+                "the leader's etcd.memory or etcd.storage is used up: delete keys and compact, or raise it"
+            );
+        }
+        was_full = is_full;
         node.queue.purge();
         let has_leader = node.has_leader();
         node.change_flags(|flags| flags.has_lost_leader = !has_leader);
@@ -82,14 +90,14 @@ async fn stay_listed(node: &Node) -> Infallible {
         let announced = announce(node).await;
         node.change_flags(|flags| flags.reaches_leader = announced.is_ok());
         match announced {
-            Ok(()) => node.runtime.sleep(ANNOUNCE_INTERVAL).await,
+            Ok(()) => {
+                *node.obstacle.lock() = None;
+                node.runtime.sleep(ANNOUNCE_INTERVAL).await;
+            }
             Err(error) => {
-                let leader = node.state.read().head.leader.clone();
-                tracing::warn!(
-                    %error,
-                    leader,
-                    "cannot reach a leader: check the stores, and the address that the leader advertises"
-                );
+                let obstacle = node.obstacle.lock().clone();
+                let reason = obstacle.map_or_else(|| error.to_string(), |one| one.reason);
+                tracing::warn!(reason, "writes through this front fail");
                 node.runtime.sleep(4 * TICK).await;
             }
         }

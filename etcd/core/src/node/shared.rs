@@ -6,7 +6,7 @@ use super::recent::Recent;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision};
-use crate::index::{Entry, Index};
+use crate::index::Entry;
 use crate::limits::REQUEST_TIMEOUT;
 use crate::log::{Batch, Log};
 use crate::proto::etcdserverpb::ResponseHeader;
@@ -36,10 +36,19 @@ pub(crate) struct Node {
     pub(crate) flags: Mutex<Flags>,
     /// Is notified after a change of the flags.
     pub(crate) flags_changed: Event,
+    /// The last known reason why writes get nowhere. A successful announcement clears it.
+    pub(crate) obstacle: Mutex<Option<Obstacle>>,
     pub(super) log: Log,
     pub(super) queue: Queue,
     pub(super) barriers: Barriers,
     pub(super) recent: Mutex<Recent>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Obstacle {
+    pub(crate) reason: String,
+    /// It will not pass without an operator, so clients are told instead of getting etcd's timeout.
+    pub(crate) is_lasting: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -68,6 +77,7 @@ impl Node {
             applied: Event::new(),
             flags: Mutex::default(),
             flags_changed: Event::new(),
+            obstacle: Mutex::default(),
             queue: Queue::default(),
             barriers: Barriers::default(),
             recent: Mutex::default(),
@@ -89,11 +99,6 @@ impl Node {
     pub(crate) fn has_leader(&self) -> bool {
         let applied_at = self.state.read().applied_at;
         self.runtime.now().since(applied_at) < NO_LEADER_AFTER
-    }
-
-    /// Returns whether the index is too large for further puts and grants.
-    pub(crate) fn is_full(&self, index: &Index) -> bool {
-        index.bytes() >= self.config.index_bytes_max
     }
 
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
@@ -139,9 +144,8 @@ impl Node {
         let head = batch.head;
         // The state is still locked, so whoever reads the new revision finds the hub there too.
         if head.revision > state.head.revision {
-            let first = state.head.revision.next();
-            let changes = state.index.changed_keys(first, head.revision);
-            self.hub.publish(head.revision, changes);
+            let changed = || state.index.changed_keys(state.head.revision.next());
+            self.hub.publish(head.revision, changed);
         }
         if head.cleaned != state.head.cleaned || head.leases_cleaned != state.head.leases_cleaned {
             for position in state.index.trim(head.cleaned, head.leases_cleaned) {
@@ -167,7 +171,14 @@ impl Node {
 
     pub(super) async fn in_time<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let ended = within(&*self.runtime, REQUEST_TIMEOUT, work).await;
-        ended.unwrap_or(Err(Error::Timeout))
+        ended.unwrap_or_else(|| match &*self.obstacle.lock() {
+            Some(obstacle) if obstacle.is_lasting => Err(Error::Stores(obstacle.reason.clone())),
+            _ => Err(Error::Timeout),
+        })
+    }
+
+    pub(super) fn report(&self, reason: String, is_lasting: bool) {
+        *self.obstacle.lock() = Some(Obstacle { reason, is_lasting });
     }
 
     /// Returns the entries' values in their order. `timestamp` is the state's from when the entries were taken.

@@ -24,6 +24,8 @@ pub(crate) struct State {
     pub(crate) timestamp: Timestamp,
     /// The time at which the head was applied.
     pub(crate) applied_at: Moment,
+    /// Whether a batch has followed the loaded head. Until then, that head may be one that a restore has put back.
+    pub(crate) has_advanced: bool,
     /// The revisions at which the last batches with changes have ended.
     batch_ends: VecDeque<Revision>,
 }
@@ -36,6 +38,7 @@ impl State {
             head,
             timestamp,
             applied_at: now,
+            has_advanced: false,
         }
     }
 
@@ -50,6 +53,12 @@ impl State {
         self.head = head;
         self.timestamp = committed;
         self.applied_at = now;
+        self.has_advanced = true;
+    }
+
+    /// Returns whether the leader refuses puts and grants.
+    pub(crate) fn is_full(&self) -> bool {
+        self.index.exceeds(self.head.capacity)
     }
 
     /// Returns the last revision of the batch that has a revision, if that batch is a recent one.

@@ -6,15 +6,17 @@
 mod spans;
 
 use crate::ids::Revision;
-use crate::index::{Key, Span};
+use crate::index::Span;
 use crate::limits::WATCHERS_BYTES_MAX;
 use parking_lot::Mutex;
 use spans::Spans;
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-/// The memory of a watcher apart from its keys, in the hub and in its stream.
-const WATCHER_BYTES: usize = 500;
+/// Returns the memory of a watcher in the hub and in its stream. The hub has a copy of the span's prefix.
+fn watcher_bytes(span: &Span) -> usize {
+    500 + span.bytes() + span.common_prefix().len()
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StreamId(u64);
@@ -31,7 +33,7 @@ pub(crate) struct WatcherKey {
 
 /// What has happened since a stream last asked.
 pub(crate) struct News {
-    /// The first revision with an event, for each watcher that has one up to `revision`.
+    /// For each watcher that has an event up to `revision`, the first revision of that event's batch.
     pub(crate) woken: BTreeMap<WatchId, Revision>,
     pub(crate) revision: Revision,
 }
@@ -89,7 +91,7 @@ impl Hub {
     /// Wakes a watcher for the events after the returned revision. Returns `None` if there are too many watchers.
     pub(crate) fn add(&self, watcher: WatcherKey, span: &Span) -> Option<Revision> {
         let mut inner = self.0.lock();
-        let bytes = inner.bytes + WATCHER_BYTES + span.bytes();
+        let bytes = inner.bytes + watcher_bytes(span);
         if bytes > WATCHERS_BYTES_MAX {
             return None;
         }
@@ -100,28 +102,23 @@ impl Hub {
 
     pub(crate) fn remove(&self, watcher: WatcherKey, span: &Span) {
         let mut inner = self.0.lock();
-        inner.bytes -= WATCHER_BYTES + span.bytes();
+        inner.bytes -= watcher_bytes(span);
         inner.spans.remove(span, watcher);
         if let Some(slot) = inner.streams.get_mut(&watcher.stream) {
             slot.woken.remove(&watcher.id);
         }
     }
 
-    /// Moves on to a revision, given the keys that have changed since the last one in order.
-    pub(crate) fn publish<'a>(
-        &self,
-        revision: Revision,
-        changes: impl Iterator<Item = (Revision, &'a Key)>,
-    ) {
+    /// Moves on to a revision. `changed` returns the keys that have changed since the last one, sorted.
+    pub(crate) fn publish<'a>(&self, revision: Revision, changed: impl FnOnce() -> Vec<&'a [u8]>) {
         let inner = &mut *self.0.lock();
+        let first = inner.revision.next();
         inner.revision = revision;
-        if inner.spans.is_empty() {
-            return;
-        }
-        for (changed_at, key) in changes {
-            inner.spans.visit_once(key, revision, |watcher| {
-                wake(&mut inner.streams, watcher, changed_at);
-            });
+        if !inner.spans.is_empty() {
+            let streams = &mut inner.streams;
+            inner
+                .spans
+                .visit(&changed(), |watcher| wake(streams, watcher, first));
         }
     }
 

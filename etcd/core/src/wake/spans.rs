@@ -3,19 +3,11 @@
 //! Each span is filed under a prefix that all of its keys have: a single key under itself, and `[pods/, pods0)` under
 //! `pods`. A search therefore looks only under the prefixes of its key.
 
-use crate::ids::Revision;
 use crate::index::Span;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The watchers of one span.
-struct Group<W> {
-    watchers: BTreeSet<W>,
-    /// The last revision of the batch that has last woken them.
-    woken_by: Revision,
-}
-
 pub(super) struct Spans<W> {
-    by_prefix: BTreeMap<Box<[u8]>, BTreeMap<Span, Group<W>>>,
+    by_prefix: BTreeMap<Box<[u8]>, BTreeMap<Span, BTreeSet<W>>>,
     /// The number of prefixes with each length.
     lengths: BTreeMap<usize, usize>,
 }
@@ -38,11 +30,7 @@ impl<W: Copy + Ord> Spans<W> {
         if groups.is_empty() {
             *self.lengths.entry(prefix.len()).or_default() += 1;
         }
-        let group = groups.entry(span.clone()).or_insert_with(|| Group {
-            watchers: BTreeSet::new(),
-            woken_by: Revision::NEVER,
-        });
-        group.watchers.insert(watcher);
+        groups.entry(span.clone()).or_default().insert(watcher);
     }
 
     pub(super) fn remove(&mut self, span: &Span, watcher: W) {
@@ -51,8 +39,8 @@ impl<W: Copy + Ord> Spans<W> {
             return;
         };
         if let Some(group) = groups.get_mut(span) {
-            group.watchers.remove(&watcher);
-            if group.watchers.is_empty() {
+            group.remove(&watcher);
+            if group.is_empty() {
                 groups.remove(span);
             }
         }
@@ -68,14 +56,18 @@ impl<W: Copy + Ord> Spans<W> {
         }
     }
 
-    /// Visits the watchers of a key, except those that an earlier key of the same batch has reached.
-    pub(super) fn visit_once(&mut self, key: &[u8], batch: Revision, mut visit: impl FnMut(W)) {
-        for (length, _) in self.lengths.range(..=key.len()) {
-            let groups = self.by_prefix.get_mut(&key[..*length]);
-            for (span, group) in groups.into_iter().flatten() {
-                if group.woken_by != batch && span.contains(key) {
-                    group.woken_by = batch;
-                    group.watchers.iter().copied().for_each(&mut visit);
+    /// Visits each watcher of some sorted keys once. No span is looked at twice, however many keys there are.
+    pub(super) fn visit(&self, keys: &[&[u8]], mut visit: impl FnMut(W)) {
+        for &length in self.lengths.keys() {
+            for run in keys.chunk_by(|left, right| left.get(..length) == right.get(..length)) {
+                let groups = run[0]
+                    .get(..length)
+                    .and_then(|prefix| self.by_prefix.get(prefix));
+                for (span, group) in groups.into_iter().flatten() {
+                    let below = run.partition_point(|key| *key < &span.start[..]);
+                    if run.get(below).is_some_and(|key| span.contains(key)) {
+                        group.iter().copied().for_each(&mut visit);
+                    }
                 }
             }
         }
@@ -83,7 +75,7 @@ impl<W: Copy + Ord> Spans<W> {
 
     pub(super) fn watchers(&self) -> impl Iterator<Item = W> {
         let groups = self.by_prefix.values().flat_map(BTreeMap::values);
-        groups.flat_map(|group| group.watchers.iter().copied())
+        groups.flat_map(|group| group.iter().copied())
     }
 }
 
@@ -117,9 +109,9 @@ mod tests {
                 }
             }
             let mut visited = Vec::new();
-            for key in &changed {
-                spans.visit_once(key, Revision(2), |watcher| visited.push(watcher));
-            }
+            let mut sorted = Vec::from_iter(changed.iter().map(|key| &key[..]));
+            sorted.sort_unstable();
+            spans.visit(&sorted, |watcher| visited.push(watcher));
             visited.sort_unstable();
             let concerned = kept.iter().filter(|(_, span)| changed.iter().any(|key| span.contains(key)));
             prop_assert_eq!(visited, Vec::from_iter(concerned.map(|(watcher, _)| *watcher)));

@@ -10,8 +10,9 @@ use yadkv_etcd_core::proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use yadkv_test_kit::fronts::Fronts;
+use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::process::resident_mib;
-use yadkv_test_kit::{assert_has, http};
+use yadkv_test_kit::{assert_has, eventually, http};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";
@@ -177,4 +178,50 @@ async fn watchers_that_do_not_read_hold_no_events_and_lose_none() {
         }
     };
     assert_eq!(cancellation.compact_revision, last);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_front_reports_that_the_leaders_storage_is_used_up() {
+    let cluster = CLUSTER.get();
+    let leader = Fronts::start_with(&cluster, 1, &["etcd.storage=1MiB"]);
+    let mut follower = Fronts::new(&cluster, leader.keyspace.clone(), 1, &[]);
+    follower.processes[0].start();
+    follower.wait_until_healthy();
+    let etcd = Etcd::of(&follower, 0);
+    let last = etcd.put("key", vec![0; 1 << 20]).await.unwrap();
+    assert_refused(
+        etcd.put("more", "").await,
+        Code::ResourceExhausted,
+        "space exceeded",
+    );
+    let alarms = follower.call(0, "maintenance/alarm", &json!({}));
+    assert_eq!(alarms.unwrap()["alarms"][0]["alarm"], "NOSPACE");
+    etcd.compact(etcd.delete_all().await).await;
+    assert_eq!(etcd.put("more", "").await.unwrap(), last + 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_connection_with_the_most_unread_responses_is_closed() {
+    let cluster = CLUSTER.get();
+    let fronts = Fronts::start_with(&cluster, 1, &["etcd.unsent=16MiB"]);
+    let prompt = Etcd::of(&fronts, 0);
+    let mut watch = prompt.watch(0).await;
+    let stalled = Etcd::of(&fronts, 0);
+    let mut unread = Vec::new();
+    for _ in 0..40 {
+        unread.push(stalled.watch(0).await);
+    }
+    let last = prompt.put("key", vec![0; 1 << 20]).await.unwrap();
+    eventually("the front closes a connection", TIMEOUT, || {
+        fronts.processes[0]
+            .log()
+            .contains("etcd.unsent")
+            .then_some(())
+    });
+    assert_eq!(watch.events_through(last).await.len(), 1);
+    // A client that reads may get any amount.
+    for _ in 0..20 {
+        assert_eq!(prompt.all().await.unwrap().len(), 1);
+    }
+    assert_eq!(fronts.processes[0].log().matches("etcd.unsent").count(), 1);
 }

@@ -4,6 +4,7 @@
 
 mod client;
 mod limits;
+mod mistakes;
 mod startup;
 mod takeover;
 mod tls;

@@ -37,9 +37,11 @@ async fn old_history_is_cleaned_and_a_restarted_front_has_the_rest() {
     });
     let before = etcd.all().await.unwrap();
 
-    // A key that someone adds by mistake lies outside the log.
-    let stray = format!("txn put --keyspace {} stray 1", fronts.keyspace);
-    cluster.command(&stray).unwrap();
+    // Keys that someone adds by mistake lie outside the log, or are skipped.
+    for key in ["stray", r"\x00"] {
+        let stray = format!("txn put --keyspace {} {key} 1", fronts.keyspace);
+        cluster.command(&stray).unwrap();
+    }
     fronts.processes[0].kill();
     fronts.processes[0].start();
     fronts.wait_until_healthy();

@@ -247,7 +247,7 @@ table! {
     foreign_region_named: 0, TENANTS, ["apart"];
     etcd_batch_unconfirmed: 0, DEPOSED_LEADER, ["not linearizable"];
     etcd_barrier_joined: 5, ETCD, ["not linearizable"];
-    etcd_cleans_out_of_order: 0, ETCD, ["differs from the model", "cannot follow"];
+    etcd_cleans_out_of_order: 0, ETCD, ["differs from the model", "cannot follow", "the log is corrupt"];
     // A put's lease is part of its row's key, so its value cannot be found either.
     etcd_load_needs_grant: 0, ETCD, ["differs from the model", "is missing", "the cleaner leaves"];
     etcd_missing_value_served: 0, MISSING_VALUE, ["hides a missing value"];

@@ -67,7 +67,7 @@ struct Cleaner<'a> {
 impl Cleaner<'_> {
     fn goal(&self) -> Revision {
         let state = self.node.state.read();
-        if self.node.is_full(&state.index) {
+        if state.is_full() {
             state.head.compacted.next()
         } else {
             state.head.compacted

@@ -109,6 +109,7 @@ impl<'a> Evaluation<'a> {
         let mut head = this.head;
         head.key.position = this.staged.next_position();
         head.revision = this.staged.revision;
+        head.digest = node.state.read().index.digest();
         head.members = this.leadership.members.current(this.now);
         let rows = this.staged.into_rows();
         (Batch { rows, head }, this.evaluated)
@@ -198,7 +199,7 @@ impl<'a> Evaluation<'a> {
             index,
             revision: self.staged.revision,
             compacted: self.head.compacted,
-            is_full: self.node.is_full(index),
+            is_full: index.exceeds(self.head.capacity),
             value: &value,
         };
         let plan = kv::plan(&view, request)?;
@@ -233,7 +234,7 @@ impl<'a> Evaluation<'a> {
         index: &mut Index,
         request: &LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse> {
-        if self.node.is_full(index) || index.grants().len() >= LEASES_MAX {
+        if index.exceeds(self.head.capacity) || index.grants().len() >= LEASES_MAX {
             return Err(Error::NoSpace);
         }
         let mut lease = LeaseId(request.id);

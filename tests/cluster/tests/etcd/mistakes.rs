@@ -1,0 +1,117 @@
+//! Fronts whose keyspace is copied, damaged, deleted or over its quota, and fronts that share an address.
+
+use super::CLUSTER;
+use super::client::{Etcd, assert_refused};
+use serde_json::json;
+use tonic::Code;
+use yadkv_test_kit::fronts::Fronts;
+use yadkv_test_kit::poll::{TIMEOUT, wait_for};
+use yadkv_test_kit::{Cluster, Process, assert_has, eventually, http};
+
+fn start_on(cluster: &Cluster, keyspace: &str, settings: &[&str]) -> Fronts {
+    let mut fronts = Fronts::new(cluster, keyspace.into(), 1, settings);
+    fronts.processes[0].start();
+    fronts
+}
+
+fn wait_for_health_report(front: &Process, text: &str) {
+    eventually(&format!("/health says {text:?}"), TIMEOUT, || {
+        let (status, report) = http::page(front.address(), "/health").ok()?;
+        (status == 503 && report.contains(text)).then_some(())
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_fronts_of_a_restored_copy_leave_the_original_alone() {
+    let cluster = CLUSTER.get();
+    let live = Fronts::start(&cluster, 1);
+    Etcd::of(&live, 0).put("order", "1").await.unwrap();
+    let folder = tempfile::TempDir::new().unwrap();
+    let shared = format!("--local --keyspace {}", live.keyspace);
+    let folder = folder.path().display();
+    cluster
+        .command(&format!("backup create {shared} --to {folder}"))
+        .unwrap();
+    cluster
+        .command(&format!("restore {shared} --from {folder} --into copy"))
+        .unwrap();
+
+    let copy = start_on(&cluster, "copy", &[]);
+    // The first write that the front accepts is the one at risk.
+    let put = json!({"key": "YQ=="});
+    let written = eventually("the copy writes", TIMEOUT, || {
+        copy.call(0, "kv/put", &put).ok()
+    });
+    assert_eq!(Etcd::of(&live, 0).all().await.unwrap().len(), 1);
+    assert_eq!(Etcd::of(&copy, 0).all().await.unwrap().len(), 2);
+    let members = copy.call(0, "cluster/member/list", &json!({})).unwrap();
+    assert_eq!(members["members"].as_array().unwrap().len(), 1);
+    let original = live.call(0, "maintenance/status", &json!({})).unwrap();
+    assert_ne!(
+        written["header"]["cluster_id"],
+        original["header"]["cluster_id"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_that_has_lost_a_row_is_refused() {
+    let cluster = CLUSTER.get();
+    for (is_compacted, reason) in [(false, "lacks revision 2"), (true, "are not those")] {
+        let mut fronts = Fronts::start(&cluster, 1);
+        let etcd = Etcd::of(&fronts, 0);
+        etcd.put("lost", "1").await.unwrap();
+        let last = etcd.put("kept", "2").await.unwrap();
+        if is_compacted {
+            etcd.compact(last).await;
+        }
+        let keyspace = format!("--keyspace {}", fronts.keyspace);
+        let first_row = cluster.command(&format!("txn scan {keyspace} --keys-only --limit 1"));
+        let first_row = first_row.unwrap();
+        let pd = cluster.pd();
+        cluster.run(&[
+            "txn",
+            "--pd",
+            &pd,
+            "delete",
+            "--keyspace",
+            &fronts.keyspace,
+            first_row.trim_end(),
+        ]);
+        let front = &mut fronts.processes[0];
+        front.kill();
+        front.start();
+        assert!(!front.wait(TIMEOUT));
+        assert_has(&front.log(), &["the log is corrupt", reason]);
+    }
+}
+
+#[test]
+fn a_front_that_advertises_the_leaders_address_says_so() {
+    let cluster = CLUSTER.get();
+    let first = Fronts::start(&cluster, 1);
+    let taken = format!("etcd.advertise_addr={}", first.processes[0].address());
+    let second = start_on(&cluster, &first.keyspace, &[&taken]);
+    wait_for_health_report(&second.processes[0], "give each front its own address");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_front_names_the_refusal_of_its_keyspace_and_stops_when_that_is_deleted() {
+    let cluster = CLUSTER.get();
+    let mut fronts = Fronts::start(&cluster, 1);
+    let etcd = Etcd::of(&fronts, 0);
+    cluster.ctl(&["keyspace", "disable", &fronts.keyspace]);
+    wait_for_health_report(&fronts.processes[0], "disabled");
+    assert_refused(etcd.put("a", "1").await, Code::Unavailable, "disabled");
+    cluster.ctl(&["keyspace", "enable", &fronts.keyspace]);
+    wait_for("the front writes again", async || {
+        etcd.put("a", "1").await.ok()
+    })
+    .await;
+    cluster.ctl(&["keyspace", "disable", &fronts.keyspace]);
+    cluster.ctl(&["keyspace", "delete", &fronts.keyspace]);
+    assert!(!fronts.processes[0].wait(TIMEOUT));
+    assert_has(
+        &fronts.processes[0].log(),
+        &["the keyspace has been deleted"],
+    );
+}
