@@ -1,4 +1,8 @@
 //! Compiles `proto/*.proto`, and keeps their descriptors for the JSON gateway.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "a build script is not part of the core"
+)]
 
 use prost::Message;
 use std::error::Error;

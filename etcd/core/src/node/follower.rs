@@ -75,15 +75,6 @@ async fn wait_for_silence(node: &Node, last_term: Option<Term>) -> Head {
             let state = node.state.read();
             let is_own = Some(state.head.key.term) == last_term;
             let is_vacant = state.head.leader.is_none() || is_own;
-            // The batch that this front had in flight before a restart has the same look, but an announcement soon
-            // clears that report.
-            if !is_own && state.has_advanced && state.head.leader.as_ref() == Some(&node.config.url)
-            {
-                let url = &node.config.url;
-                let reason =
-                    format!("the leader advertises {url} too: give each front its own address");
-                node.report(reason, true);
-            }
             (state.head.key, is_vacant, state.applied_at)
         };
         let delay = if is_vacant {
@@ -100,7 +91,20 @@ async fn wait_for_silence(node: &Node, last_term: Option<Term>) -> Head {
             if state.head.key == key {
                 return state.head.clone();
             }
+        } else if !is_vacant {
+            report_shared_address(node, key.term);
         }
+    }
+}
+
+/// Is called when a batch has followed a head of another front's term.
+fn report_shared_address(node: &Node, term: Term) {
+    let url = &node.config.url;
+    let head = &node.state.read().head;
+    // A batch that this front had in flight before a restart looks the same, but the next announcement clears the report.
+    if head.key.term == term && head.leader.as_ref() == Some(url) {
+        let reason = format!("the leader advertises {url} too: give each front its own address");
+        node.report(reason, true);
     }
 }
 

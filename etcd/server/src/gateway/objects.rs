@@ -81,6 +81,7 @@ impl Objects {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use proptest::collection::{btree_map, vec};
