@@ -130,24 +130,25 @@ impl Front {
             front: self.clone(),
             request: Some(only_if(&key, TargetUnion::ModRevision(revision), withdraw)),
         };
-        let mut header = joined.header;
-        if self.wait_for_older_keys(name, create_revision).await? {
-            // The lease may have ended during the wait.
-            let own = RangeRequest {
-                key: key.clone(),
-                keys_only: true,
-                ..RangeRequest::default()
-            };
-            let own = self.range(own).await?;
-            if !own
-                .kvs
-                .iter()
-                .any(|kv| kv.create_revision == create_revision)
-            {
-                return Err(Error::SessionExpired);
-            }
-            header = own.header;
+        let has_waited = self.wait_for_older_keys(name, create_revision).await?;
+        // The lease may have ended while older keys were still there. That is possible even without a wait, because this
+        // front may have applied later batches before it first looked.
+        let own = RangeRequest {
+            key: key.clone(),
+            keys_only: true,
+            serializable: !has_waited,
+            ..RangeRequest::default()
+        };
+        let own = self.range(own).await?;
+        let found = own.kvs.first().map(|kv| kv.create_revision);
+        if found != Some(create_revision) {
+            return Err(Error::SessionExpired);
         }
+        let header = if has_waited {
+            own.header
+        } else {
+            joined.header
+        };
         withdrawal.request = None;
         Ok(Place {
             key,
@@ -168,7 +169,7 @@ impl Front {
         Ok(self.lease_grant(request).await?.id)
     }
 
-    /// Returns whether the caller may have waited.
+    /// Returns whether there were any.
     async fn wait_for_older_keys(&self, name: &[u8], create_revision: i64) -> Result<bool> {
         // This front has applied the caller's put, and so knows all older keys. A late deletion only prolongs the wait.
         let predecessor = RangeRequest {
