@@ -23,7 +23,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The watch then starts again at the current head, so that it leaves the regions that the tail has moved out of.
 const WATCH_LIFETIME: Duration = Duration::from_secs(60);
-/// The limit on rows that have arrived before an earlier one. Beyond it, the watch starts again.
+/// The limit on rows that have arrived before an earlier one. Beyond it, the front loads the log again.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// Applies batches until the front must stop.
