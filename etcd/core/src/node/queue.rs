@@ -136,3 +136,33 @@ impl Queue {
         inner.bytes = inner.items.iter().map(|one| one.bytes).sum();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use futures::future::BoxFuture;
+
+    /// Returns the request if it waits in the queue, and `None` if it is refused.
+    fn submit(queue: &Queue, bytes: usize) -> Option<BoxFuture<'_, Outcome>> {
+        let work = Work::Cleaning(CleaningStep::Begin(Revision::FIRST));
+        let mut request = queue.submit(work, None, bytes).boxed();
+        let Some(outcome) = (&mut request).now_or_never() else {
+            return Some(request);
+        };
+        assert!(matches!(outcome, Outcome::Refused(Error::TooManyRequests)));
+        None
+    }
+
+    #[test]
+    fn a_full_queue_refuses_requests_until_their_clients_give_up() {
+        for (count, bytes) in [(QUEUED_REQUESTS_MAX, 1), (4, QUEUED_BYTES_MAX / 4)] {
+            let queue = Queue::default();
+            let mut waiting = Vec::from_iter((0..count).map(|_| submit(&queue, bytes).unwrap()));
+            assert!(submit(&queue, 1).is_none());
+            waiting.pop();
+            queue.purge();
+            assert!(submit(&queue, bytes).is_some());
+        }
+    }
+}

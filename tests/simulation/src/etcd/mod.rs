@@ -7,8 +7,8 @@
 //! 4. The history is [checked](check) against a model.
 //! 5. After a last compaction, the log must have only live rows, and a fresh front must equal the model.
 //!
-//! No front may stop or panic. The Lock and Election services, `RangeStream`, sorting, fragments and the limits on sizes
-//! are not exercised.
+//! No front may stop or panic. The random applications do not use the Lock and Election services, `RangeStream`, sorting,
+//! fragments or the limits on sizes.
 
 mod check;
 mod clients;
@@ -21,7 +21,7 @@ mod restore;
 mod scripts;
 
 pub use restore::{restore_behind_paused_front, restore_under_fronts};
-pub use scripts::{deposed_leader, missing_value};
+pub use scripts::{deposed_leader, lock_without_key, missing_value};
 
 use crate::random::Random;
 use crate::run::{catching_panics, start_faults, timestamp_lead};

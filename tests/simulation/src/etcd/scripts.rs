@@ -7,10 +7,13 @@ use super::cluster::{Cluster, TASK_TIME};
 use super::ending::stored_rows;
 use super::fronts::process::Status;
 use super::fronts::{Settings, connect};
+use super::history::Request;
 use crate::machine::Machine;
 use crate::run::catching_panics;
+use futures::FutureExt;
 use std::time::Duration;
 use yadkv_etcd_core::Code;
+use yadkv_etcd_core::proto::v3lockpb::LockRequest;
 
 /// Two fronts that read every value from the stores.
 const SETTINGS: Settings = Settings {
@@ -85,6 +88,46 @@ pub fn missing_value(seed: u64) -> Result<(), String> {
                 }
             }
             Ok(())
+        })
+    })
+}
+
+/// A caller's lease ends after it has joined an empty line, and before its call goes on. Whoever comes next finds the line
+/// empty again, so the first caller must not get the lock too.
+pub fn lock_without_key(seed: u64) -> Result<(), String> {
+    const LEASE: i64 = 7;
+    catching_panics(|| {
+        let cluster = &mut Cluster::start(seed, SETTINGS)?;
+        cluster.finish("a lock", |mut app| async move {
+            let grant = Request::Grant {
+                lease: LEASE,
+                ttl: 600,
+            };
+            app.demand(0, grant).await?;
+            let server = app.fronts.server(0).ok_or("a front has gone")?;
+            let mut locking = Box::pin(server.front.lock(LockRequest {
+                name: "lock".into(),
+                lease: LEASE,
+            }));
+            // The first poll queues the put of the caller's key.
+            if let Some(early) = (&mut locking).now_or_never() {
+                return Err(format!("a lock needs no commit: {early:?}"));
+            }
+            while !app
+                .log
+                .lock()
+                .timeline
+                .latest()
+                .keys
+                .contains_key(&b"lock/7"[..])
+            {
+                app.sleep_up_to(5).await;
+            }
+            app.demand(0, Request::Revoke { lease: LEASE }).await?;
+            match locking.await {
+                Err(error) if error.to_string() == "mutex: session is expired" => Ok(()),
+                other => Err(format!("a caller without a key gets {other:?}")),
+            }
         })
     })
 }

@@ -33,6 +33,13 @@ fn a_missing_value_is_data_loss() {
 }
 
 #[test]
+fn a_caller_whose_key_is_gone_gets_no_lock() {
+    for seed in seeds::selected(0..2) {
+        assert_eq!(etcd::lock_without_key(seed), Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
 fn fronts_stop_after_a_restore() {
     for seed in seeds::selected(0..4) {
         assert_eq!(etcd::restore_under_fronts(seed), Ok(()), "seed {seed}");
