@@ -97,6 +97,11 @@ impl Etcd {
 
     /// Watches all keys, and returns once the watcher is created.
     pub(super) async fn watch(&self, start_revision: i64) -> Watch {
+        self.watch_many(1, start_revision).await
+    }
+
+    /// Does the same with several watchers on one stream, whose ids count from 0.
+    pub(super) async fn watch_many(&self, count: usize, start_revision: i64) -> Watch {
         let create = WatchCreateRequest {
             key: ALL,
             range_end: ALL,
@@ -106,14 +111,17 @@ impl Etcd {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        let mut requests = Request::new(stream::iter([request]).chain(stream::pending()));
+        let mut requests =
+            Request::new(stream::iter(vec![request; count]).chain(stream::pending()));
         let metadata = requests.metadata_mut();
         metadata.insert("hasleader", "true".parse().unwrap());
         let path = "/etcdserverpb.Watch/Watch".parse().unwrap();
         let mut grpc = self.ready().await.unwrap();
         let responses = grpc.streaming(requests, path, SizedCodec::default()).await;
         let mut watch = Watch(responses.unwrap().into_inner());
-        assert!(watch.next().await.unwrap().created);
+        for _ in 0..count {
+            assert!(watch.next().await.unwrap().created);
+        }
         watch
     }
 }

@@ -1,7 +1,7 @@
 //! Requests at and beyond the limits, a full index, and a watcher that does not read.
 
 use super::CLUSTER;
-use super::client::{Etcd, assert_refused, revision_of};
+use super::client::{ALL, Etcd, assert_refused, revision_of};
 use futures::future::join_all;
 use serde_json::json;
 use tonic::Code;
@@ -98,6 +98,33 @@ async fn requests_pass_up_to_each_limit_and_get_etcds_error_beyond_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_visits_too_many_keys_is_refused() {
+    let cluster = CLUSTER.get();
+    let fronts = Fronts::start(&cluster, 1);
+    let etcd = Etcd::of(&fronts, 0);
+    for group in 0..8 {
+        let puts = txn((0..128).map(|number| put(format!("{group}/{number}"))));
+        etcd.call::<TxnResponse>(TXN, puts).await.unwrap();
+    }
+    let count = Request::RequestRange(RangeRequest {
+        key: ALL,
+        range_end: ALL,
+        count_only: true,
+        ..Default::default()
+    });
+    // Each group visits 1,024 keys 64 times.
+    let counts = |groups| {
+        txn(vec![
+            Request::RequestTxn(txn(vec![count.clone(); 64]));
+            groups
+        ])
+    };
+    etcd.call::<TxnResponse>(TXN, counts(16)).await.unwrap();
+    let refused = etcd.call::<TxnResponse>(TXN, counts(17)).await;
+    assert_refused(refused, Code::ResourceExhausted, "visits too many keys");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_full_index_refuses_puts_until_a_deletion_and_a_compaction() {
     let cluster = CLUSTER.get();
     let fronts = Fronts::start_with(&cluster, 2, &["etcd.memory=1MiB"]);
@@ -178,6 +205,27 @@ async fn watchers_that_do_not_read_hold_no_events_and_lose_none() {
         }
     };
     assert_eq!(cancellation.compact_revision, last);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_of_many_watchers_on_one_stream_gets_every_event() {
+    let cluster = CLUSTER.get();
+    let fronts = Fronts::start(&cluster, 1);
+    let mut watch = Etcd::of(&fronts, 0).watch_many(100, 0).await;
+    let etcd = Etcd::of(&fronts, 0);
+    let mut last = 0;
+    for _ in 0..100 {
+        last = etcd.put("key", "").await.unwrap();
+    }
+    let mut next = [2; 100];
+    while next.iter().any(|revision| *revision <= last) {
+        let response = watch.next().await.unwrap();
+        let expected = &mut next[response.watch_id as usize];
+        for event in &response.events {
+            assert_eq!(revision_of(event), *expected);
+            *expected += 1;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

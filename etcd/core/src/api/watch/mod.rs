@@ -7,6 +7,9 @@
 //! 2. Give each of them one response, with whole revisions up to the horizon.
 //! 3. If none is left behind, every watcher has exactly the events up to the horizon. Only then does the stream send a
 //!    progress notification. Kubernetes' cache would take one that overtakes an event for proof that there was none.
+//!
+//! A response costs both sides much more than an event in it. So after a pass with many watchers, the stream lets events
+//! gather for a moment. The first event after a quiet time is never delayed.
 
 mod delivery;
 mod stream;

@@ -17,13 +17,19 @@ use futures::{FutureExt, StreamExt};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use yadkv_planted::{self as planted, Planted};
 
 /// The id in a response that concerns no single watcher.
 const NO_WATCHER: WatchId = WatchId(-1);
 const REVISION_TOO_LARGE: &str =
     "yadkv: the events of one revision exceed the size of a response: allow fragments";
+/// A pass with this many watchers is crowded.
+const CROWD: usize = 16;
+/// The time after the start of a crowded pass in which new events begin no other, for each of its watchers and at most.
+const PAUSE_PER_WATCHER: Duration = Duration::from_micros(250);
+const PAUSE_MAX: Duration = Duration::from_millis(25);
 
 pub(super) struct WatchStream {
     node: Arc<Node>,
@@ -34,6 +40,9 @@ pub(super) struct WatchStream {
     horizon: Revision,
     /// The watchers that the current pass has not served yet.
     pass: VecDeque<WatchId>,
+    is_crowded: bool,
+    /// It runs after the start of a crowded pass.
+    pause: Option<BoxFuture<'static, ()>>,
     /// The responses that come before any other work. A request adds at most two, and a pass one per watcher.
     ready: VecDeque<WatchResponse>,
     delivery: Option<Delivery>,
@@ -66,6 +75,8 @@ impl WatchStream {
             behind: BTreeMap::new(),
             horizon: Revision::NEVER,
             pass: VecDeque::new(),
+            is_crowded: false,
+            pause: None,
             ready: VecDeque::new(),
             delivery: None,
             progress: Progress::default(),
@@ -117,13 +128,15 @@ impl WatchStream {
             self.on_request(request?);
             return Poll::Ready(Ok(()));
         }
-        let has_work = !self.behind.is_empty()
-            || self.progress.is_owed()
-            || self
-                .node
-                .hub
-                .has_news(self.watchers.stream, context.waker());
-        if has_work {
+        if !self.behind.is_empty() || self.progress.is_owed() {
+            return Poll::Ready(Ok(()));
+        }
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.poll_unpin(context));
+            self.pause = None;
+        }
+        let hub = &self.node.hub;
+        if hub.has_news(self.watchers.stream, context.waker()) {
             Poll::Ready(Ok(()))
         } else {
             Poll::Pending
@@ -216,6 +229,11 @@ impl WatchStream {
             }
         }
         self.pass.extend(self.behind.keys());
+        self.is_crowded = self.pass.len() >= CROWD;
+        if self.is_crowded {
+            let pause = PAUSE_PER_WATCHER.saturating_mul(self.pass.len() as u32);
+            self.pause = Some(self.node.runtime.sleep(pause.min(PAUSE_MAX)));
+        }
     }
 
     /// Prepares a watcher's next response, if it has events before the horizon.
@@ -235,7 +253,8 @@ impl WatchStream {
             return self.cancel_as_compacted(id, compacted);
         }
         // A watcher that keeps up gets the writes of one client in separate responses, as from etcd.
-        let batch_end = state.batch_end(from).filter(|_| from > watcher.created_at);
+        let keeps_up = from > watcher.created_at && !self.is_crowded;
+        let batch_end = state.batch_end(from).filter(|_| keeps_up);
         let until = batch_end.map_or(self.horizon, |end| end.min(self.horizon));
         let page = state.index.changes(&watcher.interest, from, until);
         let mut header = state.header(self.node.member_id);
