@@ -54,8 +54,13 @@ enum Command {
         #[command(subcommand)]
         offline: Option<commands::offline::OfflineCommand>,
     },
-    /// Run a front, which serves etcd's API from one keyspace.
-    Etcd(server::etcd::EtcdArgs),
+    /// Run a front, which serves etcd's API from one keyspace, or prepare a keyspace for its fronts.
+    Etcd {
+        #[command(flatten)]
+        args: server::etcd::EtcdArgs,
+        #[command(subcommand)]
+        command: Option<commands::etcd::EtcdCommand>,
+    },
     /// Run a local cluster with one process per server, until Ctrl-C.
     Playground(server::playground::PlaygroundArgs),
     /// Read and write raw keys.
@@ -178,7 +183,19 @@ fn prepare(
             );
             Box::pin(server::store::run(args, config, log))
         }
-        Command::Etcd(args) => Box::pin(server::etcd::run(args)),
+        Command::Etcd {
+            args,
+            command: Some(command),
+        } => {
+            let keyspace = server::etcd::config_of_command(args).and_then(|config| {
+                Ok(commands::etcd::Keyspace {
+                    pd: server::etcd::endpoints(&config)?,
+                    name: config.etcd.keyspace,
+                })
+            });
+            Box::pin(commands::etcd::run(command, keyspace))
+        }
+        Command::Etcd { args, .. } => Box::pin(server::etcd::run(args)),
         Command::Playground(args) => Box::pin(server::playground::run(args)),
         Command::Raw(args) => Box::pin(commands::raw::run(args)),
         Command::Txn(args) => Box::pin(commands::txn::run(args)),

@@ -16,14 +16,14 @@ pub(crate) struct ClusterArgs {
     tls: TlsArgs,
 }
 
+pub(crate) fn pd_from_environment() -> Option<String> {
+    let list = std::env::var("YADKV_PD").ok();
+    list.filter(|list| !list.trim().is_empty())
+}
+
 impl ClusterArgs {
     pub(crate) async fn endpoints(&self) -> CliResult<Endpoints> {
-        let named = || {
-            std::env::var("YADKV_PD")
-                .ok()
-                .filter(|list| !list.trim().is_empty())
-        };
-        let addresses = self.pd.clone().or_else(named);
+        let addresses = self.pd.clone().or_else(pd_from_environment);
         let endpoints = Endpoints::new(
             addresses.as_deref().unwrap_or(DEFAULT_PD),
             self.tls.files()?,

@@ -1,11 +1,12 @@
 //! `yadkv etcd`: runs one front, which serves etcd's API from a keyspace.
 
 use super::shutdown;
+use crate::connection::args::pd_from_environment;
 use crate::connection::{Endpoints, new_keyspace};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
-use crate::tls::TlsArgs;
+use crate::tls::{self, TlsArgs};
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -22,10 +23,10 @@ const CREATIONS_MAX: u32 = 30;
 #[derive(Args, Debug)]
 pub(crate) struct EtcdArgs {
     /// Set the addresses of the cluster's PD members, separated by commas.
-    #[arg(long)]
+    #[arg(long, global = true)]
     pd: Option<String>,
     /// Keep the data in this keyspace, which is created if it does not exist.
-    #[arg(long)]
+    #[arg(long, global = true)]
     keyspace: Option<String>,
     /// Listen on this host:port; port 0 picks a free port.
     #[arg(long)]
@@ -34,7 +35,7 @@ pub(crate) struct EtcdArgs {
     #[arg(long)]
     advertise_addr: Option<String>,
     /// Read settings from this TOML file; see --print-default-config.
-    #[arg(long)]
+    #[arg(long, global = true)]
     config: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsArgs,
@@ -102,13 +103,25 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
     }
 }
 
-fn endpoints(config: &Config) -> CliResult<Endpoints> {
+pub(crate) fn endpoints(config: &Config) -> CliResult<Endpoints> {
     let tls = &config.tls;
     let files = tls.dials_tls().then(|| TlsFiles {
         ca: tls.ca.clone(),
-        identity: Some((tls.cert.clone(), tls.key.clone())),
+        identity: (!tls.cert.as_os_str().is_empty()).then(|| (tls.cert.clone(), tls.key.clone())),
     });
     Endpoints::new(&config.etcd.pd.join(","), files)
+}
+
+/// Returns the settings for `import` and `advance`. Without a front's file, they find the cluster as other commands do.
+pub(crate) fn config_of_command(mut args: EtcdArgs) -> CliResult<Config> {
+    if args.config.is_some() {
+        return config(&args);
+    }
+    args.pd = args.pd.or_else(pd_from_environment);
+    let files = std::mem::take(&mut args.tls).files()?;
+    let mut config = config(&args)?;
+    config.tls = tls::settings(files.as_ref());
+    Ok(config)
 }
 
 /// Loads and validates the settings.

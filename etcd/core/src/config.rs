@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Config {
     /// The URL at which clients and the other fronts reach this one. It also identifies the member.
     pub url: String,
@@ -18,13 +18,17 @@ pub struct Config {
     pub progress_interval: Duration,
     /// The age at which the leader compacts history by itself, if any.
     pub retention: Option<Duration>,
+    /// The lifetime of the tokens that this front issues, if it is limited.
+    pub token_ttl: Option<Duration>,
+    /// Random bytes, which become the log's secret if this front creates the log.
+    pub secret: [u8; 32],
     /// The rows that the cleaner deletes in one transaction.
     pub cleaned_rows_max: usize,
 }
 
 impl Config {
     /// Returns the defaults.
-    pub fn new(url: String) -> Self {
+    pub fn new(url: String, secret: [u8; 32]) -> Self {
         Self {
             url,
             keyspace: yadkv_client::DEFAULT_KEYSPACE.into(),
@@ -33,6 +37,8 @@ impl Config {
             cache_bytes: 256 << 20,
             progress_interval: Duration::from_secs(600),
             retention: None,
+            token_ttl: Some(Duration::from_secs(24 * 3600)),
+            secret,
             cleaned_rows_max: 1000,
         }
     }

@@ -1,6 +1,8 @@
 //! The errors of requests, and those that stop a front.
 
-use crate::limits::{KEY_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::limits::{
+    AUTH_BYTES_MAX, AUTH_RECORD_BYTES_MAX, KEY_BYTES_MAX, PASSWORD_BYTES_MAX, RESPONSE_BYTES_MAX,
+};
 use crate::proto::frontpb::Failure;
 
 /// A gRPC status code.
@@ -59,6 +61,38 @@ pub enum Error {
     LeaseTtlTooLarge,
     #[error("etcdserver: authentication is not enabled")]
     AuthNotEnabled,
+    #[error("etcdserver: root user does not exist")]
+    RootUserMissing,
+    #[error("etcdserver: root user does not have root role")]
+    RootRoleMissing,
+    #[error("etcdserver: user name already exists")]
+    UserExists,
+    #[error("etcdserver: user name is empty")]
+    UserEmpty,
+    #[error("etcdserver: user name not found")]
+    UserNotFound,
+    #[error("etcdserver: role name already exists")]
+    RoleExists,
+    #[error("etcdserver: role name not found")]
+    RoleNotFound,
+    #[error("etcdserver: role name is empty")]
+    RoleEmpty,
+    #[error("etcdserver: authentication failed, invalid user ID or password")]
+    AuthFailed,
+    #[error("etcdserver: permission not given")]
+    PermissionNotGiven,
+    #[error("etcdserver: permission denied")]
+    PermissionDenied,
+    #[error("etcdserver: role is not granted to the user")]
+    RoleNotGranted,
+    #[error("etcdserver: permission is not granted to the role")]
+    PermissionNotGranted,
+    #[error("etcdserver: invalid auth token")]
+    InvalidToken,
+    #[error("etcdserver: invalid auth management")]
+    InvalidAuthManagement,
+    #[error("auth: authentication failed, password was given for no password user")]
+    NoPasswordUser,
     #[error("etcdserver: no leader")]
     NoLeader,
     #[error("etcdserver: server stopped")]
@@ -85,6 +119,16 @@ pub enum Error {
     ResponseTooLarge,
     #[error("yadkv: the transaction visits too many keys: use fewer or smaller ranges")]
     TooManyVisits,
+    #[error("yadkv: a password has at most {PASSWORD_BYTES_MAX} bytes")]
+    PasswordTooLong,
+    #[error(
+        "yadkv: a user or role has at most {} KiB, and all together {} MiB: delete some, or grant prefixes instead of keys",
+        AUTH_RECORD_BYTES_MAX >> 10,
+        AUTH_BYTES_MAX >> 20
+    )]
+    AuthTooLarge,
+    #[error("yadkv: the leader does not know this call: finish upgrading the fronts")]
+    UnknownCommand,
     #[error("{0}")]
     Unimplemented(&'static str),
     /// The stores or the leader have failed or refused a request.
@@ -113,14 +157,32 @@ impl Error {
             | Self::DuplicateKey
             | Self::InvalidSortOption
             | Self::RequestTooLarge
+            | Self::UserEmpty
+            | Self::RoleEmpty
+            | Self::AuthFailed
+            | Self::PermissionNotGiven
+            | Self::InvalidAuthManagement
+            | Self::PasswordTooLong
             | Self::KeyTooLong(_) => Code::INVALID_ARGUMENT,
             Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OUT_OF_RANGE,
             Self::NoSpace
             | Self::TooManyRequests
             | Self::ResponseTooLarge
+            | Self::AuthTooLarge
             | Self::TooManyVisits => Code::RESOURCE_EXHAUSTED,
             Self::LeaseNotFound => Code::NOT_FOUND,
-            Self::LeaseExists | Self::AuthNotEnabled => Code::FAILED_PRECONDITION,
+            Self::LeaseExists
+            | Self::AuthNotEnabled
+            | Self::RootUserMissing
+            | Self::RootRoleMissing
+            | Self::UserExists
+            | Self::UserNotFound
+            | Self::RoleExists
+            | Self::RoleNotFound
+            | Self::RoleNotGranted
+            | Self::PermissionNotGranted => Code::FAILED_PRECONDITION,
+            Self::PermissionDenied => Code::PERMISSION_DENIED,
+            Self::InvalidToken => Code::UNAUTHENTICATED,
             Self::NoLeader
             | Self::Stopped
             | Self::Timeout
@@ -129,8 +191,9 @@ impl Error {
             Self::SessionExpired
             | Self::NotElected
             | Self::NobodyElected
+            | Self::NoPasswordUser
             | Self::MissingLeaderKey => Code::UNKNOWN,
-            Self::Unimplemented(_) => Code::UNIMPLEMENTED,
+            Self::UnknownCommand | Self::Unimplemented(_) => Code::UNIMPLEMENTED,
             Self::Corrupt(_) => Code::DATA_LOSS,
             Self::Relayed { code, .. } => *code,
         }
@@ -166,9 +229,13 @@ pub enum Fatal {
     #[error("the log is corrupt: {0}. Restore the keyspace from a backup")]
     Corrupt(String),
     #[error(
-        "the log has lost rows that this front has served, as after a restore: restart all fronts, and then their clients"
+        "the keyspace was restored or has lost writes, and would use revisions again: stop its fronts, run `yadkv etcd advance` on it, and start them again"
     )]
     RolledBack,
+    #[error(
+        "an import is writing to the keyspace, or was interrupted: run `yadkv etcd import` until it succeeds, and then start the fronts"
+    )]
+    Importing,
     #[error(
         "this front has been cut off for too long to tell whether the log was restored: restart it"
     )]

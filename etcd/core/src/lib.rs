@@ -8,10 +8,12 @@
 //! | folder | contents |
 //! |---|---|
 //! | `api` | [`Front`], with one method for each of etcd's calls, and the watch streams. |
+//! | [`offline`] | The commands that import an etcd, and that advance a restored log. |
 //! | `node` | The tasks of a front: loading, following, leading, barriers and cleaning. |
 //! | `wake` | The table that tells each watch stream which of its watchers have events. |
 //! | `state` | The index at the last applied batch, and the cache of values. |
 //! | `kv` | The semantics of ranges and transactions. |
+//! | `auth` | Users, roles, permissions and tokens. |
 //! | `index` | The versions, history and leases that rows produce. |
 //! | `log` | The format of rows, and their transactions. |
 //!
@@ -19,6 +21,7 @@
 //! simulation.
 
 mod api;
+mod auth;
 mod config;
 mod error;
 mod ids;
@@ -27,12 +30,13 @@ mod kv;
 pub mod limits;
 mod log;
 mod node;
+pub mod offline;
 pub mod proto;
 mod state;
 mod tasks;
 mod wake;
 
-pub use api::{Front, Health, VERSION};
+pub use api::{Credentials, Front, Health, Passwords, Statistics, VERSION};
 pub use config::Config;
 pub use error::{Code, Error, Fatal, Result};
 pub use node::Peers;

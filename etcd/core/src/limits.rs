@@ -14,6 +14,9 @@ pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 /// The largest response. A request for more is refused, and changes nothing.
 pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
+/// The uncached values that a front loads for large responses at once. Further ones wait.
+pub const LOADING_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
+
 /// The most comparisons or operations in a branch, which is etcd's default. A nested transaction has what its
 /// parents leave.
 pub const TXN_OPERATIONS_MAX: usize = 128;
@@ -42,6 +45,13 @@ pub const QUEUED_REQUESTS_MAX: usize = 32_768;
 
 /// The same limit for their size.
 pub const QUEUED_BYTES_MAX: usize = 256 << 20;
+
+/// The size of one user or role, and of all together. Further additions are refused.
+pub const AUTH_RECORD_BYTES_MAX: usize = 256 << 10;
+pub const AUTH_BYTES_MAX: usize = 16 << 20;
+
+/// The longest password.
+pub const PASSWORD_BYTES_MAX: usize = 1024;
 
 /// Further fronts work, but `MemberList` leaves them out.
 pub const MEMBERS_MAX: usize = 64;

@@ -2,11 +2,14 @@
 
 use crate::admission::Admission;
 use crate::method::{Method, Requests, Responses};
+use crate::metrics::Metrics;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use hyper::header::HeaderValue;
 use std::task::Poll;
+use std::time::Instant;
 use tokio_util::sync::CancellationToken;
-use yadkv_etcd_core::{Error, Front, Result};
+use yadkv_etcd_core::{Credentials, Error, Front, Result};
 use yadkv_tls::Caller;
 
 pub(crate) struct Call<'a> {
@@ -14,18 +17,37 @@ pub(crate) struct Call<'a> {
     /// Is cancelled when the front stops.
     pub(crate) stopping: &'a CancellationToken,
     pub(crate) admission: &'a Admission,
+    pub(crate) metrics: &'a Metrics,
     pub(crate) caller: &'a Caller,
+    /// The token of a login.
+    pub(crate) token: Option<HeaderValue>,
     /// The client has sent the metadata `hasleader`, in order to move to another front rather than wait.
     pub(crate) requires_leader: bool,
 }
 
 impl Call<'_> {
     pub(crate) async fn run(&self, method: &Method, requests: Requests) -> Result<Responses> {
+        let began = Instant::now();
+        let result = self.respond(method, requests).await;
+        self.metrics.observe(method, began, result.as_ref().err());
+        result
+    }
+
+    fn credentials(&self) -> Credentials<'_> {
+        let token = self.token.as_ref().map(HeaderValue::as_bytes);
+        let identity = self.caller.identity.as_ref();
+        Credentials {
+            token: token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token)),
+            certificate: identity.map(|identity| &*identity.name),
+        }
+    }
+
+    async fn respond(&self, method: &Method, requests: Requests) -> Result<Responses> {
         self.admission.check(self.caller, method)?;
         if self.requires_leader && !self.front.has_leader() {
             return Err(Error::NoLeader);
         }
-        let responding = (method.handler)(self.front.clone(), requests);
+        let responding = (method.handler)(self.front.called_with(self.credentials()), requests);
         if !method.is_open_ended {
             return responding.await;
         }

@@ -10,6 +10,7 @@ use yadkv_tls::ClientAuth;
 const MEMORY_MIN: ByteSize = ByteSize::mib(1);
 const UNSENT_MIN: ByteSize = ByteSize::mib(8);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const TOKEN_TTL_MIN: Duration = Duration::from_secs(1);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -57,11 +58,14 @@ pub struct EtcdSection {
     /// default.
     #[serde(with = "humantime_serde")]
     pub progress_interval: Duration,
+    /// The time after which the token of a login expires; at least 1 s. With `0s`, it lasts until the user's password changes.
+    #[serde(with = "humantime_serde")]
+    pub token_ttl: Duration,
 }
 
 impl Default for EtcdSection {
     fn default() -> Self {
-        let core = yadkv_etcd_core::Config::new(String::new());
+        let core = yadkv_etcd_core::Config::new(String::new(), [0; 32]);
         Self {
             addr: "127.0.0.1:12379".into(),
             advertise_addr: String::new(),
@@ -74,6 +78,7 @@ impl Default for EtcdSection {
             cache: ByteSize::b(core.cache_bytes as u64),
             retention: Duration::ZERO,
             progress_interval: core.progress_interval,
+            token_ttl: core.token_ttl.unwrap_or_default(),
         }
     }
 }
@@ -122,6 +127,11 @@ impl Config {
                 "etcd.progress_interval must be 0s or at least {PROGRESS_INTERVAL_MIN:?}"
             ));
         }
+        if !etcd.token_ttl.is_zero() && etcd.token_ttl < TOKEN_TTL_MIN {
+            return refuse(format!(
+                "etcd.token_ttl must be 0s or at least {TOKEN_TTL_MIN:?}"
+            ));
+        }
         if let Some(missing) = self.tls.missing() {
             return refuse(format!(
                 "{missing} is missing: TLS needs tls.ca, tls.cert and tls.key"
@@ -142,8 +152,9 @@ impl Config {
 }
 
 impl EtcdSection {
-    pub(crate) fn for_core(&self, url: String) -> yadkv_etcd_core::Config {
-        let mut core = yadkv_etcd_core::Config::new(url);
+    pub(crate) fn for_core(&self, url: String, secret: [u8; 32]) -> yadkv_etcd_core::Config {
+        let mut core = yadkv_etcd_core::Config::new(url, secret);
+        core.token_ttl = Some(self.token_ttl).filter(|ttl| !ttl.is_zero());
         core.keyspace.clone_from(&self.keyspace);
         core.value_bytes_max = self.storage.as_u64();
         core.index_bytes_max = self.memory.as_u64() as usize;

@@ -67,7 +67,7 @@ fn request_error(status: Status) -> Error {
 }
 
 /// Leaves decoding to the method, which knows the type.
-struct Undecoded;
+pub(crate) struct Undecoded;
 
 impl Decoder for Undecoded {
     type Item = Bytes;

@@ -10,10 +10,16 @@ mod grpc;
 mod listener;
 mod method;
 mod methods;
+pub mod metrics;
+mod passwords;
 mod peers;
 mod probes;
 mod routing;
+mod secret;
 mod server;
+pub mod source;
 mod unsent;
 
+pub use passwords::Argon2Passwords;
+pub use secret::random_secret;
 pub use server::{Server, ServerError};

@@ -1,15 +1,13 @@
 //! The calls that a front serves.
 
 use crate::method::Method;
+use crate::passwords::Argon2Passwords;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
-use yadkv_etcd_core::proto::etcdserverpb::{
-    AuthStatusRequest, AuthenticateRequest, AuthenticateResponse, DefragmentRequest,
-    DefragmentResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusRequest,
-};
+use yadkv_etcd_core::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use yadkv_etcd_core::{Error, Front, Result};
 
 /// The call with which followers send commands to the leader, and poll it for batches.
@@ -19,15 +17,15 @@ const KEEP_ALIVES_MAX: usize = 1024;
 
 /// Declares a unary call that a method of the front serves.
 macro_rules! unary {
-    ($path:literal, $method:ident) => {
+    ($path:literal, $method:ident $(, $more:expr)?) => {
         Method::unary($path, |front: Front, request| async move {
-            front.$method(request).await
+            front.$method(request $(, $more)?).await
         })
     };
 }
 
 pub(crate) fn all() -> Vec<Method> {
-    [keys(), leases(), coordination(), administration()]
+    [keys(), leases(), coordination(), users(), administration()]
         .into_iter()
         .flatten()
         .collect()
@@ -37,9 +35,7 @@ pub(crate) fn all() -> Vec<Method> {
 pub(crate) fn unimplemented(path: &str) -> Option<Error> {
     let path = path.to_ascii_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| path.contains(word));
-    let reason = if has(&["/etcdserverpb.auth/", "/auth/"]) {
-        "yadkv: users and roles are not implemented: use TLS with client certificates"
-    } else if has(&["/etcdserverpb.cluster/", "/cluster/member/"]) {
+    let reason = if has(&["/etcdserverpb.cluster/", "/cluster/member/"]) {
         "yadkv: member changes are not implemented: a front joins by starting, and leaves by stopping"
     } else if has(&["maintenance/snapshot"]) {
         "yadkv: snapshots are not implemented: back the keyspace up with `yadkv backup`"
@@ -115,6 +111,46 @@ fn coordination() -> Vec<Method> {
     ]
 }
 
+fn users() -> Vec<Method> {
+    vec![
+        unary!("/etcdserverpb.Auth/AuthEnable", auth_enable).json(&["auth/enable"]),
+        unary!("/etcdserverpb.Auth/AuthDisable", auth_disable).json(&["auth/disable"]),
+        unary!("/etcdserverpb.Auth/AuthStatus", auth_status).json(&["auth/status"]),
+        unary!(
+            "/etcdserverpb.Auth/Authenticate",
+            authenticate,
+            &Argon2Passwords
+        )
+        .json(&["auth/authenticate"]),
+        unary!("/etcdserverpb.Auth/UserAdd", user_add, &Argon2Passwords).json(&["auth/user/add"]),
+        unary!("/etcdserverpb.Auth/UserGet", user_get).json(&["auth/user/get"]),
+        unary!("/etcdserverpb.Auth/UserList", user_list).json(&["auth/user/list"]),
+        unary!("/etcdserverpb.Auth/UserDelete", user_delete).json(&["auth/user/delete"]),
+        unary!(
+            "/etcdserverpb.Auth/UserChangePassword",
+            user_change_password,
+            &Argon2Passwords
+        )
+        .json(&["auth/user/changepw"]),
+        unary!("/etcdserverpb.Auth/UserGrantRole", user_grant_role).json(&["auth/user/grant"]),
+        unary!("/etcdserverpb.Auth/UserRevokeRole", user_revoke_role).json(&["auth/user/revoke"]),
+        unary!("/etcdserverpb.Auth/RoleAdd", role_add).json(&["auth/role/add"]),
+        unary!("/etcdserverpb.Auth/RoleGet", role_get).json(&["auth/role/get"]),
+        unary!("/etcdserverpb.Auth/RoleList", role_list).json(&["auth/role/list"]),
+        unary!("/etcdserverpb.Auth/RoleDelete", role_delete).json(&["auth/role/delete"]),
+        unary!(
+            "/etcdserverpb.Auth/RoleGrantPermission",
+            role_grant_permission
+        )
+        .json(&["auth/role/grant"]),
+        unary!(
+            "/etcdserverpb.Auth/RoleRevokePermission",
+            role_revoke_permission
+        )
+        .json(&["auth/role/revoke"]),
+    ]
+}
+
 fn administration() -> Vec<Method> {
     let forward = Method::foreign(FORWARD, |front, request| async move {
         Ok(front.forwarded(request).await)
@@ -127,35 +163,10 @@ fn administration() -> Vec<Method> {
             ..forward
         },
         unary!("/etcdserverpb.Cluster/MemberList", member_list).json(&["cluster/member/list"]),
-        Method::unary(
-            "/etcdserverpb.Maintenance/Status",
-            |front, _: StatusRequest| async move { Ok(front.status()) },
-        )
-        .json(&["maintenance/status"]),
-        Method::unary(
-            "/etcdserverpb.Maintenance/Alarm",
-            |front, request| async move { front.alarm(&request) },
-        )
-        .json(&["maintenance/alarm"]),
-        // The stores reclaim space by themselves.
-        Method::unary(
-            "/etcdserverpb.Maintenance/Defragment",
-            |_, _: DefragmentRequest| async { Ok(DefragmentResponse {}) },
-        )
-        .json(&["maintenance/defragment"]),
-        Method::unary(
-            "/etcdserverpb.Auth/AuthStatus",
-            |front, _: AuthStatusRequest| async move { Ok(front.auth_status()) },
-        )
-        .json(&["auth/status"]),
-        // Clients that are given a password go on without one after this error.
-        Method::unary(
-            "/etcdserverpb.Auth/Authenticate",
-            |_, _: AuthenticateRequest| async {
-                Err::<AuthenticateResponse, _>(Error::AuthNotEnabled)
-            },
-        )
-        .json(&["auth/authenticate"]),
+        unary!("/etcdserverpb.Maintenance/Status", status).json(&["maintenance/status"]),
+        unary!("/etcdserverpb.Maintenance/Alarm", alarm).json(&["maintenance/alarm"]),
+        unary!("/etcdserverpb.Maintenance/Defragment", defragment)
+            .json(&["maintenance/defragment"]),
         Method::foreign("/grpc.health.v1.Health/Check", check_health),
     ]
 }

@@ -1,6 +1,7 @@
-//! The paths with which etcd's clients and orchestrators ask whether a server is there.
+//! The paths with which etcd's clients and orchestrators ask whether a server is there, and how it is.
 
 use crate::gateway::{json_response, whole};
+use crate::metrics::Metrics;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode, Uri};
 use serde_json::json;
@@ -8,7 +9,7 @@ use tonic::body::Body;
 use yadkv_etcd_core::{Front, Health, VERSION};
 
 /// Returns `None` for any other path.
-pub(crate) async fn serve(front: &Front, uri: &Uri) -> Option<Response<Body>> {
+pub(crate) async fn serve(front: &Front, metrics: &Metrics, uri: &Uri) -> Option<Response<Body>> {
     let has_parameter = |wanted: &str| {
         let mut parameters = uri.query().unwrap_or_default().split('&');
         parameters.any(|parameter| parameter == wanted)
@@ -30,6 +31,10 @@ pub(crate) async fn serve(front: &Front, uri: &Uri) -> Option<Response<Body>> {
             let report = json!({"health": is_healthy.to_string(), "reason": reason});
             Some(text(status(is_healthy), report.to_string()))
         }
+        "/metrics" => Some(match metrics.text() {
+            Ok(metrics) => text(StatusCode::OK, metrics),
+            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        }),
         // A restart does not help a front that has no leader.
         "/livez" => Some(text(StatusCode::OK, "ok\n".into())),
         "/readyz" => Some(match front.health(false).await {

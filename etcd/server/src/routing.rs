@@ -3,9 +3,10 @@
 use crate::admission::Admission;
 use crate::call::Call;
 use crate::method::Method;
+use crate::metrics::Metrics;
 use crate::{gateway, grpc, methods, probes};
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, ORIGIN};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
 use hyper::{Request, Response, StatusCode};
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
@@ -20,13 +21,19 @@ const JSON_PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 pub(crate) struct Routes {
     front: Front,
     admission: Admission,
+    metrics: Metrics,
     stopping: CancellationToken,
     by_grpc_path: FxHashMap<&'static str, Arc<Method>>,
     by_json_path: FxHashMap<&'static str, Arc<Method>>,
 }
 
 impl Routes {
-    pub(crate) fn new(front: Front, admission: Admission, stopping: CancellationToken) -> Self {
+    pub(crate) fn new(
+        front: Front,
+        admission: Admission,
+        metrics: Metrics,
+        stopping: CancellationToken,
+    ) -> Self {
         let mut by_grpc_path = FxHashMap::default();
         let mut by_json_path = FxHashMap::default();
         for method in methods::all().into_iter().map(Arc::new) {
@@ -38,6 +45,7 @@ impl Routes {
         Self {
             front,
             admission,
+            metrics,
             stopping,
             by_grpc_path,
             by_json_path,
@@ -55,7 +63,9 @@ impl Routes {
             front: &self.front,
             stopping: &self.stopping,
             admission: &self.admission,
+            metrics: &self.metrics,
             caller,
+            token: headers.get("token").or(headers.get(AUTHORIZATION)).cloned(),
             requires_leader: is_true("hasleader") || is_true("grpc-metadata-hasleader"),
         };
         let kind = headers.get(CONTENT_TYPE);
@@ -81,7 +91,7 @@ impl Routes {
         let path = request.uri().path();
         let below_prefix = JSON_PREFIXES.iter().find_map(|one| path.strip_prefix(one));
         let Some(name) = below_prefix else {
-            let probed = probes::serve(&self.front, request.uri()).await;
+            let probed = probes::serve(&self.front, &self.metrics, request.uri()).await;
             let not_found = || probes::text(StatusCode::NOT_FOUND, "404 page not found\n".into());
             return probed.unwrap_or_else(not_found);
         };

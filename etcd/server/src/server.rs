@@ -3,8 +3,10 @@
 use crate::admission::Admission;
 use crate::config::Config;
 use crate::listener;
+use crate::metrics::Metrics;
 use crate::peers::GrpcPeers;
 use crate::routing::Routes;
+use crate::secret::{NoRandomness, random_secret};
 use crate::unsent::Unsent;
 use std::io;
 use std::sync::Arc;
@@ -37,6 +39,10 @@ pub enum ServerError {
     Cluster(#[from] yadkv_client::Error),
     #[error(transparent)]
     Log(#[from] Fatal),
+    #[error(transparent)]
+    Randomness(#[from] NoRandomness),
+    #[error("metrics: {0}")]
+    Metrics(#[from] yadkv_metrics::Error),
 }
 
 /// A front that has its port, and does not accept connections yet.
@@ -95,7 +101,8 @@ impl Server {
     /// Loads the log and serves until `stop` is cancelled. A leader then hands over, and open calls may finish.
     pub async fn serve(self, client: Client, stop: CancellationToken) -> Result<(), ServerError> {
         let etcd = &self.config.etcd;
-        let opening = Front::open(etcd.for_core(self.url.clone()), client, self.runtime);
+        let config = etcd.for_core(self.url.clone(), random_secret()?);
+        let opening = Front::open(config, client, self.runtime);
         let Some(front) = stop.run_until_cancelled(opening).await.transpose()? else {
             return Ok(());
         };
@@ -109,6 +116,9 @@ impl Server {
             keyspace = etcd.keyspace,
             "serving etcd's API"
         );
+        let metrics = Metrics::new(Some(front.clone()))?;
+        let certificates = metrics.certificates.clone().watch(self.tls.clone());
+        let _certificates = AbortOnDropHandle::new(tokio::spawn(certificates));
         let peers = GrpcPeers::new(self.tls);
         let running = front.clone();
         // It is a task of its own, so that it runs on the threads that serve the requests.
@@ -117,6 +127,7 @@ impl Server {
         let routes = Routes::new(
             front.clone(),
             Admission::new(&self.config),
+            metrics,
             stopping.clone(),
         );
         let unsent = Unsent::new(etcd.unsent.as_u64() as usize);

@@ -24,6 +24,8 @@ fn run_session_on(mut cluster: Cluster, page: &str) -> usize {
         if line.starts_with("kill ") {
             // The page finds a store by name, which could be a store of another test.
             cluster.stores[0].kill();
+        } else if line.starts_with("yadkv etcd ") {
+            // It starts a server for etcdctl, which only the ecosystem tests have.
         } else if line.starts_with("yadkv ") || line.contains("| yadkv ") {
             let mut shell = Command::new("bash");
             shell.arg("-c").arg(format!("{PRELUDE}; {line}"));

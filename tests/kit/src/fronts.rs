@@ -90,8 +90,39 @@ impl Fronts {
 
     /// Calls a method of a front's JSON gateway, such as `kv/range`.
     pub fn call(&self, index: usize, method: &str, request: &Value) -> Result<Value, String> {
+        self.call_with("", index, method, request)
+    }
+
+    /// Does the same with the token of a login.
+    pub fn call_as(
+        &self,
+        token: &str,
+        index: usize,
+        method: &str,
+        request: &Value,
+    ) -> Result<Value, String> {
+        self.call_with(
+            &format!("Authorization: {token}\r\n"),
+            index,
+            method,
+            request,
+        )
+    }
+
+    fn call_with(
+        &self,
+        headers: &str,
+        index: usize,
+        method: &str,
+        request: &Value,
+    ) -> Result<Value, String> {
         let address = self.processes[index].address();
-        match http::send(address, &format!("POST /v3/{method}"), &request.to_string()) {
+        match http::send_with(
+            address,
+            &format!("POST /v3/{method}"),
+            headers,
+            &request.to_string(),
+        ) {
             Ok((200, body)) => serde_json::from_str(&body).map_err(|_| body),
             Ok((code, body)) => Err(format!("HTTP {code}: {body}")),
             Err(error) => Err(error.to_string()),

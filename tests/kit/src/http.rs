@@ -13,6 +13,11 @@ pub fn page(address: &str, path: &str) -> Result<(u16, String)> {
 
 /// Sends a request such as `POST /path` with a JSON body, and returns the status code and body.
 pub fn send(address: &str, request: &str, body: &str) -> Result<(u16, String)> {
+    send_with(address, request, "", body)
+}
+
+/// Does the same with more headers, each of which ends with CRLF.
+pub fn send_with(address: &str, request: &str, headers: &str, body: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     // HTTP/1.0 rules out a chunked response.
@@ -21,7 +26,7 @@ pub fn send(address: &str, request: &str, body: &str) -> Result<(u16, String)> {
         bytes => format!("Content-Type: application/json\r\nContent-Length: {bytes}\r\n"),
     };
     let request = format!(
-        "{request} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n{content}\r\n{body}"
+        "{request} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n{headers}{content}\r\n{body}"
     );
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();

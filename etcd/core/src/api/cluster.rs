@@ -5,8 +5,9 @@ use crate::error::{Error, Result};
 use crate::node::member_id;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, AuthStatusResponse, DowngradeInfo, Member,
-    MemberListRequest, MemberListResponse, ResponseHeader, StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeInfo, Member, MemberListRequest, MemberListResponse, ResponseHeader, StatusRequest,
+    StatusResponse,
 };
 
 /// The release of etcd whose API a front serves. Kubernetes turns features off for older ones.
@@ -27,6 +28,7 @@ impl Front {
         if request.linearizable {
             self.node.barrier().await?;
         }
+        self.require_user().await?;
         let mut urls = self.node.state.read().head.members.clone();
         if !urls.contains(&self.node.config.url) {
             urls.push(self.node.config.url.clone());
@@ -50,7 +52,8 @@ impl Front {
         Ok(MemberListResponse { header, members })
     }
 
-    pub fn status(&self) -> StatusResponse {
+    pub async fn status(&self, _: StatusRequest) -> Result<StatusResponse> {
+        self.require_user().await?;
         let has_leader = self.has_leader();
         let mut errors = Vec::new();
         if self.is_full() {
@@ -64,7 +67,7 @@ impl Front {
         }
         // etcdctl divides by the size.
         let size = state.index.bytes().max(1) as i64;
-        StatusResponse {
+        Ok(StatusResponse {
             header: Some(state.header(self.node.member_id)),
             version: VERSION.into(),
             storage_version: VERSION.into(),
@@ -77,11 +80,16 @@ impl Front {
             raft_term: head.key.term.0,
             errors,
             downgrade_info: Some(DowngradeInfo {}),
-        }
+        })
     }
 
     /// Reports the no-space alarm, which ends by itself once a compaction has made room.
-    pub fn alarm(&self, request: &AlarmRequest) -> Result<AlarmResponse> {
+    pub async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse> {
+        if request.action == AlarmAction::Get as i32 {
+            self.require_user().await?;
+        } else {
+            self.require_root().await?;
+        }
         let mut alarms = Vec::new();
         match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => {
@@ -102,12 +110,10 @@ impl Front {
         Ok(AlarmResponse { header, alarms })
     }
 
-    pub fn auth_status(&self) -> AuthStatusResponse {
-        AuthStatusResponse {
-            header: self.current_header(),
-            enabled: false,
-            auth_revision: 1,
-        }
+    /// Does nothing, because the stores reclaim space by themselves.
+    pub async fn defragment(&self, _: DefragmentRequest) -> Result<DefragmentResponse> {
+        self.require_root().await?;
+        Ok(DefragmentResponse {})
     }
 
     /// Checks that the front can serve reads, and for linearizable ones that it has reached a leader.
@@ -134,7 +140,7 @@ impl Front {
         self.node.state.read().is_full()
     }
 
-    fn current_header(&self) -> Option<ResponseHeader> {
+    pub(super) fn current_header(&self) -> Option<ResponseHeader> {
         Some(self.node.state.read().header(self.node.member_id))
     }
 }

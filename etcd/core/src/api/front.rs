@@ -1,11 +1,12 @@
 //! The life of a front.
 
 use super::page_counts::PageCounts;
+use crate::auth::token;
 use crate::config::Config;
 use crate::error::Fatal;
 use crate::ids::{Position, Term};
 use crate::node::{self, Node, Peers};
-use crate::proto::frontpb::{ForwardRequest, ForwardResponse};
+use crate::proto::frontpb::{ForwardRequest, ForwardResponse, Identity};
 use crate::tasks::until;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -20,6 +21,8 @@ use yadkv_client::runtime::Runtime;
 pub struct Front {
     pub(super) node: Arc<Node>,
     pub(super) page_counts: Arc<Mutex<PageCounts>>,
+    /// The caller, who is anonymous unless [`Front::called_with`] has made this handle.
+    pub(super) identity: Arc<Identity>,
 }
 
 impl Front {
@@ -33,6 +36,7 @@ impl Front {
         Ok(Self {
             node: Arc::new(node::open(config, client, runtime).await?),
             page_counts: Arc::default(),
+            identity: Arc::default(),
         })
     }
 
@@ -49,6 +53,13 @@ impl Front {
     /// Executes the commands of a follower, and passes on the batches that it asks for.
     pub async fn forwarded(&self, request: ForwardRequest) -> ForwardResponse {
         let term = Term(request.term);
+        // The commands name their callers, and the rows have every key. A front of another log gets the same response.
+        if !token::is_proof(&self.node.state.read().head.secret, term, &request.proof) {
+            return ForwardResponse {
+                replies: vec![node::not_leader(); request.commands.len()],
+                rows: Vec::new(),
+            };
+        }
         let commands = request.commands.into_iter();
         let replies = commands.map(|command| node::execute_forwarded(&self.node, term, command));
         let replies = join_all(replies).await;

@@ -61,7 +61,7 @@ impl Front {
     }
 
     async fn ask_leader(&self, kind: Kind) -> Result<(Option<ResponseHeader>, Option<Body>)> {
-        let reply = node::execute(&self.node, kind).await?;
+        let reply = node::execute(&self.node, &self.identity, kind).await?;
         Ok((self.node.header(Revision(reply.revision)), reply.body))
     }
 }

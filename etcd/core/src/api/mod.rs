@@ -1,5 +1,6 @@
 //! etcd's calls. Each takes and returns the messages of its gRPC method.
 
+mod auth;
 mod cluster;
 mod election;
 mod front;
@@ -7,9 +8,12 @@ mod lease;
 mod lock;
 mod page_counts;
 mod range;
+mod statistics;
 mod waiting_line;
 mod watch;
 mod write;
 
+pub use auth::{Credentials, Passwords};
 pub use cluster::{Health, VERSION};
 pub use front::Front;
+pub use statistics::Statistics;

@@ -2,6 +2,7 @@
 
 use super::front::Front;
 use super::page_counts::Remainder;
+use crate::auth::Access;
 use crate::error::{Error, Result};
 use crate::ids::Revision;
 use crate::index::Span;
@@ -10,6 +11,7 @@ use crate::proto::etcdserverpb::range_request::SortOrder;
 use crate::proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
 };
+use crate::state::State;
 use crate::tasks::yield_now;
 use futures::stream::{self, BoxStream, StreamExt};
 use yadkv_client::Timestamp;
@@ -36,9 +38,7 @@ struct Walk {
 impl Front {
     pub async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {
         validate::range(&request)?;
-        if !request.serializable {
-            self.node.barrier().await?;
-        }
+        self.catch_up_for(&request).await?;
         let mut restarts = 0;
         let mut walk = loop {
             let mut walk = self.begin_walk(request.clone())?;
@@ -71,9 +71,7 @@ impl Front {
             let reason = "RangeStream does not support revision filters";
             return Err(Error::Unimplemented(reason));
         }
-        if !request.serializable {
-            self.node.barrier().await?;
-        }
+        self.catch_up_for(&request).await?;
         let mut walk = self.begin_walk(request)?;
         // etcd accepts a sort target without an order. The first key is then known only at the end.
         if shape.is_in_key_order() {
@@ -94,12 +92,28 @@ impl Front {
         Ok(chunks.boxed())
     }
 
+    async fn catch_up_for(&self, request: &RangeRequest) -> Result<()> {
+        if !request.serializable {
+            return self.node.barrier().await;
+        }
+        self.authorize(|rights, _| {
+            rights.check_keys(Access::Read, &request.key, &request.range_end)
+        })
+        .await
+    }
+
+    fn check_readable(&self, state: &State, selection: &Selection) -> Result<()> {
+        let rights = state.policy.rights(&self.identity)?;
+        rights.check_span(Access::Read, selection.span())?;
+        state.check_readable(selection.revision())
+    }
+
     async fn next_chunk(&self, walk: &mut Walk) -> Result<RangeResponse> {
         {
             // The client sets the pace, so the first snapshot may be too old by now. As in etcd, a compaction ends the
             // stream instead.
             let state = self.node.state.read();
-            state.check_readable(walk.selection.revision())?;
+            self.check_readable(&state, &walk.selection)?;
             walk.timestamp = state.timestamp;
         }
         self.advance(walk).await?;
@@ -110,7 +124,7 @@ impl Front {
     fn begin_walk(&self, request: RangeRequest) -> Result<Walk> {
         let state = self.node.state.read();
         let mut selection = Selection::new(request, state.head.revision);
-        state.check_readable(selection.revision())?;
+        self.check_readable(&state, &selection)?;
         if selection.is_page() {
             let remainder = Remainder {
                 revision: selection.revision(),

@@ -4,6 +4,7 @@
 //! libraries of etcd's clients use the same keys, so they exclude these callers too.
 
 use super::front::Front;
+use super::watch::TOO_MANY_WATCHERS;
 use super::write::{operation, unexpected_reply};
 use crate::error::{Code, Error, Result};
 use crate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -196,7 +197,8 @@ impl Front {
         }
     }
 
-    /// Watches keys after the revision of a read. The stream ends if that is compacted, and the caller then reads again.
+    /// Watches keys after the revision of a read. The stream ends if that is compacted or the caller may no longer read them,
+    /// and the caller then reads again.
     pub(super) fn watch_after(
         &self,
         key: Bytes,
@@ -214,7 +216,9 @@ impl Front {
         };
         let responses = self.watch(stream::iter([Ok(request)]).boxed());
         let responses = responses.map(|response| match response {
-            Ok(refusal) if refusal.created && refusal.canceled => Err(Error::TooManyRequests),
+            Ok(refusal) if refusal.cancel_reason == TOO_MANY_WATCHERS => {
+                Err(Error::TooManyRequests)
+            }
             other => other,
         });
         let is_open = |response: &Result<WatchResponse>| {

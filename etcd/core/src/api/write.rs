@@ -57,6 +57,9 @@ impl Front {
         validate::txn(&request)?;
         if !ranges.iter().all(|range| range.serializable) || ranges.is_empty() {
             self.node.barrier().await?;
+        } else {
+            self.authorize(|rights, state| rights.check_txn(&state.index, &request))
+                .await?;
         }
         let runtime = &*self.node.runtime;
         let read = within(runtime, REQUEST_TIMEOUT, self.read_only_txn(&request)).await;
@@ -65,7 +68,7 @@ impl Front {
 
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
         let node = &*self.node;
-        let reply = node::execute(node, Kind::Compact(request)).await?;
+        let reply = node::execute(node, &self.identity, Kind::Compact(request)).await?;
         if request.physical {
             let revision = Revision(request.revision);
             let is_cleaned = || {
@@ -92,7 +95,7 @@ impl Front {
     }
 
     async fn txn_on_leader(&self, request: TxnRequest) -> Result<TxnResponse> {
-        let reply = node::execute(&self.node, Kind::Txn(request)).await?;
+        let reply = node::execute(&self.node, &self.identity, Kind::Txn(request)).await?;
         let Some(Body::Txn(response)) = reply.body else {
             return Err(unexpected_reply());
         };
@@ -106,6 +109,10 @@ impl Front {
         loop {
             let (evaluated, header, timestamp) = {
                 let state = node.state.read();
+                state
+                    .policy
+                    .rights(&self.identity)?
+                    .check_txn(&state.index, request)?;
                 let value = |entry: &Entry| {
                     let known = loaded.get(&entry.version.position).cloned();
                     known.or_else(|| node.values.cached(entry))

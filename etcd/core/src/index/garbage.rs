@@ -19,6 +19,7 @@ use crate::ids::{LeaseId, Position, Revision};
 use crate::log::RowKey;
 use bytes::Bytes;
 use std::collections::VecDeque;
+use yadkv_planted::{self as planted, Planted};
 
 /// A pass ends with the revision in which it has covered this many events or leases.
 const PASS_ITEMS: usize = 8192;
@@ -50,65 +51,98 @@ impl EndedLease {
     }
 }
 
-/// The rows that were superseded before `cleaned`, in no order.
+enum Garbage {
+    /// Its key is made only when it is needed, because a pass may have millions.
+    Put(Entry),
+    Other {
+        position: Position,
+        key: Bytes,
+    },
+}
+
+/// The rows that were superseded before `cleaned`. The history must not be trimmed while they are collected.
 pub(crate) struct Pass {
-    pub(crate) puts: Vec<Entry>,
-    pub(crate) other_keys: Vec<Bytes>,
     pub(crate) cleaned: Revision,
+    rows: Vec<Garbage>,
+    /// The number of visited events, and the revision of the last.
+    visited: usize,
+    last_revision: Revision,
 }
 
 impl Pass {
-    /// Returns the keys of the rows in log order.
-    pub(crate) fn into_keys(self) -> Vec<Bytes> {
-        let mut keys = self.other_keys;
-        keys.extend(self.puts.iter().map(Entry::row_key));
-        // Keys begin with their position.
-        keys.sort_unstable();
-        keys
+    pub(crate) fn before(revision: Revision) -> Self {
+        Self {
+            cleaned: revision,
+            rows: Vec::new(),
+            visited: 0,
+            last_revision: Revision::NEVER,
+        }
     }
-}
 
-pub(super) fn next_pass(
-    keys: &Keys,
-    history: &History,
-    removals: &VecDeque<Removal>,
-    before: Revision,
-) -> Pass {
-    let mut pass = Pass {
-        puts: Vec::new(),
-        other_keys: Vec::new(),
-        cleaned: before,
-    };
-    let mut last_revision = Revision::NEVER;
-    for (visited, event) in history.from(Revision::NEVER).enumerate() {
-        if event.revision >= before {
-            break;
+    /// Returns the keys of the rows in log order.
+    pub(crate) fn into_keys(mut self) -> impl Iterator<Item = Bytes> {
+        self.rows.sort_unstable_by_key(|row| match row {
+            Garbage::Put(entry) => entry.version.position,
+            Garbage::Other { position, .. } => *position,
+        });
+        if planted::is(Planted::EtcdCleansOutOfOrder) {
+            self.rows.reverse();
         }
-        if visited >= PASS_ITEMS && event.revision > last_revision {
-            pass.cleaned = event.revision;
-            break;
-        }
-        last_revision = event.revision;
-        if let [.., superseded, _] = event.versions(keys)
-            && !superseded.is_tombstone()
-        {
-            pass.puts.push(Entry::new(&event.key, superseded));
-        }
+        self.rows.into_iter().map(|row| match row {
+            Garbage::Put(entry) => entry.row_key(),
+            Garbage::Other { key, .. } => key,
+        })
     }
-    for removal in removals {
-        if removal.revision >= pass.cleaned {
-            break;
-        }
-        let key = match &removal.ended {
-            Some(ended) => {
-                pass.other_keys.extend(ended.grant_key());
-                RowKey::of_revocation(removal.position, ended.lease, Some(removal.revision))
+
+    /// Visits a bounded number of events, because one revision may have any number. Returns whether the pass is complete.
+    pub(super) fn extend(
+        &mut self,
+        keys: &Keys,
+        history: &History,
+        removals: &VecDeque<Removal>,
+    ) -> bool {
+        for (count, event) in history.after_first(self.visited).enumerate() {
+            if event.revision >= self.cleaned {
+                break;
             }
-            None => RowKey::of_deletion(removal.position, removal.revision),
-        };
-        pass.other_keys.push(key);
+            if self.visited >= PASS_ITEMS && event.revision > self.last_revision {
+                self.cleaned = event.revision;
+                break;
+            }
+            if count >= PASS_ITEMS {
+                return false;
+            }
+            self.visited += 1;
+            self.last_revision = event.revision;
+            if let [.., superseded, _] = event.versions(keys)
+                && !superseded.is_tombstone()
+            {
+                self.rows
+                    .push(Garbage::Put(Entry::new(&event.key, superseded)));
+            }
+        }
+        for removal in removals {
+            if removal.revision >= self.cleaned {
+                break;
+            }
+            self.add_removal(removal);
+        }
+        true
     }
-    pass
+
+    fn add_removal(&mut self, removal: &Removal) {
+        let position = removal.position;
+        let Some(ended) = &removal.ended else {
+            let key = RowKey::of_deletion(position, removal.revision);
+            return self.rows.push(Garbage::Other { position, key });
+        };
+        let key = RowKey::of_revocation(position, ended.lease, Some(removal.revision));
+        self.rows.push(Garbage::Other { position, key });
+        if let (Some(grant), Some(key)) = (ended.grant, ended.grant_key()) {
+            let position = grant.position;
+            self.rows.push(Garbage::Other { position, key });
+        }
+    }
 }
 
 /// The keys of some spent leases' rows. Each grant precedes its revocation.

@@ -131,6 +131,10 @@ impl History {
         self.events.range(start..)
     }
 
+    pub(super) fn after_first(&self, count: usize) -> impl Iterator<Item = &Event> {
+        self.events.range(count..)
+    }
+
     /// Reads the revisions from `from` to `until`, or as many of them as fit a page.
     pub(super) fn read(
         &self,

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 /// The memory of a key apart from its text: its place in the map, and two allocations.
-const KEY_BYTES: usize = 120;
+pub(super) const KEY_BYTES: usize = 120;
 /// The memory of a version, with its event in the history.
-const VERSION_BYTES: usize = 100;
+pub(super) const VERSION_BYTES: usize = 100;
 
 #[derive(Default)]
 pub(crate) struct Keys {
@@ -17,7 +17,7 @@ pub(crate) struct Keys {
     versions: BTreeMap<Key, Vec<Version>>,
     /// The keys whose newest version has a lease. It is independent of the grants, because the cleaner may have removed a
     /// grant, but not yet the revocation that must still find these keys.
-    attached: BTreeMap<LeaseId, BTreeSet<Key>>,
+    attached: Attached,
     bytes: usize,
     /// The size of all retained values.
     value_bytes: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Keys {
 }
 
 /// Returns what a row adds to a digest.
-pub(super) fn checksum(position: Position) -> u64 {
+pub(crate) fn checksum(position: Position) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&position.0.to_be_bytes())
 }
 
@@ -45,7 +45,7 @@ impl Keys {
         self.bytes
     }
 
-    pub(super) fn value_bytes(&self) -> u64 {
+    pub(crate) fn value_bytes(&self) -> u64 {
         self.value_bytes
     }
 
@@ -71,21 +71,41 @@ impl Keys {
         keys.map(move |(key, versions)| (key, visible(versions, revision)))
     }
 
-    /// Returns the keys from `first` to `last` whose newest version is a put.
-    pub(super) fn existing(&self, first: &[u8], last: &[u8]) -> Vec<Key> {
+    /// Gives a tombstone to each existing key from `first` to `last`. It takes one walk, because the index is locked.
+    pub(super) fn delete(
+        &mut self,
+        first: &[u8],
+        last: &[u8],
+        tombstone: Version,
+        mut on_deleted: impl FnMut(&Key),
+    ) {
         let bounds = (Bound::Included(first), Bound::Included(last));
-        let mut keys = Vec::new();
-        for (key, versions) in self.versions.range::<[u8], Bounds<'_>>(bounds) {
-            if versions.last().is_some_and(|last| !last.is_tombstone()) {
-                keys.push(key.clone());
+        for (key, versions) in self.versions.range_mut::<[u8], Bounds<'_>>(bounds) {
+            if versions.last().is_none_or(Version::is_tombstone) {
+                continue;
             }
+            self.attached
+                .change(key, newest_lease(versions), LeaseId::NONE);
+            self.digest ^= newest_checksum(versions);
+            self.bytes += VERSION_BYTES;
+            append(versions, tombstone);
+            on_deleted(key);
         }
-        keys
+    }
+
+    /// Returns the first key of a lease that is not below `from`.
+    pub(crate) fn first_attached(&self, lease: LeaseId, from: &[u8]) -> Option<&Key> {
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        self.attached
+            .0
+            .get(&lease)?
+            .range::<[u8], Bounds<'_>>(bounds)
+            .next()
     }
 
     /// Returns the keys of a lease in order.
     pub(crate) fn attached(&self, lease: LeaseId) -> impl Iterator<Item = &Key> {
-        self.attached.get(&lease).into_iter().flatten()
+        self.attached.0.get(&lease).into_iter().flatten()
     }
 
     pub(super) fn versions(&self, key: &[u8]) -> &[Version] {
@@ -100,11 +120,7 @@ impl Keys {
         let key = if let Some((key, versions)) = found {
             old_lease = newest_lease(versions);
             self.digest ^= newest_checksum(versions);
-            // Most keys have few versions, for which doubling would waste too much.
-            if versions.len() == versions.capacity() {
-                versions.reserve_exact(versions.len() / 4 + 1);
-            }
-            versions.push(version);
+            append(versions, version);
             key.clone()
         } else {
             let key = Key::from(key);
@@ -115,7 +131,7 @@ impl Keys {
         self.bytes += VERSION_BYTES;
         self.value_bytes += u64::from(version.put.size);
         self.digest ^= newest_checksum(&[version]);
-        self.move_between_leases(&key, old_lease, version.put.lease);
+        self.attached.change(&key, old_lease, version.put.lease);
         key
     }
 
@@ -131,7 +147,7 @@ impl Keys {
         let new_lease = newest_lease(versions);
         let is_empty = versions.is_empty();
         self.bytes -= VERSION_BYTES;
-        self.move_between_leases(key, old_lease, new_lease);
+        self.attached.change(key, old_lease, new_lease);
         if is_empty {
             self.forget(key);
         }
@@ -167,21 +183,34 @@ impl Keys {
         self.versions.remove(key);
         self.bytes -= KEY_BYTES + key.len();
     }
+}
 
-    fn move_between_leases(&mut self, key: &Key, old: LeaseId, new: LeaseId) {
+#[derive(Default)]
+struct Attached(BTreeMap<LeaseId, BTreeSet<Key>>);
+
+impl Attached {
+    fn change(&mut self, key: &Key, old: LeaseId, new: LeaseId) {
         if old == new {
             return;
         }
-        if let Some(keys) = self.attached.get_mut(&old) {
+        if let Some(keys) = self.0.get_mut(&old) {
             keys.remove(key);
             if keys.is_empty() {
-                self.attached.remove(&old);
+                self.0.remove(&old);
             }
         }
         if new != LeaseId::NONE {
-            self.attached.entry(new).or_default().insert(key.clone());
+            self.0.entry(new).or_default().insert(key.clone());
         }
     }
+}
+
+fn append(versions: &mut Vec<Version>, version: Version) {
+    // Most keys have few versions, for which doubling would waste too much.
+    if versions.len() == versions.capacity() {
+        versions.reserve_exact(versions.len() / 4 + 1);
+    }
+    versions.push(version);
 }
 
 fn newest_lease(versions: &[Version]) -> LeaseId {

@@ -12,8 +12,10 @@ mod span;
 mod tests;
 mod version;
 
+pub(crate) use garbage::Pass;
 pub(crate) use history::{Change, Interest};
-pub(crate) use span::Span;
+pub(crate) use keys::checksum;
+pub(crate) use span::{End, Span};
 pub(crate) use version::{Entry, Key, Version};
 
 use crate::error::Fatal;
@@ -73,6 +75,11 @@ impl Index {
         self.keys.bytes() + self.grants.len() * LEASE_BYTES + removals * REMOVAL_BYTES
     }
 
+    /// Returns the same for keys that have one version each, and `key_bytes` of text together.
+    pub(crate) fn bytes_without_history(keys: usize, key_bytes: usize, leases: usize) -> usize {
+        keys * (keys::KEY_BYTES + keys::VERSION_BYTES) + key_bytes + leases * LEASE_BYTES
+    }
+
     /// Returns whether the leader must refuse puts and grants.
     pub(crate) fn exceeds(&self, capacity: Capacity) -> bool {
         let reaches = |size: u64, limit: u64| limit > 0 && size >= limit;
@@ -86,8 +93,9 @@ impl Index {
     }
 
     /// Checks a loaded index. The log has gaps, so only this shows that it has lost or regained a row.
-    pub(crate) fn check(&self, head: &Head) -> Result<(), Fatal> {
-        let mut complete = head.cleaning.previous().max(Revision::FIRST);
+    pub(crate) fn check(&self, head: &Head, policy_digest: u64) -> Result<(), Fatal> {
+        // An import or `advance` leaves the compaction revision, and many before it, without events.
+        let mut complete = head.compacted.max(Revision::FIRST);
         for event in self.history.from(complete.next()) {
             if event.revision > complete.next() {
                 break;
@@ -98,8 +106,8 @@ impl Index {
             let reason = format!("it lacks revision {}", complete.next().0);
             return Err(Fatal::Corrupt(reason));
         }
-        if self.digest() != head.digest {
-            let reason = "its keys and leases are not those that its head has recorded";
+        if self.digest() ^ policy_digest != head.digest {
+            let reason = "its keys, leases and users are not those that its head has recorded";
             return Err(Fatal::Corrupt(reason.into()));
         }
         Ok(())
@@ -127,7 +135,11 @@ impl Index {
                     revision: *revision,
                     ended: None,
                 };
-                self.remove(self.keys.existing(first, last), removal);
+                let tombstone = Version::tombstone(position, *revision);
+                let history = &mut self.history;
+                let on_deleted = |key: &Key| history.push(key.clone(), &tombstone);
+                self.keys.delete(first, last, tombstone, on_deleted);
+                self.removals.push_back(removal);
             }
             Record::Grant { lease, ttl } => {
                 let ttl = *ttl;
@@ -147,8 +159,12 @@ impl Index {
                     revision,
                     ended: Some(ended),
                 };
-                self.remove(self.keys.attached(*lease).cloned().collect(), removal);
+                for key in Vec::from_iter(self.keys.attached(*lease).cloned()) {
+                    self.push(&key, Version::tombstone(position, revision));
+                }
+                self.removals.push_back(removal);
             }
+            Record::Auth(_) => {}
         }
     }
 
@@ -158,7 +174,7 @@ impl Index {
             self.keys.pop(&key);
         }
         let ended = match &row.record {
-            Record::Put { .. } => None,
+            Record::Put { .. } | Record::Auth(_) => None,
             Record::Grant { lease, .. } => {
                 self.remove_grant(*lease);
                 None
@@ -195,9 +211,9 @@ impl Index {
         keys
     }
 
-    /// Returns the keys and versions that the next pass of the cleaner deletes. See [`garbage`].
-    pub(crate) fn garbage(&self, before: Revision) -> garbage::Pass {
-        garbage::next_pass(&self.keys, &self.history, &self.removals, before)
+    /// Adds some rows to a pass of the cleaner, and returns whether it has all. See [`garbage`].
+    pub(crate) fn find_garbage(&self, pass: &mut Pass) -> bool {
+        pass.extend(&self.keys, &self.history, &self.removals)
     }
 
     /// Returns the rows of some leases that have ended without keys at or before a position.
@@ -234,12 +250,5 @@ impl Index {
     fn push(&mut self, key: &[u8], version: Version) {
         let key = self.keys.push(key, version);
         self.history.push(key, &version);
-    }
-
-    fn remove(&mut self, keys: Vec<Key>, removal: Removal) {
-        for key in keys {
-            self.push(&key, Version::tombstone(removal.position, removal.revision));
-        }
-        self.removals.push_back(removal);
     }
 }

@@ -80,7 +80,7 @@ fn record(index: &Index, revision: Revision, step: &Step) -> Option<Record> {
             Some(Record::Put { key, put })
         }
         Step::Delete { first, last } => {
-            let has_keys = !index.keys().existing(&[first], &[last]).is_empty();
+            let has_keys = (first..=last).any(|key| index.keys().get(&[key], revision).is_some());
             has_keys.then(|| Record::Deletion {
                 revision,
                 first: vec![first].into(),
@@ -103,6 +103,12 @@ fn load<'a>(cleaned: Revision, rows: impl IntoIterator<Item = &'a Row>) -> Index
     let mut index = Index::new(cleaned);
     rows.into_iter().for_each(|row| index.apply(row));
     index
+}
+
+fn garbage(index: &Index, before: Revision) -> Vec<bytes::Bytes> {
+    let mut pass = Pass::before(before);
+    while !index.find_garbage(&mut pass) {}
+    pass.into_keys().collect()
 }
 
 /// The events from a revision on, and the keys from just before it.
@@ -161,7 +167,7 @@ proptest! {
         let expected = visible(&index, compacted, revision);
         let end = Position(rows.len() as u64);
         let mut passes = [
-            index.garbage(compacted).into_keys(),
+            garbage(&index, compacted),
             index.spent_leases(end).map_or(Vec::new(), |spent| spent.keys),
         ];
         if leases_first {
@@ -179,6 +185,41 @@ proptest! {
         prop_assert_eq!(&visible(&index, compacted, revision), &expected);
         prop_assert_eq!(&visible(&loaded, compacted, revision), &expected);
         prop_assert_eq!(index.bytes(), loaded.bytes());
-        prop_assert!(load(Revision::NEVER, &rows).garbage(compacted).into_keys().is_empty());
+        prop_assert!(garbage(&load(Revision::NEVER, &rows), compacted).is_empty());
     }
+}
+
+#[test]
+fn a_pass_covers_a_large_deletion_in_several_steps() {
+    const KEYS: u16 = 20_000;
+    let key = |number: u16| bytes::Bytes::copy_from_slice(&number.to_be_bytes());
+    let put = crate::log::Put {
+        revision: Revision(2),
+        version: 1,
+        ..Default::default()
+    };
+    let puts = (0..KEYS).map(|number| Record::Put {
+        key: key(number),
+        put,
+    });
+    let deletion = Record::Deletion {
+        revision: Revision(3),
+        first: key(0),
+        last: key(KEYS),
+    };
+    let rows = Vec::from_iter(
+        (1..)
+            .zip(puts.chain([deletion]))
+            .map(|(position, record)| Row {
+                position: Position(position),
+                record,
+            }),
+    );
+    let index = load(Revision(3), &rows);
+    assert!(!index.find_garbage(&mut Pass::before(Revision(4))));
+    assert!(
+        garbage(&index, Revision(4))
+            .into_iter()
+            .eq(rows.iter().map(Row::encode_key))
+    );
 }

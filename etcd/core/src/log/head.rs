@@ -5,6 +5,9 @@ use crate::ids::{Position, Revision, Term};
 use crate::proto::frontpb::{EndedTerm, StoredHead};
 use bytes::Bytes;
 use prost::Message;
+use std::fmt;
+use yadkv_client::Timestamp;
+use yadkv_proto::ts::Ts;
 
 /// The format of the log. A front stops at a higher one, so it may rise only once every front can read it.
 const FORMAT: u32 = 1;
@@ -24,6 +27,30 @@ pub(crate) struct Capacity {
     pub(crate) value_bytes: u64,
 }
 
+/// The key with which fronts sign tokens, and their calls to each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Secret(pub(crate) [u8; 32]);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Secret")
+    }
+}
+
+/// The revision with which the log has begun, and the time of that on PD's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) revision: Revision,
+    pub(crate) ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Import {
+    /// The cluster id of the etcd.
+    pub(crate) source: u64,
+    pub(crate) is_complete: bool,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) key: HeadKey,
@@ -31,7 +58,7 @@ pub(crate) struct Head {
     pub(crate) log_id: u64,
     /// A hash of the cluster and the keyspace in which the head was written.
     pub(crate) home: u64,
-    /// The index's checksum of the rows that are not superseded.
+    /// The checksum of the rows that are not superseded.
     pub(crate) digest: u64,
     /// The leader's settings, so that every front reports the same alarm.
     pub(crate) capacity: Capacity,
@@ -50,14 +77,18 @@ pub(crate) struct Head {
     pub(crate) leases_cleaned: Position,
     /// The last head of each of the terms before this one, oldest first.
     pub(crate) ended_terms: Vec<HeadKey>,
+    pub(crate) secret: Secret,
+    pub(crate) origin: Origin,
+    /// It is set from the start of an import until the first front takes over. An import can be repeated until then.
+    pub(crate) import: Option<Import>,
 }
 
 impl Head {
     /// Returns the head of an empty log. Its key is fixed, so that two fronts that create a log conflict.
-    pub(crate) fn first(log_id: u64, home: u64) -> Self {
+    pub(crate) fn first(now: Timestamp, home: u64, secret: Secret) -> Self {
         Self {
             key: HeadKey::default(),
-            log_id,
+            log_id: now.version(),
             home,
             digest: 0,
             capacity: Capacity::default(),
@@ -69,25 +100,36 @@ impl Head {
             cleaned: Revision::NEVER,
             leases_cleaned: Position::default(),
             ended_terms: Vec::new(),
+            secret,
+            origin: Origin {
+                revision: Revision::FIRST,
+                ms: Ts(now.version()).physical_ms(),
+            },
+            import: None,
         }
     }
 
-    /// Makes a loaded head that of a separate etcd cluster, if a restore or an import has copied it from elsewhere.
-    ///
-    /// The fronts that it names may still serve the original. They would execute the writes that are meant for the copy.
+    /// Makes a head that of a separate etcd cluster, if a restore has copied it from another keyspace.
     pub(crate) fn adopt(&mut self, home: u64) {
         if self.home != home {
-            // Every front of the copy derives the same id. It is positive, because some clients read it as signed.
+            // It is positive, because some clients read it as signed.
             self.log_id = (self.log_id ^ self.home ^ home) & (u64::MAX >> 1);
             self.home = home;
-            self.leader = None;
-            self.members.clear();
         }
     }
 
-    /// Returns the head with which a front takes over from this one.
-    pub(crate) fn taken_over(mut self, term: Term, leader: String, capacity: Capacity) -> Self {
+    /// Returns the head with which a front takes over from this one. A command has no URL, and forgets the members.
+    pub(crate) fn taken_over(
+        mut self,
+        term: Term,
+        leader: Option<String>,
+        capacity: Capacity,
+    ) -> Self {
         self.capacity = capacity;
+        self.import = None;
+        if leader.is_none() {
+            self.members.clear();
+        }
         if self.ended_terms.len() >= ENDED_TERMS_MAX {
             self.ended_terms.remove(0);
         }
@@ -96,7 +138,7 @@ impl Head {
             position: self.key.position.next(),
             term,
         };
-        self.leader = Some(leader);
+        self.leader = leader;
         self
     }
 
@@ -117,7 +159,8 @@ impl Head {
         Err(Fatal::RolledBack)
     }
 
-    pub(crate) fn encode_value(&self) -> Bytes {
+    /// `written_at` is the start timestamp of the transaction that stores it, and means nothing to a follower.
+    pub(crate) fn encode_value(&self, written_at: Timestamp) -> Bytes {
         let ended_terms = self.ended_terms.iter().map(|end| EndedTerm {
             term: end.term.0,
             last_position: end.position.0,
@@ -137,8 +180,18 @@ impl Head {
             cleaned: self.cleaned.0,
             leases_cleaned: self.leases_cleaned.0,
             ended_terms: ended_terms.collect(),
+            secret: Bytes::copy_from_slice(&self.secret.0),
+            written_at: written_at.version(),
+            origin_revision: self.origin.revision.0,
+            origin_ms: self.origin.ms,
+            import_source: self.import.map(|import| import.source),
+            is_import_complete: self.import.is_some_and(|import| import.is_complete),
         };
         stored.encode_to_vec().into()
+    }
+
+    pub(super) fn written_at(value: &[u8]) -> Option<u64> {
+        Some(StoredHead::decode(value).ok()?.written_at)
     }
 
     pub(crate) fn decode(key: HeadKey, value: &[u8]) -> Result<Self, Fatal> {
@@ -168,6 +221,15 @@ impl Head {
             cleaned: Revision(stored.cleaned),
             leases_cleaned: Position(stored.leases_cleaned),
             ended_terms: ended_terms.collect(),
+            secret: Secret(stored.secret[..].try_into().map_err(|_| malformed())?),
+            origin: Origin {
+                revision: Revision(stored.origin_revision),
+                ms: stored.origin_ms,
+            },
+            import: stored.import_source.map(|source| Import {
+                source,
+                is_complete: stored.is_import_complete,
+            }),
         };
         if stored.format == 0 || !head.is_consistent() || head.compacted > head.revision {
             return Err(malformed());

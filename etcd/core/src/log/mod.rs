@@ -9,28 +9,29 @@
 //! That assertion is the only fence: of two batches that follow the same head, at most one commits.
 
 mod head;
+mod provenance;
 mod row;
 mod storage;
 mod tail;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use head::{Capacity, Head, HeadKey};
-pub(crate) use row::{Put, Record, Row, RowKey};
-pub(crate) use storage::{AppendError, Log, LogError};
+pub(crate) use head::{Capacity, Head, HeadKey, Import, Origin, Secret};
+pub(crate) use row::{Put, Record, Row, RowKey, quote};
+pub(crate) use storage::{Append, AppendError, Log, LogError};
 pub(crate) use tail::Tail;
 
 use bytes::Bytes;
 
 /// A row with the user's value, which is empty unless the row is a put.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Written {
     pub(crate) row: Row,
     pub(crate) value: Bytes,
 }
 
 /// The rows of one transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Batch {
     pub(crate) rows: Vec<Written>,
     pub(crate) head: Head,

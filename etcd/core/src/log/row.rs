@@ -9,6 +9,7 @@
 //! | `d` | deletion | revision | [`DeletedKeys`] |
 //! | `g` | grant | lease, TTL | none |
 //! | `r` | revocation | lease, revision or 0 | none |
+//! | `a` | auth | nothing | [`AuthRecord`] |
 //! | `h` | head | term | [`StoredHead`](crate::proto::frontpb::StoredHead) |
 //!
 //! A put's key has all that the index needs, so a front starts without reading values.
@@ -16,7 +17,7 @@
 use super::head::HeadKey;
 use crate::error::Fatal;
 use crate::ids::{LeaseId, Position, Revision, Term};
-use crate::proto::frontpb::DeletedKeys;
+use crate::proto::frontpb::{AuthRecord, DeletedKeys};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 
@@ -24,13 +25,13 @@ use prost::Message;
 pub(super) const KEY_OVERHEAD_BYTES: usize = 45;
 
 /// A row other than the head.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Row {
     pub(crate) position: Position,
     pub(crate) record: Record,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Record {
     Put {
         key: Bytes,
@@ -51,6 +52,8 @@ pub(crate) enum Record {
         lease: LeaseId,
         revision: Option<Revision>,
     },
+    /// It always has a kind.
+    Auth(Box<AuthRecord>),
 }
 
 /// What a put says about its key.
@@ -65,7 +68,7 @@ pub(crate) struct Put {
 }
 
 /// A decoded key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RowKey {
     Head(HeadKey),
     /// A row that its key describes completely.
@@ -75,6 +78,8 @@ pub(crate) enum RowKey {
         position: Position,
         revision: Revision,
     },
+    /// A row that [`Row::auth`] completes.
+    Auth(Position),
 }
 
 fn begin_key(position: Position, letter: u8, user_key_bytes: usize) -> Vec<u8> {
@@ -120,6 +125,10 @@ impl RowKey {
         key.into()
     }
 
+    pub(crate) fn of_auth(position: Position) -> Bytes {
+        begin_key(position, b'a', 0).into()
+    }
+
     pub(crate) fn of_head(head: HeadKey) -> Bytes {
         let mut key = begin_key(head.position, b'h', 0);
         key.put_u64(head.term.0);
@@ -130,7 +139,7 @@ impl RowKey {
         match self {
             Self::Head(head) => head.position,
             Self::Row(row) => row.position,
-            Self::Deletion { position, .. } => *position,
+            Self::Deletion { position, .. } | Self::Auth(position) => *position,
         }
     }
 
@@ -171,6 +180,7 @@ impl RowKey {
                 let revision = Some(revision).filter(|revision| revision.0 != 0);
                 row(Record::Revocation { lease, revision })
             }
+            b'a' => Self::Auth(position),
             b'h' => Self::Head(HeadKey {
                 position,
                 term: Term(rest.try_get_u64().ok()?),
@@ -182,7 +192,7 @@ impl RowKey {
 }
 
 /// Escapes the start of a key for a message.
-pub(super) fn quote(key: &[u8]) -> String {
+pub(crate) fn quote(key: &[u8]) -> String {
     key[..key.len().min(100)].escape_ascii().to_string()
 }
 
@@ -209,6 +219,18 @@ impl Row {
         Ok(Self { position, record })
     }
 
+    pub(crate) fn auth(position: Position, value: &[u8]) -> Result<Self, Fatal> {
+        match AuthRecord::decode(value) {
+            Ok(record) if record.kind.is_some() => {
+                let record = Record::Auth(Box::new(record));
+                Ok(Self { position, record })
+            }
+            _ => Err(Fatal::Corrupt(format!(
+                "the user or role at {position} is malformed"
+            ))),
+        }
+    }
+
     pub(crate) fn encode_key(&self) -> Bytes {
         let position = self.position;
         match &self.record {
@@ -218,10 +240,14 @@ impl Row {
             Record::Revocation { lease, revision } => {
                 RowKey::of_revocation(position, *lease, *revision)
             }
+            Record::Auth(_) => RowKey::of_auth(position),
         }
     }
 
     pub(crate) fn encode_value(&self, users_value: &Bytes) -> Bytes {
+        if let Record::Auth(record) = &self.record {
+            return record.encode_to_vec().into();
+        }
         let Record::Deletion { first, last, .. } = &self.record else {
             return users_value.clone();
         };
@@ -242,6 +268,7 @@ impl Row {
             Record::Put { key, put } => key.len() + put.size as usize,
             Record::Deletion { first, last, .. } => first.len() + last.len(),
             Record::Grant { .. } | Record::Revocation { .. } => 0,
+            Record::Auth(record) => record.encoded_len(),
         };
         KEY_OVERHEAD_BYTES + variable
     }

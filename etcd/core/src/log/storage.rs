@@ -1,7 +1,7 @@
 //! Reads and writes the log through the SDK.
 
 use super::Batch;
-use super::head::{Head, HeadKey};
+use super::head::{Head, HeadKey, Secret};
 use super::row::{Row, RowKey, quote};
 use crate::error::Fatal;
 use crate::ids::{Position, Term};
@@ -12,12 +12,14 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::watch::{Cursor, Watch, WatchError};
-use yadkv_client::{Client, ScanOptions, Timestamp, TransactionClient, TransactionError};
+use yadkv_client::{
+    Client, ScanOptions, Timestamp, Transaction, TransactionClient, TransactionError,
+};
 use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
 
 /// The log's keys lie below this one. Text that someone writes into the keyspace by mistake does not.
 const END: Bytes = Bytes::from_static(&[1]);
-/// The rows of a scan that are decoded together. Their deletions share one request for values.
+/// The rows of a scan that are decoded together. Their deletions and auth rows share one request for values.
 const SCAN_ROWS: usize = 4096;
 /// The rows at the start of the tail whose locks one call resolves. A batch has fewer.
 const RESOLVED_ROWS_MAX: usize = 20_000;
@@ -56,6 +58,16 @@ pub(crate) enum AppendError {
     /// The batch may be in the log, or get there until another one replaces the head.
     #[error("{0}")]
     Undetermined(String),
+}
+
+impl AppendError {
+    /// Classifies the failure of a step that has written nothing.
+    pub(crate) fn before_commit(error: TransactionError) -> Self {
+        match Self::from(error) {
+            Self::Undetermined(reason) => Self::Unavailable(reason),
+            other => other,
+        }
+    }
 }
 
 impl From<TransactionError> for AppendError {
@@ -105,11 +117,41 @@ fn as_head(key: &Bytes) -> Result<HeadKey, Fatal> {
     }
 }
 
+/// The transaction of a batch that is not evaluated yet.
+pub(crate) struct Append {
+    transaction: Transaction,
+    pub(crate) start: Timestamp,
+}
+
+impl Append {
+    /// Commits a batch and deletes the rows that it replaces, if `last` is still the head. Returns the commit timestamp.
+    pub(crate) async fn commit(
+        self,
+        last: HeadKey,
+        batch: &Batch,
+        replaced: &[Bytes],
+    ) -> Result<Timestamp, AppendError> {
+        let transaction = self.transaction;
+        transaction.delete_existing(RowKey::of_head(last))?;
+        for written in &batch.rows {
+            let row = &written.row;
+            transaction.put(row.encode_key(), row.encode_value(&written.value))?;
+        }
+        for key in replaced {
+            transaction.delete(key.clone())?;
+        }
+        let head = &batch.head;
+        transaction.put(RowKey::of_head(head.key), head.encode_value(self.start))?;
+        Ok(transaction.commit().await?)
+    }
+}
+
 pub(crate) struct Log {
-    client: Client,
-    transactions: TransactionClient,
+    pub(super) client: Client,
+    pub(super) transactions: TransactionClient,
+    pub(super) keyspace: String,
     /// See [`Head::home`].
-    home: u64,
+    pub(crate) home: u64,
 }
 
 impl Log {
@@ -117,6 +159,7 @@ impl Log {
         Self {
             home: xxh3_64_with_seed(keyspace.as_bytes(), client.cluster_id()),
             transactions: client.transactions().with_large_one_phase_commits(),
+            keyspace: keyspace.to_owned(),
             client,
         }
     }
@@ -125,8 +168,14 @@ impl Log {
         self.client.timestamp().await
     }
 
+    pub(crate) async fn exists(&self) -> Result<bool, LogError> {
+        let snapshot = self.transactions.snapshot(self.now().await?);
+        let last = snapshot.scan("", END, last_row(true)).try_next().await?;
+        Ok(last.is_some())
+    }
+
     /// Writes the first head, unless the keyspace has a log.
-    pub(crate) async fn create(&self) -> Result<(), LogError> {
+    pub(crate) async fn create(&self, secret: Secret) -> Result<(), LogError> {
         let transaction = self.transactions.begin().await?;
         if let Some(last) = transaction.scan("", END, last_row(true)).try_next().await? {
             RowKey::decode(&last.key)?;
@@ -140,29 +189,23 @@ impl Log {
         if let Some(first) = raw_keys.try_next().await? {
             return Err(Fatal::OtherData(quote(&first.key)).into());
         }
-        let head = Head::first(transaction.start().await?.version(), self.home);
+        let start = transaction.start().await?;
+        let head = Head::first(start, self.home, secret);
         // A log that was created after the scan has written this key, even if it has deleted it again.
-        transaction.insert(RowKey::of_head(head.key), head.encode_value())?;
+        transaction.insert(RowKey::of_head(head.key), head.encode_value(start))?;
         match transaction.commit().await {
             Ok(_) | Err(TransactionError::Conflict { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Commits a batch if `last` is still the head, and returns its commit timestamp.
-    pub(crate) async fn append(
-        &self,
-        last: HeadKey,
-        batch: &Batch,
-    ) -> Result<Timestamp, AppendError> {
-        let transaction = self.transactions.begin().await?;
-        transaction.delete_existing(RowKey::of_head(last))?;
-        for written in &batch.rows {
-            let row = &written.row;
-            transaction.put(row.encode_key(), row.encode_value(&written.value))?;
-        }
-        transaction.put(RowKey::of_head(batch.head.key), batch.head.encode_value())?;
-        Ok(transaction.commit().await?)
+    pub(crate) async fn begin(&self) -> Result<Append, AppendError> {
+        let begun = async {
+            let transaction = self.transactions.begin().await?;
+            let start = transaction.start().await?;
+            Ok(Append { transaction, start })
+        };
+        begun.await.map_err(AppendError::before_commit)
     }
 
     /// Returns the key of a head that is at least as new as every batch that has committed before the call.
@@ -176,9 +219,7 @@ impl Log {
         let snapshot = self.transactions.snapshot(timestamp);
         let last = snapshot.scan("", END, last_row(false)).try_next().await?;
         let last = last.ok_or(Fatal::RolledBack)?;
-        let mut head = Head::decode(as_head(&last.key)?, &last.value)?;
-        head.adopt(self.home);
-        Ok(head)
+        Ok(Head::decode(as_head(&last.key)?, &last.value)?)
     }
 
     /// Visits the rows before a head in order. `timestamp` is the snapshot in which that is the head.
@@ -193,7 +234,7 @@ impl Log {
         let mut pages = pairs.chunks(SCAN_ROWS);
         while let Some(page) = pages.next().await {
             let mut keys = Vec::with_capacity(page.len());
-            let mut deletions = Vec::new();
+            let mut with_values = Vec::new();
             for pair in page {
                 let pair = pair?;
                 // If this was a row, the checks of the loaded index find that it is missing.
@@ -204,12 +245,12 @@ impl Log {
                     );
                     continue;
                 };
-                if matches!(key, RowKey::Deletion { .. }) {
-                    deletions.push(pair.key);
+                if matches!(key, RowKey::Deletion { .. } | RowKey::Auth(_)) {
+                    with_values.push(pair.key);
                 }
                 keys.push(key);
             }
-            let mut values = snapshot.batch_get(deletions).await?.into_iter();
+            let mut values = snapshot.batch_get(with_values).await?.into_iter();
             for key in keys {
                 match key {
                     RowKey::Row(row) => visit(row),
@@ -217,6 +258,10 @@ impl Log {
                         // A missing value is refused as a malformed one.
                         let value = values.next().flatten().unwrap_or_default();
                         visit(Row::deletion(position, revision, value)?);
+                    }
+                    RowKey::Auth(position) => {
+                        let value = values.next().flatten().unwrap_or_default();
+                        visit(Row::auth(position, &value)?);
                     }
                     RowKey::Head(second) => {
                         let reason = format!("it has a second head at {}", second.position);

@@ -62,7 +62,18 @@ impl Tail {
             return Ok(());
         }
         let received = match key {
-            RowKey::Head(key) => Received::Head(Head::decode(key, &value)?, committed),
+            RowKey::Head(key) => {
+                let head = Head::decode(key, &value)?;
+                // An import replaces rows in place, which a follower would miss.
+                if head.import.is_some() {
+                    return Err(Fatal::Importing);
+                }
+                Received::Head(head, committed)
+            }
+            RowKey::Auth(_) => Received::Row(Written {
+                row: Row::auth(position, &value)?,
+                value: Bytes::new(),
+            }),
             RowKey::Deletion { revision, .. } => Received::Row(Written {
                 row: Row::deletion(position, revision, value)?,
                 value: Bytes::new(),

@@ -4,6 +4,7 @@
 use super::*;
 use crate::error::Fatal;
 use crate::ids::{LeaseId, Position, Revision, Term};
+use crate::proto::frontpb::{AuthRecord, User, auth_record};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use yadkv_client::Timestamp;
@@ -57,6 +58,12 @@ fn head(position: u64) -> Head {
         cleaned: Revision(2),
         leases_cleaned: Position(6),
         ended_terms: vec![head_key(1, 8)],
+        secret: Secret([0xab; 32]),
+        origin: Origin {
+            revision: Revision::FIRST,
+            ms: 2,
+        },
+        import: None,
     }
 }
 
@@ -66,6 +73,7 @@ fn decode(key: &Bytes, value: Bytes) -> Row {
         RowKey::Deletion { position, revision } => {
             Row::deletion(position, revision, value).unwrap()
         }
+        RowKey::Auth(position) => Row::auth(position, &value).unwrap(),
         RowKey::Head(_) => panic!("a head"),
     }
 }
@@ -79,7 +87,19 @@ fn rows_keep_their_bytes() {
     };
     let lease = LeaseId(8);
     let revocation = |revision| Record::Revocation { lease, revision };
+    let user = User {
+        name: "u".into(),
+        roles: vec!["r".into()],
+        password_hash: "h".into(),
+        has_no_password: false,
+        password_revision: 2,
+    };
+    let auth = Record::Auth(Box::new(AuthRecord {
+        revision: 3,
+        kind: Some(auth_record::Kind::User(user)),
+    }));
     let cases = [
+        (auth, "61", "0803120b0a01751201721a01682802"),
         (
             put(1).row.record,
             "70 0000000000000005 0000000000000003 0000000000000002 ffffffffffffffff 00000001 6b",
@@ -112,13 +132,21 @@ fn rows_keep_their_bytes() {
 
 #[test]
 fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
-    let head = head(258);
+    let import = Some(Import {
+        source: 4,
+        is_complete: true,
+    });
+    let head = Head {
+        import,
+        ..head(258)
+    };
     let key = RowKey::of_head(head.key);
-    let value = head.encode_value();
+    let value = head.encode_value(Timestamp::from_version(3));
     assert_eq!(hex(&key), "0000000000000102680000000000000009");
     assert_eq!(
         hex(&value),
-        "080110071a01612201612201622805300438034002480652040808100159010000000000000061020000000000000068037004"
+        "080110071a01612201612201622805300438034002480652040808100159010000000000000061020000000000000068037004\
+         7a20abababababababababababababababababababababababababababababababab800103880101900102980104a00101"
     );
     assert_eq!(RowKey::decode(&key), Ok(RowKey::Head(head.key)));
     assert_eq!(Head::decode(head.key, &value).as_ref(), Ok(&head));
@@ -131,7 +159,7 @@ fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
 
 #[test]
 fn a_head_knows_which_others_came_before_it() {
-    let mut last = head(20).taken_over(Term(12), "b".into(), Capacity::default());
+    let mut last = head(20).taken_over(Term(12), Some("b".into()), Capacity::default());
     assert_eq!(last.key, head_key(21, 12));
     for own in [head_key(1, 8), head_key(5, 9), head_key(20, 9), last.key] {
         assert_eq!(last.check_continues(own), Ok(()));
@@ -145,7 +173,7 @@ fn a_head_knows_which_others_came_before_it() {
         assert_eq!(last.check_continues(lost), Err(Fatal::RolledBack));
     }
     for term in 13..20 {
-        last = last.taken_over(Term(term), "b".into(), Capacity::default());
+        last = last.taken_over(Term(term), Some("b".into()), Capacity::default());
     }
     assert_eq!(last.check_continues(head_key(5, 9)), Ok(()));
     assert_eq!(
@@ -156,7 +184,7 @@ fn a_head_knows_which_others_came_before_it() {
 
 /// Returns keys that have a position and a known letter, and any rest.
 fn near_key() -> impl Strategy<Value = Bytes> {
-    let letter = prop::sample::select(&b"pdgrhx"[..]);
+    let letter = prop::sample::select(&b"pdgrahx"[..]);
     (0..2_u8, letter, vec(0..3_u8, 0..48)).prop_map(|(first, letter, rest)| {
         [&[first, 0, 0, 0, 0, 0, 0, 1, letter][..], &rest]
             .concat()
@@ -171,6 +199,7 @@ proptest! {
             Ok(RowKey::Row(row)) => row.encode_key(),
             Ok(RowKey::Head(head)) => RowKey::of_head(head),
             Ok(RowKey::Deletion { position, revision }) => RowKey::of_deletion(position, revision),
+            Ok(RowKey::Auth(position)) => RowKey::of_auth(position),
             Err(_) => return Ok(()),
         };
         prop_assert_eq!(encoded, key);
@@ -200,7 +229,7 @@ proptest! {
             let committed = Timestamp::from_version(position);
             if [2, 5, 6, 8].contains(&position) {
                 let head = head(position);
-                tail.receive(&RowKey::of_head(head.key), head.encode_value(), committed).unwrap();
+                tail.receive(&RowKey::of_head(head.key), head.encode_value(committed), committed).unwrap();
             } else {
                 let Written { row, value } = put(position);
                 tail.receive(&row.encode_key(), value, committed).unwrap();

@@ -10,7 +10,7 @@ use crate::kv::validate;
 use crate::limits::{LEASE_TTL_MAX, REQUEST_BYTES_MAX};
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::reply::Body;
-use crate::proto::frontpb::{Command, Reply};
+use crate::proto::frontpb::{Command, Identity, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const URL_BYTES_MAX: usize = 300;
 
 /// Executes a client's command. Afterwards, even a serializable read on this front sees its effect.
-pub(crate) async fn execute(node: &Node, kind: Kind) -> Result<Reply> {
+pub(crate) async fn execute(node: &Node, identity: &Arc<Identity>, kind: Kind) -> Result<Reply> {
     let reply = node
         .in_time(async {
-            let reply = submit(node, kind, None).await?;
+            let reply = submit(node, identity, kind, None).await?;
             node.wait_until_applied(Position(reply.position)).await;
             Ok(reply)
         })
@@ -37,11 +37,13 @@ pub(crate) async fn execute(node: &Node, kind: Kind) -> Result<Reply> {
 
 /// Executes a command from a follower, if this front leads in the term.
 pub(crate) async fn execute_forwarded(node: &Node, term: Term, command: Command) -> Reply {
+    let identity = Arc::new(command.identity.unwrap_or_default());
     let reply = match command.kind {
-        Some(kind) => node.in_time(submit(node, kind, Some(term))).await,
-        None => Err(Error::Unimplemented(
-            "yadkv: the leader does not know this call: finish upgrading the fronts",
-        )),
+        Some(kind) => {
+            node.in_time(submit(node, &identity, kind, Some(term)))
+                .await
+        }
+        None => Err(Error::UnknownCommand),
     };
     reply.unwrap_or_else(|error| Reply {
         body: Some(Body::Failure(error.into())),
@@ -51,7 +53,8 @@ pub(crate) async fn execute_forwarded(node: &Node, term: Term, command: Command)
 
 /// Tells the leader that this front is running.
 pub(super) async fn announce(node: &Node) -> Result<()> {
-    execute(node, Kind::Announce(node.config.url.clone())).await?;
+    let identity = Arc::new(Identity::of_front());
+    execute(node, &identity, Kind::Announce(node.config.url.clone())).await?;
     Ok(())
 }
 
@@ -78,7 +81,12 @@ fn is_repeatable(kind: &Kind) -> bool {
 }
 
 /// Queues a command until it has an outcome. The caller limits the time.
-async fn submit(node: &Node, kind: Kind, only_in: Option<Term>) -> Result<Reply> {
+async fn submit(
+    node: &Node,
+    identity: &Arc<Identity>,
+    kind: Kind,
+    only_in: Option<Term>,
+) -> Result<Reply> {
     let bytes = check(&kind)?;
     let kind = Arc::new(kind);
     let mut values: Option<Arc<BTreeMap<_, _>>> = None;
@@ -89,6 +97,7 @@ async fn submit(node: &Node, kind: Kind, only_in: Option<Term>) -> Result<Reply>
         }
         let work = Work::Command {
             kind: kind.clone(),
+            identity: identity.clone(),
             values: values.clone(),
         };
         match node.queue.submit(work, only_in, bytes).await {
@@ -130,7 +139,7 @@ async fn submit(node: &Node, kind: Kind, only_in: Option<Term>) -> Result<Reply>
     }
 }
 
-fn not_leader() -> Reply {
+pub(crate) fn not_leader() -> Reply {
     Reply {
         body: Some(Body::NotLeader(true)),
         ..Reply::default()

@@ -8,7 +8,7 @@ use super::replication;
 use super::shared::Node;
 use crate::error::Fatal;
 use crate::ids::Term;
-use crate::log::{AppendError, Batch, Capacity, Head};
+use crate::log::{AppendError, Batch, Capacity, Head, LogError};
 use crate::tasks::{race, until, within};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
             return std::future::pending().await;
         }
         let applied = head.key;
-        let error = match take_over(node, head, &mut last_term).await {
+        let error = match take_over(node, head, &mut last_term).await? {
             Ok(term) if node.state.read().head.key.term == term => return Ok(term),
             // The change feed has already brought the next takeover.
             Ok(_) => continue,
@@ -112,10 +112,18 @@ async fn take_over(
     node: &Node,
     last: Head,
     last_term: &mut Option<Term>,
-) -> Result<Term, AppendError> {
-    let now = node.log.now().await;
-    let now = now.map_err(|error| AppendError::Unavailable(error.to_string()))?;
-    let term = Term(now.version());
+) -> Result<Result<Term, AppendError>, Fatal> {
+    let append = match node.log.begin().await {
+        Ok(append) => append,
+        Err(error) => return Ok(Err(error)),
+    };
+    // A restore may have put back the very head that this front has applied last.
+    match node.log.check_original(last.key, append.start).await {
+        Ok(()) => {}
+        Err(LogError::Fatal(fatal)) => return Err(fatal),
+        Err(LogError::Stores(error)) => return Ok(Err(AppendError::before_commit(error))),
+    }
+    let term = Term(append.start.version());
     let replaced = last.key;
     let capacity = Capacity {
         index_bytes: node.config.index_bytes_max as u64,
@@ -123,19 +131,19 @@ async fn take_over(
     };
     let batch = Batch {
         rows: Vec::new(),
-        head: last.taken_over(term, node.config.url.clone(), capacity),
+        head: last.taken_over(term, Some(node.config.url.clone()), capacity),
     };
-    match node.log.append(replaced, &batch).await {
+    match append.commit(replaced, &batch, &[]).await {
         Ok(committed) => {
             node.apply(batch, committed);
-            Ok(term)
+            Ok(Ok(term))
         }
         Err(error) => {
             // If the head arrives after all, nobody leads in its term, and this front need not wait.
             if matches!(error, AppendError::Undetermined(_)) {
                 *last_term = Some(term);
             }
-            Err(error)
+            Ok(Err(error))
         }
     }
 }

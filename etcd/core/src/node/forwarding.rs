@@ -2,6 +2,7 @@
 
 use super::queue::{Outcome, Responder, Work};
 use super::shared::Node;
+use crate::auth::token;
 use crate::error::Error;
 use crate::ids::Term;
 use crate::limits::REQUEST_TIMEOUT;
@@ -9,6 +10,7 @@ use crate::log::HeadKey;
 use crate::proto::frontpb::reply::Body;
 use crate::proto::frontpb::{Command, ForwardRequest, ForwardResponse};
 use crate::tasks::{race, until, within};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -45,7 +47,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
             (has_room && node.queue.len() > 0).then_some(())
         })
         .await;
-        let Leader { url, head } = until(&node.applied, || other_leader(node)).await;
+        let Leader { url, head, proof } = until(&node.applied, || other_leader(node)).await;
         let term = head.term;
         let mut commands = Vec::new();
         let mut responders = Vec::new();
@@ -55,9 +57,10 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
             && let Some(queued) = node.queue.pop()
         {
             match queued.work {
-                Work::Command { kind, .. } if queued.only_in.is_none() => {
+                Work::Command { kind, identity, .. } if queued.only_in.is_none() => {
                     let kind = Some(Arc::unwrap_or_clone(kind));
-                    commands.push(Command { kind });
+                    let identity = Some(Arc::unwrap_or_clone(identity));
+                    commands.push(Command { kind, identity });
                     responders.push(queued.responder);
                     bytes += queued.bytes;
                 }
@@ -71,6 +74,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
             term: term.0,
             commands,
             rows_after: None,
+            proof,
         };
         let call = peers.forward(&url, request);
         in_flight.fetch_add(1, Ordering::AcqRel);
@@ -89,6 +93,8 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
 pub(super) struct Leader {
     pub(super) url: String,
     pub(super) head: HeadKey,
+    /// What shows it that a call comes from a front.
+    pub(super) proof: Bytes,
 }
 
 /// Returns the leader, unless there is none or it has this front's URL.
@@ -98,6 +104,7 @@ pub(super) fn other_leader(node: &Node) -> Option<Leader> {
     Some(Leader {
         url,
         head: head.key,
+        proof: token::proof(&head.secret, head.key.term),
     })
 }
 

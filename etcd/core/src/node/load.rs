@@ -1,8 +1,9 @@
 //! Builds the index from one snapshot of the log.
 
+use crate::auth::Policy;
 use crate::error::Fatal;
 use crate::index::Index;
-use crate::log::{Log, LogError};
+use crate::log::{Log, LogError, Record};
 use crate::state::State;
 use std::time::Duration;
 use yadkv_client::runtime::Runtime;
@@ -35,17 +36,25 @@ pub(super) async fn load(runtime: &dyn Runtime, log: &Log, member_id: u64) -> Re
     patiently(runtime, || async {
         let timestamp = log.now().await?;
         let head = log.head_at(timestamp).await?;
+        if head.import.is_some_and(|import| !import.is_complete) {
+            return Err(Fatal::Importing.into());
+        }
+        log.check_original(head.key, timestamp).await?;
         let mut index = Index::new(head.cleaned);
-        let scan = log.scan(timestamp, head.key, |row| index.apply(&row));
+        let mut policy = Policy::default();
+        let scan = log.scan(timestamp, head.key, |row| match &row.record {
+            Record::Auth(record) => drop(policy.apply(row.position, record)),
+            _ => index.apply(&row),
+        });
         log.protect(runtime, &barrier, timestamp, scan).await?;
-        index.check(&head)?;
+        index.check(&head, policy.digest)?;
         tracing::info!(
             revision = head.revision.0,
             keys = index.keys().len(),
             index_bytes = index.bytes(),
             "loaded the log"
         );
-        Ok(State::new(index, head, timestamp, runtime.now()))
+        Ok(State::new(index, policy, head, timestamp, runtime.now()))
     })
     .await
 }

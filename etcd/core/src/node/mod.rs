@@ -16,7 +16,7 @@ mod replication;
 mod roles;
 mod shared;
 
-pub(crate) use command::{execute, execute_forwarded};
+pub(crate) use command::{execute, execute_forwarded, not_leader};
 pub use forwarding::Peers;
 pub(crate) use replication::rows_after;
 pub(crate) use roles::{open, resign, run};

@@ -6,7 +6,7 @@ use crate::index::Entry;
 use crate::kv::Draft;
 use crate::limits::{QUEUED_BYTES_MAX, QUEUED_REQUESTS_MAX};
 use crate::proto::frontpb::reply::Body;
-use crate::proto::frontpb::{Reply, command};
+use crate::proto::frontpb::{Identity, Reply, command};
 use bytes::Bytes;
 use event_listener::Event;
 use futures::channel::oneshot;
@@ -20,6 +20,7 @@ pub(super) enum Work {
     /// A validated command, with the values that an earlier evaluation has missed.
     Command {
         kind: Arc<command::Kind>,
+        identity: Arc<Identity>,
         values: Option<Arc<BTreeMap<Position, Bytes>>>,
     },
     Cleaning(CleaningStep),

@@ -39,7 +39,10 @@ impl Recent {
             rows.push(stored(row.encode_key(), row.encode_value(&written.value)));
         }
         let head = &batch.head;
-        rows.push(stored(RowKey::of_head(head.key), head.encode_value()));
+        rows.push(stored(
+            RowKey::of_head(head.key),
+            head.encode_value(committed),
+        ));
         let bytes = rows.iter().map(|row| row.key.len() + row.value.len()).sum();
         self.bytes += bytes;
         self.batches.push_back(Committed {

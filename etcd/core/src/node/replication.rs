@@ -69,6 +69,7 @@ async fn poll_leader(node: &Node, peers: &dyn Peers) -> Result<bool, Fatal> {
         term: leader.head.term.0,
         commands: Vec::new(),
         rows_after: Some(leader.head.position.0),
+        proof: leader.proof,
     };
     let polled = within(
         &*node.runtime,
@@ -171,7 +172,7 @@ async fn after_failed_watch(node: &Node, error: WatchError) -> FeedEnd {
 
 async fn reload(node: &Node) -> Result<(), Fatal> {
     let before = node.state.read().head.key;
-    let loaded = load(&*node.runtime, &node.log, node.member_id).await?;
+    let mut loaded = load(&*node.runtime, &node.log, node.member_id).await?;
     // The cache and the watchers carry over, and would otherwise mix two histories.
     loaded.head.check_continues(before)?;
     let mut state = node.state.write();
@@ -179,6 +180,7 @@ async fn reload(node: &Node) -> Result<(), Fatal> {
     if loaded.head.key.position < state.head.key.position {
         return Ok(());
     }
+    loaded.leader_changes = state.leader_changes;
     node.hub.publish_unknown(loaded.head.revision);
     let outdated = std::mem::replace(&mut *state, loaded);
     drop(state);

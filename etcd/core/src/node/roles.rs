@@ -7,7 +7,7 @@ use super::shared::{Node, member_id};
 use super::{follower, leader};
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::log::Log;
+use crate::log::{Log, Secret};
 use crate::tasks::{race, until};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(crate) async fn open(
     runtime: Arc<dyn Runtime>,
 ) -> Result<Node, Fatal> {
     let log = Log::new(client, &config.keyspace);
-    patiently(&*runtime, || log.create()).await?;
+    patiently(&*runtime, || log.create(Secret(config.secret))).await?;
     let state = load(&*runtime, &log, member_id(&config.url)).await?;
     Ok(Node::new(config, runtime, log, state))
 }

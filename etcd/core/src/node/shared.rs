@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::ids::{Position, Revision};
 use crate::index::Entry;
 use crate::limits::REQUEST_TIMEOUT;
-use crate::log::{Batch, Log};
+use crate::log::{Batch, Log, Record};
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::state::{State, Values};
 use crate::tasks::{until, within};
@@ -101,6 +101,10 @@ impl Node {
         self.runtime.now().since(applied_at) < NO_LEADER_AFTER
     }
 
+    pub(crate) fn queued_writes(&self) -> usize {
+        self.queue.len()
+    }
+
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             revision: revision.0,
@@ -146,6 +150,16 @@ impl Node {
         if head.revision > state.head.revision {
             let changed = || state.index.changed_keys(state.head.revision.next());
             self.hub.publish(head.revision, changed);
+        }
+        let mut has_auth_rows = false;
+        for written in &batch.rows {
+            if let Record::Auth(record) = &written.row.record {
+                Arc::make_mut(&mut state.policy).apply(written.row.position, record);
+                has_auth_rows = true;
+            }
+        }
+        if has_auth_rows {
+            self.hub.publish_unknown(head.revision);
         }
         if head.cleaned != state.head.cleaned || head.leases_cleaned != state.head.leases_cleaned {
             for position in state.index.trim(head.cleaned, head.leases_cleaned) {

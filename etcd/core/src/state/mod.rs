@@ -1,17 +1,21 @@
 //! What a front knows of the log: the index at the last applied batch, and some values.
 
+mod loads;
 mod values;
 
 pub(crate) use values::Values;
 
+use crate::auth::Policy;
 use crate::error::{Error, Result};
 use crate::ids::Revision;
 use crate::index::Index;
 use crate::log::Head;
 use crate::proto::etcdserverpb::ResponseHeader;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use yadkv_client::Timestamp;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 /// The number of recent batches whose ends are remembered.
 const BATCH_ENDS_MAX: usize = 16;
@@ -20,6 +24,10 @@ pub(crate) struct State {
     /// On the leader, it may also have staged rows above the head.
     pub(crate) index: Index,
     pub(crate) head: Head,
+    /// The users and roles at the head.
+    pub(crate) policy: Arc<Policy>,
+    /// The number of terms that have begun since the log was loaded.
+    pub(crate) leader_changes: u64,
     /// A snapshot in which `head` is the last row. It has every value that the head does not allow to be cleaned.
     pub(crate) timestamp: Timestamp,
     /// The time at which the head was applied.
@@ -31,8 +39,16 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn new(index: Index, head: Head, timestamp: Timestamp, now: Moment) -> Self {
+    pub(crate) fn new(
+        index: Index,
+        policy: Policy,
+        head: Head,
+        timestamp: Timestamp,
+        now: Moment,
+    ) -> Self {
         Self {
+            policy: Arc::new(policy),
+            leader_changes: 0,
             index,
             batch_ends: VecDeque::from([head.revision]),
             head,
@@ -50,10 +66,16 @@ impl State {
             }
             self.batch_ends.push_back(head.revision);
         }
+        self.leader_changes += u64::from(head.key.term != self.head.key.term);
         self.head = head;
         self.timestamp = committed;
         self.applied_at = now;
         self.has_advanced = true;
+    }
+
+    /// Returns the time of the last batch on PD's clock.
+    pub(crate) fn wall_ms(&self) -> u64 {
+        Ts(self.timestamp.version()).physical_ms()
     }
 
     /// Returns whether the leader refuses puts and grants.

@@ -2,6 +2,7 @@
 //!
 //! The cache is keyed by position, and has only committed rows. Those never change, so nothing is ever invalidated.
 
+use super::loads::Loads;
 use crate::error::{Error, Result};
 use crate::ids::Position;
 use crate::index::Entry;
@@ -11,6 +12,7 @@ use futures::{StreamExt, stream};
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxBuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_client::Timestamp;
 use yadkv_planted::{self as planted, Planted};
 
@@ -37,6 +39,8 @@ impl Weighter<Position, Bytes> for BySize {
 
 pub(crate) struct Values {
     cache: Cache<Position, Bytes, BySize, FxBuildHasher>,
+    loads: Loads,
+    misses: AtomicU64,
 }
 
 impl Values {
@@ -51,7 +55,17 @@ impl Values {
         let lifecycle = DefaultLifecycle::default();
         Self {
             cache: Cache::with_options(options, BySize, FxBuildHasher, lifecycle),
+            loads: Loads::default(),
+            misses: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn cached_bytes(&self) -> u64 {
+        self.cache.weight()
+    }
+
+    pub(crate) fn misses(&self) -> u64 {
+        self.misses.load(Ordering::Relaxed)
     }
 
     pub(crate) fn cached(&self, entry: &Entry) -> Option<Bytes> {
@@ -101,6 +115,11 @@ impl Values {
         if requests.is_empty() {
             return Ok(values);
         }
+        let missing = requests.iter().flatten();
+        self.misses
+            .fetch_add(missing.clone().count() as u64, Ordering::Relaxed);
+        let missing_bytes = missing.map(|place| entries[*place].value_bytes()).sum();
+        let _load = self.loads.begin(missing_bytes).await;
         let reads = stream::iter(requests).map(|places| async move {
             let keys = places.iter().map(|place| entries[*place].row_key());
             let found = log.values(timestamp, keys.collect()).await;

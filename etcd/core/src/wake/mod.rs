@@ -52,6 +52,7 @@ struct Inner {
     spans: Spans<WatcherKey>,
     streams: BTreeMap<StreamId, Slot>,
     next_stream: u64,
+    watchers: usize,
     bytes: usize,
 }
 
@@ -71,6 +72,7 @@ impl Hub {
             spans: Spans::new(),
             streams: BTreeMap::new(),
             next_stream: 0,
+            watchers: 0,
             bytes: 0,
         }))
     }
@@ -96,6 +98,7 @@ impl Hub {
             return None;
         }
         inner.bytes = bytes;
+        inner.watchers += 1;
         inner.spans.insert(span, watcher);
         Some(inner.revision)
     }
@@ -103,6 +106,7 @@ impl Hub {
     pub(crate) fn remove(&self, watcher: WatcherKey, span: &Span) {
         let mut inner = self.0.lock();
         inner.bytes -= watcher_bytes(span);
+        inner.watchers -= 1;
         inner.spans.remove(span, watcher);
         if let Some(slot) = inner.streams.get_mut(&watcher.stream) {
             slot.woken.remove(&watcher.id);
@@ -122,15 +126,17 @@ impl Hub {
         }
     }
 
-    /// Moves on to a revision without knowing what has changed.
+    /// Moves on to a revision, and wakes every watcher, because its keys or its permissions may have changed.
     pub(crate) fn publish_unknown(&self, revision: Revision) {
         let inner = &mut *self.0.lock();
-        if revision > inner.revision {
-            for watcher in inner.spans.watchers() {
-                wake(&mut inner.streams, watcher, inner.revision.next());
-            }
-            inner.revision = revision;
+        for watcher in inner.spans.watchers() {
+            wake(&mut inner.streams, watcher, inner.revision.next());
         }
+        inner.revision = inner.revision.max(revision);
+    }
+
+    pub(crate) fn watchers(&self) -> usize {
+        self.0.lock().watchers
     }
 
     pub(crate) fn take_news(&self, stream: StreamId) -> News {

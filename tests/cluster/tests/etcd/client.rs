@@ -20,20 +20,47 @@ use yadkv_test_kit::poll::TIMEOUT;
 pub(super) const ALL: Bytes = Bytes::from_static(&[0]);
 
 #[derive(Clone)]
-pub(super) struct Etcd(pub(super) Channel);
+pub(super) struct Etcd {
+    channel: Channel,
+    token: Option<String>,
+}
 
 impl Etcd {
     /// Returns a client with a connection of its own, which it opens again after a failure.
     pub(super) fn of(fronts: &Fronts, index: usize) -> Self {
-        Self(
+        Self::over(
             Channel::from_shared(fronts.url(index))
                 .unwrap()
                 .connect_lazy(),
         )
     }
 
+    pub(super) fn over(channel: Channel) -> Self {
+        Self {
+            channel,
+            token: None,
+        }
+    }
+
+    pub(super) fn with_token(&self, token: &str) -> Self {
+        Self {
+            channel: self.channel.clone(),
+            token: Some(token.to_owned()),
+        }
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request
+                .metadata_mut()
+                .insert("token", token.parse().unwrap());
+        }
+        request
+    }
+
     async fn ready(&self) -> Result<Grpc<Channel>, Status> {
-        let mut grpc = Grpc::new(self.0.clone()).max_decoding_message_size(usize::MAX);
+        let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         let ready = grpc.ready().await;
         ready.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(grpc)
@@ -46,7 +73,7 @@ impl Etcd {
     ) -> Result<R, Status> {
         let path = path.parse().unwrap();
         let mut grpc = self.ready().await?;
-        let response = grpc.unary(Request::new(request), path, SizedCodec::default());
+        let response = grpc.unary(self.request(request), path, SizedCodec::default());
         Ok(response.await?.into_inner())
     }
 
@@ -102,6 +129,22 @@ impl Etcd {
 
     /// Does the same with several watchers on one stream, whose ids count from 0.
     pub(super) async fn watch_many(&self, count: usize, start_revision: i64) -> Watch {
+        let mut watch = self.open_watch(count, start_revision).await;
+        for _ in 0..count {
+            let response = watch.next().await.unwrap();
+            assert!(response.created && !response.canceled, "{response:?}");
+        }
+        watch
+    }
+
+    /// Returns the reason for which a watcher of all keys is refused.
+    pub(super) async fn refused_watch(&self) -> String {
+        let response = self.open_watch(1, 0).await.next().await.unwrap();
+        assert!(response.created && response.canceled, "{response:?}");
+        response.cancel_reason
+    }
+
+    async fn open_watch(&self, count: usize, start_revision: i64) -> Watch {
         let create = WatchCreateRequest {
             key: ALL,
             range_end: ALL,
@@ -112,17 +155,13 @@ impl Etcd {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         let mut requests =
-            Request::new(stream::iter(vec![request; count]).chain(stream::pending()));
+            self.request(stream::iter(vec![request; count]).chain(stream::pending()));
         let metadata = requests.metadata_mut();
         metadata.insert("hasleader", "true".parse().unwrap());
         let path = "/etcdserverpb.Watch/Watch".parse().unwrap();
         let mut grpc = self.ready().await.unwrap();
         let responses = grpc.streaming(requests, path, SizedCodec::default()).await;
-        let mut watch = Watch(responses.unwrap().into_inner());
-        for _ in 0..count {
-            assert!(watch.next().await.unwrap().created);
-        }
-        watch
+        Watch(responses.unwrap().into_inner())
     }
 }
 

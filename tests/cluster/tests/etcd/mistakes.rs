@@ -36,6 +36,13 @@ async fn the_fronts_of_a_restored_copy_leave_the_original_alone() {
         .command(&format!("restore {shared} --from {folder} --into copy"))
         .unwrap();
 
+    let mut refused = start_on(&cluster, "copy", &[]);
+    assert!(!refused.processes[0].wait(TIMEOUT));
+    assert_has(&refused.processes[0].log(), &["yadkv etcd advance"]);
+    let advance = |keyspace: &str| cluster.command(&format!("etcd advance --keyspace {keyspace}"));
+    assert_has(&advance(&live.keyspace).unwrap_err(), &["stop it first"]);
+    assert_has(&advance("copy").unwrap(), &["from revision 2 to 1"]);
+
     let copy = start_on(&cluster, "copy", &[]);
     // The first write that the front accepts is the one at risk.
     let put = json!({"key": "YQ=="});

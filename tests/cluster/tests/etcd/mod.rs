@@ -1,4 +1,4 @@
-//! `yadkv etcd` as real processes: takeovers, limits, startup and TLS.
+//! `yadkv etcd` as real processes: takeovers, limits, startup, TLS and users.
 //!
 //! The simulation checks the protocol, and `tests/ecosystem` checks etcd's semantics with etcd's own programs.
 
@@ -8,6 +8,7 @@ mod mistakes;
 mod startup;
 mod takeover;
 mod tls;
+mod users;
 
 use yadkv_test_kit::shared_cluster::SharedCluster;
 

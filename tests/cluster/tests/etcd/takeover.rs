@@ -160,3 +160,28 @@ async fn without_stores_a_front_reports_no_leader_and_recovers_with_them() {
     assert_eq!(etcd.put("after", "2").await.unwrap(), 3);
     assert_eq!(etcd.all().await.unwrap().len(), 2);
 }
+
+#[test]
+fn a_rolling_restart_loses_no_lease() {
+    let cluster = CLUSTER.get();
+    let mut fronts = Fronts::start(&cluster, 3);
+    fronts
+        .call(0, "lease/grant", &json!({"ID": 1, "TTL": 15}))
+        .unwrap();
+    fronts
+        .call(0, "kv/put", &json!({"key": "YQ==", "lease": 1}))
+        .unwrap();
+    // The second round stops the leader each time.
+    for round in 0..6 {
+        let number = if round < 3 { round } else { fronts.leader() };
+        let front = &mut fronts.processes[number];
+        front.signal(Signal::TERM);
+        assert!(front.wait(TIMEOUT));
+        let renewed = fronts.call((number + 1) % 3, "lease/keepalive", &json!({"ID": 1}));
+        assert_eq!(renewed.unwrap()["result"]["TTL"], "15");
+        fronts.processes[number].start();
+        fronts.wait_until_healthy();
+    }
+    let found = fronts.call(0, "kv/range", &json!({"key": "YQ=="})).unwrap();
+    assert_eq!(found["kvs"][0]["lease"], "1");
+}

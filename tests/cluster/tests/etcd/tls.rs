@@ -3,7 +3,10 @@
 use super::client::{Etcd, assert_refused};
 use std::time::Duration;
 use tonic::Code;
-use yadkv_etcd_core::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
+use yadkv_etcd_core::proto::authpb::UserAddOptions;
+use yadkv_etcd_core::proto::etcdserverpb::{
+    AuthUserAddRequest, AuthUserGrantRoleRequest, MemberListRequest, MemberListResponse,
+};
 use yadkv_etcd_core::proto::frontpb::{ForwardRequest, ForwardResponse};
 use yadkv_test_kit::access::{Secured, http};
 use yadkv_test_kit::certificates::NODE;
@@ -43,7 +46,7 @@ async fn only_the_named_certificates_are_served() {
     // One of the two fronts forwards.
     for (front, revision) in fronts.processes.iter().zip(2..) {
         let address = front.address();
-        let client = |principal| Etcd(cluster.channel(principal, address));
+        let client = |principal| Etcd::over(cluster.channel(principal, address));
         let app = client("app-1");
         wait_for("the front serves", async || app.all().await.ok()).await;
         assert_eq!(app.put("key", "value").await.unwrap(), revision);
@@ -75,5 +78,44 @@ async fn only_the_named_certificates_are_served() {
         assert_eq!(status, 403);
         assert_has(&reason, &["web pages"]);
     }
+    check_users_by_certificate(&cluster, &fronts).await;
     fronts.assert_no_crashes();
+}
+
+/// The name in a certificate is a user, also for a write that a follower forwards.
+async fn check_users_by_certificate(cluster: &Secured, fronts: &Fronts) {
+    let client = |name, front: &Process| Etcd::over(cluster.channel(name, front.address()));
+    let first = client("app-1", &fronts.processes[0]);
+    for name in ["root", "app-1"] {
+        let user = AuthUserAddRequest {
+            name: name.into(),
+            options: Some(UserAddOptions { no_password: true }),
+            ..Default::default()
+        };
+        first
+            .call::<()>("/etcdserverpb.Auth/UserAdd", user)
+            .await
+            .unwrap();
+        let grant = AuthUserGrantRoleRequest {
+            user: name.into(),
+            role: "root".into(),
+        };
+        first
+            .call::<()>("/etcdserverpb.Auth/UserGrantRole", grant)
+            .await
+            .unwrap();
+    }
+    first
+        .call::<()>("/etcdserverpb.Auth/AuthEnable", ())
+        .await
+        .unwrap();
+    for front in &fronts.processes {
+        client("app-1", front).put("key", "1").await.unwrap();
+        let refused = client("app-2", front).put("key", "2").await;
+        assert_refused(
+            refused,
+            Code::PermissionDenied,
+            "etcdserver: permission denied",
+        );
+    }
 }

@@ -5,10 +5,14 @@
 
 mod clients;
 mod coredns;
+mod import;
 mod kubernetes;
+mod moving;
 mod patroni;
+mod readme;
 mod recordings;
 mod robustness;
+mod source;
 mod transcript;
 mod upstream;
 mod vault;

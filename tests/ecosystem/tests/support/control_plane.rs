@@ -79,6 +79,11 @@ impl ControlPlane {
         self.run("kube-controller-manager", &flags);
     }
 
+    /// Kills all of its processes.
+    pub(crate) fn stop(&mut self) {
+        self.daemons.clear();
+    }
+
     pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }

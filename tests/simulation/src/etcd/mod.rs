@@ -20,7 +20,7 @@ mod nemesis;
 mod restore;
 mod scripts;
 
-pub use restore::{restore_behind_paused_front, restore_under_fronts};
+pub use restore::{restore_behind_paused_front, restore_to_paused_fronts, restore_under_fronts};
 pub use scripts::{deposed_leader, lock_without_key, missing_value};
 
 use crate::random::Random;

@@ -53,3 +53,10 @@ fn a_front_that_has_slept_through_a_restore_stops() {
         assert_eq!(ended, Ok(()), "seed {seed}");
     }
 }
+
+#[test]
+fn fronts_that_are_paused_at_the_restored_head_stop() {
+    for seed in seeds::selected(0..4) {
+        assert_eq!(etcd::restore_to_paused_fronts(seed), Ok(()), "seed {seed}");
+    }
+}

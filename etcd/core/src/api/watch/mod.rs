@@ -15,6 +15,8 @@ mod delivery;
 mod stream;
 mod watchers;
 
+pub(super) use watchers::TOO_MANY_WATCHERS;
+
 use super::front::Front;
 use crate::error::Result;
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -27,7 +29,7 @@ impl Front {
         &self,
         requests: BoxStream<'static, Result<WatchRequest>>,
     ) -> BoxStream<'static, Result<WatchResponse>> {
-        let stream = WatchStream::new(self.node.clone(), requests);
+        let stream = WatchStream::new(self.node.clone(), self.identity.clone(), requests);
         let responses = try_unfold(stream, |mut stream| async move {
             Ok(Some((stream.next().await?, stream)))
         });

@@ -1,14 +1,17 @@
 //! The requests and passes of one stream.
 
 use super::delivery::Delivery;
-use super::watchers::Watchers;
-use crate::error::Result;
+use super::watchers::{Watchers, span_of};
+use crate::auth::Access;
+use crate::error::{Code, Result};
 use crate::ids::Revision;
-use crate::index::Change;
+use crate::index::{Change, Span};
 use crate::limits::RESPONSE_BYTES_MAX;
 use crate::node::Node;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::proto::frontpb::Identity;
+use crate::state::State;
 use crate::tasks::yield_now;
 use crate::wake::WatchId;
 use futures::future::BoxFuture;
@@ -33,6 +36,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(25);
 
 pub(super) struct WatchStream {
     node: Arc<Node>,
+    identity: Arc<Identity>,
+    /// A request that the applied state does not permit. It is decided after a barrier, and before any other.
+    doubtful: Option<WatchCreateRequest>,
     requests: Fuse<BoxStream<'static, Result<WatchRequest>>>,
     watchers: Watchers,
     /// The next revision of each watcher that may lack events up to the horizon.
@@ -67,9 +73,28 @@ impl Progress {
     }
 }
 
+/// Returns the reason why a caller may not watch a span. Clients compare it with the way in which Go prints a status.
+fn denial(state: &State, identity: &Identity, span: &Span) -> Option<String> {
+    let rights = state.policy.rights(identity);
+    let checked = rights.and_then(|rights| rights.check_span(Access::Read, span));
+    let error = checked.err()?;
+    let code = match error.code() {
+        Code::UNAUTHENTICATED => "Unauthenticated",
+        Code::INVALID_ARGUMENT => "InvalidArgument",
+        _ => "PermissionDenied",
+    };
+    Some(format!("rpc error: code = {code} desc = {error}"))
+}
+
 impl WatchStream {
-    pub(super) fn new(node: Arc<Node>, requests: BoxStream<'static, Result<WatchRequest>>) -> Self {
+    pub(super) fn new(
+        node: Arc<Node>,
+        identity: Arc<Identity>,
+        requests: BoxStream<'static, Result<WatchRequest>>,
+    ) -> Self {
         Self {
+            identity,
+            doubtful: None,
             requests: requests.fuse(),
             watchers: Watchers::new(node.clone()),
             behind: BTreeMap::new(),
@@ -100,6 +125,13 @@ impl WatchStream {
             }
             // Each turn takes one request and one step of the pass, so neither can starve the other.
             poll_fn(|context| self.poll_work(context)).await?;
+            if let Some(request) = self.doubtful.take() {
+                self.node.barrier().await?;
+                match self.denial_of(&request) {
+                    Some(reason) => self.refuse(reason),
+                    None => self.create(&request),
+                }
+            }
             if self.pass.is_empty() {
                 self.begin_pass();
             }
@@ -145,6 +177,9 @@ impl WatchStream {
 
     fn on_request(&mut self, request: WatchRequest) {
         match request.request_union {
+            Some(RequestUnion::CreateRequest(create)) if self.denial_of(&create).is_some() => {
+                self.doubtful = Some(create);
+            }
             Some(RequestUnion::CreateRequest(create)) => self.create(&create),
             Some(RequestUnion::CancelRequest(cancel)) => {
                 let id = WatchId(cancel.watch_id);
@@ -165,19 +200,33 @@ impl WatchStream {
         }
     }
 
+    fn denial_of(&self, request: &WatchCreateRequest) -> Option<String> {
+        denial(&self.node.state.read(), &self.identity, &span_of(request))
+    }
+
+    fn refuse(&mut self, cancel_reason: String) {
+        let response = self.response(NO_WATCHER, self.current_revision());
+        self.ready.push_back(WatchResponse {
+            created: true,
+            canceled: true,
+            cancel_reason,
+            ..response
+        });
+    }
+
+    fn cancel(&mut self, id: WatchId, cancel_reason: String) {
+        self.remove(id);
+        self.ready.push_back(WatchResponse {
+            canceled: true,
+            cancel_reason,
+            ..self.response(id, Revision(0))
+        });
+    }
+
     fn create(&mut self, request: &WatchCreateRequest) {
         let (id, watcher) = match self.watchers.add(request) {
             Ok(added) => added,
-            Err(reason) => {
-                let response = self.response(NO_WATCHER, self.current_revision());
-                self.ready.push_back(WatchResponse {
-                    created: true,
-                    canceled: true,
-                    cancel_reason: reason.into(),
-                    ..response
-                });
-                return;
-            }
+            Err(reason) => return self.refuse(reason.into()),
         };
         let start = watcher.start;
         let created_at = watcher.created_at;
@@ -247,6 +296,11 @@ impl WatchStream {
             return;
         }
         let state = self.node.state.read();
+        // The policy is at least as new as the events, so none that follows a revocation is sent.
+        if let Some(reason) = denial(&state, &self.identity, &watcher.interest.span) {
+            drop(state);
+            return self.cancel(id, reason);
+        }
         if from < state.head.cleaning {
             let compacted = state.head.first_watchable();
             drop(state);
@@ -273,12 +327,7 @@ impl WatchStream {
         let allows_fragments = watcher.allows_fragments;
         let bytes: usize = page.changes.iter().map(Change::response_bytes).sum();
         if bytes > RESPONSE_BYTES_MAX && !allows_fragments {
-            self.remove(id);
-            return self.ready.push_back(WatchResponse {
-                canceled: true,
-                cancel_reason: REVISION_TOO_LARGE.into(),
-                ..self.response(id, Revision(0))
-            });
+            return self.cancel(id, REVISION_TOO_LARGE.into());
         }
         self.progress.due.remove(&id);
         self.delivery = Some(Delivery {

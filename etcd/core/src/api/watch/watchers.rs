@@ -14,7 +14,15 @@ use std::sync::Arc;
 const NEGATIVE_REVISION: &str = "etcdserver: mvcc: required revision has been compacted";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-const TOO_MANY: &str = "yadkv: this front has too many watchers: cancel some, or use another front";
+pub(crate) const TOO_MANY_WATCHERS: &str =
+    "yadkv: this front has too many watchers: cancel some, or use another front";
+
+pub(super) fn span_of(request: &WatchCreateRequest) -> Span {
+    // An empty key stands for the lowest one.
+    let lowest = Bytes::from_static(&[0]);
+    let key = Some(&request.key).filter(|key| !key.is_empty());
+    Span::new(key.unwrap_or(&lowest), &request.range_end)
+}
 
 pub(super) struct Watcher {
     pub(super) interest: Interest,
@@ -53,16 +61,17 @@ impl Watchers {
         if request.start_revision < 0 {
             return Err(NEGATIVE_REVISION);
         }
-        // An empty key stands for the lowest one.
-        let lowest = Bytes::from_static(&[0]);
-        let key = Some(&request.key).filter(|key| !key.is_empty());
-        let span = Span::new(key.unwrap_or(&lowest), &request.range_end);
+        let span = span_of(request);
         if span.is_empty() {
             return Err(EMPTY_RANGE);
         }
         let span = span.detached();
         let id = self.choose_id(WatchId(request.watch_id))?;
-        let created_at = self.node.hub.add(self.key(id), &span).ok_or(TOO_MANY)?;
+        let created_at = self
+            .node
+            .hub
+            .add(self.key(id), &span)
+            .ok_or(TOO_MANY_WATCHERS)?;
         // As in etcd, the events at the compaction revision lack their previous values. Kubernetes then lists again.
         let compacted = self.node.state.read().head.compacted;
         let wants = |filter: FilterType| !request.filters.contains(&filter.into());

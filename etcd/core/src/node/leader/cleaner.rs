@@ -13,13 +13,13 @@
 
 use crate::error::Fatal;
 use crate::ids::{Revision, Term};
+use crate::index::Pass;
 use crate::log::{Head, LogError};
 use crate::node::queue::{CleaningStep, Outcome, Work};
 use crate::node::shared::Node;
 use crate::tasks::yield_now;
 use bytes::Bytes;
 use std::time::Duration;
-use yadkv_planted::{self as planted, Planted};
 
 /// The time between looks for garbage. The cleaner begins one such time after it has seen a compaction, in which watchers
 /// that are only a little behind pass it.
@@ -79,20 +79,21 @@ impl Cleaner<'_> {
             self.record(CleaningStep::Begin(goal)).await?;
         }
         loop {
-            let pass = {
-                let state = self.node.state.read();
-                if state.head.cleaned == state.head.cleaning {
+            let mut pass = {
+                let head = &self.node.state.read().head;
+                if head.cleaned == head.cleaning {
                     return Ok(());
                 }
-                state.index.garbage(state.head.cleaning)
+                Pass::before(head.cleaning)
             };
+            // The leader's heartbeats run in the same task.
+            while !self.node.state.read().index.find_garbage(&mut pass) {
+                yield_now().await;
+            }
             let cleaned = pass.cleaned;
             yield_now().await;
-            let mut keys = pass.into_keys();
-            if planted::is(Planted::EtcdCleansOutOfOrder) {
-                keys.reverse();
-            }
-            self.delete(&keys, |head| head.cleaning >= cleaned).await?;
+            self.delete(pass.into_keys(), |head| head.cleaning >= cleaned)
+                .await?;
             self.record(CleaningStep::Cleaned(cleaned)).await?;
         }
     }
@@ -104,21 +105,30 @@ impl Cleaner<'_> {
             let Some(spent) = self.node.state.read().index.spent_leases(until) else {
                 return Ok(());
             };
-            self.delete(&spent.keys, |head| head.key.position >= spent.through)
-                .await?;
+            self.delete(spent.keys.into_iter(), |head| {
+                head.key.position >= spent.through
+            })
+            .await?;
             self.record(CleaningStep::LeasesCleaned(spent.through))
                 .await?;
         }
     }
 
     /// Deletes rows in their order. A transaction begins only after the one before it is known to have committed.
-    async fn delete(&self, keys: &[Bytes], allows: impl Fn(&Head) -> bool) -> Result<(), Halt> {
-        for keys in keys.chunks(self.node.config.cleaned_rows_max) {
-            if !self.node.log.delete(self.term, &allows, keys).await? {
+    async fn delete(
+        &self,
+        mut keys: impl Iterator<Item = Bytes>,
+        allows: impl Fn(&Head) -> bool,
+    ) -> Result<(), Halt> {
+        loop {
+            let some = Vec::from_iter(keys.by_ref().take(self.node.config.cleaned_rows_max));
+            if some.is_empty() {
+                return Ok(());
+            }
+            if !self.node.log.delete(self.term, &allows, &some).await? {
                 return Err(Halt::Retry("the head is no longer this front's".into()));
             }
         }
-        Ok(())
     }
 
     async fn record(&self, step: CleaningStep) -> Result<(), Halt> {

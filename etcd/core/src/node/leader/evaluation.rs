@@ -2,12 +2,13 @@
 
 use super::deadlines::Deadlines;
 use super::members::Members;
+use crate::auth::{self, Policy};
 use crate::error::{Error, Result};
 use crate::ids::{LeaseId, Position, Revision, Term};
 use crate::index::{Entry, Index};
 use crate::kv::{self, Blocked, Staged, View};
 use crate::limits::{LEASE_TTL_MIN, LEASES_MAX};
-use crate::log::{Batch, Head, Record};
+use crate::log::{Batch, Head, Record, RowKey};
 use crate::node::queue::{Answer, CleaningStep, Outcome, Queued, Responder, Work};
 use crate::node::shared::Node;
 use crate::proto::etcdserverpb::{
@@ -16,8 +17,10 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::reply::Body;
+use crate::proto::frontpb::{AuthChange, Identity};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::time::Moment;
 
@@ -64,28 +67,37 @@ pub(super) struct Evaluated {
     pub(super) revision: Revision,
 }
 
+pub(super) struct Prepared {
+    pub(super) batch: Batch,
+    /// The keys of the auth rows that the batch replaces.
+    pub(super) replaced: Vec<Bytes>,
+    pub(super) evaluated: Vec<Evaluated>,
+}
+
 pub(super) struct Evaluation<'a> {
     node: &'a Node,
     leadership: &'a mut Leadership,
     /// The next head. Its position and revision are set at the end.
     head: Head,
     staged: Staged,
+    policy: Arc<Policy>,
+    has_auth_rows: bool,
+    replaced: Vec<Bytes>,
     evaluated: Vec<Evaluated>,
     now: Moment,
 }
 
 impl<'a> Evaluation<'a> {
     /// Evaluates queued commands and expired leases, and leaves their rows in the index.
-    pub(super) fn run(
-        node: &'a Node,
-        leadership: &'a mut Leadership,
-        last: &Head,
-    ) -> (Batch, Vec<Evaluated>) {
+    pub(super) fn run(node: &'a Node, leadership: &'a mut Leadership, last: &Head) -> Prepared {
         let mut this = Self {
             node,
             leadership,
             head: last.clone(),
             staged: Staged::after(last),
+            policy: node.state.read().policy.clone(),
+            has_auth_rows: false,
+            replaced: Vec::new(),
             evaluated: Vec::new(),
             now: node.runtime.now(),
         };
@@ -95,7 +107,8 @@ impl<'a> Evaluation<'a> {
             let is_full = this.staged.bytes() >= BATCH_BYTES
                 || this.staged.len() >= BATCH_ROWS
                 || this.now.since(began) >= BATCH_TIME;
-            if is_full {
+            // A second change could replace an auth row of the same batch, and followers would then wait for it for ever.
+            if is_full || this.has_auth_rows {
                 break;
             }
             let Some(queued) = node.queue.pop() else {
@@ -109,10 +122,14 @@ impl<'a> Evaluation<'a> {
         let mut head = this.head;
         head.key.position = this.staged.next_position();
         head.revision = this.staged.revision;
-        head.digest = node.state.read().index.digest();
+        head.digest = node.state.read().index.digest() ^ this.policy.digest;
         head.members = this.leadership.members.current(this.now);
         let rows = this.staged.into_rows();
-        (Batch { rows, head }, this.evaluated)
+        Prepared {
+            batch: Batch { rows, head },
+            replaced: this.replaced,
+            evaluated: this.evaluated,
+        }
     }
 
     fn evaluate(&mut self, queued: Queued) {
@@ -126,9 +143,11 @@ impl<'a> Evaluation<'a> {
         // The lock is taken for each command, so that reads get their turn.
         let mut state = self.node.state.write();
         let result = match &queued.work {
-            Work::Command { kind, values } => {
-                self.command(&mut state.index, kind, values.as_deref())
-            }
+            Work::Command {
+                kind,
+                identity,
+                values,
+            } => self.command(&mut state.index, identity, kind, values.as_deref()),
             Work::Cleaning(step) => Ok(self.cleaning(*step)),
         };
         let answer = match result {
@@ -149,10 +168,16 @@ impl<'a> Evaluation<'a> {
     fn command(
         &mut self,
         index: &mut Index,
+        identity: &Identity,
         kind: &Kind,
         loaded: Option<&BTreeMap<Position, Bytes>>,
     ) -> Result<Answer, Blocked> {
+        self.policy.rights(identity)?.check_command(index, kind)?;
         let body = match kind {
+            Kind::Auth(change) => {
+                self.change_policy(index, change)?;
+                None
+            }
             Kind::Txn(request) => return self.txn(index, request, loaded),
             Kind::Compact(request) => {
                 self.compact(Revision(request.revision))?;
@@ -205,6 +230,20 @@ impl<'a> Evaluation<'a> {
         let plan = kv::plan(&view, request)?;
         let draft = kv::execute::write(index, &mut self.staged, &plan)?;
         Ok(Answer::Txn(draft))
+    }
+
+    fn change_policy(&mut self, index: &mut Index, change: &AuthChange) -> Result<()> {
+        let change = change.kind.as_ref().ok_or(Error::UnknownCommand)?;
+        for record in auth::records(&self.policy, change)? {
+            let position = self.staged.next_position();
+            let replaced = Arc::make_mut(&mut self.policy).apply(position, &record);
+            self.replaced
+                .extend(replaced.into_iter().map(RowKey::of_auth));
+            self.staged
+                .append(index, Record::Auth(Box::new(record)), Bytes::new());
+            self.has_auth_rows = true;
+        }
+        Ok(())
     }
 
     fn compact(&mut self, revision: Revision) -> Result<()> {

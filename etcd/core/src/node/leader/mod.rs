@@ -17,17 +17,21 @@ use super::queue::{Outcome, Responder};
 use super::shared::Node;
 use crate::error::{Error, Fatal};
 use crate::ids::Term;
-use crate::log::{AppendError, Batch, Head, HeadKey, LogError};
+use crate::log::{Append, AppendError, Batch, Head, HeadKey, LogError};
 use crate::tasks::{race, until, within};
-use evaluation::{Evaluated, Evaluation, Leadership};
+use bytes::Bytes;
+use evaluation::{Evaluated, Evaluation, Leadership, Prepared};
 use std::time::Duration;
 use yadkv_client::Timestamp;
 use yadkv_planted::{self as planted, Planted};
+use yadkv_proto::ts::Ts;
 
 /// An idle leader commits an empty batch after this time, which keeps the followers from taking over.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after the stores have refused a batch, because this front takes over from itself at once.
 const REFUSED_DELAY: Duration = Duration::from_millis(250);
+/// A gap between two batches in which a takeover and a restore cannot both have happened.
+const SHORT_GAP_MS: u64 = 1000;
 
 /// Leads until a batch fails or the front resigns, and returns the reason.
 pub(super) async fn lead(node: &Node, term: Term) -> Result<String, Fatal> {
@@ -39,7 +43,16 @@ pub(super) async fn lead(node: &Node, term: Term) -> Result<String, Fatal> {
 
 async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
     let mut leadership = Leadership::new(node, term);
+    let mut unused = None;
     loop {
+        // The transaction begins before there is work, so that a request does not wait for its start timestamp.
+        let append = match unused.take() {
+            Some(append) => append,
+            None => match begin(node).await? {
+                Ok(append) => append,
+                Err(error) => return Ok(error.to_string()),
+            },
+        };
         wait_for_work(node, &leadership).await;
         let (last, applied_at) = {
             let state = node.state.read();
@@ -47,19 +60,25 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
         };
         assert_eq!(last.key.term, term, "a leader continues its own head");
         let is_resigning = node.flags.lock().is_resigning;
-        let (mut batch, evaluated) = Evaluation::run(node, &mut leadership, &last);
+        let Prepared {
+            mut batch,
+            replaced,
+            evaluated,
+        } = Evaluation::run(node, &mut leadership, &last);
         if is_resigning {
             batch.head.leader = None;
         }
         let is_heartbeat_due = node.runtime.now().since(applied_at) >= HEARTBEAT_INTERVAL;
         let must_commit = is_heartbeat_due || has_changes(&last, &batch);
         if !must_commit && evaluated.is_empty() {
+            unused = Some(append);
             continue;
         }
         let ticket = node.barriers.begin();
         let settled = if must_commit {
-            commit(node, last.key, batch).await
+            commit(node, append, last.key, batch, &replaced).await
         } else {
+            unused = Some(append);
             confirm(node, last.key).await?
         };
         if let Err(error) = settled {
@@ -85,6 +104,26 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
     }
 }
 
+async fn begin(node: &Node) -> Result<Result<Append, AppendError>, Fatal> {
+    let append = match node.log.begin().await {
+        Ok(append) => append,
+        Err(error) => return Ok(Err(error)),
+    };
+    let (head, committed_ms) = {
+        let state = node.state.read();
+        (state.head.key, state.wall_ms())
+    };
+    // A later restore conflicts with the transaction. One during a pause before it may have put this very head back.
+    if Ts(append.start.version()).physical_ms() > committed_ms + SHORT_GAP_MS {
+        match node.log.check_original(head, append.start).await {
+            Ok(()) => {}
+            Err(LogError::Fatal(fatal)) => return Err(fatal),
+            Err(LogError::Stores(error)) => return Ok(Err(AppendError::before_commit(error))),
+        }
+    }
+    Ok(Ok(append))
+}
+
 async fn wait_for_work(node: &Node, leadership: &Leadership) {
     let heartbeat_at = node.state.read().applied_at.after(HEARTBEAT_INTERVAL);
     let expiry = leadership.deadlines.earliest();
@@ -102,8 +141,14 @@ fn has_changes(last: &Head, batch: &Batch) -> bool {
     !batch.rows.is_empty() || batch.head != unchanged
 }
 
-async fn commit(node: &Node, last: HeadKey, batch: Batch) -> Result<(), AppendError> {
-    match node.log.append(last, &batch).await {
+async fn commit(
+    node: &Node,
+    append: Append,
+    last: HeadKey,
+    batch: Batch,
+    replaced: &[Bytes],
+) -> Result<(), AppendError> {
+    match append.commit(last, &batch, replaced).await {
         Ok(committed) => {
             node.apply_staged(batch, committed);
             Ok(())

@@ -7,9 +7,9 @@ use crate::ids::Term;
 use crate::node::command::execute_forwarded;
 use crate::node::shared::Node;
 use crate::proto::etcdserverpb::CompactionRequest;
-use crate::proto::frontpb::Command;
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::reply::Body;
+use crate::proto::frontpb::{Command, Identity};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
@@ -35,9 +35,12 @@ pub(super) async fn run(node: &Node, term: Term) -> Infallible {
             revision: revision.0,
             physical: false,
         }));
+        let identity = Some(Identity::of_front());
         // The next sample makes up for a failure.
         if let Some(Body::Failure(failure)) =
-            execute_forwarded(node, term, Command { kind }).await.body
+            execute_forwarded(node, term, Command { kind, identity })
+                .await
+                .body
         {
             tracing::warn!(reason = failure.message, "cannot compact old history");
         }

@@ -122,7 +122,7 @@ impl Fronts {
             cache_bytes: self.settings.cache_bytes,
             cleaned_rows_max: self.settings.cleaned_rows_max,
             progress_interval: PROGRESS_INTERVAL,
-            ..Config::new(peers::url(number))
+            ..Config::new(peers::url(number), [number as u8; 32])
         };
         let front = Front::open(config, client, Arc::new(process.clone())).await?;
         Ok(Server {

@@ -1,0 +1,275 @@
+//! `yadkv etcd import` and `yadkv etcd advance`, which prepare a keyspace for its fronts.
+
+use crate::connection::{Endpoints, new_keyspace};
+use crate::error::{CliError, CliResult, Context};
+use crate::output::notice;
+use crate::table::{Output, bytes};
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+use yadkv_client::grpc::GrpcRuntime;
+use yadkv_client::{Api, Client};
+use yadkv_etcd::source::GrpcSource;
+use yadkv_etcd::{Argon2Passwords, random_secret};
+use yadkv_etcd_core::offline::{
+    self, CommandError, ImportOptions, Imported, Phase, Progress, SourceLogin,
+};
+use yadkv_etcd_core::proto::etcdserverpb::AuthenticateRequest;
+use yadkv_etcd_core::{Code, Error, Passwords};
+use yadkv_tls::{Settings, Tls};
+
+const PASSWORD_VARIABLE: &str = "YADKV_ETCD_PASSWORD";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum EtcdCommand {
+    /// Copy a running etcd into a new keyspace, follow it until its applications stop, and compare both sides.
+    Import(ImportArgs),
+    /// Move a restored keyspace past every revision that its clients have seen. Stop its fronts first.
+    Advance {
+        /// Print the result as JSON.
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ImportArgs {
+    /// Read from these members of etcd, whose client URLs are separated by commas.
+    #[arg(long, value_name = "URLS")]
+    from: String,
+    /// Use TLS towards etcd, and trust the CA certificates in this PEM file.
+    #[arg(long, value_name = "FILE")]
+    from_tls_ca: Option<PathBuf>,
+    /// Present the certificate in this PEM file to etcd.
+    #[arg(long, value_name = "FILE", requires_all = ["from_tls_ca", "from_tls_key"])]
+    from_tls_cert: Option<PathBuf>,
+    /// Read that certificate's private key from this PEM file.
+    #[arg(long, value_name = "FILE", requires = "from_tls_cert")]
+    from_tls_key: Option<PathBuf>,
+    /// Log in to etcd as this user, who must have the role root, with the password in $YADKV_ETCD_PASSWORD.
+    #[arg(long, value_name = "NAME")]
+    from_user: Option<String>,
+    /// Finish once nothing has been written to etcd for this long.
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = humantime::parse_duration)]
+    quiet_time: Duration,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// The keyspace on which a command works.
+pub(crate) struct Keyspace {
+    pub(crate) pd: Endpoints,
+    pub(crate) name: String,
+}
+
+impl Keyspace {
+    async fn connect(&self) -> CliResult<Client> {
+        let keyspace = self.name.clone();
+        self.pd.connect(Api::V2 { keyspace }).await
+    }
+
+    async fn connect_or_create(&self) -> CliResult<Client> {
+        let unknown = yadkv_client::Error::UnknownKeyspace(self.name.clone()).to_string();
+        match self.connect().await {
+            Err(CliError(reason)) if reason.ends_with(&unknown) => {
+                new_keyspace::create(&self.pd, &self.name).await?;
+                self.connect().await
+            }
+            connected => connected,
+        }
+    }
+
+    fn failure(&self, error: CommandError) -> CliError {
+        let CommandError::Source(cause) = &error else {
+            return CliError(format!("keyspace {}: {error}", self.name));
+        };
+        let is_anonymous = cause.to_string() == Error::UserEmpty.to_string();
+        let advice = if is_anonymous || cause.code() == Code::PERMISSION_DENIED {
+            "Name a user with the role root in --from-user"
+        } else {
+            "Check the --from flags, and run the import again"
+        };
+        CliError(format!("{error}. {advice}"))
+    }
+}
+
+pub(crate) async fn run(command: EtcdCommand, keyspace: CliResult<Keyspace>) -> CliResult {
+    let keyspace = keyspace?;
+    // The commands take only its clock.
+    let runtime = GrpcRuntime::new(Tls::off());
+    match command {
+        EtcdCommand::Import(args) => import(&runtime, &keyspace, &args).await?.print(args.json),
+        EtcdCommand::Advance { json } => advance(&runtime, &keyspace).await?.print(json),
+    }
+}
+
+async fn advance(runtime: &GrpcRuntime, keyspace: &Keyspace) -> CliResult<Output> {
+    let client = keyspace.connect().await?;
+    let secret = random_secret().context("advance")?;
+    let advanced = offline::advance(runtime, client, &keyspace.name, secret).await;
+    let advanced = advanced.map_err(|error| keyspace.failure(error))?;
+    let row = json!({
+        "keyspace": keyspace.name,
+        "old_revision": advanced.old_revision,
+        "revision": advanced.revision,
+    });
+    let line = format!(
+        "keyspace {} is advanced from revision {} to {}, and compacted: start its fronts",
+        keyspace.name, advanced.old_revision, advanced.revision
+    );
+    Ok(Output::both(vec![row], vec![line]))
+}
+
+impl ImportArgs {
+    fn urls(&self) -> CliResult<Vec<String>> {
+        let urls = self.from.split(',').map(str::trim);
+        let urls = Vec::from_iter(urls.filter(|url| !url.is_empty()).map(String::from));
+        if urls.is_empty() {
+            return Err(CliError("--from names no member of etcd".into()));
+        }
+        for url in &urls {
+            // The flags decide, and a password must not travel in plain text against the URL's word.
+            if url.starts_with("https://") && self.from_tls_ca.is_none() {
+                return Err(CliError(format!("{url} needs TLS: add --from-tls-ca")));
+            }
+            if url.starts_with("http://") && self.from_tls_ca.is_some() {
+                return Err(CliError(format!(
+                    "{url} has no TLS: use https://, or omit --from-tls-ca"
+                )));
+            }
+        }
+        Ok(urls)
+    }
+
+    fn tls(&self) -> CliResult<Tls> {
+        let settings = Settings {
+            ca: self.from_tls_ca.clone().unwrap_or_default(),
+            cert: self.from_tls_cert.clone().unwrap_or_default(),
+            key: self.from_tls_key.clone().unwrap_or_default(),
+            ..Settings::default()
+        };
+        Tls::client(&settings).context("TLS towards etcd")
+    }
+
+    fn login(&self) -> CliResult<Option<AuthenticateRequest>> {
+        let Some(name) = self.from_user.clone() else {
+            return Ok(None);
+        };
+        let missing = |_| {
+            CliError(format!(
+                "--from-user needs the password in ${PASSWORD_VARIABLE}"
+            ))
+        };
+        let password = std::env::var(PASSWORD_VARIABLE).map_err(missing)?;
+        Ok(Some(AuthenticateRequest { name, password }))
+    }
+}
+
+async fn import(
+    runtime: &GrpcRuntime,
+    keyspace: &Keyspace,
+    args: &ImportArgs,
+) -> CliResult<Output> {
+    let login = args.login()?;
+    let source = GrpcSource::new(args.urls()?, args.tls()?, login.clone());
+    let mut options = ImportOptions {
+        keyspace: keyspace.name.clone(),
+        quiet_time: args.quiet_time,
+        login: None,
+        secret: random_secret().context("import")?,
+    };
+    if let Some(login) = login {
+        options.login = Some(SourceLogin {
+            user: login.name,
+            password_hash: Argon2Passwords
+                .hash(login.password)
+                .await
+                .context("import")?,
+        });
+    }
+    let client = keyspace.connect_or_create().await?;
+    let display = Display::new(args.quiet_time);
+    let observe = |progress| display.show(progress);
+    let imported = offline::import(runtime, client, &source, &options, &observe).await;
+    display.bar.finish_and_clear();
+    let imported = imported.map_err(|error| keyspace.failure(error))?;
+    Ok(summary(&keyspace.name, &imported))
+}
+
+/// Shows a bar on a terminal, and announces each phase everywhere.
+struct Display {
+    bar: ProgressBar,
+    quiet_time: Duration,
+    phase: AtomicU8,
+}
+
+impl Display {
+    fn new(quiet_time: Duration) -> Self {
+        let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} keys");
+        // The template is constant, and the default style is an acceptable fallback.
+        let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+        Self {
+            bar: ProgressBar::no_length().with_style(style),
+            quiet_time,
+            phase: AtomicU8::new(u8::MAX),
+        }
+    }
+
+    fn show(&self, progress: Progress) {
+        let phase = progress.phase as u8;
+        if self.phase.swap(phase, Ordering::Relaxed) != phase {
+            let quiet_time = humantime::format_duration(self.quiet_time);
+            self.bar.suspend(|| match progress.phase {
+                Phase::Copying => notice!("yadkv: copying {} keys", progress.total),
+                Phase::Following => notice!(
+                    "yadkv: following etcd until nothing is written for {quiet_time}: stop its applications when you are ready"
+                ),
+                Phase::Comparing => notice!("yadkv: comparing {} keys", progress.total),
+            });
+        }
+        self.bar.set_length(progress.total);
+        self.bar.set_position(progress.keys);
+    }
+}
+
+fn summary(keyspace: &str, imported: &Imported) -> Output {
+    let row = json!({
+        "keyspace": keyspace,
+        "revision": imported.revision,
+        "keys": imported.keys,
+        "value_bytes": imported.value_bytes,
+        "index_bytes": imported.index_bytes,
+        "leases": imported.leases,
+        "users": imported.users,
+        "roles": imported.roles,
+        "auth_enabled": imported.is_auth_enabled,
+        "users_without_password": imported.users_without_password,
+    });
+    let mut lines = vec![
+        format!(
+            "keyspace {keyspace} equals etcd at revision {}: {} keys with {} of values, {} leases, {} users and {} roles",
+            imported.revision,
+            imported.keys,
+            bytes(imported.value_bytes),
+            imported.leases,
+            imported.users,
+            imported.roles
+        ),
+        format!(
+            "etcd.memory must be well above {}.",
+            bytes(imported.index_bytes as u64)
+        ),
+    ];
+    if imported.users_without_password > 0 {
+        lines.push(format!(
+            "{} users have no password, because etcd does not reveal them: set those with `etcdctl user passwd`.",
+            imported.users_without_password
+        ));
+    }
+    lines.push("Later writes to etcd are NOT copied. If its applications still run, stop them and repeat the import before any front starts.".into());
+    Output::both(vec![row], lines)
+}

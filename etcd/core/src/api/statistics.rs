@@ -1,0 +1,56 @@
+//! The figures from which a server makes its metrics.
+
+use super::front::Front;
+
+#[derive(Clone, Debug)]
+pub struct Statistics {
+    pub leads: bool,
+    pub has_leader: bool,
+    /// The number of terms that this front has seen begin.
+    pub leader_changes: u64,
+    pub members: usize,
+    pub revision: i64,
+    /// The revisions that clients can still read, apart from the current one.
+    pub retained_revisions: i64,
+    /// It includes the deleted keys that are not compacted yet.
+    pub keys: usize,
+    pub leases: usize,
+    pub watchers: usize,
+    pub queued_writes: usize,
+    pub index_bytes: usize,
+    /// The two limits are the leader's, and zero if there is none.
+    pub index_bytes_max: u64,
+    pub value_bytes: u64,
+    pub value_bytes_max: u64,
+    pub cache_bytes: u64,
+    /// The number of values that were read from the stores.
+    pub cache_misses: u64,
+}
+
+impl Front {
+    pub fn statistics(&self) -> Statistics {
+        let node = &self.node;
+        let leads = node.flags.lock().is_leading;
+        let has_leader = node.has_leader();
+        let state = node.state.read();
+        let head = &state.head;
+        Statistics {
+            leads,
+            has_leader,
+            leader_changes: state.leader_changes,
+            members: head.members.len(),
+            revision: head.revision.0,
+            retained_revisions: head.revision.0 - head.compacted.0.max(1),
+            keys: state.index.keys().len(),
+            leases: state.index.grants().len(),
+            watchers: node.hub.watchers(),
+            queued_writes: node.queued_writes(),
+            index_bytes: state.index.bytes(),
+            index_bytes_max: head.capacity.index_bytes,
+            value_bytes: state.index.keys().value_bytes(),
+            value_bytes_max: head.capacity.value_bytes,
+            cache_bytes: node.values.cached_bytes(),
+            cache_misses: node.values.misses(),
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! Copies a running etcd into a log.
+//!
+//! 1. **Copy.** Walk etcd's keys page by page, each at the latest revision, and apply the events of a watch between the
+//!    pages. No step needs an old revision, so etcd may go on compacting.
+//! 2. **Follow.** Apply events until the applications have been quiet for a while.
+//! 3. **Compare** all stored rows with etcd's keys at one revision, and copy the leases, users and roles.
+//! 4. If the applications have written meanwhile, follow again. Otherwise mark the log as complete.
+//!
+//! The log has no history during an import: each key is one row, which a change replaces. Fronts refuse it until it is
+//! complete. A repeated import starts at step 1, and writes only what differs.
+
+mod compare;
+mod source;
+mod target;
+mod users;
+
+pub use source::Source;
+pub use users::SourceLogin;
+
+use super::CommandError;
+use crate::error::Error;
+use crate::ids::Revision;
+use crate::proto::etcdserverpb::WatchResponse;
+use crate::proto::mvccpb::event::EventType;
+use crate::tasks::within;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use source::Pages;
+use std::time::Duration;
+use target::Target;
+use yadkv_client::Client;
+use yadkv_client::runtime::Runtime;
+use yadkv_proto::time::Moment;
+
+/// The longest wait for an event, and the pause after a failed watch.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The responses of the watch that are applied together, so that a busy etcd does not stop the walk.
+const RESPONSES_MAX: usize = 10_000;
+/// The time after which a watch that lacks a revision which etcd has reported is replaced.
+const WATCH_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+pub struct ImportOptions {
+    pub keyspace: String,
+    /// The time without a write after which the applications count as stopped.
+    pub quiet_time: Duration,
+    pub login: Option<SourceLogin>,
+    /// Random bytes, which become the secret of a new log.
+    pub secret: [u8; 32],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Copying,
+    Following,
+    Comparing,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Progress {
+    pub phase: Phase,
+    /// The keys that this phase has visited, of about `total`.
+    pub keys: u64,
+    pub total: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Imported {
+    /// The last revision of etcd that the log has. Fronts start one above it.
+    pub revision: i64,
+    pub keys: usize,
+    pub value_bytes: u64,
+    /// The size of these keys and leases in a front's index.
+    pub index_bytes: usize,
+    pub leases: usize,
+    pub users: usize,
+    pub roles: usize,
+    pub is_auth_enabled: bool,
+    /// The users who need a new password.
+    pub users_without_password: usize,
+}
+
+enum Interruption {
+    /// etcd has compacted events that the watch has not delivered, so the keys must be walked again.
+    Compacted,
+    Failed(CommandError),
+}
+
+impl<E: Into<CommandError>> From<E> for Interruption {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// Runs until the log equals etcd, and etcd's applications are quiet.
+pub async fn import(
+    runtime: &dyn Runtime,
+    client: Client,
+    source: &dyn Source,
+    options: &ImportOptions,
+    observe: &(dyn Fn(Progress) + Sync),
+) -> Result<Imported, CommandError> {
+    // A wrong address or password is reported before anything is written.
+    let header = source::header(source).await?;
+    users::read(source, None).await?;
+    let mut target = Target::open(runtime, client, options, &header).await?;
+    loop {
+        let through = Revision(source::header(source).await?.revision);
+        let mut round = Round {
+            runtime,
+            source,
+            options,
+            observe,
+            target: &mut target,
+            watch: source::watch_after(source, through).await?,
+            through,
+            written_at: runtime.now(),
+            writes: 0,
+        };
+        match round.run().await {
+            Ok(imported) => return Ok(imported),
+            Err(Interruption::Failed(error)) => return Err(error),
+            Err(Interruption::Compacted) => {
+                tracing::warn!("etcd has compacted changes that were not copied: copying again");
+            }
+        }
+    }
+}
+
+/// An attempt with one unbroken sequence of events.
+struct Round<'a> {
+    runtime: &'a dyn Runtime,
+    source: &'a dyn Source,
+    options: &'a ImportOptions,
+    observe: &'a (dyn Fn(Progress) + Sync),
+    target: &'a mut Target,
+    watch: BoxStream<'static, Result<WatchResponse, Error>>,
+    /// All events up to this revision are applied.
+    through: Revision,
+    /// The time and the number of the events that cannot be expiries.
+    written_at: Moment,
+    writes: u64,
+}
+
+impl Round<'_> {
+    async fn run(&mut self) -> Result<Imported, Interruption> {
+        self.copy().await?;
+        loop {
+            self.follow().await?;
+            let writes = self.writes;
+            if !compare::run(self.source, self.target, self.through, self.observe).await? {
+                continue;
+            }
+            let leases = source::leases(self.source).await?;
+            let users = users::read(self.source, self.options.login.as_ref()).await?;
+            // Leases go on expiring after the applications have stopped, which must not keep the import from ending.
+            self.catch_up().await?;
+            if self.writes == writes {
+                return Ok(self.target.finish(self.through, leases, users).await?);
+            }
+        }
+    }
+
+    async fn copy(&mut self) -> Result<(), Interruption> {
+        let mut pages = Pages::new(None);
+        // A page is read after all applied events, and so never undoes one. An older event may undo a page, but the
+        // events that follow it put that right.
+        while let Some(page) = pages.next(self.source).await? {
+            (self.observe)(pages.progress(Phase::Copying));
+            self.target.replace(page).await?;
+            self.apply_events(Duration::ZERO).await?;
+        }
+        Ok(self.target.flush().await?)
+    }
+
+    async fn follow(&mut self) -> Result<(), Interruption> {
+        loop {
+            let keys = self.target.len() as u64;
+            (self.observe)(Progress {
+                phase: Phase::Following,
+                keys,
+                total: keys,
+            });
+            self.apply_events(POLL_INTERVAL).await?;
+            if self.is_quiet() {
+                self.catch_up().await?;
+                if self.is_quiet() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.runtime.now().since(self.written_at) >= self.options.quiet_time
+    }
+
+    /// Applies the events up to etcd's current revision. Every revision has one.
+    async fn catch_up(&mut self) -> Result<(), Interruption> {
+        let revision = Revision(source::header(self.source).await?.revision);
+        if revision < self.through {
+            let reason = "etcd's revision has gone back, as after a restore: delete the keyspace, and import again";
+            return Err(CommandError::Refused(reason.into()).into());
+        }
+        while self.through < revision {
+            if !self.apply_events(WATCH_SILENCE_MAX).await? {
+                self.watch = source::watch_after(self.source, self.through).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a response of the watch, and stores it with those that have arrived too. Returns whether there was one.
+    async fn apply_events(&mut self, wait: Duration) -> Result<bool, Interruption> {
+        let Some(first) = within(self.runtime, wait, self.watch.next()).await else {
+            return Ok(false);
+        };
+        self.on_response(first).await?;
+        for _ in 1..RESPONSES_MAX {
+            let Some(next) = self.watch.next().now_or_never() else {
+                break;
+            };
+            self.on_response(next).await?;
+        }
+        self.target.flush().await?;
+        Ok(true)
+    }
+
+    async fn on_response(
+        &mut self,
+        response: Option<Result<WatchResponse, Error>>,
+    ) -> Result<(), Interruption> {
+        let response = match response.unwrap_or(Err(Error::Stopped)) {
+            Ok(response) => response,
+            Err(error) => {
+                tracing::warn!(%error, "the watch on etcd has ended: starting another");
+                self.runtime.sleep(POLL_INTERVAL).await;
+                // This fails if etcd stays away, which bounds the attempts.
+                source::header(self.source).await?;
+                self.watch = source::watch_after(self.source, self.through).await?;
+                return Ok(());
+            }
+        };
+        if response.compact_revision > 0 {
+            return Err(Interruption::Compacted);
+        }
+        if response.canceled {
+            let reason = format!("etcd has cancelled the watch: {}", response.cancel_reason);
+            return Err(CommandError::Refused(reason).into());
+        }
+        let mut last = self.through;
+        for event in response.events {
+            let is_put = event.r#type() == EventType::Put;
+            let kv = event.kv.unwrap_or_default();
+            last = Revision(kv.mod_revision);
+            if is_put || !self.target.has_lease(&kv.key) {
+                self.written_at = self.runtime.now();
+                self.writes += 1;
+            }
+            if is_put {
+                self.target.put(kv).await?;
+            } else {
+                self.target.delete(&kv.key).await?;
+            }
+        }
+        // The next fragment may have more events of the same revision.
+        if !response.fragment {
+            self.through = last;
+        }
+        Ok(())
+    }
+}
