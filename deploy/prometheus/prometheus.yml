@@ -12,3 +12,7 @@ scrape_configs:
   - job_name: yadkv-store
     static_configs:
       - targets: ["store-0:20180", "store-1:20180", "store-2:20180"]
+  # Add the etcd fronts here, if you run any.
+  - job_name: yadkv-etcd
+    static_configs:
+      - targets: []

@@ -3,7 +3,7 @@ groups:
 - name: yadkv-servers
   rules:
   - alert: YadkvTargetDown
-    expr: up{job=~"yadkv-(pd|store)"} == 0
+    expr: up{job=~"yadkv-(pd|store|etcd)"} == 0
     for: 2m
     labels:
       severity: warning
@@ -12,7 +12,7 @@ groups:
       description: The process is down, unreachable or overloaded, so its other alerts cannot fire.
       runbook_url: operate/runbooks/target-down.html
   - alert: YadkvRestarts
-    expr: changes(process_start_time_seconds{job=~"yadkv-(pd|store)"}[1h]) > 2
+    expr: changes(process_start_time_seconds{job=~"yadkv-(pd|store|etcd)"}[1h]) > 2
     for: 1m
     labels:
       severity: warning
@@ -34,7 +34,9 @@ groups:
         kill.
       runbook_url: operate/runbooks/resident-memory.html
   - alert: YadkvCertificateExpiring
-    expr: yadkv_pd_certificates_expiring > 0 or yadkv_store_certificates_expiring > 0
+    expr: >-
+      yadkv_pd_certificates_expiring > 0 or yadkv_store_certificates_expiring > 0 or
+      yadkv_etcd_certificates_expiring > 0
     for: 1m
     labels:
       severity: warning
@@ -362,3 +364,50 @@ groups:
         A slow consumer, a lock or an outage holds back its checkpoints. It cannot
         resume once GC passes its cursor.
       runbook_url: operate/runbooks/watch-lag.html
+- name: yadkv-etcd
+  rules:
+  - alert: YadkvFrontWithoutLeader
+    expr: yadkv_etcd_has_leader == 0
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: The etcd front {{ $labels.instance }} has no leader
+      description: Its writes and linearizable reads fail, and its watches stand still.
+      runbook_url: operate/runbooks/front-without-leader.html
+  - alert: YadkvFrontFillsUp
+    expr: >-
+      yadkv_etcd_index_bytes / yadkv_etcd_index_limit_bytes > 0.8 or
+      yadkv_etcd_values_bytes / (yadkv_etcd_values_limit_bytes > 0) > 0.8
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: >-
+        The etcd front {{ $labels.instance }} uses {{ $value | humanizePercentage }} of
+        etcd.memory or etcd.storage
+      description: At the limit, puts and lease grants fail with etcd's no-space error.
+      runbook_url: operate/runbooks/front-fills-up.html
+  - alert: YadkvFrontErrors
+    expr: >-
+      sum by (job, instance)
+      (rate(yadkv_etcd_request_errors_total{kind=~"unavailable|exhausted|corrupt"}[5m])) > 0.05 * sum by (job, instance)
+      (rate(yadkv_etcd_request_seconds_count[5m]))
+    for: 10m
+    labels:
+      severity: warning
+    annotations:
+      summary: More than 5 % of the calls to the etcd front {{ $labels.instance }} fail
+      description: They time out, exceed a limit, or find that the log is corrupt.
+      runbook_url: operate/runbooks/front-errors.html
+  - alert: YadkvFrontTakeovers
+    expr: increase(yadkv_etcd_leader_changes_total[15m]) > 10
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: The leader of the etcd front {{ $labels.instance }} keeps changing
+      description: >-
+        Each takeover may stop writes for seconds, and renews every lease, so leases
+        may never expire.
+      runbook_url: operate/runbooks/front-takeovers.html

@@ -657,3 +657,97 @@ tests:
         exp_samples:
           - labels: '{instance="stuck"}'
             value: 1
+  - name: an etcd front without a leader
+    interval: 1m
+    input_series:
+      - series: 'yadkv_etcd_has_leader{job="yadkv-etcd", instance="broken"}'
+        values: "1x4 0x10"
+      - series: 'yadkv_etcd_has_leader{job="yadkv-etcd", instance="fine"}'
+        values: "1x5 0 1x10"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontWithoutLeader", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontWithoutLeader", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - labels: '{instance="broken"}'
+            value: 1
+  - name: a filling index
+    interval: 1m
+    input_series:
+      - series: 'yadkv_etcd_index_bytes{job="yadkv-etcd", instance="broken"}'
+        values: "70x4 90x20"
+      - series: 'yadkv_etcd_index_limit_bytes{job="yadkv-etcd", instance="broken"}'
+        values: "100x25"
+      - series: 'yadkv_etcd_index_bytes{job="yadkv-etcd", instance="fine"}'
+        values: "70x25"
+      - series: 'yadkv_etcd_index_limit_bytes{job="yadkv-etcd", instance="fine"}'
+        values: "100x25"
+      - series: 'yadkv_etcd_values_bytes{job="yadkv-etcd", instance="fine"}'
+        values: "500x25"
+      - series: 'yadkv_etcd_values_limit_bytes{job="yadkv-etcd", instance="fine"}'
+        values: "0x25"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontFillsUp", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontFillsUp", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{instance="broken"}'
+            value: 1
+  - name: values near etcd.storage
+    interval: 1m
+    input_series:
+      - series: 'yadkv_etcd_values_bytes{job="yadkv-etcd", instance="broken"}'
+        values: "70x4 90x20"
+      - series: 'yadkv_etcd_values_limit_bytes{job="yadkv-etcd", instance="broken"}'
+        values: "100x25"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontFillsUp", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontFillsUp", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - labels: '{instance="broken"}'
+            value: 1
+  - name: failing calls to a front
+    interval: 1m
+    input_series:
+      - series: 'yadkv_etcd_request_errors_total{job="yadkv-etcd", instance="broken", kind="unavailable"}'
+        values: "0+60x30"
+      - series: 'yadkv_etcd_request_seconds_count{job="yadkv-etcd", instance="broken", call="Put"}'
+        values: "0+600x30"
+      - series: 'yadkv_etcd_request_errors_total{job="yadkv-etcd", instance="fine", kind="denied"}'
+        values: "0+600x30"
+      - series: 'yadkv_etcd_request_errors_total{job="yadkv-etcd", instance="fine", kind="unavailable"}'
+        values: "0+6x30"
+      - series: 'yadkv_etcd_request_seconds_count{job="yadkv-etcd", instance="fine", call="Put"}'
+        values: "0+600x30"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontErrors", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontErrors", alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - labels: '{instance="broken"}'
+            value: 1
+  - name: repeated takeovers
+    interval: 1m
+    input_series:
+      - series: 'yadkv_etcd_leader_changes_total{job="yadkv-etcd", instance="broken"}'
+        values: "0+2x30"
+      - series: 'yadkv_etcd_leader_changes_total{job="yadkv-etcd", instance="fine"}'
+        values: "0 1 2 3x27"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontTakeovers", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="YadkvFrontTakeovers", alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - labels: '{instance="broken"}'
+            value: 1

@@ -74,6 +74,25 @@ const PD: &[TopicPrefixes] = &[
     ("Clocks", &["clock_"]),
     ("Connections", &["runtime_"]),
 ];
+const FRONT: &[TopicPrefixes] = &[
+    (
+        "Calls to a front",
+        &["request_", "queued_", "watchers", "certificate"],
+    ),
+    ("Leadership", &["lead", "has_leader", "members"]),
+    (
+        "Index and values",
+        &[
+            "revision",
+            "retained_",
+            "keys",
+            "leases",
+            "index_",
+            "values_",
+            "cache_",
+        ],
+    ),
+];
 const CLIENT: &[TopicPrefixes] = &[
     ("SDK calls", &["call_", "failed_"]),
     ("Requests to servers", &["request_"]),
@@ -90,6 +109,8 @@ pub fn components() -> Result<Vec<Component>, Error> {
         .into_iter()
         .partition(|one| one.name.starts_with(PROCESS));
     let pd = pd.into_iter().filter(|one| !one.name.starts_with(PROCESS));
+    let front = yadkv_etcd::metrics::describe()?.into_iter();
+    let front = front.filter(|one| !one.name.starts_with(PROCESS));
     Ok(vec![
         Component {
             title: "Placement driver",
@@ -102,8 +123,13 @@ pub fn components() -> Result<Vec<Component>, Error> {
             topics: sorted(yadkv_storage_node::metrics::PREFIX, STORE, store),
         },
         Component {
+            title: "etcd front",
+            place: "Served at `/metrics` on the front's port, once it has loaded its index.",
+            topics: sorted(yadkv_etcd::metrics::PREFIX, FRONT, front.collect()),
+        },
+        Component {
             title: "Server process",
-            place: "Exported by both PD and stores.",
+            place: "Exported by PD, stores and fronts.",
             topics: vec![Topic {
                 title: "Operating system resources",
                 metrics: process,

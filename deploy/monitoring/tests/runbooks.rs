@@ -77,7 +77,7 @@ fn runbooks_name_existing_panels_and_metrics() {
             found += 1;
         }
         for code in between(&text, '`') {
-            let is_metric = ["yadkv_store_", "yadkv_pd_", "process_"];
+            let is_metric = ["yadkv_store_", "yadkv_pd_", "yadkv_etcd_", "process_"];
             let is_metric = is_metric.iter().any(|prefix| code.starts_with(prefix));
             assert!(
                 !is_metric || metrics.contains(&code),

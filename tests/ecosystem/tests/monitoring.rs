@@ -15,6 +15,7 @@ use yadkv_metrics::MetricRegistry;
 use yadkv_monitoring::expression::{selectors, without_variables};
 use yadkv_monitoring::rules::{self, Alert};
 use yadkv_monitoring::{catalogue, dashboards, root};
+use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::http::page;
 use yadkv_test_kit::load::Load;
 use yadkv_test_kit::{Cluster, eventually, presplit_setting};
@@ -119,7 +120,7 @@ fn check_rules(prometheus: &Prometheus) {
 }
 
 /// Checks that a server or the SDK exports every documented metric.
-fn check_exported_metrics(cluster: &Cluster, clients: &MetricsEndpoint) {
+fn check_exported_metrics(cluster: &Cluster, front: &str, clients: &MetricsEndpoint) {
     let pds = cluster.pds.iter().map(|pd| pd.address());
     let mut text = String::new();
     for address in pds.chain(cluster.status.iter().map(String::as_str)) {
@@ -128,6 +129,7 @@ fn check_exported_metrics(cluster: &Cluster, clients: &MetricsEndpoint) {
             text += &more;
         }
     }
+    text += &page(front, "/metrics").unwrap().1;
     text += &page(&clients.address, "/metrics").unwrap().1;
     let types = text.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     let names: BTreeSet<_> = types.filter_map(|line| line.split(' ').next()).collect();
@@ -156,7 +158,10 @@ async fn dashboard_and_alert_queries_find_their_series() {
     };
     let clients = MetricsEndpoint::serve(registry).await;
     let rules = root().join(rules::PATH);
-    let prometheus = Prometheus::start(&cluster, &clients.address, &rules);
+    let fronts = Fronts::start(&cluster, 1);
+    fronts.revision(0).unwrap();
+    let front = fronts.processes[0].address();
+    let prometheus = Prometheus::start(&cluster, front, &clients.address, &rules);
     let client = Client::connect(cluster.endpoints.clone(), options(Duration::from_secs(20)));
     let client = client.await.unwrap();
     let raw = client.raw();
@@ -173,7 +178,12 @@ async fn dashboard_and_alert_queries_find_their_series() {
     let hasty = Client::connect(cluster.endpoints.clone(), options(Duration::from_secs(2)));
     let failed = hasty.await.unwrap().raw().put("a", "1").await;
     assert!(failed.is_err(), "two stores of three are gone");
-    for name in ["TargetDown", "StoreDown", "RegionsWithoutLeader"] {
+    for name in [
+        "TargetDown",
+        "StoreDown",
+        "RegionsWithoutLeader",
+        "FrontWithoutLeader",
+    ] {
         let alert = alerts()
             .into_iter()
             .find(|alert| alert.name == name)
@@ -183,5 +193,5 @@ async fn dashboard_and_alert_queries_find_their_series() {
             (!found.is_empty()).then_some(())
         });
     }
-    check_exported_metrics(&cluster, &clients);
+    check_exported_metrics(&cluster, front, &clients);
 }

@@ -1,6 +1,7 @@
 //! The Grafana dashboards. Each panel's title is a question, and its description says how to read
 //! the answer.
 
+pub mod etcd;
 pub mod hot_path;
 pub mod overview;
 pub mod placement_driver;
@@ -20,6 +21,7 @@ pub fn all() -> Vec<Dashboard> {
         placement_driver::dashboard(),
         hot_path::dashboard(),
         transactions::dashboard(),
+        etcd::dashboard(),
     ]
 }
 

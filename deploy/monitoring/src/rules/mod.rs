@@ -5,6 +5,7 @@
 //! in `deploy/prometheus/rules_test.yml`.
 
 pub mod cluster;
+pub mod etcd;
 pub mod servers;
 pub mod store;
 
@@ -73,6 +74,7 @@ pub fn groups() -> Vec<Group> {
         group("yadkv-servers", &servers::ALERTS),
         group("yadkv-cluster", &cluster::ALERTS),
         group("yadkv-store", &store::ALERTS),
+        group("yadkv-etcd", &etcd::ALERTS),
     ]
 }
 

@@ -5,7 +5,7 @@ use super::{Alert, Severity};
 pub const ALERTS: [Alert; 4] = [
     Alert {
         name: "TargetDown",
-        expr: "up{job=~\"yadkv-(pd|store)\"} == 0",
+        expr: "up{job=~\"yadkv-(pd|store|etcd)\"} == 0",
         hold: "2m",
         severity: Severity::Warning,
         summary: "{{ $labels.instance }} ({{ $labels.job }}) cannot be scraped",
@@ -13,7 +13,7 @@ pub const ALERTS: [Alert; 4] = [
     },
     Alert {
         name: "Restarts",
-        expr: "changes(process_start_time_seconds{job=~\"yadkv-(pd|store)\"}[1h]) > 2",
+        expr: "changes(process_start_time_seconds{job=~\"yadkv-(pd|store|etcd)\"}[1h]) > 2",
         hold: "1m",
         severity: Severity::Warning,
         summary: "{{ $labels.instance }} ({{ $labels.job }}) was started {{ $value }} times in an hour",
@@ -29,7 +29,7 @@ pub const ALERTS: [Alert; 4] = [
     },
     Alert {
         name: "CertificateExpiring",
-        expr: "yadkv_pd_certificates_expiring > 0 or yadkv_store_certificates_expiring > 0",
+        expr: "yadkv_pd_certificates_expiring > 0 or yadkv_store_certificates_expiring > 0 or yadkv_etcd_certificates_expiring > 0",
         hold: "1m",
         severity: Severity::Warning,
         summary: "A certificate or CA of {{ $labels.instance }} expires soon, or has expired",

@@ -25,9 +25,9 @@ pub(crate) struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts Prometheus. Once a second it scrapes all servers and the address `clients`, and
+    /// Starts Prometheus. Once a second it scrapes all servers and the addresses `front` and `clients`, and
     /// evaluates `rules`.
-    pub(crate) fn start(cluster: &Cluster, clients: &str, rules: &Path) -> Self {
+    pub(crate) fn start(cluster: &Cluster, front: &str, clients: &str, rules: &Path) -> Self {
         let folder = TempDir::new().expect("a temporary folder");
         let pds: Vec<_> = cluster.pds.iter().map(|pd| pd.address()).collect();
         let config = format!(
@@ -36,6 +36,7 @@ impl Prometheus {
              scrape_configs:\n\
              - {{ job_name: yadkv-pd, static_configs: [ {{ targets: {pds:?} }} ] }}\n\
              - {{ job_name: yadkv-store, static_configs: [ {{ targets: {:?} }} ] }}\n\
+             - {{ job_name: yadkv-etcd, static_configs: [ {{ targets: [{front:?}] }} ] }}\n\
              - {{ job_name: application, static_configs: [ {{ targets: [{clients:?}] }} ] }}\n",
             cluster.status,
         );
