@@ -90,3 +90,34 @@ store:
   nodeSelector: {}
   tolerations: []
   podAnnotations: {}
+
+# The fronts, which serve etcd's API from one keyspace.
+etcd:
+  # There are none by default. Two or three survive a failure, and need no quorum.
+  replicas: 0
+  keyspace: etcd
+  # A TLS secret of their own, which must name *.RELEASE-etcd.NAMESPACE.svc, and the name in its
+  # certificate. Without one, they use tls.secret, which must then have that DNS name too, and which
+  # may do everything in the cluster.
+  tls:
+    secret: ""
+    name: ""
+  # See `yadkv etcd --print-default-config`. The memory limit must be well above the sum of these.
+  settings:
+    etcd.cache: 256MiB
+    etcd.memory: 1GiB
+    etcd.unsent: 512MiB
+  extraArgs: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  terminationGracePeriodSeconds: 30
+  minReadySeconds: 10
+  resources:
+    requests:
+      cpu: 500m
+      memory: 1536Mi
+    limits:
+      memory: 3Gi
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}

@@ -62,7 +62,7 @@ tolerations:
 {{- end }}
 {{- end -}}
 
-{{/* The part of a pod that placement drivers and stores have in common. Takes {root, component, values}. */}}
+{{/* The part of a pod that all servers have in common. Takes {root, component, values}. */}}
 {{- define "yadkv.pod" -}}
 {{ include "yadkv.podBasics" . }}
 # A graceful stop takes at most 10 s. The rest is a margin for a slow disk.
@@ -268,8 +268,10 @@ resources:
   {{- toYaml .values.resources | nindent 2 }}
 {{ include "yadkv.confinement" . }}
 volumeMounts:
+  {{- if ne .component "etcd" }}
   - name: data
     mountPath: /data
+  {{- end }}
   {{- if not $mountsTmp }}
   - name: yadkv-tmp
     mountPath: /tmp

@@ -48,18 +48,23 @@ fn places(value: &Value, place: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Returns the value paths that templates use. A helper's `.values` counts for both PD and stores.
+/// Returns the value paths that templates use. A helper's `.values` counts for every kind of server.
 fn named(templates: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let ends = |c: char| !(c.is_ascii_alphanumeric() || c == '.');
-    for (mark, parts) in [(".Values.", &[""][..]), (".values.", &["pd.", "store."])] {
+    for (mark, parts) in [
+        (".Values.", &[""][..]),
+        (".values.", &["pd.", "store.", "etcd."]),
+    ] {
         for rest in templates.split(mark).skip(1) {
             let place = rest.split(ends).next().unwrap_or_default();
             found.extend(parts.iter().map(|part| format!("{part}{place}")));
         }
     }
-    // These two are passed to helpers as a whole.
-    found.retain(|place| place != "pd" && place != "store");
+    // These are passed to helpers as a whole, and fronts have no volumes.
+    found.retain(|place| {
+        !["pd", "store", "etcd"].contains(&place.as_str()) && !place.starts_with("etcd.storage.")
+    });
     found
 }
 
@@ -216,7 +221,12 @@ fn a_secret_turns_certificates_on_everywhere() {
 }
 
 /// Sets of values that reach the optional parts of the templates.
-pub(crate) const OTHER_VALUES: [&[&str]; 8] = [
+pub(crate) const OTHER_VALUES: [&[&str]; 10] = [
+    &["--set", "etcd.replicas=2,etcd.keyspace=shop"],
+    &[
+        "--set",
+        "etcd.replicas=2,etcd.tls.secret=front,tls.secret=certificates",
+    ],
     &["--set", "tls.secret=certificates"],
     &[
         "--set",
@@ -225,7 +235,7 @@ pub(crate) const OTHER_VALUES: [&[&str]; 8] = [
     &["--set", "pd.replicas=5", "--set", "image.tag=1.2.3"],
     &["--set", "pd.join=true,store.locationLabels=false"],
     // `helm upgrade --reuse-values` from 0.3.0 lacks these values.
-    &["--set", "pd.join=null,store.locationLabels=null"],
+    &["--set", "pd.join=null,store.locationLabels=null,etcd=null"],
     &[
         "--set-json",
         "store.extraVolumes=[{\"name\":\"tmp\",\"emptyDir\":{}}]",
@@ -320,5 +330,35 @@ fn stores_get_only_the_location_labels_that_are_wanted() {
         let mut found = vec!["NODE_ZONE", "NODE_NAME"];
         found.retain(|variable| manifests.contains(&format!("- name: {variable}")));
         assert_eq!(found, expected, "{values}");
+    }
+}
+
+/// A front with the servers' certificate could do everything in the cluster.
+#[test]
+fn fronts_can_have_a_certificate_that_the_other_servers_do_not_take_for_a_node() {
+    let values = "tls.secret=nodes,tls.nodeNames={node},etcd.replicas=2,etcd.tls.secret=fronts";
+    assert!(
+        rendered(&["--set", values])
+            .unwrap_err()
+            .contains("etcd.tls.name")
+    );
+    let objects = rendered(&["--set", values, "--set", "etcd.tls.name=front"]).unwrap();
+    for (name, secret, names) in [
+        ("yadkv-etcd", "fronts", r#"["node","front"]"#),
+        ("yadkv-store", "nodes", r#"["node"]"#),
+        ("yadkv-pd", "nodes", r#"["node"]"#),
+    ] {
+        let is_wanted =
+            |one: &&Value| one["kind"] == "StatefulSet" && one["metadata"]["name"] == name;
+        let pod = &objects.iter().find(is_wanted).unwrap()["spec"]["template"]["spec"];
+        assert_eq!(pod["volumes"][0]["secret"]["secretName"], secret);
+        let flag = Value::from(format!("--set=tls.node_names={names}"));
+        assert!(
+            pod["containers"][0]["args"]
+                .as_array()
+                .unwrap()
+                .contains(&flag),
+            "{pod}"
+        );
     }
 }

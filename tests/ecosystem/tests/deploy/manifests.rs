@@ -118,10 +118,17 @@ fn set_fits(set: &Value, objects: &[Value]) -> Vec<String> {
             context["readOnlyRootFilesystem"] == true,
             "its root file system can be written",
         );
+        // A front has etcd's paths, and no data.
+        let is_front = container["args"][0] == "etcd";
+        let [live, ready] = if is_front {
+            ["/livez", "/readyz"]
+        } else {
+            ["/live", "/ready"]
+        };
         for (probe, path) in [
-            ("startupProbe", "/live"),
-            ("livenessProbe", "/live"),
-            ("readinessProbe", "/ready"),
+            ("startupProbe", live),
+            ("livenessProbe", live),
+            ("readinessProbe", ready),
         ] {
             let get = &container[probe]["httpGet"];
             check(
@@ -145,7 +152,10 @@ fn set_fits(set: &Value, objects: &[Value]) -> Vec<String> {
             .into_iter()
             .flatten()
             .filter(|mount| mount["mountPath"] == "/data");
-        check(data.any(claimed), "its data are on no claimed volume");
+        check(
+            is_front || data.any(claimed),
+            "its data are on no claimed volume",
+        );
         let temporary = mounts
             .into_iter()
             .flatten()

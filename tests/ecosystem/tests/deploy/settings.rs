@@ -14,7 +14,7 @@ use yadkv_test_kit::{binary, outcome};
 pub(crate) struct Start {
     /// File and object.
     pub(crate) place: String,
-    /// `pd` or `store`, then flags.
+    /// `pd`, `store` or `etcd`, then flags.
     pub(crate) arguments: Vec<String>,
 }
 
@@ -97,7 +97,7 @@ fn servers_know_every_flag_and_setting() {
     let mut all = starts(&manifests::plain());
     all.extend(compose::starts());
     all.extend(units::starts());
-    assert_eq!(all.len(), 2 + 6 + 2);
+    assert_eq!(all.len(), 2 + 6 + 3);
     for start in &all {
         assert_eq!(complaints(start), [""; 0]);
     }

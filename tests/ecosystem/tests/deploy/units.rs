@@ -97,7 +97,7 @@ fn startable() -> (PathBuf, Vec<String>) {
 #[test]
 fn units_are_hardened_and_stop_in_time() {
     let paths = paths();
-    assert_eq!(paths.len(), 2);
+    assert_eq!(paths.len(), 3);
     for path in paths {
         assert_eq!(complaints(&text(&path)), [""; 0], "{path}");
     }
@@ -149,7 +149,7 @@ fn systemd_accepts_the_units() {
 
 #[test]
 fn errors_in_units_are_reported() {
-    let unit = text(&paths()[0]);
+    let unit = text(&format!("{FOLDER}/yadkv-pd.service"));
     for (of, by) in [
         ("ProtectSystem=strict", "ProtectSystem=full"),
         ("TimeoutStopSec=30s", "TimeoutStopSec=10s"),

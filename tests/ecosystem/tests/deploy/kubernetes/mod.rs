@@ -16,8 +16,14 @@ const WAIT: Duration = Duration::from_secs(90);
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy");
 
 /// Runs the pods of a namespace, and the commands that the chart's notes suggest.
-fn assert_serves(plane: &ControlPlane, kubelet: &mut Kubelet<'_>, namespace: &str, name: &str) {
-    kubelet.wait_until_ready(6);
+fn assert_serves(
+    plane: &ControlPlane,
+    kubelet: &mut Kubelet<'_>,
+    namespace: &str,
+    name: &str,
+    fronts: usize,
+) {
+    kubelet.wait_until_ready(6 + fronts);
     for set in ["pd", "store"].map(|part| format!("{name}-{part}")) {
         plane.kubectl(&format!(
             "-n {namespace} rollout status --timeout=90s statefulset/{set}"
@@ -66,7 +72,7 @@ fn the_manifests_and_the_chart_start_clusters_that_serve() {
     ));
     // The stores must also start on a node that is in no zone.
     let mut kubelet = Kubelet::new(&plane, "yadkv", &[None]);
-    assert_serves(&plane, &mut kubelet, "yadkv", "yadkv");
+    assert_serves(&plane, &mut kubelet, "yadkv", "yadkv", 0);
     drop(kubelet);
     // The namespace does enforce its security standard.
     assert_has(
@@ -79,11 +85,17 @@ fn the_manifests_and_the_chart_start_clusters_that_serve() {
     plane.kubectl("create namespace shop");
     plane.kubectl("label namespace shop pod-security.kubernetes.io/enforce=restricted");
     let install = format!(
-        "upgrade --install db {DEPLOY}/helm/yadkv -n shop --set tls.secret=certificates --set tls.nodeNames={{{NODE}}}"
+        "upgrade --install db {DEPLOY}/helm/yadkv -n shop --set tls.secret=certificates --set tls.nodeNames={{{NODE}}} --set etcd.replicas=2"
     );
-    assert_has(&plane.helm(&install), &["db-yadkv.shop.svc:2379"]);
+    assert_has(
+        &plane.helm(&install),
+        &[
+            "db-yadkv.shop.svc:2379",
+            "https://db-yadkv-etcd-1.db-yadkv-etcd.shop.svc:12379",
+        ],
+    );
     let mut kubelet = Kubelet::new(&plane, "shop", &[None]);
-    assert_serves(&plane, &mut kubelet, "shop", "db-yadkv");
+    assert_serves(&plane, &mut kubelet, "shop", "db-yadkv", 2);
     assert_has(
         &kubelet.yadkv("db-yadkv-pd-0", "ctl access").unwrap(),
         &["mode"],

@@ -22,8 +22,8 @@ use yadkv_test_kit::{binary, free_addresses, outcome, tools};
 
 /// The number of pods of each StatefulSet that have an address.
 const ORDINALS: usize = 4;
-/// Enough for the ports of that many PD members and stores.
-const ADDRESSES: usize = 3 * ORDINALS;
+/// Enough for the ports of that many PD members, stores and fronts.
+const ADDRESSES: usize = 4 * ORDINALS;
 
 pub(super) fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
