@@ -26,7 +26,7 @@ MINIKV := --manifest-path tutorial/minikv/Cargo.toml --locked --target-dir targe
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground check build-tests test test-tutorial test-ecosystem test-etcd test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-long setup-bench bench bench-etcd figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground check build-tests test test-tutorial test-ecosystem test-etcd test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-long setup-bench bench bench-etcd scale-etcd figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
 # A quick release build that optimises the request path and omits `yadkv-bench`.
 playground: rocksdb
@@ -126,6 +126,12 @@ bench-etcd: rocksdb
 	@xtask/scripts/test-tools etcd-suites
 	cargo build --release --package yadkv
 	xtask/scripts/bench-etcd target/release/yadkv target/tools/etcd/bin
+
+# KEYS is the number of keys. The default needs 35 GB in TMPDIR.
+scale-etcd: rocksdb
+	@xtask/scripts/test-tools etcd-suites
+	cargo build --release --package yadkv
+	xtask/scripts/scale-etcd target/release/yadkv target/tools/etcd/bin $(KEYS)
 
 figures: setup-bench
 	@xtask/scripts/test-tools debian

@@ -23,6 +23,7 @@ PROGRAMS = {
     "benchmark": "go.etcd.io/etcd/v3/tools/benchmark",
     "robust": "./robust",
     "handover": "./handover",
+    "bulk": "./bulk",
 }
 
 # Upstream packages get `outside` through a file of their own, which leaves their imports as they are.
