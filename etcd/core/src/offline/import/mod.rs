@@ -38,6 +38,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RESPONSES_MAX: usize = 10_000;
 /// The time after which a watch that lacks a revision which etcd has reported is replaced.
 const WATCH_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The watches in a row that may fail without an event.
+const WATCHES_MAX: usize = 20;
 
 pub struct ImportOptions {
     pub keyspace: String,
@@ -112,6 +114,7 @@ pub async fn import(
             observe,
             target: &mut target,
             watch: source::watch_after(source, through).await?,
+            failed_watches: 0,
             through,
             written_at: runtime.now(),
             writes: 0,
@@ -134,6 +137,7 @@ struct Round<'a> {
     observe: &'a (dyn Fn(Progress) + Sync),
     target: &'a mut Target,
     watch: BoxStream<'static, Result<WatchResponse, Error>>,
+    failed_watches: usize,
     /// All events up to this revision are applied.
     through: Revision,
     /// The time and the number of the events that cannot be expiries.
@@ -203,9 +207,22 @@ impl Round<'_> {
         }
         while self.through < revision {
             if !self.apply_events(WATCH_SILENCE_MAX).await? {
-                self.watch = source::watch_after(self.source, self.through).await?;
+                self.replace_watch(Error::Timeout).await?;
             }
         }
+        Ok(())
+    }
+
+    async fn replace_watch(&mut self, error: Error) -> Result<(), Error> {
+        self.failed_watches += 1;
+        if self.failed_watches >= WATCHES_MAX {
+            return Err(error);
+        }
+        tracing::warn!(%error, "the watch on etcd has failed: starting another");
+        self.runtime.sleep(POLL_INTERVAL).await;
+        // A watch would not report an expired login as an error, whereas this call renews it.
+        source::header(self.source).await?;
+        self.watch = source::watch_after(self.source, self.through).await?;
         Ok(())
     }
 
@@ -231,14 +248,7 @@ impl Round<'_> {
     ) -> Result<(), Interruption> {
         let response = match response.unwrap_or(Err(Error::Stopped)) {
             Ok(response) => response,
-            Err(error) => {
-                tracing::warn!(%error, "the watch on etcd has ended: starting another");
-                self.runtime.sleep(POLL_INTERVAL).await;
-                // This fails if etcd stays away, which bounds the attempts.
-                source::header(self.source).await?;
-                self.watch = source::watch_after(self.source, self.through).await?;
-                return Ok(());
-            }
+            Err(error) => return Ok(self.replace_watch(error).await?),
         };
         if response.compact_revision > 0 {
             return Err(Interruption::Compacted);
@@ -252,6 +262,7 @@ impl Round<'_> {
             let is_put = event.r#type() == EventType::Put;
             let kv = event.kv.unwrap_or_default();
             last = Revision(kv.mod_revision);
+            self.failed_watches = 0;
             if is_put || !self.target.has_lease(&kv.key) {
                 self.written_at = self.runtime.now();
                 self.writes += 1;
