@@ -10,4 +10,4 @@ resources:
 images:
   - name: yadkv
     newName: yadkv
-    newTag: 0.3.0
+    newTag: 0.4.0

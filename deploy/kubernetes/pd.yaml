@@ -132,7 +132,7 @@ spec:
           emptyDir: {}
       initContainers:
         - name: hold
-          image: yadkv:0.3.0
+          image: yadkv:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -187,7 +187,7 @@ spec:
               mountPath: /tmp
       containers:
         - name: pd
-          image: yadkv:0.3.0
+          image: yadkv:0.4.0
           imagePullPolicy: IfNotPresent
           args:
             - pd

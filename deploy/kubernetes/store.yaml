@@ -118,7 +118,7 @@ spec:
           emptyDir: {}
       initContainers:
         - name: hold
-          image: yadkv:0.3.0
+          image: yadkv:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -174,7 +174,7 @@ spec:
             - name: yadkv-location
               mountPath: /run/yadkv
         - name: prepare
-          image: yadkv:0.3.0
+          image: yadkv:0.4.0
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -257,7 +257,7 @@ spec:
               mountPath: /run/yadkv
       containers:
         - name: store
-          image: yadkv:0.3.0
+          image: yadkv:0.4.0
           imagePullPolicy: IfNotPresent
           args:
             - store

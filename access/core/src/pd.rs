@@ -5,11 +5,14 @@
 
 use crate::{Refusal, Requirement, Rights};
 use bytes::Bytes;
+use yadkv_proto::accesspb::Role;
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::backuppb::Job;
 use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::keyspacepb::{KeyspaceMeta, keyspace_meta};
 use yadkv_proto::pdpb::{GcState, RequestHeader};
+use yadkv_proto::space::Space;
 use yadkv_proto::tenant::{self, BARRIER_OWNER};
 use yadkv_proto::ts::Ts;
 
@@ -50,6 +53,8 @@ pub fn need(request: &PdRequest) -> Requirement {
         R::UpdateServiceGcSafePoint(update) if update.service_id == GC_WORKER => {
             Requirement::Client
         }
+        // An etcd front is a client that may write its whole keyspace.
+        R::ReportFront(_) => Requirement::Client,
         // A tenant's own backups and restores need these.
         R::AllocId(_) | R::SaveJob(_) | R::SplitRegions(_) | R::SplitAndScatterRegions(_) => {
             Requirement::Client
@@ -106,6 +111,13 @@ pub fn authorize(rights: &Rights, request: &PdRequest, now_ms: u64) -> Result<()
             rights.has(Requirement::Admin)
         }
         PdRequest::SaveJob(save) => check_job(rights, save.job.as_ref()),
+        PdRequest::ReportFront(report) => {
+            let space = Space {
+                txn: true,
+                keyspace: Some(report.keyspace_id),
+            };
+            rights.check_user_range(Role::Write, space, &KeyRange::default())
+        }
         PdRequest::SplitRegions(request) => split(&request.split_keys),
         PdRequest::SplitAndScatterRegions(request) => split(&request.split_keys),
         PdRequest::LoadKeyspaceById(_) => rights.has(Requirement::Operator),

@@ -21,6 +21,7 @@ pub mod backup;
 pub mod balance;
 pub mod certificate;
 pub mod contention;
+pub mod front;
 pub mod gc;
 pub mod keyspace;
 pub mod member;

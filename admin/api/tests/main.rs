@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use yadkv_admin_api::operator::{OperatorBody, OperatorStatus};
 use yadkv_admin_api::store::StoreState;
 use yadkv_admin_api::{
-    Verbatim, access, backup, balance, contention, gc, keyspace, member, operator, region, replica,
-    rule, server, store, watch,
+    Verbatim, access, backup, balance, contention, front, gc, keyspace, member, operator, region,
+    replica, rule, server, store, watch,
 };
 
 const CURRENT: &str = include_str!("golden/current.txt");
@@ -45,6 +45,7 @@ types! {
     backup: BackupStatus;
     balance: Balance Why;
     contention: Contention;
+    front: Fronts;
     gc: Gc;
     keyspace: CreateBody DeletedKeyspace Keyspace Keyspaces Quota QuotaBody Quotas StateBody;
     member: Member Members Replication V1Owner;

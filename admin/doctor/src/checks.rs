@@ -3,7 +3,7 @@
 use crate::facts::{ClusterFacts, Facts, ServerFacts};
 use crate::finding::{Finding, Level, Report};
 use crate::health::{HealthChecker, RegionProblem};
-use crate::{certificates, problems};
+use crate::{certificates, fronts, problems};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_admin_api::backup::BackupStatus;
@@ -74,6 +74,9 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
         run("backups", &|report| {
             backups(&cluster.backup.clone().unwrap_or_default(), report)
         });
+        if !cluster.fronts.is_empty() {
+            run("fronts", &|report| fronts::check(&cluster.fronts, report));
+        }
     }
     findings
 }

@@ -4,6 +4,7 @@
 use yadkv_admin_api::backup::BackupStatus;
 use yadkv_admin_api::balance::Balance;
 use yadkv_admin_api::certificate::Certificates;
+use yadkv_admin_api::front::Front;
 use yadkv_admin_api::gc::Gc;
 use yadkv_admin_api::region::Region;
 use yadkv_admin_api::server::{Problems, System};
@@ -23,6 +24,7 @@ pub struct ClusterFacts {
     pub balance: Option<Balance>,
     pub gc: Option<Gc>,
     pub backup: Option<BackupStatus>,
+    pub fronts: Vec<Front>,
     /// The names of the paused schedulers.
     pub paused: Vec<String>,
 }

@@ -9,5 +9,6 @@ mod certificates;
 pub mod checks;
 pub mod facts;
 pub mod finding;
+mod fronts;
 pub mod health;
 mod problems;

@@ -159,6 +159,7 @@ async fn unary(channel: Channel, request: PdRequest) -> Result<PdResponse, Failu
         ClaimV1 by placement.claim_v1,
         SetRule by placement.set_rule,
         ShareSettings by placement.share_settings,
+        ReportFront by placement.report_front,
         GetMetadata by placement.get_metadata,
         GetJobs by placement.get_jobs,
         SyncMetadata by placement.sync_metadata,

@@ -90,6 +90,7 @@ with_header!(
     yadkvpb::DeleteKeyspaceResponse;
     yadkvpb::GetMetadataResponse;
     yadkvpb::GetJobsResponse;
+    yadkvpb::ReportFrontResponse;
     yadkvpb::SaveJobResponse;
     yadkvpb::SetScheduleResponse;
     accesspb::ChangeAccessResponse;

@@ -68,9 +68,11 @@ impl Call<'_> {
         // A token of its own keeps the streams from contending for one lock at every poll.
         let stopping = self.stopping.child_token();
         let requires_leader = self.requires_leader;
+        let revocation = self.admission.revocation_of(self.caller);
         let interrupted = async move {
             tokio::select! {
                 () = stopping.cancelled() => Error::Stopped,
+                error = revocation => error,
                 () = front.leader_lost(), if requires_leader => Error::NoLeader,
             }
         };

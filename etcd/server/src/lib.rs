@@ -14,6 +14,7 @@ pub mod metrics;
 mod passwords;
 mod peers;
 mod probes;
+mod reporter;
 mod routing;
 mod secret;
 mod server;

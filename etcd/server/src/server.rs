@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::listener;
 use crate::metrics::Metrics;
 use crate::peers::GrpcPeers;
+use crate::reporter::Reporter;
 use crate::routing::Routes;
 use crate::secret::{NoRandomness, random_secret};
 use crate::unsent::Unsent;
@@ -23,6 +24,7 @@ use yadkv_tls::{LoadError, Protocol, Tls};
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest wait for the batch with which a stopping leader hands over.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKLOG: u32 = 4096;
 
 #[derive(Debug, thiserror::Error)]
@@ -102,10 +104,13 @@ impl Server {
     pub async fn serve(self, client: Client, stop: CancellationToken) -> Result<(), ServerError> {
         let etcd = &self.config.etcd;
         let config = etcd.for_core(self.url.clone(), random_secret()?);
-        let opening = Front::open(config, client, self.runtime);
+        let opening = Front::open(config, client.clone(), self.runtime);
         let Some(front) = stop.run_until_cancelled(opening).await.transpose()? else {
             return Ok(());
         };
+        let mut reporter = Reporter::new(client, front.clone(), self.url.clone());
+        // A revoked certificate must not be served until the first periodic report.
+        stop.run_until_cancelled(reporter.report(false)).await;
         let socket = self
             .socket
             .listen(BACKLOG)
@@ -126,14 +131,14 @@ impl Server {
         let stopping = CancellationToken::new();
         let routes = Routes::new(
             front.clone(),
-            Admission::new(&self.config),
+            Admission::new(&self.config, reporter.revoked()),
             metrics,
             stopping.clone(),
         );
         let unsent = Unsent::new(etcd.unsent.as_u64() as usize);
         let serving = listener::serve(incoming, routes, unsent, stopping.clone());
         let leaving = async {
-            stop.cancelled().await;
+            stop.run_until_cancelled(reporter.run()).await;
             if tokio::time::timeout(RESIGN_TIMEOUT, front.resign())
                 .await
                 .is_err()
@@ -141,6 +146,8 @@ impl Server {
                 tracing::warn!("cannot hand over: another front takes over after its usual delay");
             }
             stopping.cancel();
+            // Without this report, PD shows the front as silent for a while.
+            let _ = tokio::time::timeout(FAREWELL_TIMEOUT, reporter.report(true)).await;
         };
         tokio::select! {
             // A panic ends the process, so the task has no other error.

@@ -201,6 +201,7 @@ async fn call(
     } {
         MakeKeyspace => make_keyspace,
         ShareSettings => share_settings,
+        ReportFront => report_front,
         SetRule => set_rule,
         RemoveRule => remove_rule,
         JoinMember => join_member,

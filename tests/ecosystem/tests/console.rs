@@ -142,7 +142,7 @@ async fn console_shows_cluster_health_and_escapes_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn console_shows_an_idle_map_requests_watches_and_backups() {
+async fn console_shows_an_idle_map_requests_watches_backups_and_fronts() {
     let driver = Driver::start();
     let backups = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&["schedule.balance_leaders=false"]);
@@ -179,7 +179,14 @@ async fn console_shows_an_idle_map_requests_watches_and_backups() {
     })
     .await;
 
+    let fronts = yadkv_test_kit::fronts::Fronts::start(&cluster, 1);
+    wait_for_text(&browser, "#fronts", |text| {
+        text.contains(&fronts.url(0)) && text.contains("leader")
+    })
+    .await;
+
     screenshot(&browser, "busy").await;
+    drop(fronts);
     readers.stop().await;
 
     make_slow_put(&cluster, &raw).await;

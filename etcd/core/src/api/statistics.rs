@@ -1,11 +1,14 @@
-//! The figures from which a server makes its metrics.
+//! The figures from which a server makes its metrics and its reports to PD.
 
 use super::front::Front;
+use crate::error::Result;
 
 #[derive(Clone, Debug)]
 pub struct Statistics {
     pub leads: bool,
     pub has_leader: bool,
+    /// The last known reason why writes through this front fail.
+    pub obstacle: Option<String>,
     /// The number of terms that this front has seen begin.
     pub leader_changes: u64,
     pub members: usize,
@@ -28,15 +31,21 @@ pub struct Statistics {
 }
 
 impl Front {
+    pub async fn keyspace_id(&self) -> Result<u32> {
+        self.node.keyspace_id().await
+    }
+
     pub fn statistics(&self) -> Statistics {
         let node = &self.node;
         let leads = node.flags.lock().is_leading;
         let has_leader = node.has_leader();
+        let obstacle = node.obstacle.lock().clone();
         let state = node.state.read();
         let head = &state.head;
         Statistics {
             leads,
             has_leader,
+            obstacle: obstacle.map(|obstacle| obstacle.reason),
             leader_changes: state.leader_changes,
             members: head.members.len(),
             revision: head.revision.0,

@@ -23,7 +23,9 @@ impl Log {
         let Some(value) = snapshot.get(key.clone()).await? else {
             return Ok(());
         };
-        let stored_key = [&self.stored_prefix().await?[..], &key].concat();
+        // This call takes a key with the prefix that the SDK gives the keyspace's transactional keys.
+        let id = self.keyspace_id().await?.to_be_bytes();
+        let stored_key = [b"x", &id[1..], &key].concat();
         let versions = self.client.admin().versions(stored_key).await?;
         // There is no put while the head's own lock is not resolved yet, and a copy never has a lock.
         let put = versions.writes.iter().find(|one| one.r#type() == Op::Put);
@@ -33,8 +35,7 @@ impl Log {
         Ok(())
     }
 
-    /// Returns the prefix that the SDK gives the keyspace's transactional keys.
-    async fn stored_prefix(&self) -> Result<[u8; 4], LogError> {
+    pub(crate) async fn keyspace_id(&self) -> Result<u32, LogError> {
         let request = |header| {
             let request = LoadKeyspaceRequest {
                 header,
@@ -46,10 +47,7 @@ impl Log {
         let admin = self.client.admin();
         let found = admin.ask::<LoadKeyspaceResponse>("keyspace", request);
         match found.await?.keyspace.and_then(|meta| meta.keyspace) {
-            Some(keyspace_meta::Keyspace::Id(id)) => {
-                let [_, high, middle, low] = id.to_be_bytes();
-                Ok([b'x', high, middle, low])
-            }
+            Some(keyspace_meta::Keyspace::Id(id)) => Ok(id),
             _ => Err(Fatal::Deleted.into()),
         }
     }

@@ -101,6 +101,11 @@ impl Node {
         self.runtime.now().since(applied_at) < NO_LEADER_AFTER
     }
 
+    pub(crate) async fn keyspace_id(&self) -> Result<u32> {
+        let id = self.log.keyspace_id().await;
+        id.map_err(|error| Error::Stores(error.to_string()))
+    }
+
     pub(crate) fn queued_writes(&self) -> usize {
         self.queue.len()
     }

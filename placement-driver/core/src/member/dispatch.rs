@@ -117,6 +117,9 @@ fn dispatch_request(leader: &mut Leader<'_>, request: PdRequest, reply: Reply, d
                 .report(ctx, sender(&request.header), &request.demand);
             read::hold(leader, Call::Pd(request.into(), reply));
         }
+        Pd::ReportFront(request) => reply(Ok(PdResponse::ReportFront(
+            services.fronts.report(ctx, request),
+        ))),
         Pd::ShareSettings(request) => settings::share(ctx, request.settings, reply),
         Pd::SetRule(request) => rules::set(ctx, request, reply),
         Pd::RemoveRule(request) => rules::remove(ctx, request.name, reply),

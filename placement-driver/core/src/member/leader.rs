@@ -20,6 +20,7 @@ use crate::service::call::Call;
 use crate::service::completion::Completion;
 use crate::service::context::Context;
 use crate::service::deadlock::DeadlockDetector;
+use crate::service::fronts::FrontRegistry;
 use crate::service::gc::{GcService, barriers};
 use crate::service::ids::IdService;
 use crate::service::keyspaces::KeyspaceSplitter;
@@ -60,6 +61,7 @@ pub(super) struct Services {
     pub(super) splits: SplitRequests,
     pub(super) keyspaces: KeyspaceSplitter,
     pub(super) quotas: QuotaService,
+    pub(super) fronts: FrontRegistry,
     pub(super) sequences: SequenceSaver,
     pub(super) bootstrapper: Bootstrapper,
     pub(super) decommissioner: Decommissioner,
@@ -107,6 +109,7 @@ impl LeaderState {
                 splits: SplitRequests::default(),
                 keyspaces: KeyspaceSplitter::default(),
                 quotas: QuotaService::default(),
+                fronts: FrontRegistry::default(),
                 sequences: SequenceSaver::new(now.moment),
                 bootstrapper: Bootstrapper::default(),
                 decommissioner: Decommissioner::default(),

@@ -94,6 +94,7 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
     Overview {
         gc: services.gc.overview(ctx),
         backup: backups::overview(&ctx.query()),
+        fronts: services.fronts.overview(ctx),
         cluster_id: ctx.cluster.id().unwrap_or_default(),
         leader: ctx.config.member,
         members: ctx.config.members.clone(),

@@ -16,6 +16,7 @@ pub(crate) mod call;
 pub(crate) mod completion;
 pub(crate) mod context;
 pub mod deadlock;
+pub(crate) mod fronts;
 pub(crate) mod gc;
 pub(crate) mod ids;
 pub(crate) mod jobs;

@@ -69,13 +69,16 @@ macro_rules! handbook {
 }
 
 /// The runbooks by name.
-const RUNBOOKS: [(&str, &str); 14] = handbook![
+const RUNBOOKS: [(&str, &str); 18] = handbook![
     "backup-gap",
     "backup-overdue",
     "backup-stalled",
     "damage",
     "disk-fills-up",
     "disk-hangs",
+    "front-errors",
+    "front-fills-up",
+    "front-without-leader",
     "old-states-kept",
     "pd-leader",
     "range-fenced",
@@ -83,6 +86,7 @@ const RUNBOOKS: [(&str, &str); 14] = handbook![
     "regions-without-leader",
     "slow-disk",
     "store-down",
+    "target-down",
     "writes-refused",
 ];
 

@@ -37,6 +37,7 @@ mod cells;
 mod compat;
 pub(crate) mod console;
 mod forward;
+mod fronts;
 mod gc;
 mod heat_map;
 pub(crate) mod history;
@@ -170,6 +171,7 @@ pub fn routes(http: Http) -> Router {
         .route("/pd/api/v1/v1-owner", get(compat::v1_owner))
         .route("/pd/api/v1/gc", get(gc::show))
         .route("/pd/api/v1/backup", get(backup::show))
+        .route("/pd/api/v1/fronts", get(fronts::show))
         .route("/pd/api/v1/cluster", get(compat::cluster))
         .route("/pd/api/v1/leader", get(compat::leader))
         .route(

@@ -9,12 +9,13 @@
 //!  operators, operator_count,                      running; at most OPERATORS_MAX are listed
 //!  gc,                                             as in /pd/api/v1/gc
 //!  backup,                                         as in /pd/api/v1/backup
+//!  fronts,                                         as in /pd/api/v1/fronts
 //!  waits: [{transaction, waits_for, key, milliseconds}],
 //!  deadlocks: [{seconds_ago, transactions, keys}]}
 //! ```
 
 use super::stores::show_store;
-use super::{Http, KeyFormat, admin, backup, gc, show_member};
+use super::{Http, KeyFormat, admin, backup, fronts, gc, show_member};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -80,6 +81,7 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
         "operators": running.take(OPERATORS_MAX).map(admin::show).collect::<Vec<_>>(),
         "gc": gc::to_json(overview, keys),
         "backup": backup::to_json(overview),
+        "fronts": fronts::to_json(overview).fronts,
         "waits": waits.collect::<Vec<_>>(),
         "deadlocks": deadlocks.collect::<Vec<_>>(),
     })
@@ -147,5 +149,6 @@ fn problems(overview: &Overview) -> Vec<Value> {
     for (what, page) in backup::problems(overview) {
         report(what, page);
     }
+    fronts::problems(overview, report);
     problems
 }

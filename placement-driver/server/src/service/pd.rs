@@ -25,9 +25,10 @@ use yadkv_proto::yadkvpb::{
     Announcement, ClaimV1Request, ClaimV1Response, DeleteKeyspaceRequest, DeleteKeyspaceResponse,
     GetJobsRequest, GetJobsResponse, GetMetadataRequest, GetMetadataResponse, JoinMemberRequest,
     JoinMemberResponse, MakeKeyspaceRequest, MakeKeyspaceResponse, RemoveRuleRequest,
-    RemoveRuleResponse, ReportResolvedRequest, ReportResolvedResponse, ReportWaitsRequest,
-    ReportWaitsResponse, SaveJobRequest, SaveJobResponse, SetRuleRequest, SetRuleResponse,
-    SetScheduleRequest, SetScheduleResponse, ShareSettingsRequest, ShareSettingsResponse,
+    RemoveRuleResponse, ReportFrontRequest, ReportFrontResponse, ReportResolvedRequest,
+    ReportResolvedResponse, ReportWaitsRequest, ReportWaitsResponse, SaveJobRequest,
+    SaveJobResponse, SetRuleRequest, SetRuleResponse, SetScheduleRequest, SetScheduleResponse,
+    ShareSettingsRequest, ShareSettingsResponse,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -300,6 +301,13 @@ impl Keyspace for Service {
 #[tonic::async_trait]
 impl Placement for Service {
     async fn claim_v1(&self, request: Request<ClaimV1Request>) -> RpcResult<ClaimV1Response> {
+        self.dispatcher.unary(request).await
+    }
+
+    async fn report_front(
+        &self,
+        request: Request<ReportFrontRequest>,
+    ) -> RpcResult<ReportFrontResponse> {
         self.dispatcher.unary(request).await
     }
 

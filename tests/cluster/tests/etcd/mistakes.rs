@@ -2,8 +2,10 @@
 
 use super::CLUSTER;
 use super::client::{Etcd, assert_refused};
+use rustix::process::Signal;
 use serde_json::json;
 use tonic::Code;
+use yadkv_test_kit::doctor::Diagnosis;
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::{TIMEOUT, wait_for};
 use yadkv_test_kit::{Cluster, Process, assert_has, eventually, http};
@@ -120,5 +122,38 @@ async fn a_front_names_the_refusal_of_its_keyspace_and_stops_when_that_is_delete
     assert_has(
         &fronts.processes[0].log(),
         &["the keyspace has been deleted"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_names_a_full_index_and_a_dead_front_but_not_a_stopped_one() {
+    let cluster = CLUSTER.get();
+    let mut fronts = Fronts::start_with(&cluster, 3, &["etcd.storage=1MiB"]);
+    Etcd::of(&fronts, 0)
+        .put("key", vec![0; 900 << 10])
+        .await
+        .unwrap();
+    fronts.processes[1].kill();
+    fronts.processes[2].signal(Signal::TERM);
+    assert!(fronts.processes[2].wait(TIMEOUT));
+    let dead = format!(
+        "{} of keyspace {} has not reported",
+        fronts.url(1),
+        fronts.keyspace
+    );
+    let problems = eventually("the doctor misses a front", TIMEOUT, || {
+        Some(Diagnosis::of(&cluster).problems("fronts")).filter(|text| text.contains(&dead))
+    });
+    assert_has(
+        &problems,
+        &[&format!("keyspace {} use 88 %", fronts.keyspace)],
+    );
+    assert!(
+        !problems.contains(&format!(
+            "{} of keyspace {} ",
+            fronts.url(2),
+            fronts.keyspace
+        )),
+        "{problems}"
     );
 }

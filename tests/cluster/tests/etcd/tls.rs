@@ -78,8 +78,19 @@ async fn only_the_named_certificates_are_served() {
         assert_eq!(status, 403);
         assert_has(&reason, &["web pages"]);
     }
+    check_revocation(&cluster, &fronts).await;
     check_users_by_certificate(&cluster, &fronts).await;
     fronts.assert_no_crashes();
+}
+
+/// Fronts refuse a certificate that the cluster has revoked, also on an open stream.
+async fn check_revocation(cluster: &Secured, fronts: &Fronts) {
+    let thief = Etcd::over(cluster.channel("app-stolen", fronts.processes[0].address()));
+    let mut watch = thief.watch(0).await;
+    let [_, cert, _] = cluster.paths("app-stolen");
+    cluster.admin(&format!("access revoke-certificate {cert}"));
+    assert_refused(watch.next().await, Code::PermissionDenied, "revoked");
+    assert_refused(thief.all().await, Code::PermissionDenied, "revoked");
 }
 
 /// The name in a certificate is a user, also for a write that a follower forwards.

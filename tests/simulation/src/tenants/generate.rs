@@ -102,7 +102,7 @@ pub(super) const PD_CALLS: &[Call<PdRequest>] = calls! {
     pdpb::SetGcBarrierRequest, pdpb::DeleteGcBarrierRequest, yadkvpb::GetMetadataRequest,
     yadkvpb::GetJobsRequest, yadkvpb::SaveJobRequest, yadkvpb::SetScheduleRequest,
     recoverypb::SyncMetadataRequest, recoverypb::RemoveLostStoreRequest, yadkvpb::DeleteKeyspaceRequest,
-    accesspb::GetAccessRequest, accesspb::ChangeAccessRequest,
+    accesspb::GetAccessRequest, accesspb::ChangeAccessRequest, yadkvpb::ReportFrontRequest,
 };
 
 /// The values from which one request is made.

@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use hyper::StatusCode;
 use serde::de::DeserializeOwned;
 use std::time::{Duration, SystemTime};
+use yadkv_admin_api::front::Fronts;
 use yadkv_admin_api::server::{Problems, System};
 use yadkv_doctor::facts::{ClusterFacts, Facts, ServerFacts};
 
@@ -52,6 +53,9 @@ async fn cluster(pd: &Endpoints) -> CliResult<ClusterFacts> {
         balance: pd_api::get(pd, "/pd/api/v1/balance").await.ok(),
         gc: pd_api::get(pd, "/pd/api/v1/gc").await.ok(),
         backup: pd_api::get(pd, "/pd/api/v1/backup").await.ok(),
+        fronts: pd_api::get(pd, "/pd/api/v1/fronts")
+            .await
+            .map_or(Vec::new(), |listed: Fronts| listed.fronts),
         paused: pd_api::get(pd, "/pd/api/v1/schedulers?status=paused")
             .await
             .unwrap_or_default(),

@@ -29,6 +29,7 @@ use yadkv_proto::storagepb::{Rule, V1Owner};
 use yadkv_proto::time::Moment;
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::Cycle;
+use yadkv_proto::yadkvpb::FrontStatus;
 
 /// The number of regions per page.
 const REGIONS_MAX: usize = 250;
@@ -161,10 +162,20 @@ pub struct GcOverview {
     pub garbage: u64,
 }
 
+/// An etcd front.
+#[derive(Clone, Debug)]
+pub struct FrontOverview {
+    pub keyspace: String,
+    pub status: FrontStatus,
+    /// The time since its last report.
+    pub silence: Duration,
+}
+
 #[derive(Clone, Debug)]
 pub struct Overview {
     pub gc: GcOverview,
     pub backup: BackupOverview,
+    pub fronts: Vec<FrontOverview>,
     pub cluster_id: ClusterId,
     /// The PD leader, which produced this overview.
     pub leader: PeerId,

@@ -72,6 +72,18 @@ function showStores({ stores, even }, activity) {
   patchChildren(at("stores"), table(names, rows));
 }
 
+function showFronts(fronts) {
+  const rows = fronts.map((front) => {
+    const serves = ["leader", "follower"].includes(front.state);
+    return [
+      front.keyspace, element("span", { class: "keys" }, front.url), element("span", serves ? {} : { class: "bad", title: front.obstacle }, front.state),
+      String(front.revision), count(front.keys), size(front.index_bytes), size(front.value_bytes), percent(front.used), count(front.watchers),
+    ];
+  });
+  at("etcd").hidden = rows.length === 0;
+  patchChildren(at("fronts"), table(["KEYSPACE", "URL", "STATE", "REVISION", "KEYS", "INDEX", "VALUES", "FULL", "WATCHERS"], rows));
+}
+
 function showBackups(backup) {
   const rows = (backup?.windows ?? []).map((one) => {
     const names = [...one.keyspaces, ...(one.v1 ? ["API V1"] : []), ...(one.more_keyspaces > 0 ? [`${one.more_keyspaces} more`] : [])];
@@ -171,6 +183,7 @@ async function poll(number) {
     showStores(cluster, activity ?? { stores: [] });
     if (activity) showActivity(activity);
     showBackups(cluster.backup);
+    showFronts(cluster.fronts ?? []);
     showOperators(cluster);
     showTransactions(cluster);
     if (picture.history) work.show(picture.history);

@@ -1,0 +1,124 @@
+//! Checks the etcd fronts of each keyspace.
+
+use crate::finding::Report;
+use yadkv_admin_api::front::Front;
+
+/// `fronts` are ordered by keyspace.
+pub(crate) fn check(fronts: &[Front], report: &mut Report) -> String {
+    let keyspaces = fronts.chunk_by(|left, right| left.keyspace == right.keyspace);
+    for fronts in keyspaces.clone() {
+        check_keyspace(fronts, report);
+    }
+    format!(
+        "{} etcd fronts serve {} keyspaces",
+        fronts.len(),
+        keyspaces.count()
+    )
+}
+
+fn check_keyspace(fronts: &[Front], report: &mut Report) {
+    let keyspace = &fronts[0].keyspace;
+    for front in fronts.iter().filter(|front| !front.serves()) {
+        // The front has chosen these texts, and must not control the operator's terminal.
+        let name = format!(
+            "the front {} of keyspace {keyspace}",
+            front.url.escape_debug()
+        );
+        if front.state == Front::SILENT {
+            report.warn(
+                format!("{name} has not reported for {} s", front.report_age_s),
+                "Start it again, and read its log. PD forgets it after 10 minutes.",
+            );
+        } else {
+            let reason = front.obstacle.as_ref().unwrap_or(&front.state);
+            report.error(
+                format!("{name} cannot write: {}", reason.escape_debug()),
+                "Check the network from it to the other fronts and the stores, and the keyspace's state and quotas.",
+            );
+        }
+    }
+    let serving = Vec::from_iter(fronts.iter().filter(|front| front.serves()));
+    let Some(first) = serving.first() else {
+        return report.error(
+            format!("no front serves keyspace {keyspace}"),
+            "Its applications are down. Start a front, or remove what the other findings name.",
+        );
+    };
+    if fronts.len() == 1 {
+        report.warn(
+            format!("keyspace {keyspace} has only one front"),
+            "Start another with the same `yadkv etcd` command, so that it can take over.",
+        );
+    }
+    if serving.iter().any(|front| front.version != first.version) {
+        report.warn(
+            format!("the fronts of keyspace {keyspace} run different versions"),
+            "Finish their upgrade.",
+        );
+    }
+    let used = serving.iter().map(|front| front.used).fold(0.0, f64::max);
+    let message = format!(
+        "the fronts of keyspace {keyspace} use {:.0} % of etcd.memory or etcd.storage",
+        100.0 * used
+    );
+    let advice =
+        "At 100 %, puts fail. Delete keys and compact, set etcd.retention, or raise the limit.";
+    if used >= 1.0 {
+        report.error(message, advice);
+    } else if used > Front::USED_MAX {
+        report.warn(message, advice);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_problem_is_named_once() {
+        let front = |state: &str, version: &str, used| Front {
+            keyspace: "shop".into(),
+            url: "http://\x1b[2J".into(),
+            state: state.into(),
+            version: version.into(),
+            used,
+            ..Front::default()
+        };
+        let leader = front(Front::LEADER, "1", 0.1);
+        let cases: [(Vec<Front>, &[&str]); 7] = [
+            (vec![leader.clone(), front(Front::FOLLOWER, "1", 0.1)], &[]),
+            (vec![leader.clone()], &["only one front"]),
+            (
+                vec![leader.clone(), front(Front::FOLLOWER, "2", 0.1)],
+                &["different versions"],
+            ),
+            (
+                vec![leader.clone(), front(Front::FOLLOWER, "1", 0.9)],
+                &["use 90 %"],
+            ),
+            (
+                vec![leader.clone(), front(Front::SILENT, "2", 0.9)],
+                &["has not reported"],
+            ),
+            (
+                vec![leader, front(Front::CUT_OFF, "1", 0.1)],
+                &["cannot write"],
+            ),
+            (
+                vec![front(Front::NO_LEADER, "1", 0.1)],
+                &["cannot write", "no front serves"],
+            ),
+        ];
+        for (fronts, expected) in cases {
+            let mut report = Report::default();
+            check(&fronts, &mut report);
+            assert_eq!(report.0.len(), expected.len(), "{:?}", report.0);
+            for ((_, message, _), text) in report.0.iter().zip(expected) {
+                assert!(
+                    message.contains(text) && !message.contains('\x1b'),
+                    "{message}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Keeps the latest report of each etcd front, for the console and `yadkv ctl doctor`.
+//!
+//! Fronts are clients, and nothing depends on this list. It is not replicated: a new leader has the running fronts again
+//! after one round of reports.
+
+use super::context::Context;
+use super::query::overview::FrontOverview;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use yadkv_proto::accesspb::Mode;
+use yadkv_proto::pdpb::ErrorType;
+use yadkv_proto::time::Moment;
+use yadkv_proto::yadkvpb::{FrontStatus, ReportFrontRequest, ReportFrontResponse};
+
+/// A front that has died is listed for this long.
+const FORGET_AFTER: Duration = Duration::from_secs(600);
+/// A further front replaces the one that has been silent for the longest, so a tenant can displace only its own.
+const FRONTS_PER_KEYSPACE_MAX: usize = 64;
+/// The size of a status's URL, version and obstacle together.
+const TEXT_BYTES_MAX: usize = 1024;
+
+struct Report {
+    status: FrontStatus,
+    at: Moment,
+}
+
+#[derive(Default)]
+pub(crate) struct FrontRegistry {
+    by_keyspace: BTreeMap<u32, Vec<Report>>,
+}
+
+impl FrontRegistry {
+    pub(crate) fn report(
+        &mut self,
+        ctx: &Context<'_>,
+        request: ReportFrontRequest,
+    ) -> ReportFrontResponse {
+        let status = request.status.unwrap_or_default();
+        let text_bytes = status.url.len() + status.version.len() + status.obstacle.len();
+        let is_known = ctx
+            .cluster
+            .keyspaces()
+            .any(|one| one.id == request.keyspace_id);
+        if !is_known || text_bytes > TEXT_BYTES_MAX {
+            let reason = "the keyspace does not exist, or the report is too long";
+            return ReportFrontResponse {
+                header: ctx.query().error(ErrorType::InvalidValue, reason),
+                revoked_certificates: Vec::new(),
+            };
+        }
+        let now = ctx.now.moment;
+        self.by_keyspace.retain(|_, reports| {
+            reports
+                .last()
+                .is_some_and(|last| now.since(last.at) < FORGET_AFTER)
+        });
+        // The reports are in the order of their arrival.
+        let reports = self.by_keyspace.entry(request.keyspace_id).or_default();
+        reports.retain(|report| report.status.url != status.url);
+        if !request.is_stopping {
+            if reports.len() >= FRONTS_PER_KEYSPACE_MAX {
+                reports.remove(0);
+            }
+            reports.push(Report { status, at: now });
+        }
+        let policy = ctx.cluster.policy();
+        let mut revoked_certificates = Vec::new();
+        if policy.mode() == Mode::Enforce {
+            revoked_certificates.clone_from(&policy.revoked);
+        }
+        ReportFrontResponse {
+            header: ctx.query().header(),
+            revoked_certificates,
+        }
+    }
+
+    /// Returns the fronts ordered by keyspace and URL.
+    pub(crate) fn overview(&self, ctx: &Context<'_>) -> Vec<FrontOverview> {
+        let mut fronts = Vec::new();
+        for keyspace in ctx.cluster.keyspaces() {
+            for report in self.by_keyspace.get(&keyspace.id).into_iter().flatten() {
+                fronts.push(FrontOverview {
+                    keyspace: keyspace.name.clone(),
+                    status: report.status.clone(),
+                    silence: ctx.now.moment.since(report.at),
+                });
+            }
+        }
+        fronts.retain(|front| front.silence < FORGET_AFTER);
+        fronts.sort_by(|left, right| {
+            (&left.keyspace, &left.status.url).cmp(&(&right.keyspace, &right.status.url))
+        });
+        fronts
+    }
+}
