@@ -86,7 +86,7 @@ lint-clients:
 	cd tests/ecosystem/clients/python && ruff check --no-cache --exclude walk.py
 	cd tests/ecosystem/etcd/suites && go vet ./...
 	ruff check --no-cache tests/ecosystem/etcd tests/ecosystem/clients/etcd
-	shellcheck tests/ecosystem/etcd/recordings/commands.sh
+	shellcheck tests/ecosystem/etcd/recordings/commands.sh xtask/scripts/scale-etcd
 
 # `--all-targets` leaves the ecosystem tests out, even if they are named beside it.
 lint-rust: rocksdb

@@ -26,8 +26,8 @@ fn check_keyspace(fronts: &[Front], report: &mut Report) {
         );
         if front.state == Front::SILENT {
             report.warn(
-                format!("{name} has not reported for {} s", front.report_age_s),
-                "Start it again, and read its log. PD forgets it after 10 minutes.",
+                format!("{name} has stopped, or has not reported for {} s", front.report_age_s),
+                "Read its log. It must be running, reach PD, and have the role write on the keyspace. PD forgets it after 10 minutes.",
             );
         } else {
             let reason = front.obstacle.as_ref().unwrap_or(&front.state);
@@ -41,7 +41,7 @@ fn check_keyspace(fronts: &[Front], report: &mut Report) {
     let Some(first) = serving.first() else {
         return report.error(
             format!("no front serves keyspace {keyspace}"),
-            "Its applications are down. Start a front, or remove what the other findings name.",
+            "Its applications cannot write. Start a front, or remove what the other findings name.",
         );
     };
     if fronts.len() == 1 {

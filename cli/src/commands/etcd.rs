@@ -90,10 +90,15 @@ impl Keyspace {
         let is_anonymous = cause.to_string() == Error::UserEmpty.to_string();
         let advice = if is_anonymous || cause.code() == Code::PERMISSION_DENIED {
             "Name a user with the role root in --from-user"
+        } else if cause.code() == Code::UNAVAILABLE {
+            // A server that wants a certificate may close the connection before its alert is read.
+            "Check that etcd runs there, and whether it needs --from-tls-ca, or --from-tls-cert and --from-tls-key"
         } else {
             "Check the --from flags, and run the import again"
         };
-        CliError(format!("{error}. {advice}"))
+        // The TLS errors name the flags for the cluster.
+        let reason = error.to_string().replace("--tls-", "--from-tls-");
+        CliError(format!("{reason}. {advice}"))
     }
 }
 
@@ -180,6 +185,7 @@ async fn import(
         keyspace: keyspace.name.clone(),
         quiet_time: args.quiet_time,
         login: None,
+        has_tls: keyspace.pd.files.is_some(),
         secret: random_secret().context("import")?,
     };
     if let Some(login) = login {
@@ -269,6 +275,9 @@ fn summary(keyspace: &str, imported: &Imported) -> Output {
             "{} users have no password, because etcd does not reveal them: set those with `etcdctl user passwd`.",
             imported.users_without_password
         ));
+    }
+    if imported.is_auth_enabled && imported.users_without_password == imported.users {
+        lines.push("Only a certificate whose user has the role root can do that. Unless the fronts trust one, repeat the import with --from-user.".into());
     }
     lines.push("Later writes to etcd are NOT copied. If its applications still run, stop them and repeat the import before any front starts.".into());
     Output::both(vec![row], lines)

@@ -10,9 +10,10 @@ use crate::tls::{self, TlsArgs};
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
-use yadkv_client::{Client, Error, TlsFiles};
+use yadkv_client::{Api, Client, Error, Options, TlsFiles};
 use yadkv_etcd::Server;
 use yadkv_etcd::config::Config;
+use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
 
 /// The pause between attempts to reach the cluster, which may start after the front.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -72,7 +73,7 @@ pub(crate) async fn run(args: EtcdArgs) -> CliResult {
     ended.unwrap_or(Ok(()))
 }
 
-/// Waits for the cluster, and creates the keyspace if it does not exist.
+/// Waits for the cluster, and creates the keyspace if it has never existed.
 async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
     let mut creations = 0;
     let mut last_failure: Option<CliError> = None;
@@ -92,7 +93,20 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
                     continue;
                 }
                 creations += 1;
-                last_failure = new_keyspace::create(&endpoints(config)?, &name).await.err();
+                // A supervisor restarts the fronts of a deleted keyspace, which must not come back empty and open.
+                match was_deleted(config, &name).await {
+                    Ok(false) => {
+                        last_failure = new_keyspace::create(&endpoints(config)?, &name).await.err();
+                    }
+                    Ok(true) => {
+                        return Err(CliError(format!(
+                            "it has been deleted: restore it, or run `yadkv ctl keyspace create {name}` to start without keys and users"
+                        )));
+                    }
+                    Err(failure) => {
+                        last_failure = Some(failure);
+                    }
+                }
             }
             Err(error @ Error::Unavailable { .. }) => {
                 tracing::warn!(%error, pd = config.etcd.pd.join(","), "waiting for PD");
@@ -101,6 +115,28 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
             Err(error) => return Err(CliError(error.to_string())),
         }
     }
+}
+
+async fn was_deleted(config: &Config, name: &str) -> CliResult<bool> {
+    let options = Options {
+        api: Api::V1,
+        ..Options::default()
+    };
+    let admin = endpoints(config)?
+        .connect_without_probe(options)
+        .await?
+        .admin();
+    let found = admin
+        .ask::<GetMetadataResponse>("keyspaces", |header| GetMetadataRequest { header }.into());
+    let metadata = found
+        .await
+        .context("deleted keyspaces")?
+        .metadata
+        .unwrap_or_default();
+    Ok(metadata
+        .deleted
+        .iter()
+        .any(|keyspace| keyspace.name == name))
 }
 
 pub(crate) fn endpoints(config: &Config) -> CliResult<Endpoints> {

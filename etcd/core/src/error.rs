@@ -240,9 +240,7 @@ pub enum Fatal {
         "this front has been cut off for too long to tell whether the log was restored: restart it"
     )]
     TooFarBehind,
-    #[error(
-        "the keyspace has been deleted: stop its fronts, or restart them to create an empty one"
-    )]
+    #[error("the keyspace has been deleted: stop its fronts, or create or restore it again")]
     Deleted,
     #[error("{0}")]
     Refused(String),

@@ -146,14 +146,18 @@ impl Server {
                 tracing::warn!("cannot hand over: another front takes over after its usual delay");
             }
             stopping.cancel();
-            // Without this report, PD shows the front as silent for a while.
-            let _ = tokio::time::timeout(FAREWELL_TIMEOUT, reporter.report(true)).await;
         };
-        tokio::select! {
+        let ended = tokio::select! {
             // A panic ends the process, so the task has no other error.
             Ok(fatal) = AbortOnDropHandle::new(running) => Err(fatal.into()),
             _ = async { tokio::join!(serving, leaving) } => Ok(()),
+        };
+        // After a fatal error the process must end at once, because its open connections would still be served.
+        if ended.is_ok() {
+            // Without this report, PD shows the front as silent for a while.
+            let _ = tokio::time::timeout(FAREWELL_TIMEOUT, reporter.report(true)).await;
         }
+        ended
     }
 }
 

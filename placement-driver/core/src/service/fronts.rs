@@ -21,6 +21,7 @@ const TEXT_BYTES_MAX: usize = 1024;
 
 struct Report {
     status: FrontStatus,
+    has_stopped: bool,
     at: Moment,
 }
 
@@ -56,12 +57,17 @@ impl FrontRegistry {
         });
         // The reports are in the order of their arrival.
         let reports = self.by_keyspace.entry(request.keyspace_id).or_default();
-        reports.retain(|report| report.status.url != status.url);
-        if !request.is_stopping {
+        reports.retain(|report| report.status.url != status.url && !report.has_stopped);
+        // The last front stays listed when it stops, because its applications are then down.
+        if !request.is_stopping || reports.is_empty() {
             if reports.len() >= FRONTS_PER_KEYSPACE_MAX {
                 reports.remove(0);
             }
-            reports.push(Report { status, at: now });
+            reports.push(Report {
+                status,
+                has_stopped: request.is_stopping,
+                at: now,
+            });
         }
         let policy = ctx.cluster.policy();
         let mut revoked_certificates = Vec::new();
@@ -82,6 +88,7 @@ impl FrontRegistry {
                 fronts.push(FrontOverview {
                     keyspace: keyspace.name.clone(),
                     status: report.status.clone(),
+                    has_stopped: report.has_stopped,
                     silence: ctx.now.moment.since(report.at),
                 });
             }

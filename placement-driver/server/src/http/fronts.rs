@@ -31,7 +31,7 @@ fn share(used: u64, limit: u64) -> f64 {
 
 fn front(front: &FrontOverview) -> Front {
     let status = &front.status;
-    let state = if front.silence > SILENCE_MAX {
+    let state = if front.has_stopped || front.silence > SILENCE_MAX {
         Front::SILENT
     } else if !status.has_leader {
         Front::NO_LEADER
@@ -68,7 +68,10 @@ pub(super) fn problems(overview: &Overview, mut report: impl FnMut(String, &str)
         );
         match front.state.as_str() {
             Front::SILENT => report(
-                format!("{name} has not reported for {} s", front.report_age_s),
+                format!(
+                    "{name} has stopped, or has not reported for {} s",
+                    front.report_age_s
+                ),
                 "target-down",
             ),
             Front::NO_LEADER => report(format!("{name} has no leader"), "front-without-leader"),

@@ -123,6 +123,10 @@ async fn a_front_names_the_refusal_of_its_keyspace_and_stops_when_that_is_delete
         &fronts.processes[0].log(),
         &["the keyspace has been deleted"],
     );
+    // A supervisor's restart must not serve an empty keyspace in its place.
+    fronts.processes[0].start();
+    assert!(!fronts.processes[0].wait(TIMEOUT));
+    assert_has(&fronts.processes[0].log(), &["yadkv ctl keyspace create"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +141,7 @@ async fn the_doctor_names_a_full_index_and_a_dead_front_but_not_a_stopped_one() 
     fronts.processes[2].signal(Signal::TERM);
     assert!(fronts.processes[2].wait(TIMEOUT));
     let dead = format!(
-        "{} of keyspace {} has not reported",
+        "{} of keyspace {} has stopped, or has not reported",
         fronts.url(1),
         fronts.keyspace
     );
@@ -156,4 +160,16 @@ async fn the_doctor_names_a_full_index_and_a_dead_front_but_not_a_stopped_one() 
         )),
         "{problems}"
     );
+
+    // The last front is missed even after a graceful stop.
+    let mut only = Fronts::start(&cluster, 1);
+    only.processes[0].signal(Signal::TERM);
+    assert!(only.processes[0].wait(TIMEOUT));
+    let outage = format!("no front serves keyspace {}\"", only.keyspace);
+    eventually("the doctor reports the outage", TIMEOUT, || {
+        Diagnosis::of(&cluster)
+            .problems("fronts")
+            .contains(&outage)
+            .then_some(())
+    });
 }

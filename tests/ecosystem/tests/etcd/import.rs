@@ -6,7 +6,7 @@ use crate::support::daemon::Daemon;
 use serde_json::{Value, json};
 use std::process::Command;
 use yadkv_test_kit::backup::{command, fails, json as run_json};
-use yadkv_test_kit::certificates::Certificates;
+use yadkv_test_kit::certificates::{Certificates, NODE};
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::{Cluster, assert_has, eventually, free_addresses, outcome, tools};
@@ -127,7 +127,7 @@ fn import_in_several_attempts(etcd: Command, keyspace: &str) {
     let expected = all_keys(&front);
     fails(&cluster, &import, "stop it first");
     fronts.processes[0].kill();
-    fails(&cluster, &import, "fronts have served data");
+    fails(&cluster, &import, "has used it");
     fronts.processes[0].start();
     fronts.wait_until_healthy();
     assert!(all_keys(&front) == expected);
@@ -153,6 +153,8 @@ fn import_users(etcd: Command, keyspace: &str) {
         source.url
     );
     fails(&cluster, &import, "--from-user");
+    // It has copied nothing, but the applications must not get an empty and open store either.
+    assert!(!start_front(&cluster, keyspace).processes[0].wait(TIMEOUT));
     let import_as = |user: &str, password: &str| {
         let mut import = command(&cluster.pd(), &format!("{import} --from-user {user}"));
         outcome(
@@ -218,6 +220,7 @@ fn an_import_uses_tls_and_explains_what_it_cannot_copy() {
         format!("--cert-file={folder}/server.pem"),
         format!("--key-file={folder}/server-key.pem"),
         format!("--trusted-ca-file={folder}/ca.pem"),
+        "--client-cert-auth".into(),
     ]);
     let source = Source::start(etcd, &[format!("https://{secured}")]);
     let import =
@@ -228,6 +231,9 @@ fn an_import_uses_tls_and_explains_what_it_cannot_copy() {
         &import(&format!("https://{secured}")),
         "--from-tls-ca",
     );
+
+    let anonymous = import(&format!("https://{secured} --from-tls-ca {folder}/ca.pem"));
+    fails(&cluster, &anonymous, "--from-tls-cert");
 
     let long = "k".repeat(8001);
     etcdctl(&source.url, &format!("put {long} 1")).unwrap();
@@ -241,4 +247,33 @@ fn an_import_uses_tls_and_explains_what_it_cannot_copy() {
 
     let other = Source::start(tools::command("kube-etcd"), &[]);
     fails(&cluster, &import(&other.url), "another etcd cluster");
+    fails(&cluster, &import(&format!("http://{closed}")), closed);
+
+    // The certificate's user would have no way in on fronts without TLS.
+    etcdctl(&source.url, "user add root:secret").unwrap();
+    etcdctl(&source.url, &format!("user add {NODE}:secret")).unwrap();
+    etcdctl(&source.url, "user grant-role root root").unwrap();
+    etcdctl(&source.url, &format!("user grant-role {NODE} root")).unwrap();
+    etcdctl(&source.url, "auth enable").unwrap();
+    fails(&cluster, &over_tls, "nobody could log in");
+
+    // None of these failures has harmed the complete import.
+    let backup = "--local --keyspace over-tls";
+    run_json(
+        &cluster,
+        &format!("backup create {backup} --to {folder}/backup"),
+    );
+    let fronts = start_front(&cluster, "over-tls");
+    fronts.wait_until_healthy();
+    assert_eq!(etcdctl(&fronts.url(0), "get key").unwrap(), "key\n1\n");
+
+    run_json(
+        &cluster,
+        &format!("restore {backup} --from {folder}/backup --into restored"),
+    );
+    fails(
+        &cluster,
+        &over_tls.replace("over-tls", "restored"),
+        "name a new keyspace",
+    );
 }

@@ -46,6 +46,8 @@ pub struct ImportOptions {
     /// The time without a write after which the applications count as stopped.
     pub quiet_time: Duration,
     pub login: Option<SourceLogin>,
+    /// Whether the cluster has TLS, so that its fronts can know users by their certificates.
+    pub has_tls: bool,
     /// Random bytes, which become the secret of a new log.
     pub secret: [u8; 32],
 }
@@ -101,10 +103,15 @@ pub async fn import(
     options: &ImportOptions,
     observe: &(dyn Fn(Progress) + Sync),
 ) -> Result<Imported, CommandError> {
-    // A wrong address or password is reported before anything is written.
+    let mut target = Target::open(runtime, client, options).await?;
+    // A wrong address or password is reported before any key is copied.
     let header = source::header(source).await?;
-    users::read(source, None).await?;
-    let mut target = Target::open(runtime, client, options, &header).await?;
+    let is_enabled = users::read(source, None).await?.is_enabled;
+    if is_enabled && options.login.is_none() && !options.has_tls {
+        let reason = "etcd has authentication enabled, and without TLS nobody could log in to the fronts: add --from-user, whose password is then kept";
+        return Err(CommandError::Refused(reason.into()));
+    }
+    target.begin(&header).await?;
     loop {
         let through = Revision(source::header(source).await?.revision);
         let mut round = Round {

@@ -4,6 +4,7 @@ use super::source::Page;
 use super::users::Users;
 use super::{ImportOptions, Imported};
 use crate::auth::Policy;
+use crate::error::Fatal;
 use crate::ids::{LeaseId, Position, Revision, Term};
 use crate::index::{Index, Version, checksum};
 use crate::limits::{KEY_BYTES_MAX, LEASE_TTL_MIN};
@@ -24,6 +25,8 @@ use yadkv_proto::ts::Ts;
 /// A batch is committed once it reaches either limit, with which it still takes one phase.
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_ROWS: usize = 4096;
+/// The source of an import that has not reached its etcd yet.
+const UNKNOWN_SOURCE: u64 = 0;
 
 #[derive(Clone, Copy)]
 struct Grant {
@@ -62,33 +65,28 @@ fn put_of(kv: &KeyValue) -> Put {
 }
 
 impl Target {
-    /// Loads what an earlier import has written, and marks the log so that fronts refuse it.
+    /// Loads what an earlier import has written. Fronts refuse a new log from here on, even if etcd is never reached.
     pub(super) async fn open(
         runtime: &dyn Runtime,
         client: Client,
         options: &ImportOptions,
-        source: &ResponseHeader,
     ) -> Result<Self, CommandError> {
-        const USED: &str =
-            "fronts have served data from it, which an import would replace: name a new keyspace";
+        const USED: &str = "a front or `advance` has used it, and an import would replace its data: name a new keyspace";
         let log = Log::new(client, &options.keyspace);
         log.create(Secret(options.secret)).await?;
         let last = idle_head(runtime, &log).await?;
         if last.import.is_none() && last.revision > Revision::FIRST {
             return refuse(USED);
         }
-        if last
-            .import
-            .is_some_and(|one| one.source != source.cluster_id)
-        {
-            return refuse("it has an import from another etcd cluster: name a new keyspace");
-        }
-        // The last import has ended one revision above etcd's.
-        if last.revision > Revision(source.revision).next() {
-            return refuse("etcd's revision is below that of the last import: name a new keyspace");
-        }
         let timestamp = log.now().await.map_err(LogError::from)?;
-        log.check_original(last.key, timestamp).await?;
+        match log.check_original(last.key, timestamp).await {
+            Err(LogError::Fatal(Fatal::RolledBack)) => {
+                return refuse(
+                    "it was restored from a backup, so an import cannot go on there: name a new keyspace",
+                );
+            }
+            checked => checked?,
+        }
         let mut keys = BTreeMap::new();
         let mut grants = BTreeMap::new();
         let mut policy = Policy::default();
@@ -117,10 +115,10 @@ impl Target {
         let mut next = last
             .clone()
             .taken_over(Term(timestamp.version()), None, last.capacity);
-        next.import = Some(Import {
-            source: source.cluster_id,
+        next.import = Some(last.import.unwrap_or(Import {
+            source: UNKNOWN_SOURCE,
             is_complete: false,
-        });
+        }));
         let mut target = Self {
             log,
             last,
@@ -133,8 +131,28 @@ impl Target {
             replaced: Vec::new(),
             bytes: 0,
         };
-        target.commit().await?;
+        // A complete import stays usable until `begin`, so that repeating it after etcd is gone does no harm.
+        if target.last.import.is_none() {
+            target.commit().await?;
+        }
         Ok(target)
+    }
+
+    /// Binds the log to an etcd, and closes it to fronts.
+    pub(super) async fn begin(&mut self, source: &ResponseHeader) -> Result<(), CommandError> {
+        let earlier = self.last.import.map_or(UNKNOWN_SOURCE, |one| one.source);
+        if earlier != UNKNOWN_SOURCE && earlier != source.cluster_id {
+            return refuse("it has an import from another etcd cluster: name a new keyspace");
+        }
+        // The last import has ended one revision above etcd's.
+        if self.last.revision > Revision(source.revision).next() {
+            return refuse("etcd's revision is below that of the last import: name a new keyspace");
+        }
+        self.next.import = Some(Import {
+            source: source.cluster_id,
+            is_complete: false,
+        });
+        self.commit().await
     }
 
     pub(super) fn len(&self) -> usize {

@@ -19,7 +19,7 @@ pub struct SourceLogin {
 }
 
 pub(super) struct Users {
-    is_enabled: bool,
+    pub(super) is_enabled: bool,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
 }

@@ -167,6 +167,7 @@ pub struct GcOverview {
 pub struct FrontOverview {
     pub keyspace: String,
     pub status: FrontStatus,
+    pub has_stopped: bool,
     /// The time since its last report.
     pub silence: Duration,
 }
