@@ -66,6 +66,7 @@ impl Reporter {
                     "cannot report to PD, or learn of revoked certificates"
                 );
             }
+            // The first failure is logged, and a PD of an earlier release would repeat it every few seconds.
             Err(_) => {}
         }
     }
