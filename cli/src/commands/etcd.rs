@@ -1,15 +1,19 @@
 //! `yadkv etcd import` and `yadkv etcd advance`, which prepare a keyspace for its fronts.
 
+use crate::connection::http::{QUOTAS, request_json};
 use crate::connection::{Endpoints, new_keyspace};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::notice;
 use crate::table::{Output, bytes};
 use clap::{Args, Subcommand};
+use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
+use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::keyspace::{Quota, Quotas};
 use yadkv_client::grpc::GrpcRuntime;
 use yadkv_client::{Api, Client};
 use yadkv_etcd::source::GrpcSource;
@@ -72,15 +76,22 @@ impl Keyspace {
         self.pd.connect(Api::V2 { keyspace }).await
     }
 
-    async fn connect_or_create(&self) -> CliResult<Client> {
-        let unknown = yadkv_client::Error::UnknownKeyspace(self.name.clone()).to_string();
-        match self.connect().await {
-            Err(CliError(reason)) if reason.ends_with(&unknown) => {
-                new_keyspace::create(&self.pd, &self.name).await?;
-                self.connect().await
-            }
-            connected => connected,
+    /// Creates the keyspace if it does not exist. Returns its storage quota, if it has one.
+    async fn prepare(&self) -> CliResult<Option<u64>> {
+        let found = self.pd.metadata().await?;
+        let keyspaces = found.metadata.unwrap_or_default().keyspaces;
+        let Some(keyspace) = keyspaces.iter().find(|one| one.name == self.name) else {
+            new_keyspace::create(&self.pd, &self.name).await?;
+            return Ok(None);
+        };
+        if let Some(quota) = found.quotas.iter().find(|one| one.keyspace == keyspace.id) {
+            return Ok(Some(quota.storage_bytes).filter(|limit| *limit != 0));
         }
+        // The metadata has no quotas for an admin. Only a tenant is refused here, and its keyspace then has none.
+        let listed = request_json::<Quotas>(&self.pd, Method::GET, QUOTAS, None).await;
+        let quotas = listed.map_or(Vec::new(), |listed| listed.quotas);
+        let is_own = |quota: &&Verbatim<Quota>| quota.keyspace.as_ref() == Some(&self.name);
+        Ok(quotas.iter().find(is_own).and_then(|quota| quota.storage))
     }
 
     fn failure(&self, error: CommandError) -> CliError {
@@ -186,6 +197,7 @@ async fn import(
         quiet_time: args.quiet_time,
         login: None,
         has_tls: keyspace.pd.files.is_some(),
+        storage_quota: keyspace.prepare().await?,
         secret: random_secret().context("import")?,
     };
     if let Some(login) = login {
@@ -197,7 +209,7 @@ async fn import(
                 .context("import")?,
         });
     }
-    let client = keyspace.connect_or_create().await?;
+    let client = keyspace.connect().await?;
     let display = Display::new(args.quiet_time);
     let observe = |progress| display.show(progress);
     let imported = offline::import(runtime, client, &source, &options, &observe).await;

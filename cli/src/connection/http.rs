@@ -20,6 +20,7 @@ use yadkv_tls::error_text;
 use yadkv_util::host_and_port;
 
 pub(crate) const KEYSPACES: &str = "/pd/api/v2/keyspaces";
+pub(crate) const QUOTAS: &str = "/pd/api/v1/quotas";
 
 /// The response of a member that knows no leader to forward to.
 const NO_LEADER: &str = "not leader";

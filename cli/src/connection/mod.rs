@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use yadkv_client::{Api, Client, Options, TlsFiles};
+use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
 use yadkv_tls::Tls;
 
 use crate::error::{CliResult, Context};
@@ -99,6 +100,13 @@ impl Endpoints {
         };
         let connected = Client::connect(self.list(), options).await;
         connected.context(self.named())
+    }
+
+    /// Returns what the caller may know of the keyspaces. It needs no keyspace of its own.
+    pub(crate) async fn metadata(&self) -> CliResult<GetMetadataResponse> {
+        let admin = self.connect(Api::V1).await?.admin();
+        let found = admin.ask("keyspaces", |header| GetMetadataRequest { header }.into());
+        found.await.context(self.named())
     }
 
     fn named(&self) -> String {

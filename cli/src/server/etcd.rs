@@ -10,10 +10,9 @@ use crate::tls::{self, TlsArgs};
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
-use yadkv_client::{Api, Client, Error, Options, TlsFiles};
+use yadkv_client::{Client, Error, TlsFiles};
 use yadkv_etcd::Server;
 use yadkv_etcd::config::Config;
-use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
 
 /// The pause between attempts to reach the cluster, which may start after the front.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -118,25 +117,9 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
 }
 
 async fn was_deleted(config: &Config, name: &str) -> CliResult<bool> {
-    let options = Options {
-        api: Api::V1,
-        ..Options::default()
-    };
-    let admin = endpoints(config)?
-        .connect_without_probe(options)
-        .await?
-        .admin();
-    let found = admin
-        .ask::<GetMetadataResponse>("keyspaces", |header| GetMetadataRequest { header }.into());
-    let metadata = found
-        .await
-        .context("deleted keyspaces")?
-        .metadata
-        .unwrap_or_default();
-    Ok(metadata
-        .deleted
-        .iter()
-        .any(|keyspace| keyspace.name == name))
+    let found = endpoints(config)?.metadata().await?;
+    let deleted = found.metadata.unwrap_or_default().deleted;
+    Ok(deleted.iter().any(|keyspace| keyspace.name == name))
 }
 
 pub(crate) fn endpoints(config: &Config) -> CliResult<Endpoints> {

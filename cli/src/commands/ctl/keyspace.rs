@@ -3,7 +3,7 @@
 
 use super::pd_api::{self, encoded};
 use super::propagation;
-use crate::connection::http::KEYSPACES;
+use crate::connection::http::{KEYSPACES, QUOTAS};
 use crate::connection::new_keyspace;
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
@@ -15,8 +15,6 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::keyspace::{DeletedKeyspace, Keyspace, Quota, QuotaBody, Quotas, StateBody};
-
-const QUOTAS: &str = "/pd/api/v1/quotas";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyspaceAction {

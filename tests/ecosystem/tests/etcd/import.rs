@@ -206,6 +206,28 @@ fn import_users(etcd: Command, keyspace: &str) {
 }
 
 #[test]
+fn an_import_fails_above_the_storage_quota_and_goes_on_once_that_is_raised() {
+    let cluster = CLUSTER.get();
+    let source = Source::start(tools::command("kube-etcd"), &[]);
+    put_many(&source, 'd', 3, 1 << 20);
+    let set_quota = |size: &str| {
+        let line = format!("ctl keyspace quota limited --storage {size}");
+        cluster.command(&line).unwrap();
+    };
+    cluster.command("ctl keyspace create limited").unwrap();
+    let import = format!(
+        "etcd import --keyspace limited --from {} --quiet-time 0s",
+        source.url
+    );
+    set_quota("2MiB");
+    fails(&cluster, &import, "storage quota of 2097152 bytes");
+    assert!(!start_front(&cluster, "limited").processes[0].wait(TIMEOUT));
+
+    set_quota("1GiB");
+    assert_eq!(run_json(&cluster, &import)[0]["keys"], 3);
+}
+
+#[test]
 fn an_import_uses_tls_and_explains_what_it_cannot_copy() {
     let cluster = CLUSTER.get();
     let folder = tempfile::TempDir::new().unwrap();

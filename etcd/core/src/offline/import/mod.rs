@@ -48,6 +48,8 @@ pub struct ImportOptions {
     pub login: Option<SourceLogin>,
     /// Whether the cluster has TLS, so that its fronts can know users by their certificates.
     pub has_tls: bool,
+    /// The keyspace's limit in bytes, if it has one.
+    pub storage_quota: Option<u64>,
     /// Random bytes, which become the secret of a new log.
     pub secret: [u8; 32],
 }

@@ -45,6 +45,9 @@ pub(super) struct Target {
     policy: Policy,
     /// The XOR of the checksums of the keys and leases.
     digest: u64,
+    /// The size of all keys and values, and the limit on it.
+    stored_bytes: u64,
+    storage_quota: Option<u64>,
     rows: Vec<Written>,
     replaced: Vec<Bytes>,
     bytes: usize,
@@ -62,6 +65,10 @@ fn put_of(kv: &KeyValue) -> Put {
         lease: LeaseId(kv.lease),
         size: kv.value.len() as u32,
     }
+}
+
+fn size_of_put(key: &[u8], put: &Put) -> u64 {
+    key.len() as u64 + u64::from(put.size)
 }
 
 impl Target {
@@ -91,11 +98,13 @@ impl Target {
         let mut grants = BTreeMap::new();
         let mut policy = Policy::default();
         let mut digest = 0;
+        let mut stored_bytes = 0;
         let mut has_rows = false;
         let scan = log.scan(timestamp, last.key, |Row { position, record }| {
             has_rows = true;
             match record {
                 Record::Put { key, put } => {
+                    stored_bytes += size_of_put(&key, &put);
                     keys.insert(key[..].into(), Version { position, put });
                     digest ^= checksum(position);
                 }
@@ -127,6 +136,8 @@ impl Target {
             grants,
             policy,
             digest,
+            stored_bytes,
+            storage_quota: options.storage_quota,
             rows: Vec::new(),
             replaced: Vec::new(),
             bytes: 0,
@@ -198,12 +209,24 @@ impl Target {
         }
         // Both rows are in one batch, so that an interrupted import never finds two of a key.
         self.stage_deletion(&kv.key);
+        self.stored_bytes += size_of_put(&kv.key, &put);
+        self.check_quota()?;
         let key = kv.key.clone();
         let position = self.stage(Record::Put { key, put }, kv.value);
         self.digest ^= checksum(position);
         self.keys
             .insert(kv.key[..].into(), Version { position, put });
         self.commit_if_full().await
+    }
+
+    /// The stores enforce a quota only a minute later, by when the fronts would have started, and would lose their leader.
+    fn check_quota(&self) -> Result<(), CommandError> {
+        match self.storage_quota {
+            Some(quota) if self.stored_bytes > quota => refuse(format!(
+                "etcd has more data than its storage quota of {quota} bytes: have an admin raise or remove that with `yadkv ctl keyspace quota`, and run the import again"
+            )),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn delete(&mut self, key: &[u8]) -> Result<(), CommandError> {
@@ -228,6 +251,8 @@ impl Target {
         leases: BTreeMap<LeaseId, i64>,
         users: Users,
     ) -> Result<Imported, CommandError> {
+        // An earlier import may have copied everything before the quota was set.
+        self.check_quota()?;
         self.replace_leases(leases).await?;
         for kind in users.into_changes(&self.policy) {
             let record = AuthRecord {
@@ -326,6 +351,7 @@ impl Target {
     fn stage_deletion(&mut self, key: &[u8]) {
         if let Some(old) = self.keys.remove(key) {
             self.digest ^= checksum(old.position);
+            self.stored_bytes -= size_of_put(key, &old.put);
             self.bytes += key.len();
             self.replaced
                 .push(RowKey::of_put(old.position, &old.put, key));
