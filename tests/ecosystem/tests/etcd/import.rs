@@ -5,6 +5,7 @@ use super::{CLUSTER, built};
 use crate::support::daemon::Daemon;
 use serde_json::{Value, json};
 use std::process::Command;
+use yadkv_test_kit::access::Secured;
 use yadkv_test_kit::backup::{command, fails, json as run_json};
 use yadkv_test_kit::certificates::{Certificates, NODE};
 use yadkv_test_kit::fronts::Fronts;
@@ -225,6 +226,30 @@ fn an_import_fails_above_the_storage_quota_and_goes_on_once_that_is_raised() {
 
     set_quota("1GiB");
     assert_eq!(run_json(&cluster, &import)[0]["keys"], 3);
+}
+
+#[test]
+fn a_tenant_imports_only_into_its_own_keyspace_and_within_its_quota() {
+    let cluster = Secured::start(
+        &[],
+        &[
+            "keyspace create own",
+            "keyspace create foreign",
+            "keyspace quota own --storage 2MiB",
+            "access grant front write --keyspace own",
+        ],
+    );
+    let source = Source::start(tools::command("kube-etcd"), &[]);
+    put_many(&source, 'd', 3, 1 << 20);
+    let import = |keyspace: &str| {
+        let from = &source.url;
+        let line = format!("etcd import --keyspace {keyspace} --from {from} --quiet-time 0s");
+        cluster.run_as("front", &line)
+    };
+    assert_has(&import("foreign").unwrap_err(), &["front", "admin"]);
+    assert_has(&import("own").unwrap_err(), &["storage quota of 2097152"]);
+    cluster.admin("keyspace quota own --storage 0");
+    assert_has(&import("own").unwrap(), &["3 keys"]);
 }
 
 #[test]
