@@ -118,8 +118,8 @@ impl Node {
     }
 
     /// Applies a batch that another front, or an earlier term of this one, has committed.
-    pub(super) fn apply(&self, batch: Batch, committed: Timestamp) {
-        self.cache_values(&batch);
+    pub(super) fn apply(&self, mut batch: Batch, committed: Timestamp) {
+        self.cache_values(&mut batch);
         let mut state = self.state.write();
         // A batch may arrive from the leader, from the change feed, and as this front's own takeover.
         if batch.head.key.position <= state.head.key.position {
@@ -136,16 +136,17 @@ impl Node {
     }
 
     /// Makes a batch visible whose rows this front has staged in its index.
-    pub(super) fn apply_staged(&self, batch: Batch, committed: Timestamp) {
-        self.cache_values(&batch);
+    pub(super) fn apply_staged(&self, mut batch: Batch, committed: Timestamp) {
+        self.cache_values(&mut batch);
         self.recent.lock().push(&batch, committed);
         self.publish(&mut self.state.write(), batch, committed);
         self.applied.notify(usize::MAX);
     }
 
-    fn cache_values(&self, batch: &Batch) {
-        for written in &batch.rows {
-            self.values.insert(written.row.position, &written.value);
+    /// Leaves the cache's copies in the batch, so that keeping it does not keep its requests in memory.
+    fn cache_values(&self, batch: &mut Batch) {
+        for written in &mut batch.rows {
+            written.value = self.values.insert(written.row.position, &written.value);
         }
     }
 

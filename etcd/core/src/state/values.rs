@@ -75,11 +75,13 @@ impl Values {
         self.cache.get(&entry.version.position)
     }
 
-    pub(crate) fn insert(&self, position: Position, value: &[u8]) {
-        // The value is part of a whole message, which the cache should not keep alive.
-        if !value.is_empty() {
-            self.cache.insert(position, Bytes::copy_from_slice(value));
+    /// Caches a copy of a value, and returns it. The value is part of a whole message, which must not be kept alive.
+    pub(crate) fn insert(&self, position: Position, value: &[u8]) -> Bytes {
+        let copy = Bytes::copy_from_slice(value);
+        if !copy.is_empty() {
+            self.cache.insert(position, copy.clone());
         }
+        copy
     }
 
     pub(crate) fn remove(&self, position: Position) {

@@ -161,6 +161,30 @@ async fn a_full_index_refuses_puts_until_a_deletion_and_a_compaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_small_put_does_not_keep_its_large_request_in_memory() {
+    let cluster = CLUSTER.get();
+    let fronts = Fronts::start(&cluster, 1);
+    let etcd = Etcd::of(&fronts, 0);
+    let put_of = |value: Vec<u8>| {
+        txn([Request::RequestPut(PutRequest {
+            key: "key".into(),
+            value: value.into(),
+            ..Default::default()
+        })])
+    };
+    let mut request = put_of(vec![1]);
+    request.failure = put_of(vec![2; 1 << 20]).success;
+    let memory = || resident_mib(fronts.processes[0].id().unwrap()).unwrap();
+    let before = memory();
+    for _ in 0..400 {
+        let response = etcd.call::<TxnResponse>(TXN, request.clone()).await;
+        assert!(response.unwrap().succeeded);
+    }
+    let growth = memory() - before;
+    assert!(growth < 150.0, "the front has grown by {growth} MiB");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watchers_that_do_not_read_hold_no_events_and_lose_none() {
     let cluster = CLUSTER.get();
     let fronts = Fronts::start_with(&cluster, 1, &["etcd.cache=1MiB"]);
