@@ -253,8 +253,7 @@ impl Cluster {
     /// Panics if a server has exited unexpectedly or logged a panic.
     pub fn assert_no_crashes(&self) {
         for server in self.pds.iter().chain(&self.stores) {
-            let fine = !server.has_crashed() && !server.log().contains("panicked at");
-            assert!(fine, "{} has crashed: see its log", server.name);
+            server.assert_no_crash();
         }
     }
 

@@ -166,8 +166,7 @@ impl Fronts {
     /// Panics if a front has exited unexpectedly or logged a panic.
     pub fn assert_no_crashes(&self) {
         for front in &self.processes {
-            let has_crashed = front.has_crashed() || front.log().contains("panicked at");
-            assert!(!has_crashed, "{} has crashed: see its log", front.name());
+            front.assert_no_crash();
         }
     }
 

@@ -1,7 +1,7 @@
 //! One `yadkv` server process, which a test can kill, signal and restart.
 
 use crate::poll::eventually;
-use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, kill_process, waitid};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -182,19 +182,31 @@ impl Process {
     /// Returns the process id if the process is running.
     pub fn id(&self) -> Option<u32> {
         let id = self.child.as_ref().map(Child::id);
-        id.filter(|_| !self.has_crashed())
+        id.filter(|_| self.crash().is_none())
     }
 
-    /// Returns whether the process has exited without the test killing it or waiting for it.
-    pub(crate) fn has_crashed(&self) -> bool {
-        let Some(child) = &self.child else {
-            return false;
-        };
-        let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        let id = WaitId::Pid(id.expect("invariant: ids are positive"));
+    /// Returns the status of a process that has exited without the test killing it or waiting for it.
+    fn crash(&self) -> Option<WaitIdStatus> {
+        let id = i32::try_from(self.child.as_ref()?.id()).ok();
+        let id = WaitId::Pid(
+            id.and_then(Pid::from_raw)
+                .expect("invariant: ids are positive"),
+        );
         // `NOWAIT` leaves the process for `kill` or `wait` to reap.
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        matches!(waitid(id, options), Ok(Some(_)))
+        waitid(id, options).expect("our own process")
+    }
+
+    /// Panics if the process has exited unexpectedly or logged a panic.
+    pub(crate) fn assert_no_crash(&self) {
+        let name = &self.name;
+        let crash = self.crash();
+        // A signal leaves nothing in the log.
+        if let Some(signal) = crash.and_then(|status| status.terminating_signal()) {
+            panic!("{name} was ended by signal {signal}");
+        }
+        let is_fine = crash.is_none() && !self.log().contains("panicked at");
+        assert!(is_fine, "{name} has crashed: see its log");
     }
 
     /// Waits for the process to exit, and returns whether it succeeded.
