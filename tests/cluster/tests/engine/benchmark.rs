@@ -103,8 +103,9 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
         "KvCheckSecondaryLocks",
         "KvResolveLock",
     ];
-    // The stores send this GC command to themselves.
+    // The stores send these themselves: the first for GC, and the second after a start or a pause.
     calls.remove("Sweep");
+    calls.remove("Witness");
     calls.retain(|call| !needed.contains(&&**call) && !on_conflict.contains(&&**call));
     assert!(calls.is_empty(), "{calls:?}");
 }
