@@ -223,7 +223,7 @@ impl Target {
     fn check_quota(&self) -> Result<(), CommandError> {
         match self.storage_quota {
             Some(quota) if self.stored_bytes > quota => refuse(format!(
-                "etcd has more data than its storage quota of {quota} bytes: have an admin raise or remove that with `yadkv ctl keyspace quota`, and run the import again"
+                "etcd's data does not fit the keyspace's storage quota of {quota} bytes: have an admin raise or remove that with `yadkv ctl keyspace quota`, and run the import again"
             )),
             _ => Ok(()),
         }
