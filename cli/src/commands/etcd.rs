@@ -1,12 +1,12 @@
 //! `yadkv etcd import` and `yadkv etcd advance`, which prepare a keyspace for its fronts.
 
-use crate::connection::http::{QUOTAS, request_json};
+use crate::connection::http::{QUOTAS, fetch_with_status};
 use crate::connection::{Endpoints, new_keyspace};
 use crate::error::{CliError, CliResult, Context};
 use crate::output::notice;
 use crate::table::{Output, bytes};
 use clap::{Args, Subcommand};
-use hyper::Method;
+use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use std::path::PathBuf;
@@ -26,6 +26,7 @@ use yadkv_etcd_core::{Code, Error, Passwords};
 use yadkv_tls::{Settings, Tls};
 
 const PASSWORD_VARIABLE: &str = "YADKV_ETCD_PASSWORD";
+const QUOTAS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EtcdCommand {
@@ -87,11 +88,29 @@ impl Keyspace {
         if let Some(quota) = found.quotas.iter().find(|one| one.keyspace == keyspace.id) {
             return Ok(Some(quota.storage_bytes).filter(|limit| *limit != 0));
         }
-        // The metadata has no quotas for an admin. Only a tenant is refused here, and its keyspace then has none.
-        let listed = request_json::<Quotas>(&self.pd, Method::GET, QUOTAS, None).await;
-        let quotas = listed.map_or(Vec::new(), |listed| listed.quotas);
+        // The metadata has no quotas for an admin.
+        let quotas = self.listed_quotas().await?;
         let is_own = |quota: &&Verbatim<Quota>| quota.keyspace.as_ref() == Some(&self.name);
         Ok(quotas.iter().find(is_own).and_then(|quota| quota.storage))
+    }
+
+    /// Returns none to a tenant, who may not list them.
+    async fn listed_quotas(&self) -> CliResult<Vec<Verbatim<Quota>>> {
+        let mut failure = String::new();
+        for member in self.pd.list() {
+            match fetch_with_status(&self.pd.at(member), QUOTAS, QUOTAS_TIMEOUT).await {
+                Ok((StatusCode::OK, body)) => {
+                    let listed: Quotas = serde_json::from_slice(&body).context("quotas")?;
+                    return Ok(listed.quotas);
+                }
+                Ok((StatusCode::FORBIDDEN, _)) => return Ok(Vec::new()),
+                Ok((_, body)) => failure = String::from_utf8_lossy(&body).into_owned(),
+                Err(CliError(reason)) => failure = reason,
+            }
+        }
+        Err(CliError(format!(
+            "cannot read the quotas: {failure}. Check PD, and run the import again"
+        )))
     }
 
     fn failure(&self, error: CommandError) -> CliError {
