@@ -21,7 +21,7 @@ CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus 
 	yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
 
 # The tutorial's workspace. Its lints have their own directory, because CI runs them beside `make test-tutorial`.
-MINIKV := --manifest-path tutorial/minikv/Cargo.toml --locked --target-dir target/tutorial/lint
+MINIKV := --manifest-path docs/tutorial/minikv/Cargo.toml --locked --target-dir target/tutorial/lint
 
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)

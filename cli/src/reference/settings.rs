@@ -169,7 +169,7 @@ fn page_is_current() {
             &pd,
         ),
         &server("Store", &["storage-node/server/src/config.rs"], &store),
-        &server("etcd front", &["etcd/server/src/config.rs"], &front),
+        &server("etcd front", &["layers/etcd/server/src/config.rs"], &front),
         "\n## TLS on all servers\n",
         &table(
             "tls",

@@ -1,4 +1,4 @@
-//! Turns `tutorial/minikv`, which is the tutorial's solution, into a project for each step.
+//! Turns `docs/tutorial/minikv`, which is the tutorial's solution, into a project for each step.
 
 mod check;
 mod markers;

@@ -27,7 +27,7 @@ pub(super) struct Project {
 impl Project {
     /// Reads the solution with its markers.
     pub(super) fn read() -> Outcome<Self> {
-        let folder = root().join("tutorial/minikv");
+        let folder = root().join("docs/tutorial/minikv");
         let mut project = Self::default();
         let mut pending = Vec::from(PARTS.map(PathBuf::from));
         while let Some(name) = pending.pop() {

@@ -4,7 +4,7 @@
 //! sampled allocations that are still live, with their stacks, then deactivates sampling and
 //! discards the samples.
 //!
-//! Sampling is off by default (`bin/src/allocator.rs`), because it makes allocation slower
+//! Sampling is off by default (`cli/bin/src/allocator.rs`), because it makes allocation slower
 //! and a leak also shows in a short window. With `MALLOC_CONF=prof_active:true` the process samples
 //! from the start, and a request returns all live memory immediately. With `prof:false` a request
 //! gets 501.

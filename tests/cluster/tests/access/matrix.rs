@@ -48,7 +48,7 @@ const STORE_SERVICES: [&str; 5] = [
     "yadkvpb.Transport",
 ];
 const ROUTE_SOURCES: [&str; 6] = [
-    "access/server/src",
+    "common/access/server/src",
     "cli/src/server",
     "common/process/src",
     "common/settings/src/http.rs",

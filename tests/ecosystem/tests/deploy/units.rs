@@ -168,7 +168,7 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
     let mut installed = Vec::new();
     for asset in assets {
         let (from, to) = (asset[0].as_str().unwrap(), asset[1].as_str().unwrap());
-        if !from.starts_with("target/") && !root().join("bin").join(from).exists() {
+        if !from.starts_with("target/") && !root().join("cli/bin").join(from).exists() {
             found.push(format!("{from}: no such file"));
         }
         let name = if to.ends_with('/') {
@@ -205,7 +205,7 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
     }
     let scripts = deb["maintainer-scripts"].as_str().unwrap();
     for script in ["postinst", "postrm"] {
-        let path = root().join("bin").join(scripts).join(script);
+        let path = root().join("cli/bin").join(scripts).join(script);
         let text = std::fs::read_to_string(path).unwrap_or_default();
         if !text.contains("#DEBHELPER#") {
             found.push(format!("{script}: no place for what the units need"));
@@ -215,7 +215,7 @@ fn package_complaints(deb: &toml::Table) -> Vec<String> {
 }
 
 fn package() -> toml::Table {
-    let manifest = manifest("bin/Cargo.toml");
+    let manifest = manifest("cli/bin/Cargo.toml");
     manifest["package"]["metadata"]["deb"]
         .as_table()
         .unwrap()
