@@ -15,11 +15,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use yadkv_client::grpc::GrpcRuntime;
 use yadkv_client::runtime::{CallError, Runtime};
-use yadkv_proto::api::{GetRegionById, PdRequest, PdResponse, StoreRequest, StoreResponse};
+use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
+use yadkv_proto::grpc::call_pd;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::time::Moment;
-use yadkv_proto::yadkvpb::placement_client::PlacementClient;
 use yadkv_storage_node_pd::{Operators, Pd, Transport};
 use yadkv_tls::{Tls, error_text};
 use yadkv_util::host_and_port;
@@ -107,7 +107,7 @@ impl Runtime for GrpcTransport {
         async move {
             let channel = channel.map_err(|error| CallError::NotSent(error.to_string()))?;
             let late = |_| CallError::Lost("the placement driver did not answer in time".into());
-            let response = tokio::time::timeout(timeout, call(channel, request)).await;
+            let response = tokio::time::timeout(timeout, call_pd(channel, request)).await;
             response.map_err(late)?.map_err(call_error)
         }
         .boxed()
@@ -148,59 +148,6 @@ impl Transport for GrpcTransport {
             .lock()
             .retain(|address, _| addresses.contains(address));
     }
-}
-
-/// Makes one of the unary calls that stores use.
-async fn call(channel: Channel, request: PdRequest) -> Result<PdResponse, Status> {
-    let mut pd = PdClient::new(channel.clone());
-    let mut placement = PlacementClient::new(channel);
-    macro_rules! unary {
-        ($call:expr, $response:expr) => {
-            $response($call.await?.into_inner())
-        };
-    }
-    use {PdRequest as In, PdResponse as Out};
-    Ok(match request {
-        In::GetMembers(request) => unary!(pd.get_members(request), Out::GetMembers),
-        In::AllocId(request) => unary!(pd.alloc_id(request), Out::AllocId),
-        In::GetStore(request) => unary!(pd.get_store(request), Out::GetStore),
-        In::PutStore(request) => unary!(pd.put_store(request), Out::PutStore),
-        In::IsBootstrapped(request) => unary!(pd.is_bootstrapped(request), Out::IsBootstrapped),
-        In::ScanRegions(request) => unary!(pd.scan_regions(request), Out::ScanRegions),
-        In::StoreHeartbeat(request) => unary!(pd.store_heartbeat(request), Out::StoreHeartbeat),
-        In::GetMinTs(request) => unary!(pd.get_min_ts(request), Out::GetMinTs),
-        In::GetRegion(request) => unary!(pd.get_region(request), Out::GetRegion),
-        In::AskBatchSplit(request) => unary!(pd.ask_batch_split(request), Out::AskBatchSplit),
-        In::ReportBatchSplit(request) => {
-            unary!(pd.report_batch_split(request), Out::ReportBatchSplit)
-        }
-        In::ClaimV1(request) => unary!(placement.claim_v1(request), Out::ClaimV1),
-        In::ReportWaits(request) => unary!(placement.report_waits(request), Out::ReportWaits),
-        In::ReportResolved(request) => {
-            unary!(placement.report_resolved(request), Out::ReportResolved)
-        }
-        In::GetRegionById(request) => {
-            Out::GetRegionById(unary!(pd.get_region_by_id(request), GetRegionById))
-        }
-        In::GetAllStores(request) => {
-            let mut pd = pd.max_decoding_message_size(usize::MAX);
-            unary!(pd.get_all_stores(request), Out::GetAllStores)
-        }
-        In::GetJobs(request) => {
-            let mut placement = placement.max_decoding_message_size(usize::MAX);
-            unary!(placement.get_jobs(request), Out::GetJobs)
-        }
-        In::SyncMetadata(request) => {
-            let mut placement = placement.max_decoding_message_size(usize::MAX);
-            unary!(placement.sync_metadata(request), Out::SyncMetadata)
-        }
-        other => {
-            return Err(Status::internal(format!(
-                "a store does not call {}",
-                other.name()
-            )));
-        }
-    })
 }
 
 fn call_error(status: Status) -> CallError {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use yadkv_access_server::{PerTenant, Session};
-use yadkv_client::watch::memory::{Allowance, Purpose};
+use yadkv_client::watch::{Allowance, Purpose};
 
 /// The largest `buffer_bytes`.
 pub(super) const BUFFER_BYTES_MAX: usize = 64 << 20;

@@ -3,6 +3,10 @@
 //! The codec writes the same bytes as prost's, but reserves its buffer up front to avoid copying
 //! large messages repeatedly.
 
+mod unary;
+
+pub use unary::{call_pd, call_store};
+
 use prost::Message;
 use std::marker::PhantomData;
 use tonic::Status;
