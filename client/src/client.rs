@@ -59,7 +59,10 @@ impl Client {
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
     ) -> Result<Self> {
-        let tls = crate::grpc::tls(options.tls.as_ref()).map_err(Error::Options)?;
+        let tls = match &options.tls {
+            Some(files) => crate::grpc::Tls::load(files)?,
+            None => crate::grpc::Tls::off(),
+        };
         let runtime = Arc::new(crate::grpc::GrpcRuntime::new(tls));
         Self::connect_with(runtime, endpoints, options).await
     }

@@ -14,10 +14,14 @@
 //!
 //! Everything outside the `grpc` module is deterministic. It gets time, randomness, tasks and
 //! network calls from a [`runtime::Runtime`], so the same code runs in the simulation.
+
+// The compiler generates an `async fn` again in every crate and code unit that awaits it, and its
+// state becomes part of the caller's future. The large and slow ones therefore return a `BoxFuture`:
+// calls to PD, region lookups and lock resolution. Gets and puts do not, to save the allocation.
 #![warn(missing_docs)]
 
 mod admin;
-#[doc(hidden)]
+#[cfg(feature = "internal")]
 pub mod bulk;
 mod client;
 mod cursor;
@@ -29,7 +33,9 @@ mod keyspace;
 pub mod metrics;
 pub mod observer;
 mod options;
-#[doc(hidden)]
+#[cfg(not(feature = "planted-bugs"))]
+mod planted;
+#[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod proto;
 pub mod raw;

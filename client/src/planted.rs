@@ -2,6 +2,7 @@
 
 /// A bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "planted-bugs"), allow(unreachable_pub))]
 pub enum Planted {
     /// The status of the primary that a pessimistic lock names is taken for that of its transaction.
     PessimisticLockDecides,

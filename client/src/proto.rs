@@ -1,14 +1,27 @@
-//! The protocol's messages, and the basic types that appear in the SDK's interface.
+//! The protocol's messages and basic types that appear in the SDK's signatures.
 //!
-//! The list is explicit because everything in it is part of the SDK's stable interface. A new module
-//! of `yadkv_proto` stays internal unless an SDK call needs it. Messages gain fields, so build them with
-//! `..Default::default()`.
+//! Messages gain fields, so build them with `..Default::default()`.
 
-#[cfg(feature = "grpc")]
-pub use yadkv_proto::grpc;
-pub use yadkv_proto::{
-    access, accesspb, api, apipb, backuppb, checksum, codec, deadlock, epoch, eraftpb, errorpb,
-    etcdserverpb, feedpb, id, job, key, key_error, keyspacepb, kvrpcpb, metapb, mvccpb, pdpb,
-    placementpb, recovery, recoverypb, region_error, release, storagepb, tikvpb, time, watchpb,
-    work, yadkvpb,
-};
+pub use yadkv_proto::{backuppb, kvrpcpb, metapb, pdpb};
+
+/// The requests and responses that a [`Runtime`](crate::runtime::Runtime) carries.
+pub mod api {
+    pub use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
+}
+
+/// Ranges of keys.
+pub mod key {
+    pub use yadkv_proto::key::KeyRange;
+}
+
+/// The monotonic time of a [`Runtime`](crate::runtime::Runtime).
+pub mod time {
+    pub use yadkv_proto::time::Moment;
+}
+
+/// The result of [`AdminClient::check_region`](crate::AdminClient::check_region).
+pub mod yadkvpb {
+    pub use yadkv_proto::yadkvpb::{
+        CheckDifference, CheckGroup, CheckRegionResponse, CheckSilence,
+    };
+}

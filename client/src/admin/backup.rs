@@ -259,8 +259,8 @@ impl AdminClient {
     }
 
     /// Sends a task to a store, once.
-    #[doc(hidden)]
-    pub async fn run_task(
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn run_task(
         &self,
         store: &Store,
         request: TaskRequest,

@@ -85,8 +85,8 @@ impl AdminClient {
     }
 
     /// Queues a job. If one with the same definition holds a fence, that one is resumed instead.
-    #[doc(hidden)]
-    pub async fn submit_job(&self, spec: JobSpec, schedule: &str) -> Result<Job> {
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn submit_job(&self, spec: JobSpec, schedule: &str) -> Result<Job> {
         let table = self.job_table(true).await?;
         if spec.needs_upgrade() && !table.is_upgraded {
             let reason = "some servers still run 0.3, which does not know this job or its options: finish the upgrade";
@@ -116,16 +116,16 @@ impl AdminClient {
     }
 
     /// Returns the jobs, the schedules and PD's time.
-    #[doc(hidden)]
-    pub async fn job_table(&self, open_only: bool) -> Result<GetJobsResponse> {
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn job_table(&self, open_only: bool) -> Result<GetJobsResponse> {
         self.ask("jobs", |header| GetJobsRequest { header, open_only }.into())
             .await
     }
 
     /// Saves a job as its next revision, and returns the stored job. That is another one if the job
     /// has changed since it was read.
-    #[doc(hidden)]
-    pub async fn save_job(&self, mut job: Job) -> Result<Option<Job>> {
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn save_job(&self, mut job: Job) -> Result<Option<Job>> {
         job.revision += 1;
         let request = |header| {
             let job = Some(job.clone());

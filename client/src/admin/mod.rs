@@ -276,16 +276,19 @@ impl AdminClient {
         self.locks_in(KeyRange::default(), limit).await
     }
 
-    /// Returns the locks in the regions of a range of routing keys. This serves yadkv's own tools, and may
-    /// change in any release.
-    #[doc(hidden)]
-    pub async fn locks_in(&self, range: KeyRange, limit: usize) -> Result<Vec<kvrpcpb::LockInfo>> {
+    /// Returns the locks in the regions of a range of routing keys.
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn locks_in(
+        &self,
+        range: KeyRange,
+        limit: usize,
+    ) -> Result<Vec<kvrpcpb::LockInfo>> {
         Ok(self.list_locks(range, limit).await?.locks)
     }
 
     /// As [`Self::locks_in`], but also says whether the caller's grants may hide some locks.
-    #[doc(hidden)]
-    pub async fn list_locks(
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn list_locks(
         &self,
         range: KeyRange,
         limit: usize,
@@ -409,12 +412,12 @@ impl AdminClient {
         Ok(response.new_safe_point)
     }
 
-    /// Calls PD with retries. This serves yadkv's own tools, and may change in any release.
-    #[doc(hidden)]
-    pub async fn ask<T: WithHeader>(
+    /// Calls PD with retries.
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn ask<T: WithHeader>(
         &self,
         call: &'static str,
-        make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,
+        make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest + Sync,
     ) -> Result<T> {
         self.call(call, make)
             .await?
@@ -427,7 +430,7 @@ impl AdminClient {
     async fn call<T: WithHeader>(
         &self,
         call: &'static str,
-        make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,
+        make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest + Sync,
     ) -> Result<PdResult<T>> {
         let mut budget = RetryBudget::new(&self.runtime, &self.options, call, Effect::Read);
         self.pd.call(&mut budget, make).await

@@ -23,8 +23,7 @@ const CALL: &str = "split regions";
 
 impl AdminClient {
     /// Asks PD to split at routing keys and to scatter the new regions, and returns the percentage of finished splits.
-    /// This serves yadkv's own tools, and may change in any release.
-    #[doc(hidden)]
+    #[cfg(feature = "internal")]
     pub async fn split_and_scatter(&self, keys: &[Bytes]) -> Result<u64> {
         let request = |header| {
             pdpb::SplitAndScatterRegionsRequest {

@@ -7,6 +7,7 @@ use crate::routing::cache::Route;
 use crate::routing::expect;
 use crate::routing::retry::Effect;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use yadkv_proto::backuppb::Row;
 use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
@@ -75,53 +76,55 @@ impl SpaceClient {
 
 impl Export {
     /// Returns the next page, or `None` at the end of the range.
-    pub async fn next(&mut self) -> Result<Option<Page>> {
-        let Some(rest) = self.rest.clone() else {
-            return Ok(None);
-        };
-        let router = &self.space.router;
-        let mut wire = router.keyspace.wire_range(&rest);
-        if let Some(next) = &self.position {
-            wire.start = next.wire_key.clone();
-        }
-        let target = Target::At(router.keyspace.routing_key(&wire.start));
-        let mut budget = router.budget(CALL, Effect::Read).with_growing_timeout();
-        let request = |context, _: &Route| {
-            ExportRequest {
-                context: Some(context),
-                ..self.request(wire.clone())
+    pub fn next(&mut self) -> BoxFuture<'_, Result<Option<Page>>> {
+        Box::pin(async move {
+            let Some(rest) = self.rest.clone() else {
+                return Ok(None);
+            };
+            let router = &self.space.router;
+            let mut wire = router.keyspace.wire_range(&rest);
+            if let Some(next) = &self.position {
+                wire.start = next.wire_key.clone();
             }
-            .into()
-        };
-        let (route, response) = router.send(&mut budget, &target, request).await?;
-        let response: ExportResponse = expect(&budget, response)?;
-        no_error(CALL, response.error)?;
-        let mut page = Page {
-            rows: response.rows,
-            checksum: RowChecksum {
-                rows: response.checksum_rows,
-                sum: response.checksum,
-            },
-            restarts_region: response.snapshot_lost,
-            region_end: None,
-            stamp: response.stamp,
-        };
-        for row in &mut page.rows {
-            let key = router.keyspace.user_key(std::mem::take(&mut row.key));
-            row.key =
-                key.ok_or_else(|| budget.refused("the store sent a key of another keyspace"))?;
-        }
-        self.position = response.next.map(|wire_key| NextPage {
-            wire_key,
-            snapshot_id: response.snapshot_id,
-        });
-        if self.position.is_none() && !page.restarts_region {
-            let next = self.space.user_boundary(&route.region.end_key);
-            let next = next.filter(|next| rest.contains(next));
-            page.region_end = Some(next.clone().unwrap_or(rest.end.clone()));
-            self.rest = next.map(|next| KeyRange::new(next, rest.end));
-        }
-        Ok(Some(page))
+            let target = Target::At(router.keyspace.routing_key(&wire.start));
+            let mut budget = router.budget(CALL, Effect::Read).with_growing_timeout();
+            let request = |context, _: &Route| {
+                ExportRequest {
+                    context: Some(context),
+                    ..self.request(wire.clone())
+                }
+                .into()
+            };
+            let (route, response) = router.send(&mut budget, &target, request).await?;
+            let response: ExportResponse = expect(&budget, response)?;
+            no_error(CALL, response.error)?;
+            let mut page = Page {
+                rows: response.rows,
+                checksum: RowChecksum {
+                    rows: response.checksum_rows,
+                    sum: response.checksum,
+                },
+                restarts_region: response.snapshot_lost,
+                region_end: None,
+                stamp: response.stamp,
+            };
+            for row in &mut page.rows {
+                let key = router.keyspace.user_key(std::mem::take(&mut row.key));
+                row.key =
+                    key.ok_or_else(|| budget.refused("the store sent a key of another keyspace"))?;
+            }
+            self.position = response.next.map(|wire_key| NextPage {
+                wire_key,
+                snapshot_id: response.snapshot_id,
+            });
+            if self.position.is_none() && !page.restarts_region {
+                let next = self.space.user_boundary(&route.region.end_key);
+                let next = next.filter(|next| rest.contains(next));
+                page.region_end = Some(next.clone().unwrap_or(rest.end.clone()));
+                self.rest = next.map(|next| KeyRange::new(next, rest.end));
+            }
+            Ok(Some(page))
+        })
     }
 
     fn request(&self, wire: KeyRange) -> ExportRequest {

@@ -1,5 +1,4 @@
-//! The low-level calls of backups and restores, for yadkv's own tools. This module is not part of the
-//! SDK's stable interface.
+//! The low-level calls of backups and restores, which only the feature `internal` offers.
 //!
 //! A [`SpaceClient`] reads and loads the raw or transactional keys of one keyspace, which it addresses
 //! by id, so that a disabled keyspace can be backed up too. All keys are user keys.
@@ -45,7 +44,6 @@ pub struct RegionPart {
 
 impl Client {
     /// Returns a client for a space, with its own region cache.
-    #[doc(hidden)]
     pub fn space(&self, space: Space) -> SpaceClient {
         SpaceClient {
             client: self.clone(),
@@ -55,7 +53,6 @@ impl Client {
     }
 
     /// Returns the raw or transactional space of [`crate::Options::api`].
-    #[doc(hidden)]
     pub fn own_space(&self, txn: bool) -> Space {
         Space {
             txn,
@@ -64,7 +61,6 @@ impl Client {
     }
 
     /// Returns the client's source of time, randomness and tasks.
-    #[doc(hidden)]
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.admin.router.runtime
     }

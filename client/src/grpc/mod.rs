@@ -15,8 +15,8 @@ mod connection;
 mod pd;
 mod pool;
 mod stream;
+mod tls;
 
-use crate::TlsFiles;
 use crate::runtime::{CallError, Runtime};
 use connection::Connection;
 use futures::FutureExt;
@@ -27,11 +27,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use stream::BatchSender;
+pub use tls::Tls;
 use tonic::{Code, Status};
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
-pub use yadkv_tls::Tls;
-use yadkv_tls::{ConnectError, Settings};
+use yadkv_tls::ConnectError;
 
 /// A [`Runtime`] that uses tokio's clock and tasks, and gRPC connections.
 ///
@@ -52,7 +52,7 @@ pub struct GrpcRuntime {
     started: Instant,
     random: AtomicU64,
     handle: tokio::runtime::Handle,
-    tls: Tls,
+    tls: yadkv_tls::Tls,
     stores: Pool<StoreConnection>,
     pds: Pool<pd::PdConnection>,
 }
@@ -68,13 +68,13 @@ impl GrpcRuntime {
     /// # Panics
     ///
     /// Panics if called outside a tokio runtime.
-    pub fn new(tls: Tls) -> Self {
+    pub fn new(tls: impl Into<Tls>) -> Self {
         Self {
             started: Instant::now(),
             // The hasher's keys are the standard library's only stable source of randomness.
             random: AtomicU64::new(RandomState::new().build_hasher().finish()),
             handle: tokio::runtime::Handle::current(),
-            tls,
+            tls: tls.into().0,
             stores: Pool::new(),
             pds: Pool::new(),
         }
@@ -90,25 +90,6 @@ impl GrpcRuntime {
             frames: BatchSender::new(&self.handle, connection.clone()),
             connection,
         }
-    }
-}
-
-/// Loads the client's TLS configuration.
-pub(crate) fn tls(files: Option<&TlsFiles>) -> Result<Tls, String> {
-    let Some(files) = files else {
-        return Ok(Tls::off());
-    };
-    let (cert, key) = files.identity.clone().unwrap_or_default();
-    let settings = Settings {
-        ca: files.ca.clone(),
-        cert,
-        key,
-        ..Settings::default()
-    };
-    if settings.is_on() {
-        Tls::client(&settings).map_err(|error| error.to_string())
-    } else {
-        Err("tls: no CA file is configured".into())
     }
 }
 

@@ -7,6 +7,7 @@
 mod batch;
 mod range;
 mod scan;
+#[cfg(feature = "internal")]
 mod ttl_support;
 
 pub use range::Checksum;

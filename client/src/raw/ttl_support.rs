@@ -20,8 +20,6 @@ const TIKV_WITH_TTLS: &str = "storage: V1ttl,";
 
 impl RawClient {
     /// Returns whether [`RawClient::ttl`] may be called. The client must be allowed to read `key`.
-    /// This serves yadkv's own tools, and may change in any release.
-    #[doc(hidden)]
     pub async fn keeps_ttls(&self, key: impl Into<Bytes>) -> Result<bool> {
         if self.router.keyspace.api_version() == ApiVersion::V2 {
             return Ok(true);

@@ -19,6 +19,7 @@ use crate::options::Options;
 use crate::runtime::{CallError, Runtime};
 use bytes::Bytes;
 use cache::{RegionCache, Route};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pd::PdClient;
 use retry::{Backoff, Effect, Failure, Retry, RetryBudget};
@@ -218,34 +219,39 @@ impl Router {
     ) -> Result<Arc<Route>> {
         match self.cached(target) {
             Some(route) => Ok(route),
-            // Boxed, so that the futures of all other calls stay small.
-            None => Box::pin(self.find_route(budget, target)).await,
+            None => self.find_route(budget, target).await,
         }
     }
 
-    async fn find_route(&self, budget: &mut RetryBudget, target: &Target) -> Result<Arc<Route>> {
-        loop {
-            let lookup_lock = budget.wait_for(self.lookup_lock(target).lock()).await?;
-            if let Some(route) = self.cached(target) {
-                return Ok(route);
+    fn find_route<'a>(
+        &'a self,
+        budget: &'a mut RetryBudget,
+        target: &'a Target,
+    ) -> BoxFuture<'a, Result<Arc<Route>>> {
+        Box::pin(async move {
+            loop {
+                let lookup_lock = budget.wait_for(self.lookup_lock(target).lock()).await?;
+                if let Some(route) = self.cached(target) {
+                    return Ok(route);
+                }
+                let response = self.look_up(budget, target).await?;
+                if let Some(region) = response.region {
+                    self.learn(
+                        target,
+                        self.keyspace.round_boundaries(region),
+                        response.leader.as_ref(),
+                    );
+                }
+                drop(lookup_lock);
+                if let Some(route) = self.cached(target) {
+                    return Ok(route);
+                }
+                let text = "the placement driver knows no region for the key yet";
+                budget
+                    .backoff(Retry::not_executed(Backoff::Exponential, text))
+                    .await?;
             }
-            let response = self.look_up(budget, target).await?;
-            if let Some(region) = response.region {
-                self.learn(
-                    target,
-                    self.keyspace.round_boundaries(region),
-                    response.leader.as_ref(),
-                );
-            }
-            drop(lookup_lock);
-            if let Some(route) = self.cached(target) {
-                return Ok(route);
-            }
-            let text = "the placement driver knows no region for the key yet";
-            budget
-                .backoff(Retry::not_executed(Backoff::Exponential, text))
-                .await?;
-        }
+        })
     }
 
     /// Caches the region that PD returned after a miss.
@@ -347,28 +353,29 @@ impl Router {
         let known = self.stores.lock().get(&store_id).cloned();
         match known {
             Some(address) => Ok(Some(address)),
-            // Boxed, so that the futures of all other calls stay small.
-            None => Box::pin(self.find_store(budget, store_id)).await,
+            None => self.find_store(budget, store_id).await,
         }
     }
 
-    async fn find_store(
-        &self,
-        budget: &mut RetryBudget,
+    fn find_store<'a>(
+        &'a self,
+        budget: &'a mut RetryBudget,
         store_id: u64,
-    ) -> Result<Option<Arc<str>>> {
-        let answer: pd::PdResult<pdpb::GetStoreResponse> = self
-            .pd
-            .call(budget, |header| {
-                pdpb::GetStoreRequest { header, store_id }.into()
-            })
-            .await?;
-        let store = answer.ok().and_then(|response| response.store);
-        let Some(store) = store.filter(|store| !store.address.is_empty()) else {
-            return Ok(None);
-        };
-        let address: Arc<str> = pd::address(&store.address).into();
-        self.stores.lock().insert(store_id, address.clone());
-        Ok(Some(address))
+    ) -> BoxFuture<'a, Result<Option<Arc<str>>>> {
+        Box::pin(async move {
+            let answer: pd::PdResult<pdpb::GetStoreResponse> = self
+                .pd
+                .call(budget, |header| {
+                    pdpb::GetStoreRequest { header, store_id }.into()
+                })
+                .await?;
+            let store = answer.ok().and_then(|response| response.store);
+            let Some(store) = store.filter(|store| !store.address.is_empty()) else {
+                return Ok(None);
+            };
+            let address: Arc<str> = pd::address(&store.address).into();
+            self.stores.lock().insert(store_id, address.clone());
+            Ok(Some(address))
+        })
     }
 }

@@ -10,6 +10,7 @@ use super::retry::{Backoff, Retry, RetryBudget};
 use crate::error::Error;
 use crate::runtime::{CallError, Runtime};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -123,85 +124,100 @@ impl PdClient {
     }
 
     /// Retries until a member responds with the cluster id.
-    pub(crate) async fn connect(&self, budget: &mut RetryBudget) -> Result<(), Error> {
-        loop {
-            budget.attempt()?;
-            let generation = self.state.lock().generation;
-            let last_error = budget.wait_for(self.refresh(generation, None)).await?;
-            if self.cluster_id() != 0 {
-                return Ok(());
+    pub(crate) fn connect<'a>(
+        &'a self,
+        budget: &'a mut RetryBudget,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            loop {
+                budget.attempt()?;
+                let generation = self.state.lock().generation;
+                let last_error = budget.wait_for(self.refresh(generation, None)).await?;
+                if self.cluster_id() != 0 {
+                    return Ok(());
+                }
+                let mut text = format!("no placement driver responds at {:?}", self.endpoints);
+                if let Some(reason) = last_error {
+                    text = format!("{text}: {reason}");
+                }
+                budget
+                    .backoff(Retry::not_executed(Backoff::Exponential, text))
+                    .await?;
             }
-            let mut text = format!("no placement driver responds at {:?}", self.endpoints);
-            if let Some(reason) = last_error {
-                text = format!("{text}: {reason}");
-            }
-            budget
-                .backoff(Retry::not_executed(Backoff::Exponential, text))
-                .await?;
-        }
+        })
     }
 
     /// Sends a request, with retries and failover.
     pub(crate) async fn call<T: WithHeader>(
         &self,
         budget: &mut RetryBudget,
-        make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest,
+        make: impl Fn(Option<pdpb::RequestHeader>) -> PdRequest + Sync,
     ) -> Result<PdResult<T>, Error> {
-        if let Some(member) = self.member_to_refresh_from() {
-            let request = pdpb::GetMembersRequest::default().into();
-            let asked = self.runtime.pd(&member, request, MEMBERS_TIMEOUT);
-            if let Ok(PdResponse::GetMembers(response)) = budget.wait_for(asked).await? {
-                self.learn(response, None);
+        loop {
+            match answer(self.exchange(budget, &make).await?) {
+                Ok(answer) => return Ok(answer),
+                // The member is healthy, so no failover is needed.
+                Err(retry) => budget.backoff(retry).await?,
             }
         }
-        // The member that is asked last may merely be down, while another one knows the real cause.
-        let mut failures = BTreeMap::new();
-        loop {
-            let timeout = budget.attempt()?;
-            let (current, generation, cluster_id) = {
-                let state = self.state.lock();
-                (state.current.clone(), state.generation, state.cluster_id)
-            };
-            let header = pdpb::RequestHeader {
-                cluster_id,
-                ..Default::default()
-            };
-            let result = self.runtime.pd(&current, make(Some(header)), timeout).await;
-            let retry = match result {
-                Ok(response) => match answer(response) {
-                    Ok(answer) => return Ok(answer),
-                    // The member is healthy, so no failover is needed.
-                    Err(retry) => {
-                        budget.backoff(retry).await?;
-                        continue;
-                    }
-                },
-                Err(CallError::NotSent(text)) => Retry::not_executed(Backoff::None, text),
-                // Every PD request of the SDK is safe to repeat.
-                Err(CallError::Lost(text)) => Retry::not_executed(Backoff::Exponential, text),
-                Err(CallError::Refused(text)) => return Err(budget.refused(text)),
-                Err(CallError::NotServed(reason)) => {
-                    // A store may have moved to the member's address.
-                    budget.wait_for(self.refresh(generation, None)).await?;
-                    if self.state.lock().current != current {
-                        continue;
-                    }
-                    return Err(Error::NotServed {
-                        call: budget.call,
-                        reason,
-                    });
+    }
+
+    /// Sends a request to one member after another, until one responds.
+    fn exchange<'a>(
+        &'a self,
+        budget: &'a mut RetryBudget,
+        make: &'a (dyn Fn(Option<pdpb::RequestHeader>) -> PdRequest + Sync),
+    ) -> BoxFuture<'a, Result<PdResponse, Error>> {
+        Box::pin(async move {
+            if let Some(member) = self.member_to_refresh_from() {
+                let request = pdpb::GetMembersRequest::default().into();
+                let asked = self.runtime.pd(&member, request, MEMBERS_TIMEOUT);
+                if let Ok(PdResponse::GetMembers(response)) = budget.wait_for(asked).await? {
+                    self.learn(response, None);
                 }
-            };
-            failures.insert(current.clone(), retry.text);
-            let retry = Retry {
-                text: describe(&failures),
-                ..retry
-            };
-            budget
-                .wait_for(self.refresh(generation, Some(&current)))
-                .await?;
-            budget.backoff(retry).await?;
-        }
+            }
+            // The member that is asked last may merely be down, while another one knows the real cause.
+            let mut failures = BTreeMap::new();
+            loop {
+                let timeout = budget.attempt()?;
+                let (current, generation, cluster_id) = {
+                    let state = self.state.lock();
+                    (state.current.clone(), state.generation, state.cluster_id)
+                };
+                let header = pdpb::RequestHeader {
+                    cluster_id,
+                    ..Default::default()
+                };
+                let result = self.runtime.pd(&current, make(Some(header)), timeout).await;
+                let retry = match result {
+                    Ok(response) => return Ok(response),
+                    Err(CallError::NotSent(text)) => Retry::not_executed(Backoff::None, text),
+                    // Every PD request of the SDK is safe to repeat.
+                    Err(CallError::Lost(text)) => Retry::not_executed(Backoff::Exponential, text),
+                    Err(CallError::Refused(text)) => return Err(budget.refused(text)),
+                    Err(CallError::NotServed(reason)) => {
+                        // A store may have moved to the member's address.
+                        budget.wait_for(self.refresh(generation, None)).await?;
+                        if self.state.lock().current != current {
+                            continue;
+                        }
+                        return Err(Error::NotServed {
+                            call: budget.call,
+                            reason,
+                        });
+                    }
+                };
+                failures.insert(current.clone(), retry.text);
+                let retry = Retry {
+                    text: describe(&failures),
+                    ..retry
+                };
+                budget
+                    .wait_for(self.refresh(generation, Some(&current)))
+                    .await?;
+                budget.backoff(retry).await?;
+            }
+        })
     }
 
     /// Returns the member to refresh the list from, if a refresh is due. Only one caller gets it.

@@ -20,7 +20,8 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The reason for which a watch asks for memory.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+#[cfg_attr(feature = "internal", visibility::make(pub))]
+pub(crate) enum Purpose {
     /// Larger pages only make it faster.
     Speed,
     /// It may be unable to continue without a larger buffer.
@@ -28,7 +29,8 @@ pub enum Purpose {
 }
 
 /// The source of one watch's memory.
-pub trait Allowance: Send + Sync {
+#[cfg_attr(feature = "internal", visibility::make(pub))]
+pub(crate) trait Allowance: Send + Sync {
     /// Sets the amount that the watch holds. Returns false, and changes nothing, if it cannot have that much.
     fn resize(&self, bytes: usize, purpose: Purpose) -> bool;
 
@@ -36,6 +38,7 @@ pub trait Allowance: Send + Sync {
     fn has_buffer(&self) -> bool;
 }
 
+#[cfg(feature = "internal")]
 impl super::WatchBuilder {
     /// Makes the watch take its memory from an allowance.
     pub fn allowance(mut self, allowance: Arc<dyn Allowance>) -> Self {

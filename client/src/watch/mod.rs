@@ -29,8 +29,7 @@ mod buffer;
 mod cursor;
 mod driver;
 mod event;
-#[doc(hidden)]
-pub mod memory;
+mod memory;
 mod merger;
 mod output;
 mod position;
@@ -41,6 +40,8 @@ mod start;
 
 pub use cursor::{Cursor, InvalidCursor, ResumePoint};
 pub use event::{Event, Previous, Update, WatchError};
+#[cfg(feature = "internal")]
+pub use memory::{Allowance, Purpose};
 pub use yadkv_proto::key::KeyRange;
 
 use crate::routing::Router;
@@ -48,7 +49,9 @@ use crate::tso::Tso;
 use driver::Driver;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Stream, StreamExt};
-use memory::{Allowance, Memory};
+#[cfg(not(feature = "internal"))]
+use memory::Allowance;
+use memory::Memory;
 use settings::Settings;
 use start::Start;
 use std::pin::Pin;

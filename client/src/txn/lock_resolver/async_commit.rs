@@ -216,9 +216,9 @@ impl Shared {
     }
 }
 
+#[cfg(feature = "internal")]
 impl TransactionClient {
     /// Makes one attempt to resolve a lock for a store, whose other clients may not know how. A live transaction is left alone.
-    #[doc(hidden)]
     pub async fn settle(&self, lock: LockInfo) -> Result<()> {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
         let attempt = self.shared.try_resolve(&mut budget, &lock, Caller::Store);
@@ -227,7 +227,6 @@ impl TransactionClient {
 
     /// Makes one attempt to resolve a lock for a store's client that may not do so itself. `read_ts` is 0 for a
     /// writer. Returns whether the transaction is alive but will commit above `read_ts`.
-    #[doc(hidden)]
     pub async fn resolve_or_push(&self, lock: &LockInfo, read_ts: u64) -> Result<bool> {
         let mut budget = self.shared.router.budget(CALL, Effect::Checked);
         let attempt = self

@@ -31,6 +31,7 @@ use crate::planted::{self, Planted};
 use crate::routing::retry::{Backoff, Retry, RetryBudget};
 use async_commit::AsyncStatus;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::key::KEY_BYTES_MAX;
@@ -90,33 +91,35 @@ pub(super) enum Resolution {
 
 impl Shared {
     /// Makes one attempt to resolve a lock.
-    pub(super) async fn try_resolve(
-        self: &Arc<Self>,
-        budget: &mut RetryBudget,
-        lock: &LockInfo,
+    pub(super) fn try_resolve<'a>(
+        self: &'a Arc<Self>,
+        budget: &'a mut RetryBudget,
+        lock: &'a LockInfo,
         caller: Caller,
-    ) -> Result<Resolution> {
-        // Only the status of an ended transaction is cached, and that never changes.
-        let commit = match self.statuses.get(lock) {
-            Some(commit) => commit,
-            None => match self.determine_status(budget, lock, caller).await? {
-                Ok(commit) => commit,
-                Err(resolution) => return Ok(resolution),
-            },
-        };
-        let keys = if lock.txn_size > SMALL_TXN_KEYS || matches!(caller, Caller::Store) {
-            Vec::new()
-        } else {
-            vec![lock.key.clone()]
-        };
-        if is_pessimistic(lock) {
-            self.roll_back_pessimistic(budget, lock, keys).await?;
-        } else {
-            self.statuses.insert(lock, commit);
-            // It makes no difference if another resolver removed the lock first.
-            self.resolve_locks(budget, lock, keys, commit).await?;
-        }
-        Ok(Resolution::Resolved)
+    ) -> BoxFuture<'a, Result<Resolution>> {
+        Box::pin(async move {
+            // Only the status of an ended transaction is cached, and that never changes.
+            let commit = match self.statuses.get(lock) {
+                Some(commit) => commit,
+                None => match self.determine_status(budget, lock, caller).await? {
+                    Ok(commit) => commit,
+                    Err(resolution) => return Ok(resolution),
+                },
+            };
+            let keys = if lock.txn_size > SMALL_TXN_KEYS || matches!(caller, Caller::Store) {
+                Vec::new()
+            } else {
+                vec![lock.key.clone()]
+            };
+            if is_pessimistic(lock) {
+                self.roll_back_pessimistic(budget, lock, keys).await?;
+            } else {
+                self.statuses.insert(lock, commit);
+                // It makes no difference if another resolver removed the lock first.
+                self.resolve_locks(budget, lock, keys, commit).await?;
+            }
+            Ok(Resolution::Resolved)
+        })
     }
 
     /// Removes a pessimistic lock, or without keys all such locks in its region. Locks that the transaction has taken since stay.
@@ -322,28 +325,30 @@ impl Shared {
     }
 
     /// Tries to resolve a lock, and backs off if its transaction is alive.
-    pub(super) async fn resolve_or_wait(
-        self: &Arc<Self>,
-        budget: &mut RetryBudget,
-        lock: &LockInfo,
+    pub(super) fn resolve_or_wait<'a>(
+        self: &'a Arc<Self>,
+        budget: &'a mut RetryBudget,
+        lock: &'a LockInfo,
         read_ts: u64,
-    ) -> Result<Resolution> {
-        let resolution = self
-            .try_resolve(budget, lock, Caller::Transaction(read_ts))
-            .await?;
-        if resolution == Resolution::Alive {
-            let text = format!(
-                "{LOCKED} on key {} (start_ts {}, primary key {})",
-                quote(&self.user_key(lock.key.clone())),
-                lock.lock_version,
-                quote(&self.user_key(lock.primary_lock.clone()))
-            );
-            budget.report_lock(&text);
-            budget
-                .backoff(Retry::not_executed(Backoff::Exponential, text))
+    ) -> BoxFuture<'a, Result<Resolution>> {
+        Box::pin(async move {
+            let resolution = self
+                .try_resolve(budget, lock, Caller::Transaction(read_ts))
                 .await?;
-        }
-        Ok(resolution)
+            if resolution == Resolution::Alive {
+                let text = format!(
+                    "{LOCKED} on key {} (start_ts {}, primary key {})",
+                    quote(&self.user_key(lock.key.clone())),
+                    lock.lock_version,
+                    quote(&self.user_key(lock.primary_lock.clone()))
+                );
+                budget.report_lock(&text);
+                budget
+                    .backoff(Retry::not_executed(Backoff::Exponential, text))
+                    .await?;
+            }
+            Ok(resolution)
+        })
     }
 }
 

@@ -59,65 +59,67 @@ pub struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    pub async fn run(&self) -> Result<Report> {
-        let source = self.source.catalog().await?;
-        let cluster_id = source.cluster_id;
-        self.target.initialize(cluster_id).await?;
-        let target = self.target.commit(cluster_id, |_| Ok(())).await?;
-        let mut report = Report::default();
-        let mut copied_ids = BTreeSet::new();
-        let mut uncommitted = Vec::new();
-        let mut committed_bytes = 0;
-        // The catalog is in the order of time, so parents come first.
-        for backup in source.backups.iter().filter(|backup| backup.complete) {
-            let id = backup.id;
-            let parent = backup.parent;
-            // The target's own pruning may be deleting these files.
-            if is_removed(&target, id) || is_removed(&target, parent) {
-                tracing::info!(
-                    backup = id,
-                    "not copying a backup that the target has pruned"
-                );
-                continue;
-            }
-            if parent != 0 && !copied_ids.contains(&parent) {
-                tracing::warn!(
-                    backup = id,
-                    parent,
-                    "not copying a backup without its parent"
-                );
-                continue;
-            }
-            if self.target.encrypt.is_some() && !backup.encrypted {
-                report.problems.push(format!(
+    pub fn run(&self) -> BoxFuture<'_, Result<Report>> {
+        Box::pin(async move {
+            let source = self.source.catalog().await?;
+            let cluster_id = source.cluster_id;
+            self.target.initialize(cluster_id).await?;
+            let target = self.target.commit(cluster_id, |_| Ok(())).await?;
+            let mut report = Report::default();
+            let mut copied_ids = BTreeSet::new();
+            let mut uncommitted = Vec::new();
+            let mut committed_bytes = 0;
+            // The catalog is in the order of time, so parents come first.
+            for backup in source.backups.iter().filter(|backup| backup.complete) {
+                let id = backup.id;
+                let parent = backup.parent;
+                // The target's own pruning may be deleting these files.
+                if is_removed(&target, id) || is_removed(&target, parent) {
+                    tracing::info!(
+                        backup = id,
+                        "not copying a backup that the target has pruned"
+                    );
+                    continue;
+                }
+                if parent != 0 && !copied_ids.contains(&parent) {
+                    tracing::warn!(
+                        backup = id,
+                        parent,
+                        "not copying a backup without its parent"
+                    );
+                    continue;
+                }
+                if self.target.encrypt.is_some() && !backup.encrypted {
+                    report.problems.push(format!(
                     "backup {id} is not copied, because it is not encrypted although the target has recipients, and a \
                      copy cannot encrypt: give the source recipients too, or remove those of the target"
                 ));
-                continue;
-            }
-            match self.copy_backup(backup.clone(), &mut report).await {
-                Ok(Some(entry)) => {
-                    copied_ids.insert(id);
-                    uncommitted.push(entry);
+                    continue;
                 }
-                Ok(None) => tracing::info!(
-                    backup = id,
-                    "the source has pruned a backup during the copy"
-                ),
-                Err(Error::Corrupt(problem)) => report.problems.push(format!(
-                    "backup {id} and those that continue it are not copied, because {problem}"
-                )),
-                Err(error) => return Err(error),
+                match self.copy_backup(backup.clone(), &mut report).await {
+                    Ok(Some(entry)) => {
+                        copied_ids.insert(id);
+                        uncommitted.push(entry);
+                    }
+                    Ok(None) => tracing::info!(
+                        backup = id,
+                        "the source has pruned a backup during the copy"
+                    ),
+                    Err(Error::Corrupt(problem)) => report.problems.push(format!(
+                        "backup {id} and those that continue it are not copied, because {problem}"
+                    )),
+                    Err(error) => return Err(error),
+                }
+                if report.bytes - committed_bytes >= COMMIT_BYTES {
+                    self.commit(cluster_id, &std::mem::take(&mut uncommitted))
+                        .await?;
+                    committed_bytes = report.bytes;
+                }
             }
-            if report.bytes - committed_bytes >= COMMIT_BYTES {
-                self.commit(cluster_id, &std::mem::take(&mut uncommitted))
-                    .await?;
-                committed_bytes = report.bytes;
-            }
-        }
-        self.commit(cluster_id, &uncommitted).await?;
-        report.backups = copied_ids.len();
-        Ok(report)
+            self.commit(cluster_id, &uncommitted).await?;
+            report.backups = copied_ids.len();
+            Ok(report)
+        })
     }
 
     /// Returns the entry whose objects the target now has, or `None` if the source no longer has the backup.

@@ -7,52 +7,58 @@ use crate::repository::catalog::manifest_name;
 use crate::repository::clock::Clock;
 use crate::repository::{DATA, Repository};
 use crate::verify::manifest_problems;
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use yadkv_proto::backuppb::Manifest;
 use yadkv_proto::ts::Ts;
 
 /// Repairs the catalog, and returns the lines that say what was damaged and what is given up.
-pub async fn run(repository: &Repository, dry_run: bool) -> Result<Vec<String>> {
-    let mut lines = Vec::new();
-    let catalog = match repository.read_catalog().await {
-        Ok(catalog) => {
-            let problems = manifest_problems(repository, &catalog).await?;
-            if problems.is_empty() {
-                let line = "the catalog is intact; `yadkv backup verify` checks the backups in it";
-                return Ok(vec![line.into()]);
-            }
-            lines.extend(problems.iter().map(Error::to_string));
-            lines.push("the newest manifest is intact, so no backup is given up".into());
-            catalog
-        }
-        Err(Error::Corrupt(problem)) => {
-            let mut catalog = match repository.salvage_catalog().await {
-                // An empty catalog would make pruning delete every file.
-                Err(Error::Corrupt(_)) => {
-                    return Err(Error::Corrupt(format!(
-                        "{problem}, and no earlier manifest can be read: put the manifests back from a copy, or use \
-                         another directory or prefix for new backups"
-                    )));
+pub fn run(repository: &Repository, dry_run: bool) -> BoxFuture<'_, Result<Vec<String>>> {
+    Box::pin(async move {
+        let mut lines = Vec::new();
+        let catalog = match repository.read_catalog().await {
+            Ok(catalog) => {
+                let problems = manifest_problems(repository, &catalog).await?;
+                if problems.is_empty() {
+                    let line =
+                        "the catalog is intact; `yadkv backup verify` checks the backups in it";
+                    return Ok(vec![line.into()]);
                 }
-                salvaged => salvaged?,
-            };
-            lines.push(problem);
-            lines.push(format!(
-                "the catalog returns to {}",
-                manifest_name(catalog.sequence)
-            ));
-            lines.extend(reconcile(repository, &mut catalog).await?);
-            catalog
+                lines.extend(problems.iter().map(Error::to_string));
+                lines.push("the newest manifest is intact, so no backup is given up".into());
+                catalog
+            }
+            Err(Error::Corrupt(problem)) => {
+                let mut catalog = match repository.salvage_catalog().await {
+                    // An empty catalog would make pruning delete every file.
+                    Err(Error::Corrupt(_)) => {
+                        return Err(Error::Corrupt(format!(
+                            "{problem}, and no earlier manifest can be read: put the manifests back from a copy, or use \
+                         another directory or prefix for new backups"
+                        )));
+                    }
+                    salvaged => salvaged?,
+                };
+                lines.push(problem);
+                lines.push(format!(
+                    "the catalog returns to {}",
+                    manifest_name(catalog.sequence)
+                ));
+                lines.extend(reconcile(repository, &mut catalog).await?);
+                catalog
+            }
+            Err(error) => return Err(error),
+        };
+        if dry_run {
+            lines.push("nothing was changed".into());
+        } else {
+            repository.reinstate(catalog).await?;
+            lines.push(
+                "the catalog is repaired: check its backups with `yadkv backup verify`".into(),
+            );
         }
-        Err(error) => return Err(error),
-    };
-    if dry_run {
-        lines.push("nothing was changed".into());
-    } else {
-        repository.reinstate(catalog).await?;
-        lines.push("the catalog is repaired: check its backups with `yadkv backup verify`".into());
-    }
-    Ok(lines)
+        Ok(lines)
+    })
 }
 
 /// Compares an earlier catalog with the folders that exist now, and returns what it lacks.

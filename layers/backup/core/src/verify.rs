@@ -112,52 +112,54 @@ pub struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    pub async fn run(&self, spec: VerifySpec) -> Result<Report> {
-        let mut report = Report::default();
-        let catalog = match report.check(self.repository.catalog().await)? {
-            Some(catalog) => catalog,
-            None => match self.repository.salvage_catalog().await {
-                Err(Error::Corrupt(_)) => return Ok(report),
-                salvaged => salvaged?,
-            },
-        };
-        for problem in manifest_problems(self.repository, &catalog).await? {
-            report.check::<()>(Err(problem))?;
-        }
-        let is_wanted =
-            |backup: &&Backup| backup.complete && [0, backup.id].contains(&spec.backup_id);
-        let mut backups: Vec<_> = catalog.backups.iter().filter(is_wanted).collect();
-        if let ([only], 1..) = (&backups[..], spec.backup_id) {
-            backups = chain(&catalog.backups, only).unwrap_or(backups);
-        }
-        if backups.is_empty() && report.problems.is_empty() {
-            return Err(Error::Refused(match spec.backup_id {
-                0 => "the destination has no complete backup".into(),
-                id => format!("the destination has no complete backup {id}"),
-            }));
-        }
-        report.total_bytes = backups
-            .iter()
-            .fold(0, |sum, one| one.bytes.saturating_add(sum));
-        // The coverage of each backup, until an incremental one has continued it.
-        let mut coverages = BTreeMap::new();
-        for backup in backups {
-            if let Some(index) = report.check(self.repository.index(&[backup]).await)? {
-                let inherited = match coverages.remove(&backup.parent) {
-                    Some(coverage) => Ok(coverage),
-                    None => self.inherited(&catalog, backup).await,
-                };
-                if let Some(mut coverage) = report.check(inherited)? {
-                    coverage.add(&index);
-                    report.check(self.check_windows(backup, &coverage).await)?;
-                    coverages.insert(backup.id, coverage);
-                }
-                let pieces = Vec::from_iter(index.all_pieces());
-                self.check_pieces(pieces, spec.quick, &mut report).await?;
+    pub fn run(&self, spec: VerifySpec) -> BoxFuture<'_, Result<Report>> {
+        Box::pin(async move {
+            let mut report = Report::default();
+            let catalog = match report.check(self.repository.catalog().await)? {
+                Some(catalog) => catalog,
+                None => match self.repository.salvage_catalog().await {
+                    Err(Error::Corrupt(_)) => return Ok(report),
+                    salvaged => salvaged?,
+                },
+            };
+            for problem in manifest_problems(self.repository, &catalog).await? {
+                report.check::<()>(Err(problem))?;
             }
-            report.backups += 1;
-        }
-        Ok(report)
+            let is_wanted =
+                |backup: &&Backup| backup.complete && [0, backup.id].contains(&spec.backup_id);
+            let mut backups: Vec<_> = catalog.backups.iter().filter(is_wanted).collect();
+            if let ([only], 1..) = (&backups[..], spec.backup_id) {
+                backups = chain(&catalog.backups, only).unwrap_or(backups);
+            }
+            if backups.is_empty() && report.problems.is_empty() {
+                return Err(Error::Refused(match spec.backup_id {
+                    0 => "the destination has no complete backup".into(),
+                    id => format!("the destination has no complete backup {id}"),
+                }));
+            }
+            report.total_bytes = backups
+                .iter()
+                .fold(0, |sum, one| one.bytes.saturating_add(sum));
+            // The coverage of each backup, until an incremental one has continued it.
+            let mut coverages = BTreeMap::new();
+            for backup in backups {
+                if let Some(index) = report.check(self.repository.index(&[backup]).await)? {
+                    let inherited = match coverages.remove(&backup.parent) {
+                        Some(coverage) => Ok(coverage),
+                        None => self.inherited(&catalog, backup).await,
+                    };
+                    if let Some(mut coverage) = report.check(inherited)? {
+                        coverage.add(&index);
+                        report.check(self.check_windows(backup, &coverage).await)?;
+                        coverages.insert(backup.id, coverage);
+                    }
+                    let pieces = Vec::from_iter(index.all_pieces());
+                    self.check_pieces(pieces, spec.quick, &mut report).await?;
+                }
+                report.backups += 1;
+            }
+            Ok(report)
+        })
     }
 
     /// Returns the coverage of a backup's ancestors.

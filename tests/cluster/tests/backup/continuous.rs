@@ -2,7 +2,7 @@
 
 use std::fs;
 use yadkv_backup::repository::clock::utc;
-use yadkv_client::proto::job::physical_ms;
+use yadkv_proto::job::physical_ms;
 use yadkv_test_kit::backup::*;
 use yadkv_test_kit::eventually;
 

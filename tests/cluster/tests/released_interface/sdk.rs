@@ -6,16 +6,23 @@
 use crate::released_interface::pins::{self, Names};
 use std::fs;
 use std::path::Path;
-use syn::{Attribute, Fields, Ident, ImplItem, Item, TraitItem, Type, UseTree, Visibility};
+use syn::{Attribute, Fields, Ident, ImplItem, Item, Meta, TraitItem, Type, UseTree, Visibility};
 
 fn is_public(visibility: &Visibility) -> bool {
     matches!(visibility, Visibility::Public(_))
 }
 
-/// Returns whether the attribute is `#[doc(hidden)]` or `#[cfg(test)]`.
+/// Returns whether an item exists only in tests, or with a feature that is not for applications.
 fn hides(attribute: &Attribute) -> bool {
-    let argument = attribute.parse_args::<Ident>();
-    argument.is_ok_and(|argument| argument == "hidden" || argument == "test")
+    let Meta::List(list) = &attribute.meta else {
+        return false;
+    };
+    let conditions = [
+        "test",
+        r#"feature = "internal""#,
+        r#"feature = "planted-bugs""#,
+    ];
+    list.path.is_ident("cfg") && conditions.contains(&list.tokens.to_string().as_str())
 }
 
 fn imported(tree: &UseTree) -> Vec<&Ident> {
@@ -39,7 +46,7 @@ fn exported(item: &Item) -> Vec<&Ident> {
         Item::Struct(item) => (&item.vis, vec![&item.ident]),
         Item::Trait(item) => (&item.vis, vec![&item.ident]),
         Item::Type(item) => (&item.vis, vec![&item.ident]),
-        Item::Use(item) => (&item.vis, imported(&item.tree)),
+        Item::Use(item) if !item.attrs.iter().any(hides) => (&item.vis, imported(&item.tree)),
         _ => return Vec::new(),
     };
     if is_public(visibility) {
@@ -75,13 +82,17 @@ fn add_members(item: &Item, names: &mut Names) {
                 _ => None,
             }));
         }
-        Item::Impl(item) => {
+        Item::Impl(item) if !item.attrs.iter().any(hides) => {
             let Type::Path(owner) = &*item.self_ty else {
                 return;
             };
             let owner = &owner.path.segments.last().unwrap().ident;
             let members = item.items.iter().filter_map(|member| match member {
-                ImplItem::Fn(method) if is_public(&method.vis) => Some(&method.sig.ident),
+                ImplItem::Fn(method)
+                    if is_public(&method.vis) && !method.attrs.iter().any(hides) =>
+                {
+                    Some(&method.sig.ident)
+                }
                 ImplItem::Const(constant) if is_public(&constant.vis) => Some(&constant.ident),
                 _ => None,
             });
@@ -134,15 +145,10 @@ fn items_of_crate(folder: &str, path: &str) -> Names {
 
 #[test]
 fn items() {
-    const PROTO: &str = "yadkv_client::proto";
     let mut names = items_of_crate("client/src", "yadkv_client");
-    for name in items_of_crate("proto/src", PROTO) {
-        // A path counts only if the SDK re-exports its module. Members of types have no path.
-        let is_exported = name.strip_prefix(PROTO).is_none_or(|rest| {
-            let module = rest.split("::").nth(1).unwrap();
-            names.contains(&format!("{PROTO}::{module}"))
-        });
-        if is_exported {
+    // These are the only types without a wire format that the SDK takes from that crate.
+    for name in items_of_crate("proto/src", "yadkv_proto") {
+        if name.starts_with("KeyRange") || name.starts_with("Moment::") {
             names.insert(name);
         }
     }

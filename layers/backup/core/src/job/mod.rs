@@ -26,6 +26,7 @@ use crate::limits::JobLimits;
 use crate::repository::Repository;
 use crate::task::TaskDispatcher;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::future::{Either, select};
 use std::pin::pin;
 use std::time::Duration;
@@ -64,33 +65,35 @@ impl Input {
 
 /// Runs a job until it ends or pauses, and returns its final record. An error means that the record
 /// could not be saved, because PD is unavailable or the job has another coordinator.
-pub async fn run(claim: &Claim, input: &Input) -> Result<Job> {
-    let outcome = if claim.job().cancel {
-        Err(Error::Cancelled)
-    } else {
-        let work = until(attempts(claim, input), show_waiting(claim, input));
-        until(work, claim.renew(true)).await
-    };
-    let outcome = match outcome {
-        // The successor continues from this state, so nothing may be cleaned up.
-        Err(Error::Superseded) => return Err(Error::Superseded),
-        // A cancellation must not interrupt the clean-up that it has asked for.
-        Err(error) => until(clean_up(claim, input, error), claim.renew(false)).await,
-        done => done,
-    };
-    claim.set_problem(None);
-    match outcome {
-        Ok(state) => claim.update(|job| job.set_state(state)),
-        Err(Error::Superseded) => return Err(Error::Superseded),
-        Err(Error::Cancelled) => claim.update(|job| job.set_state(JobState::Cancelled)),
-        Err(error) => claim.fail(&error),
-    }
-    claim.save().await?;
-    // Until the final state is saved, a successor could need the barriers and the files.
-    if let Some(Kind::Backup(_)) = claim.job().kind() {
-        backup::release(claim, input.repository()).await;
-    }
-    Ok(claim.job())
+pub fn run<'a>(claim: &'a Claim, input: &'a Input) -> BoxFuture<'a, Result<Job>> {
+    Box::pin(async move {
+        let outcome = if claim.job().cancel {
+            Err(Error::Cancelled)
+        } else {
+            let work = until(attempts(claim, input), show_waiting(claim, input));
+            until(work, claim.renew(true)).await
+        };
+        let outcome = match outcome {
+            // The successor continues from this state, so nothing may be cleaned up.
+            Err(Error::Superseded) => return Err(Error::Superseded),
+            // A cancellation must not interrupt the clean-up that it has asked for.
+            Err(error) => until(clean_up(claim, input, error), claim.renew(false)).await,
+            done => done,
+        };
+        claim.set_problem(None);
+        match outcome {
+            Ok(state) => claim.update(|job| job.set_state(state)),
+            Err(Error::Superseded) => return Err(Error::Superseded),
+            Err(Error::Cancelled) => claim.update(|job| job.set_state(JobState::Cancelled)),
+            Err(error) => claim.fail(&error),
+        }
+        claim.save().await?;
+        // Until the final state is saved, a successor could need the barriers and the files.
+        if let Some(Kind::Backup(_)) = claim.job().kind() {
+            backup::release(claim, input.repository()).await;
+        }
+        Ok(claim.job())
+    })
 }
 
 /// Runs `work` unless `guard` ends first.

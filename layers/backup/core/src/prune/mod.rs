@@ -29,6 +29,7 @@ use crate::error::{Error, Result};
 use crate::repository::Repository;
 use crate::repository::catalog::{MANIFESTS, manifest_name};
 use files::Due;
+use futures::future::BoxFuture;
 use retention::Expiry;
 use std::collections::BTreeSet;
 use yadkv_proto::backuppb::{Backup, Manifest, Removal};
@@ -75,85 +76,87 @@ impl Report {
 }
 
 /// Prunes a repository.
-pub async fn run(repository: &Repository, request: &Request) -> Result<Report> {
-    let grace_ms = request.spec.grace_ms;
-    let now_ms = request.now_ms;
-    let catalog = repository.catalog().await?;
-    let cluster_id = catalog.cluster_id;
-    let expiry = Expiry::decide(repository, &catalog, request).await?;
-    let pinned = repository.pins(now_ms).await?.pinned;
-    let mut report = Report {
-        kept_by_schedules: expiry.kept_by_schedules.clone(),
-        ..Report::default()
-    };
-    if request.spec.dry_run {
-        report.removed = expiry.removable(&catalog, &pinned);
-        report.backups = catalog.backups;
-        return Ok(report);
-    }
-    let first_sequence = oldest_recent_manifest(repository, &catalog, now_ms).await?;
-    let mut removed = BTreeSet::new();
-    let mut remove_expired = |catalog: &mut Manifest| {
-        // Each round of the commit asks again, because a new backup may have chosen an expired one
-        // as its parent.
-        for backup_id in expiry.removable(catalog, &pinned) {
-            remove(catalog, backup_id, now_ms);
-            removed.insert(backup_id);
+pub fn run<'a>(repository: &'a Repository, request: &'a Request) -> BoxFuture<'a, Result<Report>> {
+    Box::pin(async move {
+        let grace_ms = request.spec.grace_ms;
+        let now_ms = request.now_ms;
+        let catalog = repository.catalog().await?;
+        let cluster_id = catalog.cluster_id;
+        let expiry = Expiry::decide(repository, &catalog, request).await?;
+        let pinned = repository.pins(now_ms).await?.pinned;
+        let mut report = Report {
+            kept_by_schedules: expiry.kept_by_schedules.clone(),
+            ..Report::default()
+        };
+        if request.spec.dry_run {
+            report.removed = expiry.removable(&catalog, &pinned);
+            report.backups = catalog.backups;
+            return Ok(report);
         }
-        catalog.first_sequence = catalog.first_sequence.max(first_sequence);
-        Ok(())
-    };
-    let catalog = match repository.commit(cluster_id, &mut remove_expired).await {
-        // Servers report their quotas in many ways, so any failure may mean that there is no room.
-        Err(error) if error.is_of_destination() => {
-            tracing::warn!(%error, "pruning deletes first, because it cannot write");
-            report.deleted_bytes += make_room(repository, &expiry, request).await?;
-            let committed = repository.commit(cluster_id, &mut remove_expired).await;
-            committed.map_err(|error| advise_no_grace(error, grace_ms))?
-        }
-        committed => committed?,
-    };
-    // A round that has lost its race may have removed more than the one that was committed.
-    removed.retain(|id| catalog.backups.iter().all(|backup| backup.id != *id));
-    report.removed.extend(removed);
+        let first_sequence = oldest_recent_manifest(repository, &catalog, now_ms).await?;
+        let mut removed = BTreeSet::new();
+        let mut remove_expired = |catalog: &mut Manifest| {
+            // Each round of the commit asks again, because a new backup may have chosen an expired one
+            // as its parent.
+            for backup_id in expiry.removable(catalog, &pinned) {
+                remove(catalog, backup_id, now_ms);
+                removed.insert(backup_id);
+            }
+            catalog.first_sequence = catalog.first_sequence.max(first_sequence);
+            Ok(())
+        };
+        let catalog = match repository.commit(cluster_id, &mut remove_expired).await {
+            // Servers report their quotas in many ways, so any failure may mean that there is no room.
+            Err(error) if error.is_of_destination() => {
+                tracing::warn!(%error, "pruning deletes first, because it cannot write");
+                report.deleted_bytes += make_room(repository, &expiry, request).await?;
+                let committed = repository.commit(cluster_id, &mut remove_expired).await;
+                committed.map_err(|error| advise_no_grace(error, grace_ms))?
+            }
+            committed => committed?,
+        };
+        // A round that has lost its race may have removed more than the one that was committed.
+        removed.retain(|id| catalog.backups.iter().all(|backup| backup.id != *id));
+        report.removed.extend(removed);
 
-    // This lists the pins again. A restore that has read the catalog before the removal has written
-    // its pin before that, so it is found now.
-    let mut due = Due::find(repository, &catalog, grace_ms, now_ms).await?;
-    let mark = |catalog: &mut Manifest| {
-        let removals = catalog.removals.iter_mut();
-        for removal in removals.filter(|one| due.backups.contains(&one.backup_id)) {
-            removal.backup = None;
+        // This lists the pins again. A restore that has read the catalog before the removal has written
+        // its pin before that, so it is found now.
+        let mut due = Due::find(repository, &catalog, grace_ms, now_ms).await?;
+        let mark = |catalog: &mut Manifest| {
+            let removals = catalog.removals.iter_mut();
+            for removal in removals.filter(|one| due.backups.contains(&one.backup_id)) {
+                removal.backup = None;
+            }
+            Ok(())
+        };
+        let catalog = match repository.commit(cluster_id, mark).await {
+            // An undeletion has no room for its commit either.
+            Err(Error::Full(_)) => catalog,
+            committed => committed?,
+        };
+        // The others have been undeleted since the pins were listed.
+        let is_marked = |id: &u64| catalog.removals.iter().any(|one| one.backup_id == *id);
+        due.backups.retain(is_marked);
+        report.deleted_bytes += due.delete(repository, &catalog).await?;
+        // The removals outlast their files, so that the next run finishes an interrupted deletion.
+        let forget = |catalog: &mut Manifest| {
+            catalog.garbage.retain(|one| !due.garbage.contains(one));
+            catalog
+                .removals
+                .retain(|removal| !due.backups.contains(&removal.backup_id));
+            Ok(())
+        };
+        let catalog = repository.commit(cluster_id, forget).await?;
+        // `first_sequence` is committed by now, so a verification does not report these as lost.
+        for sequence in repository.sequences().await? {
+            if sequence < catalog.first_sequence {
+                repository.storage.delete(&manifest_name(sequence)).await?;
+            }
         }
-        Ok(())
-    };
-    let catalog = match repository.commit(cluster_id, mark).await {
-        // An undeletion has no room for its commit either.
-        Err(Error::Full(_)) => catalog,
-        committed => committed?,
-    };
-    // The others have been undeleted since the pins were listed.
-    let is_marked = |id: &u64| catalog.removals.iter().any(|one| one.backup_id == *id);
-    due.backups.retain(is_marked);
-    report.deleted_bytes += due.delete(repository, &catalog).await?;
-    // The removals outlast their files, so that the next run finishes an interrupted deletion.
-    let forget = |catalog: &mut Manifest| {
-        catalog.garbage.retain(|one| !due.garbage.contains(one));
-        catalog
-            .removals
-            .retain(|removal| !due.backups.contains(&removal.backup_id));
-        Ok(())
-    };
-    let catalog = repository.commit(cluster_id, forget).await?;
-    // `first_sequence` is committed by now, so a verification does not report these as lost.
-    for sequence in repository.sequences().await? {
-        if sequence < catalog.first_sequence {
-            repository.storage.delete(&manifest_name(sequence)).await?;
-        }
-    }
-    report.pending = Vec::from_iter(catalog.removals.iter().map(|one| one.backup_id));
-    report.backups = catalog.backups;
-    Ok(report)
+        report.pending = Vec::from_iter(catalog.removals.iter().map(|one| one.backup_id));
+        report.backups = catalog.backups;
+        Ok(report)
+    })
 }
 
 /// Deletes what the run would delete after its commit, and returns the size of that. Without a grace period

@@ -21,6 +21,7 @@ use crate::limits::JobLimits;
 use crate::repository::Repository;
 use crate::repository::catalog::removed;
 use crate::repository::pieces::PieceOptions;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
@@ -40,36 +41,38 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub async fn run(&self, task: Task) -> Result<TaskResponse> {
-        let mut response = TaskResponse::default();
-        match task {
-            Task::List(_) => {
-                let catalog = self.repository.catalog().await?;
-                response.removed_backups = removed(&catalog).cloned().collect();
-                response.backups = catalog.backups;
-                for backup in response
-                    .backups
-                    .iter_mut()
-                    .chain(&mut response.removed_backups)
-                {
-                    backup.indexes = Vec::new();
-                    backup.merged = Vec::new();
-                    backup.recent = Vec::new();
+    pub fn run(&self, task: Task) -> BoxFuture<'_, Result<TaskResponse>> {
+        Box::pin(async move {
+            let mut response = TaskResponse::default();
+            match task {
+                Task::List(_) => {
+                    let catalog = self.repository.catalog().await?;
+                    response.removed_backups = removed(&catalog).cloned().collect();
+                    response.backups = catalog.backups;
+                    for backup in response
+                        .backups
+                        .iter_mut()
+                        .chain(&mut response.removed_backups)
+                    {
+                        backup.indexes = Vec::new();
+                        backup.merged = Vec::new();
+                        backup.recent = Vec::new();
+                    }
+                }
+                Task::Prepare(_) => self.repository.initialize(self.client.cluster_id()).await?,
+                Task::Backup(task) => response.pieces = backup::run(self, task).await?,
+                Task::Changes(task) => response = changes::run(self, task).await?,
+                Task::Merge(task) => response.pieces = merge::run(self, task).await?,
+                Task::Restore(task) => response = restore::run(self, task).await?,
+                Task::Verify(piece) => {
+                    self.throttle(piece.file.map_or(0, |_| piece.bytes)).await;
+                    let row_bytes_max = self.repository.check_piece(&piece).await?;
+                    response.row_bytes_max = row_bytes_max.unwrap_or(0);
+                    response.lacks_identity = row_bytes_max.is_none();
                 }
             }
-            Task::Prepare(_) => self.repository.initialize(self.client.cluster_id()).await?,
-            Task::Backup(task) => response.pieces = backup::run(self, task).await?,
-            Task::Changes(task) => response = changes::run(self, task).await?,
-            Task::Merge(task) => response.pieces = merge::run(self, task).await?,
-            Task::Restore(task) => response = restore::run(self, task).await?,
-            Task::Verify(piece) => {
-                self.throttle(piece.file.map_or(0, |_| piece.bytes)).await;
-                let row_bytes_max = self.repository.check_piece(&piece).await?;
-                response.row_bytes_max = row_bytes_max.unwrap_or(0);
-                response.lacks_identity = row_bytes_max.is_none();
-            }
-        }
-        Ok(response)
+            Ok(response)
+        })
     }
 
     pub(crate) async fn throttle(&self, bytes: u64) {
