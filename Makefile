@@ -16,6 +16,11 @@ SKIP :=
 THREADS := $(shell echo $$(($$(nproc) + 1)))
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
+# Parts of the names of the tests of real processes that `make test` runs. They cover every main job.
+MAIN_JOBS := manual::
+# The simulation's tests that have no list of seeds, so that `make test` has run them in full.
+WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
+
 # The crates that build without RocksDB.
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-etcd-core \
 	yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
@@ -26,12 +31,15 @@ MINIKV := --manifest-path docs/tutorial/minikv/Cargo.toml --locked --target-dir 
 # xtask/scripts/test-tools links programs into the first directory, and rustup puts Rust into the second.
 export PATH := $(CURDIR)/target/tools/bin:$(HOME)/.cargo/bin:$(PATH)
 
-.PHONY: playground check build-tests test test-tutorial test-ecosystem test-etcd test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-long setup-bench bench bench-etcd scale-etcd figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
+.PHONY: playground build-playground check build-tests test test-more test-all test-tutorial test-ecosystem test-etcd test-long test-install dist lint lint-clients lint-rust setup rocksdb setup-test setup-ecosystem setup-long setup-bench bench bench-etcd scale-etcd figures rolling-restart rolling-upgrade soak planted-bugs programs demo-data guide optimised clean
 
-# A quick release build that optimises the request path and omits `yadkv-bench`.
-playground: rocksdb
-	cargo build --release --config .cargo/playground.toml --package yadkv --no-default-features
-	./target/release/yadkv playground
+playground: build-playground
+	./target/debug/yadkv playground
+
+# `make test` reuses this build only if every crate has the same features. Selecting the workspace and one small test
+# makes Cargo resolve them as for all tests. The one default feature that stays off adds `yadkv-bench`.
+build-playground: rocksdb
+	cargo build --workspace --no-default-features --features yadkv-client/default --bin yadkv --test admin_api
 
 check:
 	@xtask/scripts/install-packages build-essential ca-certificates curl
@@ -40,12 +48,21 @@ check:
 
 # Binaries and tests are built together, so that they share one feature set of each dependency.
 build-tests: setup-test
-	cargo build --workspace --lib --bins --examples --tests
+	cargo build --workspace --lib --bins --examples --tests --test cluster
 
 test: build-tests
-	cargo test --workspace --no-fail-fast -- $(TEST_FLAGS)
+	YADKV_SEEDS=few cargo test --workspace --no-fail-fast -- $(TEST_FLAGS)
+	cargo test --workspace --test cluster -- $(TEST_FLAGS) $(MAIN_JOBS)
 	cargo xtask tidy
+
+# What `make test` leaves out: the other seeds, the other tests of real processes, and the tutorial.
+test-more: build-tests
+	YADKV_SEEDS=rest cargo test --workspace --test simulation -- $(TEST_FLAGS) $(addprefix --skip ,$(WITHOUT_SEEDS))
+	cargo test --workspace --test cluster -- $(TEST_FLAGS) $(addprefix --skip ,$(MAIN_JOBS))
 	@$(MAKE) --no-print-directory test-tutorial
+
+test-all: test
+	@$(MAKE) --no-print-directory test-more
 
 # Each step of the tutorial, blank and solved, and the classic mistakes. It needs no RocksDB.
 test-tutorial:
@@ -88,10 +105,12 @@ lint-clients:
 	ruff check --no-cache tests/ecosystem/etcd tests/ecosystem/clients/etcd
 	shellcheck tests/ecosystem/etcd/recordings/commands.sh xtask/scripts/scale-etcd
 
-# `--all-targets` leaves the ecosystem tests out, even if they are named beside it.
+# `--all-targets` leaves the cluster and ecosystem tests out, even if they are named beside it. The SDK is
+# checked again as its users get it, without the feature `internal`.
 lint-rust: rocksdb
 	cargo clippy --workspace --features planted-bugs --all-targets -- -D warnings
-	cargo clippy --workspace --features planted-bugs --test ecosystem -- -D warnings
+	cargo clippy --workspace --features planted-bugs --test cluster --test ecosystem -- -D warnings
+	cargo clippy --package yadkv-client --lib --examples -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 	cargo clippy $(MINIKV) --all-targets -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(MINIKV) --no-deps

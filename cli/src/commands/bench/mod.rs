@@ -285,6 +285,12 @@ pub async fn until_interrupted(benchmark: impl Future<Output = CliResult>) -> Cl
 
 /// Runs the workload or the data set that the flags select, prints the results and stops the target.
 pub async fn run_against(running: Running, args: &BenchArgs) -> CliResult {
+    if cfg!(debug_assertions) {
+        crate::output::notice!(
+            "yadkv: this development build is several times slower than a release: measure with \
+             the binary of `cargo build --release`"
+        );
+    }
     let options = args.options();
     let overwrite = args.overwrite.map(Duration::from_secs);
     let ended = match args.data_set {

@@ -85,7 +85,9 @@ fn a_hostile_tenant_cannot_change_block_or_read_another() {
 
 #[test]
 fn runs_are_deterministic() {
-    assert_eq!(backup::run(3), backup::run(3));
-    assert_eq!(recovery::run(3), recovery::run(3));
-    assert_eq!(tenants::run(3), tenants::run(3));
+    for seed in seeds::limited(3..5) {
+        assert_eq!(backup::run(seed), backup::run(seed));
+        assert_eq!(recovery::run(seed), recovery::run(seed));
+        assert_eq!(tenants::run(seed), tenants::run(seed));
+    }
 }

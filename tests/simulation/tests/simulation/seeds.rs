@@ -3,28 +3,21 @@
 //! | variable | effect |
 //! |---|---|
 //! | `YADKV_SEEDS=few` | Every test runs only its first seed. |
+//! | `YADKV_SEEDS=rest` | Every test runs its other seeds, or its only one. |
 //! | `SEED=7` | The tests in `random`, `disasters`, `etcd` and `serializable`, and that of the caches, run this seed. |
 //! | `SEEDS=500` | They run that many, starting at `SEED` or 0. |
 
 use std::ops::Range;
 
-fn are_few() -> bool {
-    let Ok(value) = std::env::var("YADKV_SEEDS") else {
-        return false;
-    };
-    assert!(
-        value.is_empty() || value == "few",
-        "YADKV_SEEDS can only be `few`"
-    );
-    value == "few"
-}
-
-/// Returns a test's seeds, or only the first with `YADKV_SEEDS=few`.
+/// Returns the part of a test's seeds that `YADKV_SEEDS` selects.
 pub(crate) fn limited(seeds: Range<u64>) -> Range<u64> {
-    if are_few() {
-        seeds.start..seeds.start + 1
-    } else {
-        seeds
+    let second = seeds.start + 1;
+    match std::env::var("YADKV_SEEDS").unwrap_or_default().as_str() {
+        "" => seeds,
+        "few" => seeds.start..second,
+        "rest" if second < seeds.end => second..seeds.end,
+        "rest" => seeds,
+        other => panic!("YADKV_SEEDS is {other:?}, but can only be `few` or `rest`"),
     }
 }
 
