@@ -34,7 +34,7 @@ pub const LEASE_TTL_MIN: i64 = 2;
 /// The longest TTL in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
-/// Further grants get etcd's no-space error.
+/// The most leases. Further grants get etcd's no-space error.
 pub const LEASES_MAX: usize = 1_000_000;
 
 /// The memory for one front's watchers, at about 500 bytes each plus their keys. Further ones are refused.
@@ -43,7 +43,7 @@ pub const WATCHERS_BYTES_MAX: usize = 256 << 20;
 /// The requests that wait for the leader on one front. Further ones get etcd's error for too many requests.
 pub const QUEUED_REQUESTS_MAX: usize = 32_768;
 
-/// The same limit for their size.
+/// The size of the requests that wait for the leader on one front. Further ones get the same error.
 pub const QUEUED_BYTES_MAX: usize = 256 << 20;
 
 /// The size of one user or role, and of all together. Further additions are refused.
@@ -53,7 +53,7 @@ pub const AUTH_BYTES_MAX: usize = 16 << 20;
 /// The longest password.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 
-/// Further fronts work, but `MemberList` leaves them out.
+/// The most fronts that `MemberList` shows. Further fronts work, but are left out.
 pub const MEMBERS_MAX: usize = 64;
 
 /// The longest wait for a leader, a commit or a barrier, which is etcd's default.

@@ -46,6 +46,8 @@ impl Front {
             ignore_lease: leader.lease == 0,
             ..PutRequest::default()
         });
+        // A candidate that has lost its key and campaigned again has the same key with a later create revision, and may
+        // not lead yet.
         let txn = only_if(&leader.key, TargetUnion::CreateRevision(leader.rev), put);
         let done = self.txn(txn).await.map_err(without_code)?;
         if !done.succeeded {

@@ -93,6 +93,7 @@ impl Front {
     }
 
     async fn catch_up_for(&self, request: &RangeRequest) -> Result<()> {
+        // The leader needs the barrier too, because another front may have taken over without its knowledge.
         if !request.serializable {
             return self.node.barrier().await;
         }
@@ -124,12 +125,15 @@ impl Front {
     fn begin_walk(&self, request: RangeRequest) -> Result<Walk> {
         let state = self.node.state.read();
         let mut selection = Selection::new(request, state.head.revision);
+        // The revision, the permission and the snapshot of the values come from one state. Later batches add only
+        // higher revisions, so the walk can release the lock and still see this one.
         self.check_readable(&state, &selection)?;
         if selection.is_page() {
             let remainder = Remainder {
                 revision: selection.revision(),
                 span: selection.span().clone(),
             };
+            // The keys of a range at a committed revision never change, so an earlier page's count is exact.
             if let Some(count) = self.page_counts.lock().get(&remainder) {
                 selection.set_count(count);
             }

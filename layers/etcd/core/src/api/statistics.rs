@@ -15,7 +15,7 @@ pub struct Statistics {
     pub revision: i64,
     /// The revisions that clients can still read, apart from the current one.
     pub retained_revisions: i64,
-    /// It includes the deleted keys that are not compacted yet.
+    /// The number of keys, including the deleted ones that are not compacted yet.
     pub keys: usize,
     pub leases: usize,
     pub watchers: usize,

@@ -170,7 +170,7 @@ impl Front {
         Ok(self.lease_grant(request).await?.id)
     }
 
-    /// Returns whether there were any.
+    /// Waits until the line has no key older than `create_revision`, and returns whether it had any.
     async fn wait_for_older_keys(&self, name: &[u8], create_revision: i64) -> Result<bool> {
         // This front has applied the caller's put, and so knows all older keys. A late deletion only prolongs the wait.
         let predecessor = RangeRequest {
@@ -187,6 +187,8 @@ impl Front {
                 return Ok(has_waited);
             };
             has_waited = true;
+            // The watch starts right after the read, so it cannot miss the deletion. That key may leave without ever
+            // having been first, so the loop then looks for an older one.
             let mut responses = self.watch_after(older.key, Bytes::new(), found.header);
             while let Some(response) = responses.next().await.transpose()? {
                 let mut events = response.events.iter();

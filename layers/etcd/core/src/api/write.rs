@@ -55,6 +55,7 @@ impl Front {
             return self.txn_on_leader(request).await;
         };
         validate::txn(&request)?;
+        // Comparisons have no flag of their own, so a transaction without ranges must be linearizable.
         if !ranges.iter().all(|range| range.serializable) || ranges.is_empty() {
             self.node.barrier().await?;
         } else {
@@ -136,6 +137,8 @@ impl Front {
                     });
                 }
                 Err(Blocked::Failed(error)) => return Err(error),
+                // Batches are applied during this read, so the whole transaction is evaluated again. Its comparisons
+                // and ranges must see one revision.
                 Err(Blocked::Needs(entries)) => {
                     let entries = Vec::from_iter(&entries);
                     let values = node.read_values(timestamp, &entries).await?;

@@ -68,6 +68,7 @@ fn switch(policy: &Policy, is_enabled: bool) -> Result<Vec<Kind>> {
     if is_enabled == policy.is_enabled() {
         return Ok(Vec::new());
     }
+    // Without a root user that has the root role, nobody could manage the users or disable authentication again.
     if is_enabled {
         let root = policy.user(ROOT).ok_or(Error::RootUserMissing)?;
         if !root.roles.iter().any(|role| role == ROOT) {
@@ -97,6 +98,7 @@ fn set_password(policy: &Policy, wanted: &User, revision: u64) -> Result<Kind> {
         return Err(Error::NoPasswordUser);
     }
     user.password_hash.clone_from(&wanted.password_hash);
+    // This ends the tokens that were issued for the old password.
     user.password_revision = revision;
     Ok(Kind::User(user))
 }

@@ -34,7 +34,8 @@ pub(super) struct RoleEntry {
     row: StoredRow,
 }
 
-/// The leader changes a copy, so that readers see only what is committed.
+/// The users and roles, and whether authentication is enabled. The leader changes a copy, so that readers see only what
+/// is committed.
 #[derive(Clone)]
 pub(crate) struct Policy {
     /// etcd's auth revision, which counts the changes.
@@ -47,7 +48,7 @@ pub(crate) struct Policy {
     last_removal: Option<StoredRow>,
     /// The XOR of the checksums of all these rows. A lost row must not turn authentication off unnoticed.
     pub(crate) digest: u64,
-    /// Their size.
+    /// The size of all these rows.
     pub(super) bytes: usize,
 }
 

@@ -19,7 +19,7 @@ pub(crate) enum Access {
 
 pub(crate) struct Rights<'a> {
     policy: &'a Policy,
-    /// It is absent if the caller may do everything.
+    /// The user whose permissions apply, or `None` if the caller may do everything.
     user: Option<&'a User>,
 }
 
@@ -158,6 +158,7 @@ impl Rights<'_> {
 
     fn check_write(&self, key: &Bytes, range_end: &Bytes, wants_previous: bool) -> Result<()> {
         self.check_keys(Access::Write, key, range_end)?;
+        // The response reveals the replaced values.
         if wants_previous {
             self.check_keys(Access::Read, key, range_end)?;
         }
@@ -171,6 +172,7 @@ impl Rights<'_> {
         match command {
             Kind::Txn(request) => self.check_txn(index, request),
             Kind::Grant(_) => Ok(()),
+            // A revocation deletes the lease's keys, and a renewal keeps them alive, so both count as writes to them.
             Kind::Revoke(request) => self.check_lease(Access::Write, index, LeaseId(request.id)),
             Kind::KeepAlive(request) => self.check_lease(Access::Write, index, LeaseId(request.id)),
             Kind::TimeToLive(request) if request.keys => {

@@ -33,11 +33,12 @@ pub(crate) fn verify(secret: &Secret, token: &[u8]) -> Option<Login> {
     let token = hex::decode(token).ok()?;
     let (signature, message) = token.split_at_checked(SIGNATURE_BYTES)?;
     let expected = signer(secret, OF_LOGIN, message);
+    // This compares in constant time, so response times do not reveal a valid signature.
     expected.verify_slice(signature).ok()?;
     Login::decode(message).ok()
 }
 
-/// Returns what shows the leader of a term that a call comes from a front.
+/// Returns the signature that proves to the leader of a term that a call comes from a front.
 pub(crate) fn proof(secret: &Secret, term: Term) -> Bytes {
     let signature = signer(secret, OF_FRONT, &term.0.to_be_bytes()).finalize();
     Bytes::copy_from_slice(&signature.into_bytes())

@@ -40,7 +40,7 @@ pub(super) struct SpentLease {
 #[derive(Clone, Copy)]
 pub(super) struct EndedLease {
     pub(super) lease: LeaseId,
-    /// It is missing if it was cleaned before the front started.
+    /// The lease's grant, unless the cleaner had deleted that row before this front started.
     pub(super) grant: Option<Grant>,
 }
 
@@ -52,7 +52,7 @@ impl EndedLease {
 }
 
 enum Garbage {
-    /// Its key is made only when it is needed, because a pass may have millions.
+    /// A put. Its row's key is encoded only when it is needed, because a pass may have millions.
     Put(Entry),
     Other {
         position: Position,
@@ -105,6 +105,7 @@ impl Pass {
             if event.revision >= self.cleaned {
                 break;
             }
+            // A pass ends only between revisions, because the head records its progress as a revision.
             if self.visited >= PASS_ITEMS && event.revision > self.last_revision {
                 self.cleaned = event.revision;
                 break;
@@ -114,6 +115,8 @@ impl Pass {
             }
             self.visited += 1;
             self.last_revision = event.revision;
+            // An event makes the version before it garbage, but never its own, which may still be the key's value. A
+            // tombstone has no row of its own, so its deletion or revocation is added below.
             if let [.., superseded, _] = event.versions(keys)
                 && !superseded.is_tombstone()
             {
@@ -158,6 +161,7 @@ pub(super) fn spent_rows(leases: &VecDeque<SpentLease>, until: Position) -> Opti
         if spent.position > until {
             break;
         }
+        // If the revocation went first, a front that loads in between would bring the lease back.
         keys.extend(spent.ended.grant_key());
         keys.push(RowKey::of_revocation(
             spent.position,

@@ -8,13 +8,15 @@ use std::collections::VecDeque;
 
 /// A page ends with the revision in which it has looked at this many events.
 const PAGE_EVENTS: usize = 16_384;
-/// The same for the size of its changes. It leaves room below the 4 MiB that most clients accept.
+/// A page also ends with the revision in which its changes reach this size. That leaves room below the 4 MiB that most
+/// clients accept.
 const PAGE_BYTES: usize = 512 << 10;
 
 pub(super) struct Event {
     pub(super) key: Key,
     pub(super) revision: Revision,
-    /// It tells apart the versions that one transaction can give a key by putting and deleting it.
+    /// The row that has caused the event. One revision can both put and delete a key, so the revision does not identify
+    /// a version.
     pub(super) position: Position,
 }
 
@@ -148,9 +150,12 @@ impl History {
         let mut bytes = 0;
         let mut through = from;
         for (visited, event) in self.from(from).enumerate() {
+            // On the leader, the events above the last head are staged, and may never commit.
             if event.revision > until {
                 break;
             }
+            // A page ends only between revisions. A client resumes after the last revision that it has seen, and would
+            // miss the rest of a divided one.
             if event.revision > through && (visited >= PAGE_EVENTS || bytes >= PAGE_BYTES) {
                 return Page { changes, through };
             }

@@ -159,7 +159,8 @@ impl Keys {
             return;
         };
         let mut count = versions.partition_point(|version| version.put.revision < before);
-        // The last of those is the key's value, or the previous value of its next event.
+        // The newest put before the revision stays. It is either the key's value, or the previous value of its next
+        // event.
         if count > 0 && !versions[count - 1].is_tombstone() {
             count -= 1;
         }

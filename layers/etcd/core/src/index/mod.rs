@@ -75,7 +75,7 @@ impl Index {
         self.keys.bytes() + self.grants.len() * LEASE_BYTES + removals * REMOVAL_BYTES
     }
 
-    /// Returns the same for keys that have one version each, and `key_bytes` of text together.
+    /// Estimates the memory of an index whose keys have one version each, and `key_bytes` of text together.
     pub(crate) fn bytes_without_history(keys: usize, key_bytes: usize, leases: usize) -> usize {
         keys * (keys::KEY_BYTES + keys::VERSION_BYTES) + key_bytes + leases * LEASE_BYTES
     }
@@ -92,7 +92,8 @@ impl Index {
         self.keys.digest() ^ self.grants_digest
     }
 
-    /// Checks a loaded index. The log has gaps, so only this shows that it has lost or regained a row.
+    /// Checks a loaded index against its head. Cleaning leaves gaps between positions, so only this check reveals a row
+    /// that was lost or has come back.
     pub(crate) fn check(&self, head: &Head, policy_digest: u64) -> Result<(), Fatal> {
         // An import or `advance` leaves the compaction revision, and many before it, without events.
         let mut complete = head.compacted.max(Revision::FIRST);
@@ -102,10 +103,12 @@ impl Index {
             }
             complete = event.revision;
         }
+        // Every later revision has an event, so a gap is a lost row, whose event watchers would silently miss.
         if complete < head.revision {
             let reason = format!("it lacks revision {}", complete.next().0);
             return Err(Fatal::Corrupt(reason));
         }
+        // The history cannot reveal the loss of a grant, an auth row, or a put from before the compaction.
         if self.digest() ^ policy_digest != head.digest {
             let reason = "its keys, leases and users are not those that its head has recorded";
             return Err(Fatal::Corrupt(reason.into()));
@@ -159,6 +162,7 @@ impl Index {
                     revision,
                     ended: Some(ended),
                 };
+                // The row names no keys. Every front has applied the same puts before it, and so deletes the same ones.
                 for key in Vec::from_iter(self.keys.attached(*lease).cloned()) {
                     self.push(&key, Version::tombstone(position, revision));
                 }
@@ -170,6 +174,7 @@ impl Index {
 
     /// Undoes the row that was applied last.
     pub(crate) fn undo(&mut self, row: &Row) {
+        // A deletion or revocation has one event for each key, and the events are the only record of those keys.
         while let Some(key) = self.history.pop_if_at(row.position) {
             self.keys.pop(&key);
         }

@@ -44,6 +44,7 @@ pub(crate) fn write(index: &mut Index, staged: &mut Staged, plan: &Plan<'_>) -> 
         staged,
     };
     let draft = writer.run(plan);
+    // A limit can be reached after some operations have staged their rows, and a transaction must be atomic.
     if draft.is_err() {
         staged.roll_back_to(index, savepoint);
     }
@@ -152,6 +153,8 @@ impl Writer<'_> {
                 previous.push(entry);
             }
         }
+        // A deletion that finds no key writes no row and takes no revision, as in etcd. The row needs only the two
+        // ends, because every front has the same keys between them at this position.
         if let (Some(first), Some(last)) = (first, last) {
             let record = Record::Deletion {
                 revision: self.revision,

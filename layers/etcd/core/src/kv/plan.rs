@@ -117,6 +117,7 @@ impl Planner<'_> {
             return Err(Error::NoSpace);
         }
         let mut lease = LeaseId(request.lease);
+        // No revocation would follow for this lease, so the key would stay for ever.
         if lease != LeaseId::NONE && !view.index.grants().contains_key(&lease) {
             return Err(Error::LeaseNotFound);
         }
@@ -211,7 +212,7 @@ fn accepts(compare: &Compare, ordering: Ordering) -> bool {
         Ok(CompareResult::NotEqual) => ordering.is_ne(),
         Ok(CompareResult::Greater) => ordering.is_gt(),
         Ok(CompareResult::Less) => ordering.is_lt(),
-        // So does etcd.
+        // etcd also treats an unknown kind of comparison as true.
         Err(_) => true,
     }
 }

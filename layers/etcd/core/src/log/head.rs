@@ -11,7 +11,8 @@ use yadkv_proto::ts::Ts;
 
 /// The format of the log. A front stops at a higher one, so it may rise only once every front can read it.
 const FORMAT: u32 = 1;
-/// A front that has missed more takeovers, and the rows between them, must be restarted.
+/// The head lists the ends of this many terms. A front that must reload after missing more takeovers cannot rule out a
+/// restore, and stops.
 const ENDED_TERMS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,7 +80,7 @@ pub(crate) struct Head {
     pub(crate) ended_terms: Vec<HeadKey>,
     pub(crate) secret: Secret,
     pub(crate) origin: Origin,
-    /// It is set from the start of an import until the first front takes over. An import can be repeated until then.
+    /// The state of an import, from its start until the first front takes over. The import can be repeated until then.
     pub(crate) import: Option<Import>,
 }
 
@@ -109,7 +110,8 @@ impl Head {
         }
     }
 
-    /// Makes a head that of a separate etcd cluster, if a restore has copied it from another keyspace.
+    /// Gives the log a new cluster id if a restore has copied it from another keyspace, so that clients can tell the
+    /// copy from the original.
     pub(crate) fn adopt(&mut self, home: u64) {
         if self.home != home {
             // It is positive, because some clients read it as signed.
@@ -118,7 +120,8 @@ impl Head {
         }
     }
 
-    /// Returns the head with which a front takes over from this one. A command has no URL, and forgets the members.
+    /// Returns the head that begins a new term after this one. An offline command passes no `leader`, which also clears
+    /// the members.
     pub(crate) fn taken_over(
         mut self,
         term: Term,
@@ -126,6 +129,8 @@ impl Head {
         capacity: Capacity,
     ) -> Self {
         self.capacity = capacity;
+        // Once a front or `advance` has used the log, a repeated import must not replace its rows. An import sets this
+        // again for its own heads.
         self.import = None;
         if leader.is_none() {
             self.members.clear();
@@ -142,9 +147,10 @@ impl Head {
         self
     }
 
-    /// Checks that the log that ends with this head once had another.
+    /// Checks that `earlier` was once the head of the log that now ends with this one.
     ///
-    /// A term has one unbroken run of rows, so it is enough that the other's term has lasted until its position. After a
+    /// A term has one unbroken run of rows, so it is enough that the term of `earlier` has reached its position. After
+    /// a
     /// restore, a new term takes the positions that the log has lost.
     pub(crate) fn check_continues(&self, earlier: HeadKey) -> Result<(), Fatal> {
         let mut ends = self.ended_terms.iter().chain([&self.key]);
@@ -159,7 +165,7 @@ impl Head {
         Err(Fatal::RolledBack)
     }
 
-    /// `written_at` is the start timestamp of the transaction that stores it, and means nothing to a follower.
+    /// Encodes the head. `written_at` is the start timestamp of the transaction that stores it, which followers ignore.
     pub(crate) fn encode_value(&self, written_at: Timestamp) -> Bytes {
         let ended_terms = self.ended_terms.iter().map(|end| EndedTerm {
             term: end.term.0,
@@ -197,6 +203,7 @@ impl Head {
     pub(crate) fn decode(key: HeadKey, value: &[u8]) -> Result<Self, Fatal> {
         let malformed = || Fatal::Corrupt(format!("the head at {} is malformed", key.position));
         let stored = StoredHead::decode(value).map_err(|_| malformed())?;
+        // Protobuf skips unknown fields, so this front would misread the log, and drop those fields from its own heads.
         if stored.format > FORMAT {
             return Err(Fatal::NewerFormat(stored.format));
         }

@@ -52,7 +52,7 @@ pub(crate) enum Record {
         lease: LeaseId,
         revision: Option<Revision>,
     },
-    /// It always has a kind.
+    /// A user, a role, its removal, or the switch of authentication. The record always has a kind.
     Auth(Box<AuthRecord>),
 }
 

@@ -21,11 +21,11 @@ use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePoin
 const END: Bytes = Bytes::from_static(&[1]);
 /// The rows of a scan that are decoded together. Their deletions and auth rows share one request for values.
 const SCAN_ROWS: usize = 4096;
-/// The rows at the start of the tail whose locks one call resolves. A batch has fewer.
+/// The most rows after a head whose locks one call resolves. No batch has that many.
 const RESOLVED_ROWS_MAX: usize = 20_000;
-/// The time for which the GC barrier of a front outlives it.
+/// A front's GC barrier expires this long after its last renewal.
 const GC_BARRIER_TTL: Duration = Duration::from_secs(60);
-/// The time between its renewals, and before it is first set. A shorter scan needs none.
+/// The time between renewals of the GC barrier. It is first set after this time too, so a shorter scan sets none.
 const GC_BARRIER_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
@@ -49,13 +49,13 @@ pub(crate) enum AppendError {
     /// The batch is not in the log, and never will be.
     #[error("another batch has replaced the head")]
     Outrun,
-    /// The same, because the cluster was unavailable.
+    /// The batch is not in the log and never will be, because the cluster was unavailable.
     #[error("{0}")]
     Unavailable(String),
-    /// The same, for a reason that will not pass by itself, such as a quota.
+    /// The batch is not in the log and never will be, for a reason that will not pass by itself, such as a quota.
     #[error("{0}")]
     Refused(String),
-    /// The batch may be in the log, or get there until another one replaces the head.
+    /// The batch may be in the log. If it is not, it can still commit until another batch replaces the head.
     #[error("{0}")]
     Undetermined(String),
 }
@@ -117,7 +117,7 @@ fn as_head(key: &Bytes) -> Result<HeadKey, Fatal> {
     }
 }
 
-/// The transaction of a batch that is not evaluated yet.
+/// A transaction that has its start timestamp, and will commit the next batch.
 pub(crate) struct Append {
     transaction: Transaction,
     pub(crate) start: Timestamp,
@@ -132,6 +132,8 @@ impl Append {
         replaced: &[Bytes],
     ) -> Result<Timestamp, AppendError> {
         let transaction = self.transaction;
+        // This is the fence. A rival batch that commits after this transaction's start conflicts on the old head, and
+        // one that has committed before it has deleted that head, which fails the assertion.
         transaction.delete_existing(RowKey::of_head(last))?;
         for written in &batch.rows {
             let row = &written.row;
@@ -141,6 +143,7 @@ impl Append {
             transaction.delete(key.clone())?;
         }
         let head = &batch.head;
+        // The head records the start timestamp, by which `check_original` tells it from a restored copy.
         transaction.put(RowKey::of_head(head.key), head.encode_value(self.start))?;
         Ok(transaction.commit().await?)
     }
@@ -178,9 +181,11 @@ impl Log {
     pub(crate) async fn create(&self, secret: Secret) -> Result<(), LogError> {
         let transaction = self.transactions.begin().await?;
         if let Some(last) = transaction.scan("", END, last_row(true)).try_next().await? {
+            // A key that is no row means that the keyspace belongs to another application.
             RowKey::decode(&last.key)?;
             return Ok(());
         }
+        // A mistyped keyspace name must not put a log among another application's keys, whether transactional or raw.
         let mut keys = transaction.scan("", "", keys_only(Some(1)));
         if let Some(first) = keys.try_next().await? {
             return Err(Fatal::OtherData(quote(&first.key)).into());
@@ -212,6 +217,7 @@ impl Log {
     pub(crate) async fn last_head(&self) -> Result<HeadKey, LogError> {
         let snapshot = self.transactions.snapshot(self.now().await?);
         let last = snapshot.scan("", END, last_row(true)).try_next().await?;
+        // Every batch writes a head as it deletes the old one, so only something other than a front can empty a log.
         Ok(as_head(&last.ok_or(Fatal::RolledBack)?.key)?)
     }
 
@@ -263,6 +269,8 @@ impl Log {
                         let value = values.next().flatten().unwrap_or_default();
                         visit(Row::auth(position, &value)?);
                     }
+                    // Two heads could each be followed by a batch, so the fence would no longer exclude a second
+                    // leader.
                     RowKey::Head(second) => {
                         let reason = format!("it has a second head at {}", second.position);
                         return Err(Fatal::Corrupt(reason).into());
@@ -323,7 +331,8 @@ impl Log {
         tail.after(cursor).await
     }
 
-    /// Finishes the commit of a leader that died between its two phases, for which the change feed waits.
+    /// Resolves the locks of a leader that has died in the middle of a commit. The change feed delivers its batch only
+    /// once they are resolved.
     pub(crate) async fn resolve_locks_after(&self, head: HeadKey) -> Result<(), TransactionError> {
         let snapshot = self.transactions.snapshot(self.now().await?);
         let options = keys_only(Some(RESOLVED_ROWS_MAX));
@@ -339,7 +348,8 @@ impl Log {
         keys: &[Bytes],
     ) -> Result<bool, LogError> {
         let transaction = self.transactions.begin().await?;
-        // After a restore, these keys may name rows that are needed again.
+        // After a restore, these keys may name rows that are needed again. The head is read at the transaction's start,
+        // so an earlier restore shows in it, and a later one conflicts with the deletions.
         let head = self.head_at(transaction.start().await?).await?;
         if head.key.term != term || !allows(&head) {
             return Ok(false);

@@ -18,7 +18,7 @@ enum Received {
 pub(crate) struct Tail {
     /// The first position that is neither applied nor in `rows`.
     next: Position,
-    /// The unbroken start of the next batch.
+    /// The rows of the next batch that have arrived without a gap.
     rows: Vec<Written>,
     later: BTreeMap<Position, Received>,
     later_bytes: usize,
@@ -58,6 +58,7 @@ impl Tail {
     ) -> Result<(), Fatal> {
         let key = RowKey::decode(key)?;
         let position = key.position();
+        // The feed delivers at least once. A position is written only once, so a repetition has nothing new.
         if position < self.next || self.later.contains_key(&position) {
             return Ok(());
         }
@@ -79,6 +80,7 @@ impl Tail {
                 value: Bytes::new(),
             }),
             RowKey::Row(row) => {
+                // This value goes into the cache, whose readers do not check its size again.
                 if matches!(&row.record, Record::Put { put, .. } if put.size as usize != value.len())
                 {
                     let reason = format!("the value at {position} has the wrong size");
@@ -100,6 +102,8 @@ impl Tail {
             self.next = self.next.next();
             match received {
                 Received::Row(written) => self.rows.push(written),
+                // A batch can span regions, so its head may arrive first. It is taken only here, after every position
+                // before it, so no reader sees half a transaction.
                 Received::Head(head, committed) => {
                     let rows = std::mem::take(&mut self.rows);
                     return Some((Batch { rows, head }, committed));

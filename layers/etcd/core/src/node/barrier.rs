@@ -42,7 +42,7 @@ struct Progress {
 }
 
 impl Barriers {
-    /// Returns a position that the log has not passed before the call.
+    /// Returns a position at or after every batch that was committed before the call.
     pub(super) async fn pass(&self) -> Position {
         let ticket = {
             let mut progress = self.progress.lock();
@@ -62,7 +62,8 @@ impl Barriers {
         .await
     }
 
-    /// Is called before any request that shows where the log ends. The leader's commits are such requests too.
+    /// Begins a barrier. It must be called before the request that finds the last head, which is either a read of the
+    /// head or a commit of the leader.
     pub(super) fn begin(&self) -> Ticket {
         let mut progress = self.progress.lock();
         progress.begun.0 += 1;
@@ -71,6 +72,8 @@ impl Barriers {
 
     pub(super) fn end(&self, ticket: Ticket, position: Position) {
         let mut progress = self.progress.lock();
+        // The leader's commits and the reads of the head overlap, and can end in any order. A later barrier also serves
+        // the reads that wait for an earlier one.
         if ticket > progress.ended {
             progress.ended = ticket;
             progress.position = position;
@@ -93,6 +96,8 @@ impl Barriers {
             })
             .await;
             let ticket = self.begin();
+            // This is taken before the read. A batch that is applied during it could be newer than the head that it
+            // finds, which would look like a restore.
             let applied = state.read().head.key;
             match log.last_head().await {
                 // Only a restore takes the log back, or gives a position to another term.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The pause before a command is sent again, in which the fronts find a new leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// It keeps the head small.
+/// A front with a longer URL cannot announce itself. Every head lists the members' URLs, and must stay small.
 const URL_BYTES_MAX: usize = 300;
 
 /// Executes a client's command. Afterwards, even a serializable read on this front sees its effect.
@@ -25,6 +25,8 @@ pub(crate) async fn execute(node: &Node, identity: &Arc<Identity>, kind: Kind) -
     let reply = node
         .in_time(async {
             let reply = submit(node, identity, kind, None).await?;
+            // The leader may answer before this front has the batch. The client's next serializable read, or a watch
+            // that it starts from now, would then be behind its own write.
             node.wait_until_applied(Position(reply.position)).await;
             Ok(reply)
         })
@@ -58,7 +60,7 @@ pub(super) async fn announce(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Returns the command's size.
+/// Validates a command, and returns its size.
 fn check(kind: &Kind) -> Result<usize> {
     match kind {
         Kind::Txn(txn) => validate::txn(txn)?,
@@ -109,6 +111,8 @@ async fn submit(
             } => {
                 let body = match answer {
                     Ok(Answer::Txn(draft)) => {
+                        // The snapshot at the batch's commit has these values, even if the cleaner has deleted their
+                        // rows since.
                         let values = node.read_values(timestamp, &draft.entries()).await?;
                         Some(Body::Txn(draft.finish(&mut values.into_iter())))
                     }
@@ -130,7 +134,9 @@ async fn submit(
                 Arc::make_mut(values.get_or_insert_default()).extend(positions.zip(found));
             }
             Outcome::Refused(error) => return Err(error),
+            // The command may be in the log, so only its client can decide whether to send it again.
             Outcome::Undetermined if !is_repeatable(&kind) => return Err(Error::LeaderFailed),
+            // This front no longer leads in that term. The follower that has sent the command queues it again.
             Outcome::NotExecuted | Outcome::Undetermined if only_in.is_some() => {
                 return Ok(not_leader());
             }

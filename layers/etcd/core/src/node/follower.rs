@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The silence after which a follower tries to take over. An idle leader commits four batches in this time.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
-/// The random time on top of that, which lets one follower go first.
+/// The longest random addition to `TAKEOVER_DELAY`, which lets one follower go first.
 const TAKEOVER_JITTER: Duration = Duration::from_millis(500);
 /// The random delay if no other front claims to lead.
 const VACANCY_JITTER: Duration = Duration::from_millis(20);
@@ -58,6 +58,8 @@ async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
             node.report(format!("no front can write the log: {error}"), is_lasting);
         }
         node.runtime.sleep(RETRY_DELAY).await;
+        // The last leader may have died between the two phases of a commit. Its locks then hold that batch back from
+        // the change feed, and without the batch this front can never take over.
         if node.state.read().head.key == applied
             && let Err(error) = node.log.resolve_locks_after(applied).await
         {
@@ -73,6 +75,7 @@ async fn wait_for_silence(node: &Node, last_term: Option<Term>) -> Head {
     loop {
         let (key, is_vacant, applied_at) = {
             let state = node.state.read();
+            // Only this front could lead in its own last term, and it has stopped, so there is nobody to wait for.
             let is_own = Some(state.head.key.term) == last_term;
             let is_vacant = state.head.leader.is_none() || is_own;
             (state.head.key, is_vacant, state.applied_at)
@@ -97,7 +100,7 @@ async fn wait_for_silence(node: &Node, last_term: Option<Term>) -> Head {
     }
 }
 
-/// Is called when a batch has followed a head of another front's term.
+/// Reports a leader that has this front's URL. `term` is another front's, and a batch has just followed its head.
 fn report_shared_address(node: &Node, term: Term) {
     let url = &node.config.url;
     let head = &node.state.read().head;
@@ -123,6 +126,7 @@ async fn take_over(
         Err(LogError::Fatal(fatal)) => return Err(fatal),
         Err(LogError::Stores(error)) => return Ok(Err(AppendError::before_commit(error))),
     }
+    // PD never issues a timestamp twice, so no two leaders share a term, even across restores and keyspaces.
     let term = Term(append.start.version());
     let replaced = last.key;
     let capacity = Capacity {
@@ -133,6 +137,8 @@ async fn take_over(
         rows: Vec::new(),
         head: last.taken_over(term, Some(node.config.url.clone()), capacity),
     };
+    // Silence proves nothing, and need not. If the old leader has committed another batch, this commit fails. If not,
+    // the old leader's next one does.
     match append.commit(replaced, &batch, &[]).await {
         Ok(committed) => {
             node.apply(batch, committed);

@@ -18,12 +18,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
 
-/// The calls in flight. Commands that arrive meanwhile share the next one.
+/// The most calls in flight. Commands that arrive meanwhile share the next one.
 const CALLS_MAX: usize = 4;
 /// A call ends with the command that reaches either limit.
 const CALL_COMMANDS: usize = 1024;
 const CALL_BYTES: usize = 1 << 20;
-/// The wait for a response after the leader's term has ended. One that has resigned responds well within it.
+/// How long a call still waits after the leader's term has ended. A leader that has resigned responds well within this.
 const DEPOSED_WAIT: Duration = Duration::from_millis(500);
 
 /// The network between the fronts.
@@ -64,6 +64,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
                     responders.push(queued.responder);
                     bytes += queued.bytes;
                 }
+                // This work was meant for a term in which this front has led, and must not run in another.
                 _ => queued.responder.send(Outcome::NotExecuted),
             }
         }
@@ -93,7 +94,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
 pub(super) struct Leader {
     pub(super) url: String,
     pub(super) head: HeadKey,
-    /// What shows it that a call comes from a front.
+    /// The signature that proves to the leader that a call comes from a front of its log.
     pub(super) proof: Bytes,
 }
 
@@ -149,6 +150,7 @@ fn respond(
                 responder.send(Outcome::NotExecuted);
             }
         }
+        // The leader may have executed the commands. Dropping their responders reports them as undetermined.
         Err(CallError::Lost(reason)) => {
             let commands = responders.len();
             tracing::warn!(

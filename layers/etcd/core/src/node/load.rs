@@ -34,11 +34,14 @@ pub(super) async fn patiently<T, F: Future<Output = Result<T, LogError>>>(
 pub(super) async fn load(runtime: &dyn Runtime, log: &Log, member_id: u64) -> Result<State, Fatal> {
     let barrier = format!("etcd-front-{member_id:x}");
     patiently(runtime, || async {
+        // The head and all rows come from this one snapshot, so they are consistent while a leader appends and cleans.
+        // Every attempt starts with a new one, because GC may have passed the last.
         let timestamp = log.now().await?;
         let head = log.head_at(timestamp).await?;
         if head.import.is_some_and(|import| !import.is_complete) {
             return Err(Fatal::Importing.into());
         }
+        // Clients may have seen revisions that a restored log lacks. It must be advanced before any front serves it.
         log.check_original(head.key, timestamp).await?;
         let mut index = Index::new(head.cleaned);
         let mut policy = Policy::default();
@@ -47,6 +50,8 @@ pub(super) async fn load(runtime: &dyn Runtime, log: &Log, member_id: u64) -> Re
             _ => index.apply(&row),
         });
         log.protect(runtime, &barrier, timestamp, scan).await?;
+        // Cleaning leaves gaps between positions, so the scan cannot notice a lost row. Without this check, its key
+        // would be served as absent or with an older value.
         index.check(&head, policy.digest)?;
         tracing::info!(
             revision = head.revision.0,

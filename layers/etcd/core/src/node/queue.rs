@@ -42,7 +42,7 @@ pub(super) struct Queued {
     pub(super) responder: Responder,
 }
 
-/// Dropping it means [`Outcome::Undetermined`].
+/// Sends the outcome of queued work to its caller. Dropping it means [`Outcome::Undetermined`].
 pub(super) struct Responder(oneshot::Sender<Outcome>);
 
 impl Responder {
@@ -124,6 +124,8 @@ impl Queue {
         loop {
             let queued = inner.items.pop_front()?;
             inner.bytes -= queued.bytes;
+            // A caller that has gone reports a timeout or nothing, which allows either outcome. Skipping its write
+            // keeps it from landing long after the client has moved on.
             if !queued.responder.0.is_canceled() {
                 return Some(queued);
             }

@@ -80,6 +80,8 @@ async fn poll_leader(node: &Node, peers: &dyn Peers) -> Result<bool, Fatal> {
     let Some(Ok(response)) = polled.await else {
         return Ok(false);
     };
+    // The leader sends only batches that it has committed, so they are as reliable as those from the change feed, even
+    // if it has been deposed since.
     let mut tail = Tail::after(leader.head.position);
     for row in response.rows {
         let committed = Timestamp::from_version(row.commit_timestamp);
@@ -126,6 +128,8 @@ async fn watch_tail(node: &Node) -> FeedEnd {
         (state.head.key, state.timestamp)
     };
     let ends_at = node.runtime.now().after(WATCH_LIFETIME);
+    // The last watch may have ended within a batch. This one delivers those rows again, because they were committed
+    // after the applied head.
     let mut tail = Tail::after(head.position);
     let mut watch = match node.log.follow(head, timestamp).await {
         Ok(watch) => watch,
@@ -181,6 +185,7 @@ async fn reload(node: &Node) -> Result<(), Fatal> {
         return Ok(());
     }
     loaded.leader_changes = state.leader_changes;
+    // The skipped batches have woken no watcher. Each must now look at the new history, or learn that it is compacted.
     node.hub.publish_unknown(loaded.head.revision);
     let outdated = std::mem::replace(&mut *state, loaded);
     drop(state);

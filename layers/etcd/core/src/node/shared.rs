@@ -47,7 +47,7 @@ pub(crate) struct Node {
 #[derive(Clone)]
 pub(crate) struct Obstacle {
     pub(crate) reason: String,
-    /// It will not pass without an operator, so clients are told instead of getting etcd's timeout.
+    /// Whether only an operator can remove the obstacle. Clients then get its reason instead of etcd's timeout.
     pub(crate) is_lasting: bool,
 }
 
@@ -127,6 +127,7 @@ impl Node {
         }
         let expected = state.head.key.position.0 + batch.rows.len() as u64 + 1;
         assert_eq!(batch.head.key.position.0, expected, "a batch was skipped");
+        // The rows and the head change under one lock, so no reader sees part of a batch.
         for written in &batch.rows {
             state.index.apply(&written.row);
         }
@@ -137,13 +138,16 @@ impl Node {
 
     /// Makes a batch visible whose rows this front has staged in its index.
     pub(super) fn apply_staged(&self, mut batch: Batch, committed: Timestamp) {
+        // Values enter the cache only after the commit. After a failed one, another leader gives these positions to
+        // other rows.
         self.cache_values(&mut batch);
         self.recent.lock().push(&batch, committed);
         self.publish(&mut self.state.write(), batch, committed);
         self.applied.notify(usize::MAX);
     }
 
-    /// Leaves the cache's copies in the batch, so that keeping it does not keep its requests in memory.
+    /// Caches the batch's values, and replaces them by the cached copies. The originals are parts of whole requests,
+    /// which the batch would otherwise keep in memory.
     fn cache_values(&self, batch: &mut Batch) {
         for written in &mut batch.rows {
             written.value = self.values.insert(written.row.position, &written.value);
@@ -164,9 +168,12 @@ impl Node {
                 has_auth_rows = true;
             }
         }
+        // A watcher whose permission is gone must be cancelled, even if its keys never change again.
         if has_auth_rows {
             self.hub.publish_unknown(head.revision);
         }
+        // The index forgets only rows that are known to be deleted. If this front takes over, its cleaner finds the
+        // remaining garbage there.
         if head.cleaned != state.head.cleaned || head.leases_cleaned != state.head.leases_cleaned {
             for position in state.index.trim(head.cleaned, head.leases_cleaned) {
                 self.values.remove(position);

@@ -12,9 +12,10 @@ use yadkv_client::Client;
 use yadkv_client::runtime::Runtime;
 use yadkv_proto::ts::Ts;
 
-/// More than a leader reaches. Revisions stay below the 10^14 that Lua's JSON keeps exact for 15 years.
+/// The revisions that each millisecond of a log's age adds, which is more than a leader can write. Revisions still stay
+/// below 10^14, up to which Lua's JSON is exact, for 15 years.
 const REVISIONS_PER_MS: i64 = 200;
-/// The step of a log without any age.
+/// The revisions that are added on top of those for the age.
 const STEP_MIN: i64 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,8 @@ pub struct Advanced {
     pub revision: i64,
 }
 
-/// `secret` must be random. It replaces the log's, so that neither tokens nor fronts carry over to a copy.
+/// Advances the log of a keyspace. `secret` must be random. It replaces the log's, so that neither tokens nor fronts
+/// carry over to a copy.
 pub async fn advance(
     runtime: &dyn Runtime,
     client: Client,
@@ -43,6 +45,7 @@ pub async fn advance(
     let append = log.begin().await?;
     let now = append.start.version();
     let revision = advanced(&last, Ts(now).physical_ms());
+    // The restored head may name the leader of the original log, to which this log's fronts would forward their writes.
     let mut head = last.clone().taken_over(Term(now), None, last.capacity);
     head.adopt(log.home);
     head.secret = Secret(secret);

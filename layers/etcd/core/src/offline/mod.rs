@@ -54,6 +54,8 @@ async fn idle_head(runtime: &dyn Runtime, log: &Log) -> Result<Head, CommandErro
     let head = log
         .head_at(log.now().await.map_err(LogError::from)?)
         .await?;
+    // The fence would keep the log consistent without this wait. But the command would depose a running leader, and
+    // change the log under its clients.
     if head.leader.is_some() {
         runtime.sleep(SILENCE).await;
         if log.last_head().await? != head.key {

@@ -21,14 +21,15 @@ use yadkv_proto::ts::Ts;
 const BATCH_ENDS_MAX: usize = 16;
 
 pub(crate) struct State {
-    /// On the leader, it may also have staged rows above the head.
+    /// The index at the head. On the leader, it may also have staged rows above the head.
     pub(crate) index: Index,
     pub(crate) head: Head,
     /// The users and roles at the head.
     pub(crate) policy: Arc<Policy>,
     /// The number of terms that have begun since the log was loaded.
     pub(crate) leader_changes: u64,
-    /// A snapshot in which `head` is the last row. It has every value that the head does not allow to be cleaned.
+    /// A snapshot in which `head` is the last row. It has the value of every version that `head` lets a client read or
+    /// watch.
     pub(crate) timestamp: Timestamp,
     /// The time at which the head was applied.
     pub(crate) applied_at: Moment,
@@ -94,6 +95,7 @@ impl State {
 
     /// Checks that a read may begin at a revision.
     pub(crate) fn check_readable(&self, revision: Revision) -> Result<()> {
+        // On the leader, this also hides the staged rows, which may never commit.
         if revision > self.head.revision {
             return Err(Error::FutureRevision);
         }

@@ -18,7 +18,7 @@ use yadkv_planted::{self as planted, Planted};
 
 /// The memory of a cached value apart from its bytes.
 const CACHED_BYTES: u64 = 100;
-/// It is fixed, so that evictions do not depend on the machine.
+/// The number of the cache's shards. It is fixed, so that evictions do not depend on the machine.
 const SHARDS: usize = 8;
 /// The part of the cache for values that were read again. The rest keeps new values until their watchers have read them.
 const HOT_SHARE: f64 = 0.75;

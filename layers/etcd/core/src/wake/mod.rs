@@ -44,7 +44,7 @@ struct Slot {
     waker: Option<Waker>,
 }
 
-/// Its lock is taken after that of the state, if both are needed.
+/// The watchers of all streams. Its lock is taken after that of the state, if both are needed.
 pub(crate) struct Hub(Mutex<Inner>);
 
 struct Inner {
@@ -58,6 +58,7 @@ struct Inner {
 
 fn wake(streams: &mut BTreeMap<StreamId, Slot>, watcher: WatcherKey, revision: Revision) {
     if let Some(slot) = streams.get_mut(&watcher.stream) {
+        // An earlier revision stays, or the watcher would skip the events of a batch that its stream has not read yet.
         slot.woken.entry(watcher.id).or_insert(revision);
         if let Some(waker) = slot.waker.take() {
             waker.wake();
@@ -108,6 +109,7 @@ impl Hub {
         inner.bytes -= watcher_bytes(span);
         inner.watchers -= 1;
         inner.spans.remove(span, watcher);
+        // The client may reuse the id, and the new watcher must not start at the old one's revision.
         if let Some(slot) = inner.streams.get_mut(&watcher.stream) {
             slot.woken.remove(&watcher.id);
         }

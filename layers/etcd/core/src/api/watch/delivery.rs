@@ -18,7 +18,8 @@ pub(super) struct Delivery {
     pub(super) id: WatchId,
     pub(super) changes: VecDeque<Change>,
     pub(super) allows_fragments: bool,
-    /// Its revision is the one through which the watcher is complete afterwards, because some clients resume from there.
+    /// The header of each response. Its revision is the last whose events the watcher then has, because some clients
+    /// resume from there.
     pub(super) header: ResponseHeader,
     /// A snapshot that has all values.
     pub(super) timestamp: Timestamp,

@@ -30,14 +30,16 @@ const REVISION_TOO_LARGE: &str =
     "yadkv: the events of one revision exceed the size of a response: allow fragments";
 /// A pass with this many watchers is crowded.
 const CROWD: usize = 16;
-/// The time after the start of a crowded pass in which new events begin no other, for each of its watchers and at most.
+/// A stream with many watchers collects events between passes. After the start of a crowded pass it waits this long per
+/// watcher, up to `PAUSE_MAX`.
 const PAUSE_PER_WATCHER: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(25);
 
 pub(super) struct WatchStream {
     node: Arc<Node>,
     identity: Arc<Identity>,
-    /// A request that the applied state does not permit. It is decided after a barrier, and before any other.
+    /// A request for a watcher that the applied policy does not permit. This front may lack a recent grant, so the
+    /// request is checked again after a barrier, before the next one is read.
     doubtful: Option<WatchCreateRequest>,
     requests: Fuse<BoxStream<'static, Result<WatchRequest>>>,
     watchers: Watchers,
@@ -47,7 +49,7 @@ pub(super) struct WatchStream {
     /// The watchers that the current pass has not served yet.
     pass: VecDeque<WatchId>,
     is_crowded: bool,
-    /// It runs after the start of a crowded pass.
+    /// The timer that delays the next pass after a crowded one.
     pause: Option<BoxFuture<'static, ()>>,
     /// The responses that come before any other work. A request adds at most two, and a pass one per watcher.
     ready: VecDeque<WatchResponse>,
@@ -63,7 +65,7 @@ struct Progress {
     due: BTreeSet<WatchId>,
     /// The revision at the last request. A notification below it would take the client back.
     floor: Revision,
-    /// It runs while some watcher wants periodic notifications.
+    /// The timer of the periodic notifications, while some watcher wants them.
     timer: Option<BoxFuture<'static, ()>>,
 }
 
@@ -115,6 +117,7 @@ impl WatchStream {
             if let Some(response) = self.ready.pop_front() {
                 return Ok(response);
             }
+            // Nothing else is sent between the fragments of a response, and no progress notification before its events.
             if let Some(delivery) = &mut self.delivery {
                 let response = delivery.next(&self.node).await?;
                 if !response.fragment {
@@ -238,6 +241,7 @@ impl WatchStream {
             created: true,
             ..self.response(id, created_at)
         });
+        // The hub wakes the watcher for every event after `created_at`, so only an earlier start needs the history.
         if start.0 == 0 || start > created_at {
             return;
         }
@@ -266,6 +270,8 @@ impl WatchStream {
     }
 
     fn begin_pass(&mut self) {
+        // The revision and the woken watchers are taken under one lock. A watcher that is neither woken nor behind
+        // therefore has no event up to the horizon.
         let news = self.node.hub.take_news(self.watchers.stream);
         self.horizon = news.revision;
         for (id, first) in news.woken {
@@ -301,6 +307,8 @@ impl WatchStream {
             drop(state);
             return self.cancel(id, reason);
         }
+        // The cleaner may have deleted rows of these events. Skipping them would leave the client with a wrong cache,
+        // whereas a cancellation makes it list again.
         if from < state.head.cleaning {
             let compacted = state.head.first_watchable();
             drop(state);
@@ -326,6 +334,7 @@ impl WatchStream {
         watcher.has_had_events = true;
         let allows_fragments = watcher.allows_fragments;
         let bytes: usize = page.changes.iter().map(Change::response_bytes).sum();
+        // Without fragments, a client takes each response for whole revisions, so the events cannot be divided.
         if bytes > RESPONSE_BYTES_MAX && !allows_fragments {
             return self.cancel(id, REVISION_TOO_LARGE.into());
         }
@@ -339,7 +348,7 @@ impl WatchStream {
         });
     }
 
-    /// Sends the notifications that are owed and true.
+    /// Sends the owed progress notifications, unless one would overtake an event or take its client back.
     fn notify_progress(&mut self) {
         if !self.progress.is_owed() || self.horizon < self.progress.floor {
             return;

@@ -21,8 +21,8 @@ use crate::tasks::yield_now;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// The time between looks for garbage. The cleaner begins one such time after it has seen a compaction, in which watchers
-/// that are only a little behind pass it.
+/// The time between the cleaner's rounds. It waits this long after it has seen a compaction, so that watchers
+/// that are only a little behind get past the compacted revision instead of being cancelled.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 enum Halt {
@@ -75,12 +75,15 @@ impl Cleaner<'_> {
     }
 
     async fn clean_history(&self, goal: Revision) -> Result<(), Halt> {
+        // Readers fetch values at the timestamp of their front's head. Any snapshot that lacks a row must therefore
+        // have a head that refuses the reads and watchers which need it.
         if self.node.state.read().head.cleaning < goal {
             self.record(CleaningStep::Begin(goal)).await?;
         }
         loop {
             let mut pass = {
                 let head = &self.node.state.read().head;
+                // The goal comes from the head, so a new leader also finishes what its predecessor has begun.
                 if head.cleaned == head.cleaning {
                     return Ok(());
                 }
@@ -94,6 +97,8 @@ impl Cleaner<'_> {
             yield_now().await;
             self.delete(pass.into_keys(), |head| head.cleaning >= cleaned)
                 .await?;
+            // This makes every index forget the rows. If it came before their deletion, a crash could leave rows that
+            // no cleaner looks for again.
             self.record(CleaningStep::Cleaned(cleaned)).await?;
         }
     }

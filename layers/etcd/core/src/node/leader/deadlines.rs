@@ -30,13 +30,13 @@ impl Deadlines {
         self.by_time.insert(Deadline { at, lease });
     }
 
-    /// Sets a deadline now, and again when the client is told.
+    /// Sets a lease's deadline, so that this batch does not expire it. [`Self::on_settled`] sets it again.
     pub(super) fn promise(&mut self, lease: LeaseId, ttl: i64, now: Moment) {
         self.set(lease, ttl, now);
         self.unsettled.insert(lease, ttl);
     }
 
-    /// Is called before a batch's responses are sent. A slow commit must not use up the time that they promise.
+    /// Restarts the TTLs that the batch has promised, just before its responses are sent.
     pub(super) fn on_settled(&mut self, now: Moment) {
         for (lease, ttl) in std::mem::take(&mut self.unsettled) {
             self.set(lease, ttl, now);
@@ -44,6 +44,7 @@ impl Deadlines {
     }
 
     pub(super) fn remove(&mut self, lease: LeaseId) {
+        // A lease may be renewed and revoked in one batch, and `on_settled` must not give it a deadline again.
         self.unsettled.remove(&lease);
         if let Some(at) = self.by_lease.remove(&lease) {
             self.by_time.remove(&Deadline { at, lease });

@@ -29,9 +29,10 @@ use yadkv_proto::time::Moment;
 const BATCH_BYTES: usize = 5 << 19;
 const BATCH_ROWS: usize = 4096;
 const BATCH_COMMANDS: usize = 8192;
-/// The same for the time of its evaluation, so that expensive commands do not delay the heartbeat into a takeover.
+/// A batch also ends once its evaluation has taken this long. Expensive commands could otherwise delay the heartbeat
+/// until a follower takes over.
 const BATCH_TIME: Duration = Duration::from_millis(100);
-/// The leases that expire in one batch.
+/// The most leases that expire in one batch. The others follow in the next.
 const EXPIRIES_MAX: usize = 1000;
 
 /// What a leader keeps between batches. A later term starts afresh.
@@ -39,7 +40,8 @@ pub(super) struct Leadership {
     term: Term,
     pub(super) deadlines: Deadlines,
     members: Members,
-    /// It counts up from the term, and so stays below the ids that later leaders choose.
+    /// The last lease id that this leader has chosen. It counts up from the term, which is a timestamp, and so stays
+    /// below the ids that later leaders choose.
     last_lease: i64,
 }
 
@@ -48,6 +50,8 @@ impl Leadership {
         let now = node.runtime.now();
         let state = node.state.read();
         let mut deadlines = Deadlines::default();
+        // Renewals are not in the log. The last leader may have renewed any lease just before this term began, so each
+        // gets its full TTL.
         for (lease, grant) in state.index.grants() {
             deadlines.set(*lease, grant.ttl, now);
         }
@@ -134,6 +138,8 @@ impl<'a> Evaluation<'a> {
 
     fn evaluate(&mut self, queued: Queued) {
         let responder = queued.responder;
+        // A forwarded command was sent to the leader of one term, and a step of the cleaner rests on that term's state.
+        // Either may have waited in the queue while the leadership changed.
         if queued
             .only_in
             .is_some_and(|term| term != self.leadership.term)
@@ -153,11 +159,15 @@ impl<'a> Evaluation<'a> {
         let answer = match result {
             Ok(answer) => Ok(answer),
             Err(Blocked::Failed(error)) => Err(error),
+            // Reading the values here would hold up every other write. The command has staged nothing, so its caller
+            // can read them and queue it again.
             Err(Blocked::Needs(entries)) => {
                 let timestamp = state.timestamp;
                 return responder.send(Outcome::Needs { entries, timestamp });
             }
         };
+        // An error waits for the batch too. It may rest on staged rows that never commit, or on a state that another
+        // leader has already changed.
         self.evaluated.push(Evaluated {
             responder,
             answer,
@@ -172,6 +182,8 @@ impl<'a> Evaluation<'a> {
         kind: &Kind,
         loaded: Option<&BTreeMap<Position, Bytes>>,
     ) -> Result<Answer, Blocked> {
+        // Only this check is ordered with the changes of the policy. A follower's copy may lack a revocation that has
+        // been acknowledged.
         self.policy.rights(identity)?.check_command(index, kind)?;
         let body = match kind {
             Kind::Auth(change) => {
@@ -213,6 +225,8 @@ impl<'a> Evaluation<'a> {
         request: &TxnRequest,
         loaded: Option<&BTreeMap<Position, Bytes>>,
     ) -> Result<Answer, Blocked> {
+        // A value that the caller has loaded is still right, because a position names one put for ever. If the key has
+        // been written since, its entry has another position, and the command asks again.
         let value = |entry: &Entry| {
             let position = entry.version.position;
             self.staged
@@ -236,6 +250,8 @@ impl<'a> Evaluation<'a> {
         let change = change.kind.as_ref().ok_or(Error::UnknownCommand)?;
         for record in auth::records(&self.policy, change)? {
             let position = self.staged.next_position();
+            // This changes a copy. Reads keep the committed policy until the batch is published, and a failed batch has
+            // nothing to undo.
             let replaced = Arc::make_mut(&mut self.policy).apply(position, &record);
             self.replaced
                 .extend(replaced.into_iter().map(RowKey::of_auth));
@@ -253,6 +269,7 @@ impl<'a> Evaluation<'a> {
         if revision > self.staged.revision {
             return Err(Error::FutureRevision);
         }
+        // No row is deleted yet. The cleaner begins only once this head is committed, and announces that in another.
         self.head.compacted = revision;
         Ok(())
     }
@@ -300,6 +317,8 @@ impl<'a> Evaluation<'a> {
             return Err(Error::LeaseNotFound);
         }
         let mut revision = None;
+        // As in etcd, only a revocation that deletes keys takes a revision. A front that loads the log would take a
+        // revision without events for a lost row.
         if index.keys().attached(lease).next().is_some() {
             self.staged.revision = self.staged.revision.next();
             revision = Some(self.staged.revision);

@@ -30,14 +30,16 @@ use yadkv_proto::ts::Ts;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after the stores have refused a batch, because this front takes over from itself at once.
 const REFUSED_DELAY: Duration = Duration::from_millis(250);
-/// A gap between two batches in which a takeover and a restore cannot both have happened.
+/// A takeover and a restore together take longer than this, so a leader that has committed within it need not check for
+/// a restore.
 const SHORT_GAP_MS: u64 = 1000;
 
 /// Leads until a batch fails or the front resigns, and returns the reason.
 pub(super) async fn lead(node: &Node, term: Term) -> Result<String, Fatal> {
     let cleaning = async { Err(cleaner::run(node, term).await) };
     let retention = async { match retention::run(node, term).await {} };
-    // The other two never end the term while rows are staged, except by stopping the front.
+    // Dropping `append_batches` could leave uncommitted rows in the index. The other two tasks end only with a fatal
+    // error, after which the front serves nothing.
     race(append_batches(node, term), race(cleaning, retention)).await
 }
 
@@ -66,6 +68,7 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
             evaluated,
         } = Evaluation::run(node, &mut leadership, &last);
         if is_resigning {
+            // A head without a leader lets a follower take over at once, instead of waiting for silence.
             batch.head.leader = None;
         }
         let is_heartbeat_due = node.runtime.now().since(applied_at) >= HEARTBEAT_INTERVAL;
@@ -74,6 +77,8 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
             unused = Some(append);
             continue;
         }
+        // Either request below succeeds only if this front has the last head, so it also serves the reads that have
+        // arrived by now. A read that arrives during the request must wait for the next one.
         let ticket = node.barriers.begin();
         let settled = if must_commit {
             commit(node, append, last.key, batch, &replaced).await
@@ -81,6 +86,8 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
             unused = Some(append);
             confirm(node, last.key).await?
         };
+        // Any failure ends the term, because the deadlines still reflect the undone commands, and an undetermined batch
+        // may yet commit. The next takeover rebuilds the deadlines, and its fence decides that batch.
         if let Err(error) = settled {
             for one in evaluated {
                 fail(one.responder, &error);
@@ -96,6 +103,7 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
             (state.head.key, state.timestamp)
         };
         node.barriers.end(ticket, head.position);
+        // A client counts its TTL from the response, so a slow commit must not shorten it.
         leadership.deadlines.on_settled(node.runtime.now());
         respond(evaluated, head, timestamp);
         if is_resigning {
@@ -113,7 +121,8 @@ async fn begin(node: &Node) -> Result<Result<Append, AppendError>, Fatal> {
         let state = node.state.read();
         (state.head.key, state.wall_ms())
     };
-    // A later restore conflicts with the transaction. One during a pause before it may have put this very head back.
+    // A restore after this transaction's start conflicts with it. But one during a pause before that may have put this
+    // very head back, which would pass the fence and use revisions again.
     if Ts(append.start.version()).physical_ms() > committed_ms + SHORT_GAP_MS {
         match node.log.check_original(head, append.start).await {
             Ok(()) => {}
@@ -156,6 +165,7 @@ async fn commit(
         Err(error) => {
             // If the batch has committed after all, the change feed brings it back.
             let mut state = node.state.write();
+            // Each undo expects its row to be the newest in the index.
             for written in batch.rows.iter().rev() {
                 state.index.undo(&written.row);
             }
@@ -170,6 +180,7 @@ async fn confirm(node: &Node, own: HeadKey) -> Result<Result<(), AppendError>, F
         return Ok(Ok(()));
     }
     match node.log.last_head().await {
+        // The head was read after the evaluation, so no other leader had changed the state on which the answers rest.
         Ok(last) if last == own => Ok(Ok(())),
         Ok(_) => Ok(Err(AppendError::Outrun)),
         Err(LogError::Stores(error)) => Ok(Err(AppendError::Unavailable(error.to_string()))),
@@ -192,6 +203,7 @@ fn fail(responder: Responder, error: &AppendError) {
     responder.send(match error {
         AppendError::Outrun | AppendError::Unavailable(_) => Outcome::NotExecuted,
         AppendError::Refused(reason) => Outcome::Refused(Error::Stores(reason.clone())),
+        // Evaluating such a command again could apply it twice.
         AppendError::Undetermined(_) => Outcome::Undetermined,
     });
 }

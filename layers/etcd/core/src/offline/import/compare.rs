@@ -43,6 +43,7 @@ pub(super) async fn run(
         }
         count += page.kvs.len();
     }
+    // The loop has shown that the log has each of etcd's keys. Only the count shows that it has no others.
     if count != target.len() {
         return Err(differs(format!(
             "the number of keys, which is {} instead of {count}",

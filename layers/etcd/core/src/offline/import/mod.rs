@@ -115,6 +115,7 @@ pub async fn import(
     }
     target.begin(&header).await?;
     loop {
+        // The watch starts before the first page is read, so every change is in a page or in an event.
         let through = Revision(source::header(source).await?.revision);
         let mut round = Round {
             runtime,
@@ -149,7 +150,7 @@ struct Round<'a> {
     failed_watches: usize,
     /// All events up to this revision are applied.
     through: Revision,
-    /// The time and the number of the events that cannot be expiries.
+    /// The time of the last event that cannot be the expiry of a lease, and the number of such events.
     written_at: Moment,
     writes: u64,
 }
@@ -167,6 +168,8 @@ impl Round<'_> {
             let users = users::read(self.source, self.options.login.as_ref()).await?;
             // Leases go on expiring after the applications have stopped, which must not keep the import from ending.
             self.catch_up().await?;
+            // The leases and users were read after the comparison. They fit the compared keys only if no application
+            // has written since.
             if self.writes == writes {
                 return Ok(self.target.finish(self.through, leases, users).await?);
             }
@@ -259,6 +262,7 @@ impl Round<'_> {
             Ok(response) => response,
             Err(error) => return Ok(self.replace_watch(error).await?),
         };
+        // The lost events may include deletions, which only a new walk over all keys can find.
         if response.compact_revision > 0 {
             return Err(Interruption::Compacted);
         }

@@ -118,6 +118,7 @@ impl Target {
             }
         });
         log.protect(runtime, "etcd-import", timestamp, scan).await?;
+        // Grants and users take no revision, so a log can have been used although its revision is still the first.
         if last.import.is_none() && has_rows {
             return refuse(USED);
         }
@@ -181,6 +182,7 @@ impl Target {
             .end
             .as_deref()
             .map_or(Bound::Unbounded, Bound::Excluded);
+        // An interrupted import may have copied keys that etcd has deleted since, and no event will report that.
         let known = self
             .keys
             .range::<[u8], _>((Bound::Included(&page.start[..]), end));
@@ -277,6 +279,7 @@ impl Target {
             revision: first,
             ms: Ts(now.version()).physical_ms(),
         };
+        // Only this last batch opens the log, so a front never serves keys without their leases and users.
         head.import = head.import.map(|import| Import {
             is_complete: true,
             ..import
@@ -382,6 +385,8 @@ impl Target {
         let replaced = std::mem::take(&mut self.replaced);
         self.bytes = 0;
         let append = self.log.begin().await?;
+        // The keys in memory are already ahead of the log, so any failure ends the import. The next one loads what was
+        // committed.
         append.commit(self.last.key, &batch, &replaced).await?;
         self.last = batch.head;
         Ok(())
