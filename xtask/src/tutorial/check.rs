@@ -3,7 +3,7 @@
 //! All projects take turns in one directory, so that each build is incremental.
 
 use super::markers::{self, SOLVED_TASKS, Tasks};
-use super::mistakes::MISTAKES;
+use super::mistakes::{self, CHOSEN_MISTAKE, MISTAKES, Mistake};
 use super::project::Project;
 use super::{LAST_STEP, Outcome, at, chapter, root};
 use std::collections::BTreeSet;
@@ -35,17 +35,28 @@ pub(super) fn run() -> Outcome {
         }
         done(format!("step {step}: they pass, task by task"));
     }
-    let solution = source.render(LAST_STEP, Tasks::Switched)?;
-    for mistake in &MISTAKES {
-        bench.build(mistake.apply(&solution)?)?;
-        let report = bench.test(&[mistake.test], None)?;
-        if report.failed != 1 || !report.output.contains(mistake.symptom) {
-            return Err(format!(
-                "with {}, {} must fail with `{}`:\n{}",
-                mistake.name, mistake.test, mistake.symptom, report.output
-            ));
-        }
+    bench.build(mistakes::plant(&source)?.render(LAST_STEP, Tasks::Switched)?)?;
+    for mistake in MISTAKES {
+        check_mistake(&bench, mistake)
+            .map_err(|error| format!("with {}, {error}", mistake.name))?;
         done(format!("caught {}", mistake.name));
+    }
+    Ok(())
+}
+
+fn check_mistake(bench: &Workbench, mistake: &Mistake) -> Outcome {
+    let variant = Variant::Mistaken(mistake.name);
+    let report = bench.test(&[mistake.test], variant)?;
+    if report.failed != 1 || !report.output.contains(mistake.symptom) {
+        return Err(format!(
+            "{} must fail with `{}`:\n{}",
+            mistake.test, mistake.symptom, report.output
+        ));
+    }
+    // A later task's test may show the consequence, but the learner must not get that far.
+    let own = mistake.own_tests();
+    if !mistake.test.starts_with(&own) && bench.test(&[&own], variant)?.failed == 0 {
+        return Err(format!("one of the tests {own}… must fail"));
     }
     Ok(())
 }
@@ -55,10 +66,12 @@ fn check_blank(bench: &mut Workbench, source: &Project, step: usize) -> Outcome<
     bench.build(source.render(step, Tasks::Blank)?)?;
     let own = format!("step{step}::");
     if step > 1 {
-        bench.test(&["--skip", &own], None)?.all_passed()?;
+        bench
+            .test(&["--skip", &own], Variant::Plain)?
+            .all_passed()?;
     }
     let start = Instant::now();
-    let report = bench.test(&[&own], None)?;
+    let report = bench.test(&[&own], Variant::Plain)?;
     let blank = format!("not yet implemented: Task {step}.");
     let failures = report.output.split("\n---- ").skip(1);
     let explained = failures.filter(|failure| failure.contains(&blank)).count();
@@ -87,11 +100,26 @@ fn check_solution(bench: &mut Workbench, source: &Project, step: usize) -> Outco
             return Err(format!("{} lacks task {step}.{number}", chapter(step)));
         }
         passed += bench
-            .test(&[&format!("task_{step}_{number}_")], Some(number))?
+            .test(
+                &[&format!("task_{step}_{number}_")],
+                Variant::SolvedUpTo(number),
+            )?
             .all_passed()?;
     }
-    passed += bench.test(&[&format!("run_{step}_")], None)?.all_passed()?;
+    passed += bench
+        .test(&[&format!("run_{step}_")], Variant::Plain)?
+        .all_passed()?;
     Ok(passed)
+}
+
+/// How a build behaves in one run of its tests.
+#[derive(Clone, Copy)]
+enum Variant {
+    Plain,
+    /// The step's tasks after this one are blank.
+    SolvedUpTo(u8),
+    /// The solution makes the mistake with this name.
+    Mistaken(&'static str),
 }
 
 struct Report {
@@ -167,8 +195,8 @@ impl Workbench {
         Ok(())
     }
 
-    /// Runs the tests that the filter selects, with the given number of tasks solved, or all.
-    fn test(&self, filter: &[&str], solved: Option<u8>) -> Outcome<Report> {
+    /// Runs the tests that the filter selects.
+    fn test(&self, filter: &[&str], variant: Variant) -> Outcome<Report> {
         let path = self.folder.with_file_name("tests.log");
         let log = File::create(&path).map_err(at(&path))?;
         let mut command = Command::new(&self.tests);
@@ -181,8 +209,14 @@ impl Workbench {
         command
             .stdout(log.try_clone().map_err(at(&path))?)
             .stderr(log);
-        if let Some(solved) = solved {
-            command.env(SOLVED_TASKS, solved.to_string());
+        match variant {
+            Variant::Plain => {}
+            Variant::SolvedUpTo(task) => {
+                command.env(SOLVED_TASKS, task.to_string());
+            }
+            Variant::Mistaken(name) => {
+                command.env(CHOSEN_MISTAKE, name);
+            }
         }
         let start = Instant::now();
         let mut child = command.spawn().map_err(at(&self.tests))?;

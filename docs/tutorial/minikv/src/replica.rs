@@ -18,10 +18,10 @@ pub trait StateMachine {
 }
 
 /// A client that waits for an entry to commit.
-struct Waiting {
-    ticket: Ticket,
+pub struct Waiting {
+    pub ticket: Ticket,
     /// The term in which the entry was proposed.
-    term: Term,
+    pub term: Term,
 }
 
 pub struct Replica<M> {
@@ -29,7 +29,8 @@ pub struct Replica<M> {
     pub machine: M,
     /// The last entry that has been applied. A restart begins at 0, and so rebuilds the machine.
     applied: Index,
-    waiting: BTreeMap<Index, Waiting>,
+    /// The waiting clients, by the index of their entry.
+    pub waiting: BTreeMap<Index, Waiting>,
     answers: Vec<Answer>,
 }
 

@@ -11,7 +11,7 @@ use minikv::node::{Answer, Node, Ticket};
 use minikv::raft::{ELECTION_TICKS, MAX_BATCH, Progress, Raft, Role};
 use std::fs;
 
-/// Node 1 of a group of five. The test plays the other four.
+/// Node 1 of a group, which has five nodes unless the test says otherwise. The test plays the others.
 struct Probe {
     raft: Raft,
     timeline: Timeline,
@@ -19,7 +19,15 @@ struct Probe {
 
 impl Probe {
     fn follower(term: Term, log: &[Term]) -> Self {
-        let mut raft = Raft::new(1, 5, 1);
+        Self::follower_among(5, term, log)
+    }
+
+    fn leader(term: Term, log: &[Term]) -> Self {
+        Self::leader_among(5, term, log)
+    }
+
+    fn follower_among(size: u64, term: Term, log: &[Term]) -> Self {
+        let mut raft = Raft::new(1, size, 1);
         raft.term = term;
         for entry in entries(log) {
             raft.log.push(entry);
@@ -28,12 +36,12 @@ impl Probe {
             raft,
             timeline: Timeline::new(None),
         };
-        probe.event("n1 starts in a group of five", |_| {});
+        probe.event(&format!("n1 starts in a group of {size}"), |_| {});
         probe
     }
 
-    fn leader(term: Term, log: &[Term]) -> Self {
-        let mut probe = Self::follower(term, log);
+    fn leader_among(size: u64, term: Term, log: &[Term]) -> Self {
+        let mut probe = Self::follower_among(size, term, log);
         let progress = Progress {
             next: log.len() + 1,
             matched: 0,
@@ -41,7 +49,7 @@ impl Probe {
         probe.event("n1 is made leader", |raft| {
             raft.voted_for = Some(1);
             raft.role = Role::Leader {
-                followers: (2..=5).map(|id| (id, progress)).collect(),
+                followers: (2..=size).map(|id| (id, progress)).collect(),
             };
         });
         probe
@@ -108,7 +116,7 @@ impl Probe {
     fn restart(&mut self) {
         self.event("RESTART n1", |raft| {
             let durable = raft.durable();
-            *raft = Raft::new(1, 5, 2);
+            *raft = Raft::new(1, raft.peers.len() as u64 + 1, 2);
             raft.restore(durable);
         });
     }
@@ -153,6 +161,9 @@ fn accepted(matched: Index) -> Body {
     Body::Accepted { matched }
 }
 
+/// The sizes of some groups, each with its majority.
+const MAJORITIES: [(u64, u64); 5] = [(2, 2), (3, 2), (4, 3), (5, 3), (7, 4)];
+
 #[test]
 fn task_2_1_each_timeout_starts_an_election() {
     let mut node = Probe::follower(3, &[1, 1, 2]);
@@ -176,6 +187,27 @@ fn task_2_1_each_timeout_starts_an_election() {
 }
 
 #[test]
+fn task_2_1_an_election_starts_with_only_the_nodes_own_vote() {
+    let mut raft = Raft::new(2, 3, 1);
+    raft.term = 7;
+    raft.voted_for = Some(2);
+    raft.role = Role::Candidate {
+        votes: [2, 3].into(),
+    };
+    raft.timer = 1;
+    raft.tick();
+    assert_eq!(show_node(&raft), "candidate term=8 vote=n2 log=[] commit=0");
+    assert!(
+        matches!(&raft.role, Role::Candidate { votes } if votes.iter().eq(&[2])),
+        "n2 should count only its own vote, because that of n3 was for term 7: {:?}",
+        raft.role
+    );
+    assert_eq!(sent_to(1, &raft.outbox), [request_vote(&[])]);
+    assert_eq!(sent_to(2, &raft.outbox), [], "n2 asked itself");
+    assert_eq!(sent_to(3, &raft.outbox), [request_vote(&[])]);
+}
+
+#[test]
 fn task_2_2_a_newer_term_deposes_a_leader() {
     let mut node = Probe::leader(1, &[1]);
     node.votes_for(2, 3, &[]);
@@ -196,6 +228,32 @@ fn task_2_2_a_node_votes_once_per_term() {
     assert!(node.raft.timer >= ELECTION_TICKS, "a vote resets the timer");
     assert!(!node.votes_for(3, 1, &[]), "n1 voted twice in term 1");
     assert!(node.votes_for(3, 2, &[]), "a new term brings a new vote");
+}
+
+#[test]
+fn task_2_2_a_repeated_request_gets_the_same_answer() {
+    let mut node = Probe::follower(2, &[1]);
+    for _ in 0..3 {
+        assert!(
+            node.votes_for(4, 6, &[1]),
+            "n4 should get the vote each time, because a `Vote` may be lost"
+        );
+        assert!(!node.votes_for(3, 6, &[1, 5]), "n1 voted twice in term 6");
+    }
+}
+
+#[test]
+fn task_2_2_a_refusal_leaves_the_timer_alone() {
+    let mut node = Probe::follower(2, &[1, 2]);
+    node.raft.timer = 3;
+    for term in [2, 3, 7] {
+        node.votes_for(2, term, &[1]);
+        assert_eq!(node.raft.term, term, "n1 should take the message's term");
+        assert_eq!(
+            node.raft.timer, 3,
+            "a candidate that cannot win delayed n1's own election"
+        );
+    }
 }
 
 #[test]
@@ -245,6 +303,35 @@ fn task_2_3_a_majority_makes_a_leader() {
 }
 
 #[test]
+fn task_2_3_the_majority_depends_on_the_group() {
+    for (size, majority) in MAJORITIES {
+        let mut node = Probe::follower_among(size, 6, &[]);
+        node.time_out();
+        for voter in 2..=size {
+            for _ in 0..3 {
+                node.receive(voter, 7, Body::Vote);
+                assert_eq!(
+                    node.raft.is_leader(),
+                    voter >= majority,
+                    "{voter} of {size} nodes have voted, and a majority is {majority}"
+                );
+            }
+        }
+        assert_eq!(
+            terms(&node.raft),
+            [7],
+            "a new leader adds one no-op of its own term"
+        );
+        for peer in 2..=size {
+            assert!(
+                (1..=2).contains(&node.progress(peer).next),
+                "`next` is outside the log"
+            );
+        }
+    }
+}
+
+#[test]
 fn task_2_3_a_follower_ignores_votes() {
     let mut node = Probe::follower(1, &[]);
     for peer in 2..=5 {
@@ -274,6 +361,13 @@ fn task_2_4_a_batch_is_bounded() {
         sent_to(2, &sent).contains(&append(&[], &[1; MAX_BATCH], 0)),
         "n2 should get the first MAX_BATCH entries"
     );
+    node.raft.commit = 9;
+    node.raft.progress(2).unwrap().next = 6;
+    let sent = node.event("tick, with next = 6 for n2", Raft::tick);
+    assert!(
+        sent_to(2, &sent).contains(&append(&[1; 5], &[1; MAX_BATCH], 9)),
+        "n2 should get MAX_BATCH entries from index 6 on, and the leader's commit index"
+    );
 }
 
 #[test]
@@ -286,6 +380,32 @@ fn task_2_4_only_a_leader_accepts_a_proposal() {
     assert_eq!(node.raft.propose(command.clone()), Some(2));
     assert_eq!(node.raft.log.get(2), Some(&Entry { term: 3, command }));
     assert_eq!(node.raft.commit, 0, "one copy does not commit an entry");
+}
+
+#[test]
+fn task_2_4_each_proposal_gets_the_next_index_and_the_current_term() {
+    let mut node = Probe::leader(7, &[1, 2, 2]);
+    for index in 4..=6 {
+        let sent = node.event("propose", |raft| {
+            assert_eq!(raft.propose(None), Some(index));
+        });
+        assert_eq!(
+            node.raft.log.term_at(index),
+            Some(7),
+            "a new entry has the leader's term"
+        );
+        assert!(
+            !sent_to(2, &sent).is_empty(),
+            "a proposal should be sent without waiting for a tick"
+        );
+    }
+    let mut candidate = Probe::follower(7, &[]);
+    candidate.time_out();
+    assert_eq!(
+        candidate.raft.propose(None),
+        None,
+        "a candidate is no leader"
+    );
 }
 
 #[test]
@@ -336,6 +456,39 @@ fn task_2_5_a_conflict_removes_the_rest_of_the_log() {
 }
 
 #[test]
+fn task_2_5_a_conflict_may_have_an_older_or_a_newer_term() {
+    for stale in [2, 4] {
+        let mut node = Probe::follower(5, &[1, 1, stale, stale, stale]);
+        let answer = node.receive(2, 5, append(&[1, 1, 3], &[5], 0));
+        assert!(
+            matches!(answer[..], [Body::Rejected { retry_from: 1..=3 }]),
+            "entry 3 has term {stale} instead of 3, so n1 should reject, but it answered {answer:?}"
+        );
+        let answer = node.receive(2, 5, append(&[1, 1], &[3, 5], 0));
+        assert_eq!(
+            terms(&node.raft),
+            [1, 1, 3, 5],
+            "the leader's entries should replace those of term {stale}"
+        );
+        assert_eq!(answer, [accepted(4)]);
+    }
+}
+
+#[test]
+fn task_2_5_a_repeated_message_is_confirmed_each_time() {
+    let mut node = Probe::follower(4, &[1, 1, 2]);
+    for _ in 0..3 {
+        assert_eq!(
+            node.receive(3, 4, append(&[1, 1, 2], &[2, 4], 9)),
+            [accepted(5)],
+            "n1 should confirm entry 5 each time, because an `Accepted` may be lost"
+        );
+        assert_eq!(terms(&node.raft), [1, 1, 2, 2, 4]);
+        assert_eq!(node.raft.commit, 5, "n1 has 5 of the 9 committed entries");
+    }
+}
+
+#[test]
 fn task_2_5_a_late_message_undoes_nothing() {
     let mut node = Probe::follower(1, &[]);
     node.receive(2, 1, append(&[], &[1, 1, 1], 2));
@@ -380,6 +533,23 @@ fn task_2_6_a_majority_commits_an_entry() {
 }
 
 #[test]
+fn task_2_6_the_majority_depends_on_the_group() {
+    for (size, majority) in MAJORITIES {
+        let mut node = Probe::leader_among(size, 6, &[2, 6, 6, 6, 6]);
+        for holder in 2..=size {
+            for _ in 0..3 {
+                node.confirm(holder, 4);
+                let expected = if holder >= majority { 4 } else { 0 };
+                assert_eq!(
+                    node.raft.commit, expected,
+                    "{holder} of {size} nodes have entry 4, and a majority is {majority}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn task_2_6_an_older_terms_entry_is_not_committed_by_counting() {
     let mut node = Probe::leader(4, &[1, 2, 4]);
     node.raft.commit = 1;
@@ -421,6 +591,52 @@ fn task_2_7_answers_update_the_leaders_notes() {
     );
     node.receive(3, 1, accepted(3));
     assert_eq!(node.raft.commit, 3, "n1, n2 and n3 have entry 3");
+}
+
+#[test]
+fn task_2_7_late_and_repeated_answers_change_nothing() {
+    let mut node = Probe::leader(3, &[3; 9]);
+    node.receive(2, 3, Body::Rejected { retry_from: 3 });
+    let next = node.progress(2).next;
+    assert!((1..=9).contains(&next), "a rejection should lower `next`");
+    node.receive(2, 3, Body::Rejected { retry_from: 8 });
+    assert!(
+        node.progress(2).next <= next,
+        "a late rejection raised `next`"
+    );
+
+    node.receive(2, 3, accepted(6));
+    let confirmed = Progress {
+        next: 7,
+        matched: 6,
+    };
+    assert_eq!(node.progress(2), confirmed);
+    for index in [6, 2, 6, 5] {
+        node.receive(2, 3, accepted(index));
+        assert_eq!(
+            node.progress(2),
+            confirmed,
+            "a late `Accepted` changed the notes"
+        );
+        let sent = node.receive(2, 3, Body::Rejected { retry_from: index });
+        assert_eq!(
+            node.progress(2),
+            confirmed,
+            "a late rejection led back over confirmed entries"
+        );
+        assert_eq!(sent, [], "a rejection that lowers nothing needs no answer");
+    }
+    assert_eq!(node.raft.commit, 0, "two copies of five are no majority");
+}
+
+#[test]
+fn task_2_7_a_follower_ignores_answers() {
+    let mut node = Probe::follower(3, &[3, 3]);
+    for peer in 2..=5 {
+        assert_eq!(node.receive(peer, 3, accepted(2)), []);
+        assert_eq!(node.receive(peer, 3, Body::Rejected { retry_from: 1 }), []);
+    }
+    assert_eq!(node.raft.commit, 0, "only a leader counts copies");
 }
 
 /// Raft without an application.
@@ -507,6 +723,26 @@ fn task_2_8_a_leader_restarts_as_a_follower_with_its_log() {
 }
 
 #[test]
+fn task_2_8_every_restart_keeps_the_term_the_vote_and_the_whole_log() {
+    let mut node = Probe::follower(4, &[1, 3, 3]);
+    node.raft.commit = 1;
+    for (term, vote) in [(4, None), (9, Some(4))] {
+        node.raft.term = term;
+        node.raft.voted_for = vote;
+        for _ in 0..3 {
+            node.restart();
+            assert_eq!(node.raft.term, term, "n1 forgot its term");
+            assert_eq!(node.raft.voted_for, vote, "n1 changed its vote");
+            assert_eq!(
+                terms(&node.raft),
+                [1, 3, 3],
+                "n1 lost entries that it may have confirmed"
+            );
+        }
+    }
+}
+
+#[test]
 fn task_2_8_logs_agree_through_restarts() {
     for seed in seeds(50) {
         let mut net = Network::new(seed, 3 + seed % 2 * 2, Bare);
@@ -535,8 +771,27 @@ fn task_2_9_saving_replaces_the_file_whole() {
         "the file was overwritten in place, so a crash could leave half of it"
     );
 
+    for term in [7, 8, 9] {
+        let later = Probe::follower(term, &[2]).raft.durable();
+        disk::save(folder, &later).unwrap();
+        assert_eq!(disk::load(folder).unwrap(), later);
+    }
+
     fs::write(&path, "{").unwrap();
     assert!(disk::load(folder).is_err(), "a damaged file was accepted");
+}
+
+#[test]
+fn task_2_9_a_failed_save_is_reported() {
+    let temporary = tempfile::tempdir().unwrap();
+    let folder = temporary.path();
+    // No file can take the place of a folder.
+    fs::create_dir(folder.join(disk::FILE_NAME)).unwrap();
+    let durable = Probe::follower(2, &[2]).raft.durable();
+    assert!(
+        disk::save(folder, &durable).is_err(),
+        "the state is not on disk, but the node would go on as if it were"
+    );
 }
 
 /// Proposes a text until it commits, because a slow machine may change leaders at any moment.

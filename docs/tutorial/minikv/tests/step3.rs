@@ -5,7 +5,7 @@ use crate::support::timeline::{Timeline, seeds};
 use crate::support::{network::Network, process::Processes, *};
 use minikv::api::{Error, Reply, Request, encode};
 use minikv::group::{GroupClient, MAX_ATTEMPTS};
-use minikv::log::Entry;
+use minikv::log::{Entry, Index, Term};
 use minikv::map::Map;
 use minikv::message::{Append, Body, Message, NodeId};
 use minikv::node::{Node, Ticket};
@@ -13,6 +13,7 @@ use minikv::raft::{Raft, Role};
 use minikv::replica::{Replica, StateMachine};
 use minikv::store::Store;
 use minikv::transport::Transport;
+use std::collections::BTreeMap;
 
 /// A state machine without sessions, for the tasks before 3.5.
 #[derive(Default)]
@@ -38,16 +39,35 @@ fn network<M: StateMachine + Default>(seed: u64) -> Network<Replica<M>> {
 
 /// Returns the leader of term 1, whose log holds its no-op.
 fn lone_leader() -> Replica<Plain> {
+    leader_of_term(1, 0)
+}
+
+/// Returns a leader whose log holds `older` no-ops of term 1, and then its own.
+fn leader_of_term(term: Term, older: Index) -> Replica<Plain> {
     let mut raft = Raft::new(1, 3, 1);
+    for _ in 0..older {
+        raft.log.push(Entry {
+            term: 1,
+            command: None,
+        });
+    }
+    raft.term = term - 1;
     raft.timer = 1;
     raft.tick();
     raft.step(Message {
         from: 2,
         to: 1,
-        term: 1,
+        term,
         body: Body::Vote,
     });
     Replica::new(raft, Plain::default())
+}
+
+fn answers(replica: &mut Replica<Plain>) -> Vec<(Ticket, Result<Reply, Error>)> {
+    let answers = replica.poll().into_iter();
+    answers
+        .map(|answer| (answer.ticket, answer.result))
+        .collect()
 }
 
 #[test]
@@ -66,6 +86,68 @@ fn task_3_1_a_write_goes_into_the_leaders_log() {
     );
     replica.raft.role = Role::Follower;
     assert_eq!(replica.submit(2, request), Err(Error::NotLeader));
+}
+
+#[test]
+fn task_3_1_each_client_waits_for_its_own_entry() {
+    let mut replica = leader_of_term(7, 3);
+    for (sequence, ticket) in (1..).zip([40, 12, 31]) {
+        let request = put(id(1, sequence), "k", "v");
+        assert_eq!(replica.submit(ticket, request), Ok(()));
+    }
+    replica.raft.role = Role::Follower;
+    assert_eq!(
+        replica.submit(50, put(id(2, 1), "k", "v")),
+        Err(Error::NotLeader)
+    );
+    let waiting = replica.waiting.iter();
+    let waiting = waiting.map(|(index, one)| (*index, one.ticket, one.term));
+    assert_eq!(
+        waiting.collect::<Vec<_>>(),
+        [(5, 40, 7), (6, 12, 7), (7, 31, 7)],
+        "each accepted request should wait with its entry's index, its ticket and the current term"
+    );
+}
+
+#[test]
+fn task_3_2_each_client_is_answered_once_its_entry_commits() {
+    let mut replica = leader_of_term(7, 3);
+    for (sequence, ticket) in (1..).zip([40, 12, 31, 25]) {
+        let request = put(id(1, sequence), "k", &format!("v{sequence}"));
+        replica.submit(ticket, request).unwrap();
+    }
+    replica.raft.commit = 7;
+    assert_eq!(
+        answers(&mut replica),
+        [(40, NO_VALUE), (12, value("v1")), (31, value("v2"))],
+        "entries 5 to 7 have committed together, and entry 8 has not"
+    );
+    for _ in 0..3 {
+        assert_eq!(answers(&mut replica), [], "nothing new has committed");
+        assert_eq!(replica.machine.writes, 3, "three writes have committed");
+    }
+
+    // The next leader keeps entry 8, and commits it.
+    let append = Append {
+        prev_index: 8,
+        prev_term: 7,
+        entries: vec![Entry {
+            term: 9,
+            command: None,
+        }],
+        commit: 9,
+    };
+    replica.raft.step(Message {
+        from: 2,
+        to: 1,
+        term: 9,
+        body: Body::Append(append),
+    });
+    assert_eq!(
+        answers(&mut replica),
+        [(25, value("v3"))],
+        "entry 8 still has the term in which it was proposed, so its client gets the result"
+    );
 }
 
 #[test]
@@ -153,6 +235,32 @@ fn task_3_3_a_deposed_leader_serves_no_stale_read() {
     }
 }
 
+#[test]
+fn task_3_3_a_new_leader_serves_no_stale_read() {
+    for seed in seeds(3) {
+        let mut net = network::<Plain>(seed);
+        let old = net.settle();
+        let follower = old % 3 + 1;
+        let ticket = net.submit(follower, get("k"));
+        assert_eq!(
+            net.answers.get(&ticket),
+            Some(&Err(Error::NotLeader)),
+            "a follower should refuse a read"
+        );
+        net.call(old, put(id(1, 1), "k", "v")).unwrap();
+        net.partition(&[old]);
+        // The winner has the entry, but may not know yet that it is committed.
+        let new = net.wait("a new leader", |net| {
+            (1..=3).find(|id| *id != old && net.raft(*id).is_leader())
+        });
+        assert_eq!(
+            net.call(new, get("k")),
+            value("v"),
+            "stale read: the new leader n{new} has not applied an acknowledged write"
+        );
+    }
+}
+
 /// A group in which node 1 is down, node 2 follows, and node 3 gives a fixed answer.
 struct Scripted {
     answer: Result<Reply, Error>,
@@ -225,6 +333,72 @@ async fn task_3_4_the_client_knows_when_to_stop() {
     );
 }
 
+/// Groups whose leaders the test chooses.
+#[derive(Default)]
+struct Elected {
+    leaders: BTreeMap<&'static str, NodeId>,
+    /// The number of attempts that fail before the election ends.
+    failures: usize,
+    asked: Vec<NodeId>,
+}
+
+impl Transport for Elected {
+    async fn send(&mut self, group: &str, node: NodeId, request: Request) -> Result<Reply, Error> {
+        assert_eq!(request, the_write(), "a retry must be the same request");
+        assert!((1..=3).contains(&node), "there is no node {node}");
+        self.asked.push(node);
+        assert!(
+            self.asked.len() <= 4 * MAX_ATTEMPTS,
+            "the client never gives up"
+        );
+        if self.asked.len() <= self.failures {
+            return Err(Error::Unavailable("no answer".into()));
+        }
+        if node == self.leaders[group] {
+            NO_VALUE
+        } else {
+            Err(Error::NotLeader)
+        }
+    }
+
+    async fn pause(&mut self) {}
+}
+
+#[tokio::test]
+async fn task_3_4_the_client_follows_every_change_of_leader() {
+    let mut client = GroupClient::new(Elected::default());
+    for failures in [0, 1, 2, 7, MAX_ATTEMPTS - 3] {
+        for leader in [3, 1, 2, 1, 3, 2] {
+            client.transport.leaders.insert("g", leader);
+            client.transport.failures = failures;
+            client.transport.asked.clear();
+            assert_eq!(
+                client.call("g", the_write()).await,
+                NO_VALUE,
+                "n{leader} leads after {failures} failed attempts, and the client asked {:?}",
+                client.transport.asked
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn task_3_4_each_group_has_its_own_leader() {
+    let mut client = GroupClient::new(Elected::default());
+    client.transport.leaders = BTreeMap::from([("g", 2), ("h", 3), ("i", 1)]);
+    for _ in 0..3 {
+        client.transport.asked.clear();
+        for group in ["g", "h", "i"] {
+            assert_eq!(client.call(group, the_write()).await, NO_VALUE);
+        }
+    }
+    assert_eq!(
+        client.transport.asked,
+        [2, 3, 1],
+        "the client should remember the leader of each group"
+    );
+}
+
 #[test]
 fn task_3_5_a_retry_applies_once_even_on_a_new_leader() {
     for seed in seeds(3) {
@@ -262,6 +436,43 @@ fn task_3_5_a_delayed_older_write_is_not_applied() {
         "a retry should get the original answer"
     );
     assert!(is_invalid(store.write(&Request::Admin("nonsense".into()))));
+}
+
+#[test]
+fn task_3_5_every_retry_gets_the_original_answer() {
+    let mut store = Store::default();
+    store.map.pairs.insert("k".into(), "0".into());
+    let mut last = 0;
+    // A client also writes to other groups, so a store sees gaps between its numbers.
+    for sequence in [4, 5, 9, 20] {
+        let write = put(id(7, sequence), "k", "mine");
+        let original = value(&last.to_string());
+        assert_eq!(store.write(&write), original, "write {sequence} is new");
+        for retry in 1..=3 {
+            last += 1;
+            let other = put(id(3, last), "k", &last.to_string());
+            assert!(
+                store.write(&other).is_ok(),
+                "each client has its own numbers"
+            );
+            let late = store.write(&delete(id(7, sequence - 1), "k"));
+            assert!(
+                is_invalid(late),
+                "write {} should be refused after write {sequence}",
+                sequence - 1
+            );
+            let answer = store.write(&write);
+            assert_eq!(
+                store.read(&get("k")),
+                value(&last.to_string()),
+                "retry {retry} of write {sequence} was applied"
+            );
+            assert_eq!(
+                answer, original,
+                "retry {retry} of write {sequence} should get the original answer"
+            );
+        }
+    }
 }
 
 /// A request that its client repeats until it is answered.

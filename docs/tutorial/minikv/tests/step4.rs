@@ -3,13 +3,13 @@
 
 use crate::support::timeline::{Timeline, seeds, show_request};
 use crate::support::{process::Processes, *};
-use minikv::api::{Error, Reply, Request};
-use minikv::controller::{CONTROLLER, Controller, Move};
+use minikv::api::{Error, Reply, Request, decode, encode};
+use minikv::controller::{CONTROLLER, Controller, ControllerCommand, Move};
 use minikv::map::Map;
 use minikv::message::NodeId;
 use minikv::replica::StateMachine;
 use minikv::router::{MAX_REDIRECTS, Router};
-use minikv::shard::Shard;
+use minikv::shard::{Shard, ShardCommand};
 use minikv::table::{Route, Table};
 use minikv::transport::Transport;
 use std::cell::RefCell;
@@ -35,6 +35,17 @@ fn plan(number: u64, from: &str, to: &str) -> Move {
         to: to.into(),
     }
 }
+
+/// Returns a move of any range.
+fn plan_of(text: &str, number: u64, from: &str, to: &str) -> Move {
+    Move {
+        range: range(text),
+        ..plan(number, from, to)
+    }
+}
+
+/// The numbers of three moves of one group. They have gaps where other groups have moved ranges.
+const NUMBERS: [[u64; 3]; 4] = [[1, 2, 3], [1, 3, 4], [2, 3, 7], [5, 9, 20]];
 
 /// Returns group `a`, in which client 1 has written `c` and then `p`.
 fn source() -> Shard {
@@ -131,6 +142,43 @@ fn task_4_2_one_move_runs_at_a_time() {
 }
 
 #[test]
+fn task_4_2_only_a_new_move_takes_a_number() {
+    let mut controller = Controller::default();
+    for (number, from, to) in [(1, "a", "c"), (2, "c", "b"), (3, "b", "a"), (4, "a", "c")] {
+        assert!(
+            is_invalid(controller.begin(range("f..f"), to.into())),
+            "the range is empty"
+        );
+        assert!(
+            is_invalid(controller.begin(range("f..m"), from.into())),
+            "the range is already there"
+        );
+        let plan = plan_of("f..m", number, from, to);
+        for _ in 0..3 {
+            assert_eq!(
+                controller.begin(range("f..m"), to.into()),
+                Ok(plan.clone()),
+                "neither a retry nor a refusal takes a number"
+            );
+            for other in [number - 1, number + 1] {
+                controller.finish(other);
+                assert_eq!(
+                    controller.moving,
+                    Some(plan.clone()),
+                    "finishing move {other} ended move {number}"
+                );
+            }
+        }
+        for _ in 0..3 {
+            controller.finish(number);
+            assert_eq!(controller.moving, None, "move {number} is finished");
+            let owners = ["c", "k", "m"].map(|key| controller.table.locate(key).group);
+            assert_eq!(owners, ["a", to, "a"], "only [f..m) has moved");
+        }
+    }
+}
+
+#[test]
 fn task_4_2_an_impossible_move_is_refused() {
     let mut controller = Controller::default();
     controller.table.assign(&range("m.."), "b");
@@ -167,6 +215,34 @@ fn task_4_3_a_group_serves_only_its_own_keys() {
 }
 
 #[test]
+fn task_4_3_any_group_serves_what_its_table_gives_it() {
+    let mut c = Shard::new("c");
+    c.table.assign(&range("f..k"), "c");
+    c.table.assign(&range("k..p"), "c");
+    assert_eq!(c.write(&put(id(1, 1), "f", "1")), NO_VALUE);
+    assert_eq!(c.write(&delete(id(1, 2), "m")), NO_VALUE);
+    assert_eq!(
+        c.read(&scan("f..p", 9)),
+        Ok(Reply::Pairs(pairs("f=1"))),
+        "c owns both parts of the range"
+    );
+    for request in [
+        get("c"),
+        get("p"),
+        scan("c..k", 9),
+        scan("k..x", 9),
+        scan("k..", 9),
+    ] {
+        assert_eq!(
+            c.read(&request),
+            Err(Error::WrongGroup),
+            "c owns only [f..p), but served {}",
+            show_request(&request)
+        );
+    }
+}
+
+#[test]
 fn task_4_4_the_source_stops_serving_a_released_range() {
     let mut a = source();
     let parcel = a.release(plan(1, "a", "b")).unwrap();
@@ -197,21 +273,82 @@ fn task_4_4_each_move_gets_its_own_parcel() {
 }
 
 #[test]
-fn task_4_4_a_late_release_leaves_the_newer_parcel() {
+fn task_4_4_a_parcel_takes_the_pairs_and_copies_the_sessions() {
     let mut a = source();
-    let first = plan(1, "a", "b");
-    let second = Move {
-        range: range("..f"),
-        ..plan(2, "a", "b")
-    };
-    a.release(first.clone()).unwrap();
-    let parcel = a.release(second.clone()).unwrap();
-    let late = a.release(first);
+    a.write(&put(id(2, 6), "f", "3")).unwrap();
+    a.write(&put(id(3, 4), "k", "4")).unwrap();
+    let sessions = a.store.sessions.clone();
+    let plan = plan_of("f..p", 4, "a", "c");
+    let parcel = a.release(plan.clone()).unwrap();
+    assert_eq!(parcel.plan, plan);
+    assert_eq!(Vec::from_iter(parcel.pairs.keys()), ["f", "k"]);
     assert_eq!(
-        a.release(second),
-        Ok(parcel),
-        "a late release replaced the only copy of the pairs, with the answer {late:?}"
+        Vec::from_iter(a.store.map.pairs.keys()),
+        ["c", "p"],
+        "the released pairs must leave the map, or deleted keys reappear when the range moves back"
     );
+    assert_eq!(
+        parcel.sessions, sessions,
+        "the sessions did not move with the range"
+    );
+    assert_eq!(
+        a.store.sessions, sessions,
+        "the source needs the sessions too, for the keys that it keeps"
+    );
+    assert_eq!(a.table.locate("k").group, "c");
+}
+
+#[test]
+fn task_4_4_every_retry_gets_the_same_parcel() {
+    for number in [1, 6] {
+        let mut a = source();
+        let parcel = a.release(plan(number, "a", "b")).unwrap();
+        for retry in 1..=4 {
+            assert_eq!(
+                a.release(plan(number, "a", "b")),
+                Ok(parcel.clone()),
+                "retry {retry} did not get the parcel, which has the only copy of the pairs"
+            );
+        }
+    }
+}
+
+#[test]
+fn task_4_4_the_same_range_can_be_released_again() {
+    let mut a = source();
+    a.release(plan(1, "a", "b")).unwrap();
+    // Move 2 brings the range back with another value.
+    a.table.assign(&range("m.."), "a");
+    a.store.map.pairs.insert("p".into(), "3".into());
+    assert_eq!(
+        a.release(plan(3, "a", "b")).unwrap().pairs,
+        BTreeMap::from([("p".into(), "3".into())]),
+        "move 3 got the parcel of move 1, which had the same range"
+    );
+}
+
+#[test]
+fn task_4_4_a_late_release_leaves_the_newer_parcel() {
+    for numbers in NUMBERS {
+        let mut a = source();
+        let mut earlier: Vec<Move> = Vec::new();
+        for (number, text) in numbers.into_iter().zip(["m..", "..f", "f..m"]) {
+            let plan = plan_of(text, number, "a", "b");
+            let parcel = a.release(plan.clone());
+            assert!(parcel.is_ok(), "move {number} is new, but got {parcel:?}");
+            for old in &earlier {
+                let late = a.release(old.clone());
+                assert_eq!(
+                    a.release(plan.clone()),
+                    parcel,
+                    "a late release replaced the only copy of the pairs: move {} arrived after move {number}, and got {late:?}",
+                    old.number
+                );
+                assert!(is_invalid(late), "move {} is over", old.number);
+            }
+            earlier.push(plan);
+        }
+    }
 }
 
 #[test]
@@ -227,6 +364,38 @@ fn task_4_5_a_parcel_is_installed_once() {
         value("3"),
         "a repeated install undid a write"
     );
+}
+
+#[test]
+fn task_4_5_a_group_that_has_missed_moves_installs_each_parcel_once() {
+    for numbers in NUMBERS {
+        let mut a = source();
+        a.write(&put(id(1, 3), "k", "3")).unwrap();
+        let mut c = Shard::new("c");
+        let mut installed = Vec::new();
+        let moves = [("m..", "p", "2"), ("..f", "c", "1"), ("f..m", "k", "3")];
+        for (number, (text, key, old)) in numbers.into_iter().zip(moves) {
+            let parcel = a.release(plan_of(text, number, "a", "c")).unwrap();
+            c.install(parcel.clone());
+            assert_eq!(
+                c.write(&put(id(2, number), key, "new")),
+                value(old),
+                "move {number} is new, and should be installed"
+            );
+            installed.push((key, parcel));
+            for _ in 0..3 {
+                for (key, parcel) in &installed {
+                    c.install(parcel.clone());
+                    assert_eq!(
+                        c.read(&get(key)),
+                        value("new"),
+                        "a write was lost when move {} arrived again after move {number}",
+                        parcel.plan.number
+                    );
+                }
+            }
+        }
+    }
 }
 
 #[test]
@@ -294,9 +463,42 @@ struct Cluster {
     pauses: usize,
     /// After this many calls in all, every call fails as if the client had crashed.
     crash_after: usize,
+    /// The commands of another client, each with its group. They run at pause number `resume_at`.
+    delayed: Vec<(&'static str, String)>,
+    resume_at: usize,
     /// Decides which replies are lost, in a test with a seed.
     random: Option<fastrand::Rng>,
     timeline: Timeline,
+}
+
+impl Cluster {
+    /// Runs a command of another client, and returns the reply.
+    fn admin(&mut self, group: &str, command: String) -> String {
+        let request = Request::Admin(command);
+        self.timeline.note(format!(
+            "another client to {group}: {}",
+            show_request(&request)
+        ));
+        let reply = self.machines.get_mut(group).unwrap().write(&request);
+        reply.and_then(Reply::into_text).unwrap()
+    }
+
+    /// Lets another client begin a move, which it completes only after some more pauses.
+    fn move_slowly(&mut self, text: &str, to: &'static str, pauses: usize) {
+        let begin = ControllerCommand::Begin {
+            range: range(text),
+            to: to.into(),
+        };
+        let plan: Move = decode(&self.admin(CONTROLLER, encode(&begin))).unwrap();
+        let release = ShardCommand::Release(plan.clone());
+        let parcel = decode(&self.admin(&plan.from, encode(&release))).unwrap();
+        let number = plan.number;
+        self.delayed = vec![
+            (to, encode(&ShardCommand::Install(parcel))),
+            (CONTROLLER, encode(&ControllerCommand::Finish { number })),
+        ];
+        self.resume_at = self.pauses + pauses;
+    }
 }
 
 fn execute(machine: &mut dyn StateMachine, request: &Request) -> Result<Reply, Error> {
@@ -336,7 +538,13 @@ impl Transport for Wire<'_> {
     }
 
     async fn pause(&mut self) {
-        self.0.borrow_mut().pauses += 1;
+        let mut cluster = self.0.borrow_mut();
+        cluster.pauses += 1;
+        if cluster.pauses == cluster.resume_at {
+            for (group, command) in std::mem::take(&mut cluster.delayed) {
+                cluster.admin(group, command);
+            }
+        }
     }
 }
 
@@ -351,6 +559,8 @@ fn cluster(seed: Option<u64>) -> RefCell<Cluster> {
         called: Vec::new(),
         pauses: 0,
         crash_after: usize::MAX,
+        delayed: Vec::new(),
+        resume_at: 0,
         random: seed.map(fastrand::Rng::with_seed),
         timeline: Timeline::new(seed),
     })
@@ -361,6 +571,22 @@ async fn move_range(cluster: &RefCell<Cluster>, text: &str, to: &str) -> Result<
     Router::new(Wire(cluster))
         .move_range(range(text), to.into())
         .await
+}
+
+/// Tries a move, which must succeed unless it is impossible. `table` has the owners so far.
+async fn check_move(cluster: &RefCell<Cluster>, table: &mut Table, text: &str, to: &str) {
+    let range = range(text);
+    let is_possible = !range.is_empty() && table.owner(&range).is_some_and(|from| from != to);
+    let result = move_range(cluster, text, to).await;
+    if is_possible {
+        assert_eq!(result, Ok(()), "the move of {range} to {to} got stuck");
+        table.assign(&range, to);
+    } else {
+        assert!(
+            is_invalid(result),
+            "the move of {range} to {to} should be refused"
+        );
+    }
 }
 
 #[tokio::test]
@@ -386,6 +612,36 @@ async fn task_4_6_an_interrupted_move_can_be_completed() {
 }
 
 #[tokio::test]
+async fn task_4_6_ranges_move_between_any_groups_while_replies_are_lost() {
+    for seed in seeds(10) {
+        let cluster = cluster(Some(seed));
+        let mut random = fastrand::Rng::with_seed(seed).fork();
+        let mut table = Table::default();
+        for _ in 0..20 {
+            let to = random.choice(GROUPS).unwrap();
+            check_move(&cluster, &mut table, &any_range(&mut random), to).await;
+            let routes = Router::new(Wire(&cluster)).fetch_table().await.unwrap();
+            for (key, stored) in [("c", "1"), ("p", "2")] {
+                let owner = table.locate(key).group;
+                assert_eq!(routes.locate(key).group, owner, "the move was not finished");
+                for group in GROUPS {
+                    let expected = if group == owner {
+                        value(stored)
+                    } else {
+                        Err(Error::WrongGroup)
+                    };
+                    let found = cluster.borrow().machines[group].read(&get(key));
+                    assert_eq!(
+                        found, expected,
+                        "{owner} owns {key}, and this is the answer of {group}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
 async fn task_4_7_a_stale_client_is_redirected_once() {
     let cluster = cluster(None);
     let mut router = Router::new(Wire(&cluster));
@@ -404,6 +660,46 @@ async fn task_4_7_a_stale_client_is_redirected_once() {
         ["b", "a"],
         "the table should be cached"
     );
+}
+
+/// Sends a request during each of several moves, which take more and more time.
+async fn check_outlasts_moves(request: Request, expected: Result<Reply, Error>) {
+    let cluster = cluster(None);
+    let mut router = Router::new(Wire(&cluster));
+    let long = MAX_REDIRECTS - 2;
+    for (to, pauses) in [("b", 1), ("c", 2), ("a", 5), ("c", long), ("b", long)] {
+        cluster.borrow_mut().move_slowly("m..", to, pauses);
+        assert_eq!(
+            router.call(request.clone()).await,
+            expected,
+            "the move to {to} ends after {pauses} pauses, and only a table from after that has the new owner"
+        );
+    }
+}
+
+#[tokio::test]
+async fn task_4_7_a_request_outlasts_a_slow_move() {
+    check_outlasts_moves(get("p"), value("2")).await;
+    check_outlasts_moves(put(id(2, 1), "p", "3"), value("2")).await;
+}
+
+/// Lets each call that a request makes fail in turn.
+async fn check_returns_other_errors(request: Request) {
+    for calls in 0..2 {
+        let cluster = cluster(None);
+        cluster.borrow_mut().crash_after = calls;
+        let result = Router::new(Wire(&cluster)).call(request.clone()).await;
+        assert_eq!(
+            result,
+            Err(Error::Invalid("crashed".into())),
+            "only `WrongGroup` is a reason to try again"
+        );
+    }
+}
+
+#[tokio::test]
+async fn task_4_7_any_other_error_is_returned() {
+    check_returns_other_errors(get("p")).await;
 }
 
 async fn check_gives_up_without_owner(request: Request) {
@@ -433,6 +729,43 @@ async fn task_4_8_a_scan_waits_for_a_move_but_not_forever() {
 }
 
 #[tokio::test]
+async fn task_4_8_a_scan_outlasts_a_slow_move() {
+    check_outlasts_moves(scan("..", 9), Ok(Reply::Pairs(pairs("c=1 p=2")))).await;
+}
+
+#[tokio::test]
+async fn task_4_8_any_other_error_is_returned() {
+    check_returns_other_errors(scan("..", 9)).await;
+}
+
+#[tokio::test]
+async fn task_4_8_the_limit_applies_to_the_whole_scan() {
+    let cluster = cluster(None);
+    let mut router = Router::new(Wire(&cluster));
+    let all = pairs("a=0 c=1 f=3 k=4 m=5 p=2 x=6");
+    for (sequence, pair) in (1..).zip(&all) {
+        let write = put(id(2, sequence), &pair.key, &pair.value);
+        router.call(write).await.unwrap();
+    }
+    move_range(&cluster, "f..m", "b").await.unwrap();
+    move_range(&cluster, "m..", "c").await.unwrap();
+    for limit in 0..=all.len() {
+        assert_eq!(
+            router.call(scan("..", limit as u32)).await,
+            Ok(Reply::Pairs(all[..limit].to_vec())),
+            "a scan of three groups should return the first {limit} pairs"
+        );
+    }
+    cluster.borrow_mut().called.clear();
+    router.call(scan("..", 4)).await.unwrap();
+    assert_eq!(
+        cluster.borrow().called,
+        ["a", "b"],
+        "a scan should stop once it has `limit` pairs"
+    );
+}
+
+#[tokio::test]
 async fn task_4_8_a_scan_crosses_groups() {
     let cluster = cluster(None);
     let mut router = Router::new(Wire(&cluster));
@@ -452,6 +785,7 @@ async fn task_4_8_the_cluster_acts_as_one_map_while_ranges_move() {
         let mut random = fastrand::Rng::with_seed(seed).fork();
         let mut router = Router::new(Wire(&cluster));
         let mut model: Map = source().store.map;
+        let mut table = Table::default();
         for sequence in 1..=60 {
             let key = random.choice(KEYS).unwrap();
             let range = any_range(&mut random);
@@ -461,8 +795,8 @@ async fn task_4_8_the_cluster_acts_as_one_map_while_ranges_move() {
                 2 => delete(id(2, sequence), key),
                 3 | 4 => put(id(2, sequence), key, &sequence.to_string()),
                 _ => {
-                    let result = move_range(&cluster, &range, random.choice(GROUPS).unwrap()).await;
-                    assert!(result.is_ok() || is_invalid(result), "a move got stuck");
+                    let to = random.choice(GROUPS).unwrap();
+                    check_move(&cluster, &mut table, &range, to).await;
                     continue;
                 }
             };
