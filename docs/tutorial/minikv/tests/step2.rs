@@ -449,6 +449,18 @@ fn task_2_5_entries_that_do_not_fit_are_rejected() {
 }
 
 #[test]
+fn task_2_5_a_follower_that_is_far_behind_names_an_entry() {
+    for log in [&[][..], &[1], &[1, 1]] {
+        let mut node = Probe::follower(3, log);
+        let answer = node.receive(2, 3, append(&[1; 6], &[3], 6));
+        assert!(
+            matches!(answer[..], [Body::Rejected { retry_from: 1..=6 }]),
+            "n1 should reject with a `retry_from` from 1 to `prev_index`, but it answered {answer:?}"
+        );
+    }
+}
+
+#[test]
 fn task_2_5_a_conflict_removes_the_rest_of_the_log() {
     let mut node = Probe::follower(3, &[1, 2, 2, 2]);
     assert_eq!(node.receive(2, 3, append(&[], &[1, 3], 0)), [accepted(2)]);
@@ -596,14 +608,9 @@ fn task_2_7_answers_update_the_leaders_notes() {
 #[test]
 fn task_2_7_late_and_repeated_answers_change_nothing() {
     let mut node = Probe::leader(3, &[3; 9]);
-    node.receive(2, 3, Body::Rejected { retry_from: 3 });
-    let next = node.progress(2).next;
-    assert!((1..=9).contains(&next), "a rejection should lower `next`");
+    node.raft.progress(2).unwrap().next = 3;
     node.receive(2, 3, Body::Rejected { retry_from: 8 });
-    assert!(
-        node.progress(2).next <= next,
-        "a late rejection raised `next`"
-    );
+    assert_eq!(node.progress(2).next, 3, "a late rejection changed `next`");
 
     node.receive(2, 3, accepted(6));
     let confirmed = Progress {
