@@ -150,8 +150,7 @@ impl Head {
     /// Checks that `earlier` was once the head of the log that now ends with this one.
     ///
     /// A term has one unbroken run of rows, so it is enough that the term of `earlier` has reached its position. After
-    /// a
-    /// restore, a new term takes the positions that the log has lost.
+    /// a restore, a new term takes the positions that the log has lost.
     pub(crate) fn check_continues(&self, earlier: HeadKey) -> Result<(), Fatal> {
         let mut ends = self.ended_terms.iter().chain([&self.key]);
         if ends.any(|end| end.term == earlier.term && end.position >= earlier.position) {
