@@ -3,10 +3,16 @@
 //! - `format-1.tar.gz` was written by commit `bb7802f`, before there were transactions, and stopped with Ctrl-C.
 //! - `format-2.tar.gz` was written by commit `7f13a8e` and ended with SIGKILL. Its last writes are only in the Raft log, and a
 //!   committed transaction still has locks on about 1,460 secondary keys.
+//! - `format-3.tar.gz` was written by 0.3.0 (`fa45f6b`) and ended with SIGKILL. It has a grant, the history of raw changes, and a
+//!   value of 48,000 bytes. `backup-0.3.tar.gz` has its backups.
+//! - `format-4.tar.gz` was written by 0.4.0 (`a2e3d85a`) and ended with SIGKILL. It also has quotas, the keyspace of an etcd front,
+//!   and the file `cursor` of a watch. `backup-0.4.tar.gz` has its backups.
 //!
-//! Both come from `yadkv playground --data-dir D --port-base 27379`. Their servers first try each other at these ports, so the tests
+//! All come from `yadkv playground --data-dir D --port-base 27379`. Their servers first try each other at these ports, so the tests
 //! need them free and run one at a time.
 
+use crate::etcd::client::Etcd;
+use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -14,6 +20,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tempfile::TempDir;
+use tonic::Code;
+use yadkv_etcd_core::proto::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse,
+};
+use yadkv_proto::pdpb::pd_client::PdClient;
+use yadkv_proto::pdpb::{RequestHeader, SetGcBarrierRequest};
+use yadkv_proto::ts::Ts;
+use yadkv_test_kit::fronts::Fronts;
+use yadkv_test_kit::poll::TIMEOUT;
+use yadkv_test_kit::program::Program;
 use yadkv_test_kit::watch::assert_watches_work;
 use yadkv_test_kit::{Cluster, Process, binary, eventually};
 
@@ -89,7 +105,26 @@ const FORMAT_2: [&str; 5] = [
     "1 62af40d7a67f4a6f",
 ];
 
-fn contents(pd: &str, keyspace: &str) -> [String; 5] {
+/// The [`contents`] of `format-3.tar.gz`, and of its backups.
+pub(crate) const FORMAT_3: [&str; 5] = [
+    "be22409af4ae300b\t2901\t74406\n",
+    "5ee839fdfdea4036\t1\t48007\n",
+    "2999 a6fee39ade724034",
+    "500 5be61b2cf9a3ad09",
+    "501 6a0e592f231d8ee7",
+];
+
+/// The [`contents`] of `format-4.tar.gz`, and of its backups.
+pub(crate) const FORMAT_4: [&str; 5] = [
+    "5721c0d3d4cc0da5\t2999\t79378\n",
+    "699641280a62c369\t1\t48008\n",
+    "2999 ecea89f67b87fa46",
+    "500 383e56236a9764ed",
+    "500 383e56236a9764ed",
+];
+
+/// Returns the raw checksums of `DEFAULT` and a keyspace, and the transactional scans of `DEFAULT`, API V1 and that keyspace.
+pub(crate) fn contents(pd: &str, keyspace: &str) -> [String; 5] {
     [
         yadkv(&["raw", "--pd", pd, "checksum"]),
         yadkv(&["raw", "--pd", pd, "--keyspace", keyspace, "checksum"]),
@@ -193,4 +228,137 @@ fn data_of_release_0_1_opens_intact() {
     let _second = start(folder.path());
     assert_eq!(sums(PD), written);
     assert_eq!(yadkv(&["txn", "--pd", PD, "get", "new"]), "1\n");
+}
+
+/// Asserts that the policy has the one grant that 0.3 and 0.4.0 have stored.
+fn assert_grant_of_app(pd: &str) {
+    let policy = yadkv(&["ctl", "--pd", pd, "--json", "access", "list"]);
+    assert_eq!(
+        serde_json::from_str::<Value>(&policy).unwrap()["grants"],
+        json!([{"principal": "app", "role": "write", "keyspace": "shop", "prefix": ""}])
+    );
+}
+
+#[test]
+fn data_of_release_0_3_opens_intact() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let folder = unpack("format-3.tar.gz");
+    let _playground = start(folder.path());
+    assert_eq!(contents(PD, "shop"), FORMAT_3);
+    assert_grant_of_app(PD);
+}
+
+#[test]
+fn data_of_release_0_4_opens_intact() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let (folder, mut cluster) = (unpack("format-4.tar.gz"), Cluster::start(&[]));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let cursor = fs::read_to_string(folder.path().join("cursor")).unwrap();
+    cluster.servers().into_iter().for_each(Process::kill);
+    for server in cluster.servers() {
+        fs::remove_dir_all(server.data()).unwrap();
+        fs::rename(folder.path().join(server.name()), server.data()).unwrap();
+    }
+    cluster.pds.iter_mut().for_each(Process::start);
+    eventually("PD serves", TIMEOUT, || cluster.rows(&["store"]));
+    // The cursor is older than any `gc.life`, and GC begins as soon as the stores run.
+    runtime.block_on(hold_gc_at(&cluster, &cursor));
+    cluster.stores.iter_mut().for_each(Process::start);
+    let mut fronts = Fronts::new(&cluster, "etcd".into(), 1, &[]);
+    fronts.processes[0].start();
+    eventually("all replicas respond", TIMEOUT, || {
+        cluster.rows(&["region", "check"])
+    });
+
+    assert_eq!(contents(&cluster.pd(), "shop"), FORMAT_4);
+    assert_grant_of_app(&cluster.pd());
+    let quotas = cluster.ctl(&["keyspace", "quota"]);
+    let limits = |quota: &Value| json!([quota["keyspace"], quota["storage"], quota["rate"]]);
+    assert_eq!(
+        Vec::from_iter(quotas.iter().map(limits)),
+        [json!(["shop", 10_u64 << 30, 50_000])]
+    );
+    let changes = runtime.block_on(changes_after(&cluster, &cursor));
+    assert_eq!(changes, [json!(["put", "fruit/after-cursor", "yes"])]);
+    fronts.wait_until_healthy();
+    runtime.block_on(assert_etcd_keyspace_of_0_4(&fronts));
+}
+
+/// Sets a GC barrier at a cursor, which begins with `2-CLUSTER-TS-`.
+async fn hold_gc_at(cluster: &Cluster, cursor: &str) {
+    let number = |place| u64::from_str_radix(cursor.split('-').nth(place).unwrap(), 16).unwrap();
+    let request = SetGcBarrierRequest {
+        header: Some(RequestHeader {
+            cluster_id: number(1),
+            ..Default::default()
+        }),
+        barrier_id: "cursor".into(),
+        barrier_ts: number(2),
+        ttl_seconds: 3600,
+        ..Default::default()
+    };
+    let url = format!("http://{}", cluster.endpoints[0]);
+    let mut pd = PdClient::connect(url).await.unwrap();
+    let response = pd.set_gc_barrier(request).await.unwrap().into_inner();
+    assert!(response.new_barrier_info.is_some(), "{response:?}");
+}
+
+/// Returns the type, key and value of each event under `fruit/` between a cursor and now.
+async fn changes_after(cluster: &Cluster, cursor: &str) -> Vec<Value> {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let mut command = Command::new(binary());
+    command.args(["raw", "--pd", &cluster.pd(), "watch", "--prefix", "fruit/"]);
+    command.args(["--ordered", "--json", "--after", cursor.trim()]);
+    let mut watch = Program::start(command);
+    let mut changes = Vec::new();
+    loop {
+        let event: Value = serde_json::from_str(&watch.find(|_| true).await).unwrap();
+        if event["type"] != "checkpoint" {
+            changes.push(json!([event["type"], event["key"], event["value"]]));
+        } else if Ts(event["ts"].as_u64().unwrap()).physical_ms() >= now_ms {
+            return changes;
+        }
+    }
+}
+
+async fn log_in(etcd: &Etcd, name: &str, password: &str) -> Etcd {
+    let request = AuthenticateRequest {
+        name: name.into(),
+        password: password.into(),
+    };
+    let response: AuthenticateResponse = etcd
+        .call("/etcdserverpb.Auth/Authenticate", request)
+        .await
+        .unwrap();
+    etcd.with_token(&response.token)
+}
+
+async fn assert_etcd_keyspace_of_0_4(fronts: &Fronts) {
+    let range = async |etcd: &Etcd, key: &'static str, end: &'static str, revision| {
+        let request = RangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            revision,
+            ..Default::default()
+        };
+        etcd.call::<RangeResponse>("/etcdserverpb.KV/Range", request).await
+    };
+    let anonymous = Etcd::of(fronts, 0);
+    let app = log_in(&anonymous, "app", "secret").await;
+    let all = range(&app, "/app/", "/app0", 0).await.unwrap();
+    assert_eq!((all.kvs.len(), all.header.unwrap().revision), (41, 54));
+    assert_eq!(range(&app, "/app/k1", "", 30).await.unwrap().kvs[0].value, "v1");
+
+    range(&app, "/app/k1", "", 20).await.unwrap();
+    let compacted = range(&app, "/app/k1", "", 19).await.unwrap_err();
+    assert_eq!(compacted.code(), Code::OutOfRange, "{compacted}");
+    let refused = range(&anonymous, "/app/k1", "", 0).await.unwrap_err();
+    assert_eq!(refused.message(), "etcdserver: user name is empty");
+
+    let root = log_in(&anonymous, "root", "root").await;
+    let listed: LeaseLeasesResponse = root
+        .call("/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {})
+        .await
+        .unwrap();
+    assert_eq!(listed.leases.len(), 1);
 }

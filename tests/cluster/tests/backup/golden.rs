@@ -2,6 +2,7 @@
 //!
 //! `UPDATE_GOLDENFILES=1` writes that of the current format if it is missing.
 
+use crate::earlier_release::{self, FORMAT_3, FORMAT_4};
 use prost::Message;
 use std::fmt::Display;
 use std::fs;
@@ -193,16 +194,16 @@ fn the_backups_of_0_3_are_restored_and_copied() {
             &cluster,
             &format!("restore --local --from {repository} --replace"),
         );
-        for (line, expected) in [
-            ("raw checksum", "be22409af4ae300b\t2901\t74406"),
-            ("raw checksum --keyspace shop", "5ee839fdfdea4036\t1\t48007"),
-        ] {
-            assert_eq!(run(&cluster, line).trim(), expected);
-        }
-        let scans = ["txn scan", "txn scan --api v1", "txn scan --keyspace shop"];
-        assert_eq!(
-            scans.map(|line| run(&cluster, line).lines().count()),
-            [2999, 500, 501]
-        );
+        assert_eq!(earlier_release::contents(&cluster.pd(), "shop"), FORMAT_3);
     }
+}
+
+/// The repository has a full and an incremental backup, which include the keyspace of an etcd front.
+#[test]
+fn the_backups_of_0_4_are_restored() {
+    let cluster = empty_cluster(&[]);
+    tar("-xzf", "0.4", cluster.folder.path(), &[]);
+    let repository = path(cluster.folder.path(), "backups");
+    run(&cluster, &format!("restore --local --from {repository}"));
+    assert_eq!(earlier_release::contents(&cluster.pd(), "shop"), FORMAT_4);
 }

@@ -20,14 +20,14 @@ use yadkv_test_kit::poll::TIMEOUT;
 pub(super) const ALL: Bytes = Bytes::from_static(&[0]);
 
 #[derive(Clone)]
-pub(super) struct Etcd {
+pub(crate) struct Etcd {
     channel: Channel,
     token: Option<String>,
 }
 
 impl Etcd {
     /// Returns a client with a connection of its own, which it opens again after a failure.
-    pub(super) fn of(fronts: &Fronts, index: usize) -> Self {
+    pub(crate) fn of(fronts: &Fronts, index: usize) -> Self {
         Self::over(
             Channel::from_shared(fronts.url(index))
                 .unwrap()
@@ -42,7 +42,7 @@ impl Etcd {
         }
     }
 
-    pub(super) fn with_token(&self, token: &str) -> Self {
+    pub(crate) fn with_token(&self, token: &str) -> Self {
         Self {
             channel: self.channel.clone(),
             token: Some(token.to_owned()),
@@ -66,7 +66,7 @@ impl Etcd {
         Ok(grpc)
     }
 
-    pub(super) async fn call<R: Message + Default + 'static>(
+    pub(crate) async fn call<R: Message + Default + 'static>(
         &self,
         path: &str,
         request: impl Message + 'static,
