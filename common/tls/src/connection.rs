@@ -115,7 +115,7 @@ impl Connection {
         Self {
             is_of_peer,
             only_probes: tls.client_auth() == ClientAuth::ExceptProbes && !certified,
-            is_node: tls.is_node_certificate(&self.identity().unwrap_or_default()),
+            is_node: tls.is_node(&self.identity().unwrap_or_default().name),
             ..self
         }
     }

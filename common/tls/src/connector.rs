@@ -109,7 +109,7 @@ impl Connector {
             }
         };
         let identity = connection.identity().unwrap_or_default();
-        if !self.tls.is_node_certificate(&identity) {
+        if !self.tls.is_node(&identity.name) {
             let name = identity.name;
             return Err(ConnectError::Tls(format!(
                 "{address} has a certificate for {name:?}, which is not in tls.node_names: add it on every server"

@@ -35,6 +35,14 @@ pub enum LoadError {
         "{path}: its principal {name:?} is not in tls.node_names: add it on every server, or use a node's certificate"
     )]
     NotANode { path: PathBuf, name: String },
+    #[error(
+        "{path}: its principal is its whole subject {name:?}, but tls.node_names has only the common name {short:?}: add the whole subject on every server before you upgrade"
+    )]
+    ShortNodeName {
+        path: PathBuf,
+        name: String,
+        short: String,
+    },
     #[error("{path}: {source}")]
     Unreadable {
         path: PathBuf,
@@ -94,6 +102,23 @@ pub(crate) struct LoadedConfig {
     roots: Arc<RootCertStore>,
 }
 
+/// Explains why the principal of a server's own certificate is not a node.
+fn not_a_node(settings: &Settings, name: &str) -> LoadError {
+    let path = settings.cert.clone();
+    let mut common_names = name
+        .split([',', '+'])
+        .filter_map(|part| part.strip_prefix("CN="));
+    let name = name.to_owned();
+    match common_names.find(|one| settings.is_node(one)) {
+        Some(short) => LoadError::ShortNodeName {
+            path,
+            name,
+            short: short.to_owned(),
+        },
+        None => LoadError::NotANode { path, name },
+    }
+}
+
 impl LoadedConfig {
     /// Loads a server's configuration for inbound and outbound connections.
     pub(crate) fn of_server(settings: &Settings) -> Result<Self, LoadError> {
@@ -107,11 +132,8 @@ impl LoadedConfig {
             .first()
             .map(|leaf| Identity::of(leaf))
             .unwrap_or_default();
-        if !settings.is_node_certificate(&own) {
-            return Err(LoadError::NotANode {
-                path: settings.cert.clone(),
-                name: own.name.to_string(),
-            });
+        if !settings.is_node(&own.name) {
+            return Err(not_a_node(settings, &own.name));
         }
         let mut loaded = Self::new(settings, &authorities, Some(&pair))?;
         loaded.server = Some(server(settings, &loaded.roots, &pair)?);

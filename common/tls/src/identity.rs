@@ -17,8 +17,6 @@ pub struct Identity {
     /// 4. A DNS name, as in `DNS:app.example.org`.
     /// 5. An email address, as in `email:alice@example.org`.
     pub name: Arc<str>,
-    /// The name that 0.3 derived, if it is another: the first of several common names.
-    pub former_name: Option<Arc<str>>,
     /// The SHA-256 of the certificate, in hexadecimal.
     pub fingerprint: Arc<str>,
     /// The fingerprints of the same certificate with another valid signature, which anyone can compute.
@@ -34,7 +32,6 @@ impl Identity {
         };
         if let Ok((_, certificate)) = X509Certificate::from_der(der) {
             identity.name = name(&certificate).unwrap_or_default().into();
-            identity.former_name = former_name(&certificate).map(Arc::from);
         }
         identity
     }
@@ -81,14 +78,6 @@ fn name(certificate: &X509Certificate<'_>) -> Option<String> {
         .or_else(of_subject)
         .or_else(|| alternative(certificate, dns))
         .or_else(|| alternative(certificate, email))
-}
-
-fn former_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
-    certificate.subject_alternative_name().ok()?;
-    let mut common_names = certificate.subject().iter_common_name();
-    let first = common_names.next()?.as_str().ok()?;
-    let is_ambiguous = common_names.next().is_some() && uri(certificate).is_none();
-    (is_ambiguous && !first.is_empty()).then_some(first)
 }
 
 /// Decodes any of the string types of X.509.

@@ -6,7 +6,6 @@ use crate::files::{LoadedConfig, Side};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -64,24 +63,13 @@ impl Peer {
     }
 }
 
-/// The number of ambiguous names that are remembered. Further ones are known only while they are connected.
-const AMBIGUOUS_MAX: usize = 256;
-
 #[derive(Default)]
 pub(crate) struct Peers {
     open: Mutex<Vec<Weak<Peer>>>,
-    /// The certificates with a former name that have ever connected, by name.
-    ambiguous: Mutex<BTreeMap<Arc<str>, Identity>>,
 }
 
 impl Peers {
     pub(crate) fn add(&self, peer: &Arc<Peer>) {
-        if peer.identity.former_name.is_some() {
-            let mut ambiguous = self.ambiguous.lock();
-            if ambiguous.len() < AMBIGUOUS_MAX {
-                ambiguous.insert(peer.identity.name.clone(), peer.identity.clone());
-            }
-        }
         let mut peers = self.open.lock();
         // The list grows only if it is full of open connections, so this takes constant time on average.
         if peers.len() == peers.capacity() {
@@ -95,12 +83,5 @@ impl Peers {
     /// Returns the peers of the open connections.
     pub(crate) fn all(&self) -> Vec<Arc<Peer>> {
         self.open.lock().iter().filter_map(Weak::upgrade).collect()
-    }
-
-    /// Returns their identities, and the ambiguous ones of closed connections.
-    pub(crate) fn identities(&self) -> Vec<Identity> {
-        let mut identities = Vec::from_iter(self.ambiguous.lock().values().cloned());
-        identities.extend(self.all().iter().map(|peer| peer.identity.clone()));
-        identities
     }
 }

@@ -135,15 +135,8 @@ impl Tls {
             .is_none_or(|settings| settings.is_node(name))
     }
 
-    /// The same for a certificate, which also counts under the name that 0.3 derived from it.
-    pub fn is_node_certificate(&self, identity: &Identity) -> bool {
-        self.settings()
-            .is_none_or(|settings| settings.is_node_certificate(identity))
-    }
-
-    /// Returns the identities in this process's own certificate and in those of its open connections, and the
-    /// ambiguous ones that have connected before.
-    pub fn identities(&self) -> Vec<Identity> {
+    /// Returns the identities in this process's own certificate and in those of its open connections.
+    fn identities(&self) -> Vec<Identity> {
         let Some(shared) = &self.0 else {
             return Vec::new();
         };
@@ -153,7 +146,9 @@ impl Tls {
             .chain
             .first()
             .map(|leaf| Identity::of(leaf));
-        own.into_iter().chain(shared.peers.identities()).collect()
+        let peers = shared.peers.all();
+        let others = peers.iter().map(|peer| peer.identity.clone());
+        own.into_iter().chain(others).collect()
     }
 
     /// Returns the reason why the files on disk are not in use, if they are not.
@@ -168,7 +163,7 @@ impl Tls {
             && self
                 .identities()
                 .iter()
-                .any(|one| has_it(one) && self.is_node_certificate(one))
+                .any(|one| has_it(one) && self.is_node(&one.name))
     }
 
     /// Checks that the server's certificate, and each that replaces it, is valid for the address that it
@@ -252,12 +247,6 @@ impl Tls {
     /// Returns a connector for the store-to-store protocol.
     pub fn peers(&self) -> Connector {
         Connector::new(self.clone(), Protocol::Peers)
-    }
-
-    /// The name of [`Self::http_connector`] in 0.3, whose SDK exports this type.
-    #[doc(hidden)]
-    pub fn pages(&self) -> Connector {
-        self.http_connector()
     }
 
     /// Returns a connector for HTTP/1.1.

@@ -1,6 +1,5 @@
 //! The `tls.*` settings, which PD, stores and clients share.
 
-use crate::Identity;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -115,12 +114,6 @@ impl Settings {
                 .map_or(pattern == name, |prefix| name.starts_with(prefix))
         };
         self.node_names.is_empty() || self.node_names.iter().any(matches)
-    }
-
-    /// The same for a certificate, which also counts under the name that 0.3 derived from it.
-    pub(crate) fn is_node_certificate(&self, identity: &Identity) -> bool {
-        let former = identity.former_name.as_deref();
-        self.is_node(&identity.name) || former.is_some_and(|name| self.is_node(name))
     }
 
     /// Explains a combination of settings with which a server would be less secure than it seems.

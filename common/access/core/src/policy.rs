@@ -54,7 +54,9 @@ fn require(holds: bool, error: PolicyError) -> Checked {
 }
 
 /// Returns the policy after a change. `has_keyspace` says whether a keyspace id exists, and
-/// `records_new_principals` whether all servers know that field.
+/// `records_new_principals` whether the cluster has the level of that field.
+///
+/// Only servers of 0.4.0 read `new_principals`, but every PD member must derive the same policy from a change.
 pub fn apply(
     policy: &Policy,
     change: &Change,
@@ -138,8 +140,8 @@ fn forget_principals_without_grants(policy: &mut Policy) {
     let granted = BTreeSet::from_iter(policy.grants.iter().map(|grant| &grant.principal));
     let new = BTreeSet::from_iter(policy.new_principals.iter().cloned());
     let former = Vec::from_iter(granted.iter().filter(|name| !new.contains(**name)));
-    // A certificate that lost its last grant would otherwise get those of its former name back. An escaped name is
-    // kept without a comparison.
+    // On a server of 0.4.0, a certificate that lost its last grant would otherwise get those of its first common name
+    // back. An escaped name is kept without a comparison.
     let may_fall_back = |name: &str| {
         let is_part =
             |former: &&&String| name.contains('%') || name.contains(&format!("CN={former}"));

@@ -34,7 +34,6 @@ pub struct Table {
     ungranted: Arc<Rights>,
     revoked: Arc<Rights>,
     revoked_certificates: BTreeSet<String>,
-    new_principals: BTreeSet<String>,
     /// The tokens by hash.
     tokens: BTreeMap<String, Token>,
     keyspaces: BTreeMap<u32, KeyspaceRecord>,
@@ -68,7 +67,6 @@ impl Table {
             ungranted: Arc::default(),
             revoked: Rights::revoked().into(),
             revoked_certificates: policy.revoked.iter().cloned().collect(),
-            new_principals: policy.new_principals.iter().cloned().collect(),
             tokens: policy
                 .tokens
                 .iter()
@@ -126,13 +124,6 @@ impl Table {
 
     pub fn is_revoked(&self, fingerprint: &str) -> bool {
         self.revoked_certificates.contains(fingerprint)
-    }
-
-    /// Returns whether a certificate still acts under the name that 0.3 has derived from it. It does until
-    /// its own name gets its first grant, so that an upgrade locks no client out.
-    pub fn keeps_former_name(&self, name: &str, former_name: &str) -> bool {
-        let is_new = |name| self.new_principals.contains(name);
-        !self.knows(name) && !is_new(name) && self.knows(former_name) && !is_new(former_name)
     }
 
     /// Returns the token with a hash, unless it has expired.

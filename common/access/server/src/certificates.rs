@@ -1,14 +1,10 @@
 //! The state of a server's certificates, as metrics and as `GET /certificates`.
 
 use crate::Gate;
-use std::collections::BTreeSet;
 use std::time::SystemTime;
-use yadkv_admin_api::certificate::{AmbiguousName, Certificate, Certificates};
+use yadkv_admin_api::certificate::{Certificate, Certificates};
 use yadkv_metrics::{Error, IntGauge, MetricRegistry, about, gauge_value};
-use yadkv_tls::{Identity, Lifetime, Tls};
-
-/// The number of ambiguous names in a response.
-const NAMES_MAX: usize = 256;
+use yadkv_tls::{Lifetime, Tls};
 
 #[derive(Clone, Debug)]
 pub struct CertificateMetrics {
@@ -49,15 +45,9 @@ impl CertificateMetrics {
 }
 
 pub(crate) fn status(gate: &Gate) -> Certificates {
-    let identities = gate.tls().identities();
-    let names = BTreeSet::from_iter(
-        identities
-            .iter()
-            .filter_map(|one| ambiguous_name(gate, one)),
-    );
     Certificates {
         certificates: certificates(gate.tls()),
-        ambiguous_names: names.into_iter().take(NAMES_MAX).collect(),
+        ambiguous_names: [],
         reload_error: gate.tls().reload_error(),
     }
 }
@@ -82,18 +72,4 @@ fn certificates(tls: &Tls) -> Vec<Certificate> {
         }
     };
     tls.lifetimes().into_iter().map(describe).collect()
-}
-
-fn ambiguous_name(gate: &Gate, identity: &Identity) -> Option<AmbiguousName> {
-    let former_name = identity.former_name.as_deref()?;
-    if gate.tls().is_node(&identity.name) {
-        return None;
-    }
-    let is_node = gate.tls().is_node(former_name);
-    let relies_on_it = is_node || gate.table().keeps_former_name(&identity.name, former_name);
-    relies_on_it.then(|| AmbiguousName {
-        name: identity.name.to_string(),
-        former_name: former_name.to_owned(),
-        is_node,
-    })
 }

@@ -57,24 +57,19 @@ impl Principal {
         }
     }
 
-    /// Returns the principal with the name and the fingerprint by which a policy knows its certificate.
+    /// Returns the principal with the fingerprint by which a policy knows its certificate.
     pub(crate) fn under(&self, table: &Table) -> Cow<'_, Self> {
         let (Credential::Certificate(current), Some(identity)) = (&self.credential, &self.identity)
         else {
             return Cow::Borrowed(self);
         };
-        let name = match &identity.former_name {
-            Some(former) if table.keeps_former_name(&identity.name, former) => former,
-            _ => &identity.name,
-        };
         // The holder of a revoked certificate can change its signature, and with it the fingerprint.
         let revoked = identity.fingerprints().find(|one| table.is_revoked(one));
         let fingerprint = revoked.unwrap_or(&identity.fingerprint);
-        if *name == self.name && fingerprint == current {
+        if fingerprint == current {
             return Cow::Borrowed(self);
         }
         Cow::Owned(Self {
-            name: name.clone(),
             credential: Credential::Certificate(fingerprint.clone()),
             ..self.clone()
         })

@@ -1,4 +1,4 @@
-//! The access policy, since 0.3. Prefixes are hexadecimal, and times are Unix seconds.
+//! The access policy. Prefixes are hexadecimal, and times are Unix seconds.
 
 use crate::Verbatim;
 use serde::{Deserialize, Serialize};
@@ -122,9 +122,6 @@ pub enum Arguments {
 pub struct Explanation {
     pub mode: String,
     pub is_node: bool,
-    /// The `former_name` of the request, if the certificate has its rights under that.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acts_as: Option<String>,
     pub grants: Vec<Verbatim<Grant>>,
     /// What enforcement would decide, whatever the mode is.
     pub checks: Vec<Check>,

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 pub struct Certificates {
     /// The server's own certificate, its intermediates and the CAs that it trusts.
     pub certificates: Vec<Certificate>,
-    /// The certificates, among its own and those that have connected since its start, that rely on an ambiguous name.
-    pub ambiguous_names: Vec<AmbiguousName>,
+    /// Always empty. The `ctl doctor` of 0.4.0 requires the field.
+    #[serde(skip_deserializing)]
+    pub ambiguous_names: [(); 0],
     /// The reason why the server does not use the files that are on its disk now.
     pub reload_error: Option<String>,
 }
@@ -23,13 +24,4 @@ pub struct Certificate {
     pub seconds_left: u64,
     /// True within the last 30 days or the last third of its lifetime, whichever is shorter.
     pub is_expiring: bool,
-}
-
-/// A certificate with several common names that has its rights under the first of them, as in 0.3.
-#[derive(Clone, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AmbiguousName {
-    pub name: String,
-    pub former_name: String,
-    /// True if the former name is in `tls.node_names`, and false if it has grants.
-    pub is_node: bool,
 }

@@ -1,13 +1,11 @@
-//! The check of the servers' certificates and CAs, and of the names in their clients' certificates.
+//! The check of the servers' certificates and CAs.
 
 use crate::facts::Facts;
 use crate::finding::Report;
-use std::collections::BTreeSet;
 use yadkv_admin_api::certificate::Certificate;
 use yadkv_admin_api::units::duration;
 
 pub(crate) fn check(facts: &Facts, report: &mut Report) -> String {
-    let mut ambiguous = BTreeSet::new();
     let mut seconds_left = u64::MAX;
     for server in &facts.servers {
         let Some(shown) = &server.certificates else {
@@ -19,24 +17,9 @@ pub(crate) fn check(facts: &Facts, report: &mut Report) -> String {
                 "Correct the files before the server restarts, because it then has only these.",
             );
         }
-        ambiguous.extend(&shown.ambiguous_names);
         for certificate in &shown.certificates {
             seconds_left = seconds_left.min(certificate.seconds_left);
             check_expiry(&server.name, certificate, &shown.certificates, report);
-        }
-    }
-    for one in ambiguous {
-        let (name, former) = (&one.name, &one.former_name);
-        if one.is_node {
-            report.warn(
-                format!("{name:?} counts as a node under the name {former:?}, which other certificates may share"),
-                "Replace the short name in tls.node_names by the full one, on every server.",
-            );
-        } else {
-            report.warn(
-                format!("{name:?} uses the grants of {former:?}, a name that other certificates may share"),
-                "Move the grants to the full names with `yadkv ctl access move SHORT FULL...`.",
-            );
         }
     }
     format!(

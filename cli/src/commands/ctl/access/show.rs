@@ -214,31 +214,11 @@ async fn query(
     pd_api::get(pd, &format!("{PATH}/explain?{query}")).await
 }
 
-/// Returns the name under which a certificate has its rights.
-async fn principal_of(pd: &Endpoints, identity: &Identity) -> CliResult<String> {
-    let Some(former_name) = identity.former_name.as_deref() else {
-        return Ok(identity.name.to_string());
-    };
-    let parameters = [
-        ("principal", Some(&*identity.name)),
-        ("former_name", Some(former_name)),
-    ];
-    let explanation = query(pd, &parameters).await?;
-    Ok(explanation
-        .acts_as
-        .clone()
-        .unwrap_or(identity.name.to_string()))
-}
-
 pub(super) async fn explain_certificate(
     pd: &Endpoints,
     identity: &Identity,
 ) -> CliResult<Verbatim<Explanation>> {
-    query(
-        pd,
-        &[("principal", Some(&principal_of(pd, identity).await?))],
-    )
-    .await
+    query(pd, &[("principal", Some(&identity.name))]).await
 }
 
 /// Returns the principal, and PD's explanation for it.
@@ -247,13 +227,7 @@ async fn ask(pd: &Endpoints, args: &ExplainArgs) -> CliResult<(String, Verbatim<
     let mut fingerprint = None;
     if let Some(file) = &args.certificate {
         let identity = holder_in(file).context("certificate")?;
-        principal = principal_of(pd, &identity).await?;
-        if principal != *identity.name {
-            notice!(
-                "yadkv: {:?} acts as {principal:?}, the first of its common names",
-                identity.name
-            );
-        }
+        principal = identity.name.to_string();
         let policy: Policy = pd_api::get(pd, PATH).await?;
         let mut fingerprints = identity.fingerprints().map(|one| one.to_string());
         fingerprint = fingerprints.find(|one| policy.revoked_certificates.contains(one));

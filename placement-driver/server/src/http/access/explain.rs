@@ -1,4 +1,4 @@
-//! `GET /pd/api/v1/access/explain?principal=&former_name=&fingerprint=&keyspace=&key=`, which says what a principal may do.
+//! `GET /pd/api/v1/access/explain?principal=&fingerprint=&keyspace=&key=`, which says what a principal may do.
 //!
 //! The response is `{mode, is_node, grants, checks: [{action, allowed, reason}]}`. The checks are those of
 //! enforcement, whatever the mode is. They concern one key, or else the whole keyspace or V1 key space.
@@ -20,8 +20,6 @@ use yadkv_proto::space::Space;
 #[derive(Deserialize)]
 pub(super) struct Question {
     principal: String,
-    /// The name that 0.3 derived from the same certificate.
-    former_name: Option<String>,
     #[serde(default)]
     fingerprint: String,
     keyspace: Option<String>,
@@ -36,7 +34,6 @@ async fn explain(
     http: &Http,
     Question {
         principal,
-        former_name,
         fingerprint,
         keyspace,
         key,
@@ -60,11 +57,6 @@ async fn explain(
     let names = http.keyspace_names().await?;
     let gate = &http.dispatcher.gate;
     let table = gate.table();
-    let acts_as = former_name.filter(|former| {
-        !gate.tls().is_node(&principal)
-            && (gate.tls().is_node(former) || table.keeps_former_name(&principal, former))
-    });
-    let principal = acts_as.clone().unwrap_or(principal);
     let is_node = gate.tls().is_node(&principal);
     let credential = if is_node {
         Credential::Node
@@ -106,7 +98,6 @@ async fn explain(
     Ok(Explanation {
         mode: show::mode(policy.mode()),
         is_node,
-        acts_as,
         grants: grants
             .map(|grant| show::grant(grant, &names).into())
             .collect(),

@@ -1,4 +1,4 @@
-//! The principal of a certificate, and the move from the names that 0.3 derived.
+//! The principal of a certificate.
 
 use super::OpenSsl;
 use crate::access::{TIMEOUT, assert_fails};
@@ -48,7 +48,7 @@ fn every_kind_of_subject_has_a_name_of_its_own() {
         ("host", "DNS:app.example.org"),
         ("mail", "email:eve@example.org"),
     ];
-    // A grant for the shared first name is new, so it is not for these certificates.
+    // A grant for the shared first name is not for these certificates.
     cluster.admin("access grant Users write --keyspace DEFAULT");
     for (file, name) in names {
         assert_fails(
@@ -92,8 +92,8 @@ fn store_policy_of_0_3(cluster: &mut Secured, grant: Grant) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_grants_of_an_ambiguous_name_hold_until_they_are_moved() {
+#[test]
+fn the_stored_grants_of_a_first_common_name_apply_only_once_they_are_moved() {
     let mut cluster = Secured::without_policy(&[]);
     let grant = Grant {
         principal: "Users".into(),
@@ -102,50 +102,55 @@ async fn the_grants_of_an_ambiguous_name_hold_until_they_are_moved() {
         ..Grant::default()
     };
     store_policy_of_0_3(&mut cluster, grant);
-    // A further grant does not make the name a new one.
-    eventually("PD serves", TIMEOUT, || {
-        cluster.rows(&["access", "grant", "Users", "barrier"])
-    });
+    eventually("PD serves", TIMEOUT, || cluster.rows(&["access", "list"]));
     let openssl = issue_alice_and_bob(&cluster);
     openssl.issue_client("carol", "/DC=corp/CN=Users/CN=carol");
-    let alice = cluster.connect("alice", "DEFAULT").await.raw();
-    alice.put("key", "value").await.unwrap();
-    cluster.run_as("carol", "raw get key").unwrap();
-    let doctor = |cluster: &Secured| {
-        let output = cluster.yadkv(&["ctl", "--pd", &cluster.pd(), "doctor"]);
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    assert_has(
-        &doctor(&cluster),
-        &[
-            "CN=carol",
-            &format!("{ALICE:?} uses the grants of \"Users\""),
-            "ctl access move",
-        ],
+    openssl.issue_client("users", "/CN=Users");
+    eventually("the stores have the policy", TIMEOUT, || {
+        cluster
+            .run_as("carol", "raw get key")
+            .err()
+            .filter(|error| error.contains("lacks the read role"))
+    });
+    cluster.run_as("users", "raw put key value").unwrap();
+    assert_fails(
+        cluster.run_as("alice", "raw get key"),
+        "lacks the read role",
     );
-    let explain = format!(
-        "ctl access explain --certificate {} --keyspace DEFAULT",
-        openssl.path("bob.pem")
-    );
-    assert_has(
-        &cluster.run_as(NODE, &explain).unwrap(),
-        &["\"Users\" has the write role"],
-    );
-
-    // The loss of its only grant does not give a certificate those of its former name back.
-    for action in ["grant", "revoke"] {
-        cluster.admin(&format!("access {action} {BOB} operator"));
-        assert_fails(cluster.run_as("bob", "raw get key"), "lacks the read role");
-    }
 
     cluster.admin(&format!("access move Users {ALICE} {BOB}"));
-    alice.put("key", "value").await.unwrap();
+    cluster.run_as("alice", "raw put key value").unwrap();
     cluster.run_as("bob", "raw get key").unwrap();
     assert_fails(
         cluster.run_as("carol", "raw get key"),
         "lacks the read role",
     );
-    eventually("the warning ends", TIMEOUT, || {
-        (!doctor(&cluster).contains("uses the grants")).then_some(())
+}
+
+#[test]
+fn a_server_that_is_a_node_only_by_its_first_common_name_is_refused() {
+    let mut cluster = Secured::start(&[], &[]);
+    let openssl = OpenSsl::of(&cluster);
+    let subject = format!("/CN={NODE}/CN=store-0");
+    openssl.issue("short", "issuer", &subject, "subjectAltName=IP:127.0.0.1");
+    assert_fails(
+        cluster.run_as("short", "ctl store"),
+        "lacks the operator role",
+    );
+
+    let store = &mut cluster.stores[0];
+    store.kill();
+    store.set(&format!("tls.cert={}", openssl.path("short.pem")));
+    store.set(&format!("tls.key={}", openssl.path("short-key.pem")));
+    store.start();
+    eventually("the store exits", TIMEOUT, || {
+        store.has_exited().then_some(())
     });
+    assert_has(
+        &store.log(),
+        &[
+            &format!("CN=store-0,CN={NODE}"),
+            "add the whole subject on every server",
+        ],
+    );
 }
