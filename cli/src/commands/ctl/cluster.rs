@@ -38,13 +38,13 @@ struct Summary {
     down_regions: usize,
     pending_regions: usize,
     undersized_regions: usize,
-    stuck_regions: Option<usize>,
+    stuck_regions: usize,
     leaders_deviation: Option<f64>,
     data_deviation: Option<f64>,
     load_deviation: Option<f64>,
-    v1_owner: Option<String>,
+    v1_owner: String,
     backup_age_s: Option<u64>,
-    backup_overdue: Option<bool>,
+    backup_overdue: bool,
     running_operators: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fences: Vec<Fence>,
@@ -55,10 +55,9 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let stores = pd_api::stores(pd).await?;
     let regions = pd_api::regions(pd).await?;
     let operators: Operators = pd_api::get(pd, OPERATORS).await?;
-    // Earlier releases of PD lack these endpoints.
-    let balance: Option<Balance> = pd_api::get(pd, "/pd/api/v1/balance").await.ok();
-    let v1: Option<V1Owner> = pd_api::get(pd, "/pd/api/v1/v1-owner").await.ok();
-    let backup: Option<BackupStatus> = pd_api::get(pd, "/pd/api/v1/backup").await.ok();
+    let balance: Balance = pd_api::get(pd, "/pd/api/v1/balance").await?;
+    let v1: V1Owner = pd_api::get(pd, "/pd/api/v1/v1-owner").await?;
+    let backup: BackupStatus = pd_api::get(pd, "/pd/api/v1/backup").await?;
     let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
     let count = |problem| {
         regions
@@ -68,10 +67,8 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     };
     let operators = operators.operators.iter();
     let running = operators.filter(|operator| operator.status == OperatorStatus::Running);
-    let ids = |flag: fn(&StoreStatus) -> Option<bool>| -> Vec<u64> {
-        let those = stores
-            .iter()
-            .filter(|shown| flag(&shown.status) == Some(true));
+    let ids = |flag: fn(&StoreStatus) -> bool| -> Vec<u64> {
+        let those = stores.iter().filter(|shown| flag(&shown.status));
         those.map(|shown| shown.store.id).collect()
     };
     let row = Summary {
@@ -80,7 +77,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         pd_members: members.members.len(),
         pd_unreachable: unreachable(pd, &members).await,
         stores: states(&stores),
-        busy_stores: ids(|status| status.is_busy).len(),
+        busy_stores: ids(|status| status.is_busy == Some(true)).len(),
         slow_stores: ids(|status| status.is_slow),
         hung_stores: ids(|status| status.is_hung),
         regions: regions.len(),
@@ -88,27 +85,22 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         down_regions: count(RegionProblem::Down),
         pending_regions: count(RegionProblem::Pending),
         undersized_regions: count(RegionProblem::Undersized),
-        stuck_regions: balance.as_ref().map(|balance| balance.stuck_count),
-        leaders_deviation: balance
-            .as_ref()
-            .and_then(|balance| balance.leaders_deviation),
-        data_deviation: balance.as_ref().and_then(|balance| balance.data_deviation),
-        load_deviation: balance.as_ref().and_then(|balance| balance.load_deviation),
-        v1_owner: v1.map(|v1| v1.owner),
-        backup_age_s: backup.as_ref().and_then(|backup| backup.age_s),
-        backup_overdue: backup.as_ref().map(|backup| backup.overdue),
+        stuck_regions: balance.stuck_count,
+        leaders_deviation: balance.leaders_deviation,
+        data_deviation: balance.data_deviation,
+        load_deviation: balance.load_deviation,
+        v1_owner: v1.owner,
+        backup_age_s: backup.age_s,
+        backup_overdue: backup.overdue,
         running_operators: running.count(),
-        fences: backup
-            .iter()
-            .flat_map(|backup| backup.fences.clone())
-            .collect(),
+        fences: backup.fences.clone(),
     };
-    let warnings = warnings(&row, balance.as_ref(), &backup.unwrap_or_default());
+    let warnings = warnings(&row, &balance, &backup);
     let human_lines = [describe(&row), warnings].concat();
     Ok(Output::both(vec![json!(row)], human_lines))
 }
 
-fn warnings(row: &Summary, balance: Option<&Balance>, backup: &BackupStatus) -> Vec<String> {
+fn warnings(row: &Summary, balance: &Balance, backup: &BackupStatus) -> Vec<String> {
     let lagging = backup.lagging.then(|| {
         let lag = whole_duration(backup.lag_s);
         format!("a continuous backup is {lag} behind: see `yadkv backup status`")
@@ -140,7 +132,7 @@ fn warnings(row: &Summary, balance: Option<&Balance>, backup: &BackupStatus) -> 
              if it has lost its data, rebuild it with `yadkv pd --recover`";
         human_lines.push(waiting.into());
     }
-    let stuck = balance.into_iter().flat_map(|balance| &balance.stuck);
+    let stuck = balance.stuck.iter();
     human_lines.extend(row.slow_stores.iter().map(|id| {
         format!("store {id} has its leaders evicted: its disk is much slower than the others")
     }));
@@ -191,24 +183,20 @@ fn describe(row: &Summary) -> Vec<String> {
         None => "none".to_owned(),
         age => format!("{} ago", whole_duration(age)),
     };
-    let overdue = if row.backup_overdue == Some(true) {
-        ", overdue"
-    } else {
-        ""
-    };
+    let overdue = if row.backup_overdue { ", overdue" } else { "" };
     let lines = [
         ("cluster", row.cluster_id.to_string()),
         ("PD members", members),
         ("PD leader", optional(row.pd_leader.as_ref())),
         ("stores", stores.collect::<Vec<_>>().join(", ")),
         ("busy stores", row.busy_stores.to_string()),
-        ("API V1 owner", optional(row.v1_owner.as_ref())),
+        ("API V1 owner", row.v1_owner.clone()),
         ("regions", row.regions.to_string()),
         ("without leader", row.no_leader_regions.to_string()),
         ("with down peers", row.down_regions.to_string()),
         ("with pending peers", row.pending_regions.to_string()),
         ("undersized", row.undersized_regions.to_string()),
-        ("unrepairable", optional(row.stuck_regions)),
+        ("unrepairable", row.stuck_regions.to_string()),
         ("running operators", row.running_operators.to_string()),
         ("leader imbalance", percent(row.leaders_deviation)),
         ("data imbalance", percent(row.data_deviation)),

@@ -89,7 +89,7 @@ fn busy(status: &StoreStatus) -> String {
     match (status.is_busy, status.is_apply_busy) {
         (Some(true), _) => "yes",
         (_, Some(true)) => "apply",
-        _ if status.is_slow == Some(true) => "slow disk",
+        _ if status.is_slow => "slow disk",
         (Some(false), _) => "no",
         _ => "-",
     }
@@ -146,7 +146,7 @@ fn describe(StoreInfo { store, status }: &StoreInfo) -> Vec<String> {
         ("regions", status.region_count.to_string()),
         ("leaders", status.leader_count.to_string()),
         ("share of leaders", percent(status.leader_share)),
-        ("leaders evicted", optional(status.evicts_leaders)),
+        ("leaders evicted", status.evicts_leaders.to_string()),
         (
             "weights of leaders and data",
             format!(

@@ -1,4 +1,4 @@
-//! The status of the cluster's backups, since 0.3.
+//! The status of the cluster's backups.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,13 +15,13 @@ pub struct BackupStatus {
     pub lagging: bool,
     pub recent_gaps: usize,
     pub windows: Vec<Window>,
-    /// Absent in 0.3, and while no key range is fenced.
+    /// Absent while no key range is fenced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fences: Vec<Fence>,
-    /// The schedules whose last job has failed or is waiting for its destination. Absent in 0.3, and if there are none.
+    /// The schedules whose last job has failed or is waiting for its destination. Absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_schedules: Vec<FailingSchedule>,
-    /// The number of fenced key spaces that the newest backup leaves out. Absent in 0.3, and if there are none.
+    /// The number of fenced key spaces that the newest backup leaves out. Absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub omitted_key_spaces: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! The cluster's balance, and the reasons for a region's placement. Both routes exist since 0.2.
+//! The cluster's balance, and the reasons for a region's placement.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The etcd fronts that have reported to PD's leader, since 0.4.
+//! The etcd fronts that have reported to PD's leader.
 
 use serde::{Deserialize, Serialize};
 

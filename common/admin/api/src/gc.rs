@@ -1,4 +1,4 @@
-//! The status of MVCC garbage collection, since 0.2.
+//! The status of MVCC garbage collection.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! The keyspaces below `/pd/api/v2/keyspaces`, since 0.2, and their quotas, since 0.3.
+//! The keyspaces below `/pd/api/v2/keyspaces`, and their quotas.
 
 use crate::Verbatim;
 use serde::{Deserialize, Serialize};
@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Keyspaces {
     pub keyspaces: Vec<Verbatim<Keyspace>>,
-    /// Empty on the last page. Absent in 0.2.
-    #[serde(default)]
+    /// Empty on the last page.
     pub next_page_token: String,
 }
 

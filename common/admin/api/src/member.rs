@@ -23,8 +23,6 @@ pub struct Member {
     pub member_id: u64,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
-    /// Absent in 0.1, which has no learners.
-    #[serde(default)]
     pub is_learner: bool,
 }
 
@@ -35,23 +33,21 @@ impl Member {
     }
 }
 
-/// The response of `GET /v1-owner`, since 0.2.
+/// The response of `GET /v1-owner`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct V1Owner {
     /// The calls that may use the API V1 key space, in words.
     pub owner: String,
 }
 
-/// The response of `GET /config/replicate`, with TiKV's names and types. 0.1 has only `max-replicas`.
+/// The response of `GET /config/replicate`, with TiKV's names and types.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Replication {
     /// The target number of voters per region.
     pub max_replicas: u32,
     /// The names of the location labels, separated by commas.
-    #[serde(default)]
     pub location_labels: String,
     /// The word `true`.
-    #[serde(default)]
     pub enable_placement_rules: String,
 }

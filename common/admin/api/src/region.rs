@@ -28,13 +28,11 @@ pub struct Region {
     pub approximate_keys: Option<u64>,
     pub down_peers: Vec<DownPeer>,
     pub pending_peers: Vec<Peer>,
-
-    // The following fields are absent in 0.1.
     /// The load in gets per second.
     pub load: Option<u64>,
     pub read_load: Option<u64>,
 
-    // The following fields are absent before 0.3. They count the traffic of one minute.
+    // The following fields count the traffic of one minute.
     pub read_bytes: Option<u64>,
     pub read_keys: Option<u64>,
     pub written_bytes: Option<u64>,

@@ -39,11 +39,9 @@ pub struct RaftState {
     pub last_index: u64,
     /// The target region of a merge.
     pub merging_into: Option<u64>,
-    /// Whether the replica hibernates. Absent in 0.1.
-    #[serde(default)]
+    /// Whether the replica hibernates.
     pub rests: bool,
-    /// Whether the replica has a corrupt file or has halted. Absent before 0.4.
-    #[serde(default)]
+    /// Whether the replica has a corrupt file or has halted.
     pub is_corrupt: bool,
     pub queued_writes: usize,
     pub queued_bytes: usize,

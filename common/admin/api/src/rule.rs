@@ -1,4 +1,4 @@
-//! The placement rules, since 0.2. Keys are hexadecimal routing keys.
+//! The placement rules. Keys are hexadecimal routing keys.
 
 use crate::Verbatim;
 use serde::{Deserialize, Serialize};

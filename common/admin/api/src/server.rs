@@ -4,7 +4,7 @@ use crate::Verbatim;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The response of `GET /system`, since 0.3. Sizes are in bytes, and a value that cannot be read is `None`.
+/// The response of `GET /system`. Sizes are in bytes, and a value that cannot be read is `None`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct System {
     pub version: String,
@@ -24,7 +24,7 @@ pub struct System {
     pub available: Option<u64>,
 }
 
-/// The response of `GET /problems`, since 0.4.
+/// The response of `GET /problems`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Problems {
     /// True on a PD leader that no store has confirmed. The other fields concern stores.

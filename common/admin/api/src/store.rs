@@ -27,8 +27,8 @@ pub struct Store {
     /// Empty if the store has no status port.
     pub status_address: String,
     pub version: String,
-    /// TiKV's number for the state: 0 is Up, 1 Offline and 2 Tombstone. Absent in 0.1.
-    pub state: Option<i32>,
+    /// TiKV's number for the state: 0 is Up, 1 Offline and 2 Tombstone.
+    pub state: i32,
     pub state_name: StoreState,
     pub labels: Vec<Verbatim<Label>>,
 }
@@ -85,8 +85,6 @@ pub struct StoreStatus {
     pub heartbeat_known: bool,
     /// The time since the last heartbeat.
     pub silence_seconds: f64,
-
-    // The following fields are absent in 0.1.
     /// The ratio of the store's leaders to its fair share.
     pub leader_share: Option<f64>,
     pub data_share: Option<f64>,
@@ -94,18 +92,16 @@ pub struct StoreStatus {
     pub load: Option<u64>,
     pub load_share: Option<f64>,
     pub leaving: Option<Verbatim<DrainProgress>>,
-    pub is_slow: Option<bool>,
-    pub is_hung: Option<bool>,
+    pub is_slow: bool,
+    pub is_hung: bool,
     /// `start_time` in the format of RFC 3339.
     pub start_ts: Option<String>,
     pub last_heartbeat_ts: Option<String>,
     /// A duration such as `30m0s`.
     pub uptime: Option<String>,
-
-    // The following fields are absent before 0.3.
-    pub leader_weight: Option<f64>,
-    pub region_weight: Option<f64>,
-    pub evicts_leaders: Option<bool>,
+    pub leader_weight: f64,
+    pub region_weight: f64,
+    pub evicts_leaders: bool,
 }
 
 /// The progress of a store that is being emptied.

@@ -1,4 +1,4 @@
-//! The watches of a store, on its status port, since 0.3.
+//! The watches of a store, on its status port.
 //!
 //! Keys are routing keys in escaped ASCII. A caller that is not an admin gets `?` instead.
 

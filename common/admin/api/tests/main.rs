@@ -1,7 +1,7 @@
 //! Pins the JSON of each type. A line of a file in `golden/` has a type's name and its bytes on the wire.
 //!
 //! `current.txt` has every shape. A type inside a [`Verbatim`] has a line of its own, because its parent's line is
-//! passed through. The file of an earlier release has the shapes to which fields have been added since.
+//! passed through.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -13,10 +13,6 @@ use yadkv_admin_api::{
 };
 
 const CURRENT: &str = include_str!("golden/current.txt");
-const EARLIER: [&str; 2] = [
-    include_str!("golden/0.1.txt"),
-    include_str!("golden/0.2.txt"),
-];
 
 /// The JSON that a value has after it was read.
 struct Written {
@@ -72,17 +68,6 @@ fn each_type_writes_its_pinned_bytes() {
             lines(CURRENT).any(|(pinned, _)| pinned == *name),
             "{name} has no line"
         );
-    }
-}
-
-#[test]
-fn responses_of_earlier_releases_are_read() {
-    for (name, text) in EARLIER.into_iter().flat_map(lines) {
-        let written = read(name, text).unwrap();
-        assert_eq!(written.verbatim.to_string(), text, "{name}");
-        for (field, value) in written.verbatim.as_object().unwrap() {
-            assert_eq!(written.typed[field], *value, "{name}.{field}");
-        }
     }
 }
 

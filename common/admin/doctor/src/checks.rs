@@ -1,6 +1,6 @@
 //! The checks of `yadkv ctl doctor`. An **error** endangers data or availability now, and a **warning** may later.
 
-use crate::facts::{ClusterFacts, Facts, ServerFacts};
+use crate::facts::{ClusterFacts, Facts, FailedRequest, ServerFacts};
 use crate::finding::{Finding, Level, Report};
 use crate::health::{HealthChecker, RegionProblem};
 use crate::{certificates, fronts, problems};
@@ -70,10 +70,12 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
     if let Ok(cluster) = &facts.cluster {
         run("replication", &|report| replication(cluster, report));
         run("scheduling", &|report| scheduling(cluster, report));
-        run("gc", &|report| gc(cluster.gc.as_ref(), report));
-        run("backups", &|report| {
-            backups(&cluster.backup.clone().unwrap_or_default(), report)
-        });
+        if let Some(status) = &cluster.gc {
+            run("gc", &|report| gc(status, report));
+        }
+        if let Some(status) = &cluster.backup {
+            run("backups", &|report| backups(status, report));
+        }
         if !cluster.fronts.is_empty() {
             run("fronts", &|report| fronts::check(&cluster.fronts, report));
         }
@@ -83,7 +85,10 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
 
 /// Returns a remark that names the servers which could not be asked. It is empty if there are none.
 fn skipped_servers(facts: &Facts) -> String {
-    let silent = facts.servers.iter().filter(|one| one.system.is_err());
+    let silent = facts
+        .servers
+        .iter()
+        .filter(|one| one.system.is_err() || !one.failed.is_empty());
     let mut names = Vec::from_iter(silent.map(|one| one.name.as_str()));
     // Only PD's leader lists the stores.
     if facts.cluster.is_err() {
@@ -98,7 +103,7 @@ fn skipped_servers(facts: &Facts) -> String {
 /// Returns the servers that have described their system.
 fn systems(facts: &Facts) -> impl Iterator<Item = (&ServerFacts, &System)> {
     let servers = facts.servers.iter();
-    servers.filter_map(|one| Some((one, one.system.as_ref().ok()?.as_ref()?)))
+    servers.filter_map(|one| Some((one, one.system.as_ref().ok()?)))
 }
 
 fn servers(facts: &Facts, report: &mut Report) -> String {
@@ -108,8 +113,12 @@ fn servers(facts: &Facts, report: &mut Report) -> String {
             "Unless another finding names the cause, start a majority of PD's members, and check the network between them.",
         );
     }
+    if let Ok(cluster) = &facts.cluster {
+        failed_requests("PD's leader", &cluster.failed, report);
+    }
     for one in &facts.servers {
         problems::readiness(one, report);
+        failed_requests(&one.name, &one.failed, report);
     }
     let members = facts.servers.iter().filter(|one| !one.is_store).count();
     if members < 3 {
@@ -124,19 +133,22 @@ fn servers(facts: &Facts, report: &mut Report) -> String {
     )
 }
 
+fn failed_requests(server: &str, failed: &[FailedRequest], report: &mut Report) {
+    for FailedRequest { path, reason } in failed {
+        report.error(
+            format!("{server} has not answered {path}: {reason}"),
+            "The other checks may have missed a fault. Repeat the command, and read that server's log.",
+        );
+    }
+}
+
 fn versions(facts: &Facts, report: &mut Report) -> String {
     let mut versions = BTreeMap::<_, Vec<_>>::new();
-    for one in &facts.servers {
-        if let Ok(system) = &one.system {
-            versions
-                .entry(
-                    system
-                        .as_ref()
-                        .map_or("0.2 or earlier", |system| &system.version),
-                )
-                .or_default()
-                .push(one.name.as_str());
-        }
+    for (one, system) in systems(facts) {
+        versions
+            .entry(system.version.as_str())
+            .or_default()
+            .push(one.name.as_str());
     }
     if versions.len() > 1 {
         let each = Vec::from_iter(
@@ -146,7 +158,7 @@ fn versions(facts: &Facts, report: &mut Report) -> String {
         );
         report.warn(
             each.join("; "),
-            "Finish the rolling upgrade. New features and GC wait for it.",
+            "Finish the rolling upgrade. New features wait for it.",
         );
     }
     format!(
@@ -251,9 +263,9 @@ fn disks(facts: &Facts, report: &mut Report) -> String {
         if has_reported {
             continue;
         }
-        if status.is_hung == Some(true) {
+        if status.is_hung {
             report.error(format!("the disk of store {id} is stalled"), STALLED);
-        } else if status.is_slow == Some(true) {
+        } else if status.is_slow {
             report.warn(
                 format!("the disk of store {id} is much slower than the others"),
                 "Check the device, and what else uses it.",
@@ -403,7 +415,7 @@ fn scheduling(cluster: &ClusterFacts, report: &mut Report) -> String {
     for store in cluster
         .stores
         .iter()
-        .filter(|store| store.status.evicts_leaders == Some(true))
+        .filter(|store| store.status.evicts_leaders)
     {
         report.warn(
             format!("leaders are evicted from store {}", store.store.id),
@@ -419,10 +431,10 @@ fn scheduling(cluster: &ClusterFacts, report: &mut Report) -> String {
     "no scheduler is paused, and no store's leaders are evicted".into()
 }
 
-fn gc(gc: Option<&Gc>, report: &mut Report) -> String {
-    let Some(gc) = gc.filter(|gc| gc.safe_point != 0 || gc.held_by.is_some()) else {
+fn gc(gc: &Gc, report: &mut Report) -> String {
+    if gc.safe_point == 0 && gc.held_by.is_none() {
         return "GC has no safe point yet".into();
-    };
+    }
     let age = format!("the GC safe point is {} old", duration(gc.age_s as f64));
     match &gc.held_by {
         None => {}
@@ -536,8 +548,8 @@ mod tests {
         let server = |number: usize| ServerFacts {
             name: format!("server {number}"),
             is_store: number >= 3,
-            system: Ok(Some(System {
-                version: "0.3.0".into(),
+            system: Ok(System {
+                version: "0.4.0".into(),
                 memory_bytes: 100,
                 memory_setting: 50,
                 open_files: Some(950),
@@ -546,8 +558,9 @@ mod tests {
                 capacity: Some(100),
                 available: Some(21),
                 ..System::default()
-            })),
+            }),
             unready: None,
+            failed: Vec::new(),
             problems: Default::default(),
             certificates: None,
             clock: Some((-5, 5)),
@@ -597,7 +610,7 @@ mod tests {
         type Fault = fn(&mut System);
         let faults: [(Fault, &str); 9] = [
             (|system| system.open_files = Some(600_000), "warning limits"),
-            (|system| system.version = "0.4.0".into(), "warning versions"),
+            (|system| system.version = "0.5.0".into(), "warning versions"),
             (|system| system.available = Some(20), "warning disks"),
             (|system| system.available = Some(5), "error disks"),
             (
@@ -618,14 +631,10 @@ mod tests {
         for (fault, expected) in faults {
             let found = problems(|facts| {
                 let system = facts.servers[3].system.as_mut().unwrap();
-                fault(system.as_mut().unwrap());
+                fault(system);
             });
             assert_eq!(found, [expected]);
         }
-        assert_eq!(
-            problems(|facts| facts.servers[0].system = Ok(None)),
-            ["warning versions"]
-        );
         assert_eq!(
             problems(|facts| facts.servers[0].system = Err("down".into())),
             ["error servers"]
@@ -658,6 +667,33 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_request_is_not_taken_for_the_absence_of_problems() {
+        let failed = |path| {
+            vec![FailedRequest {
+                path,
+                reason: "timed out".into(),
+            }]
+        };
+        let mut facts = healthy();
+        facts.servers[3].failed = failed("/problems");
+        let findings = all(&facts);
+        let of = |check| findings.iter().find(|one| one.check == check).unwrap();
+        assert_eq!(of("servers").level, Level::Error);
+        assert_eq!(
+            of("servers").message,
+            "server 3 has not answered /problems: timed out"
+        );
+        assert!(of("data").message.ends_with("(not checked: server 3)"));
+
+        let without_backups = problems(|facts| {
+            let cluster = facts.cluster.as_mut().unwrap();
+            cluster.backup = None;
+            cluster.failed = failed("/pd/api/v1/backup");
+        });
+        assert_eq!(without_backups, ["error servers"]);
+    }
+
+    #[test]
     fn a_slow_response_is_not_a_wrong_clock() {
         for (clock, count) in [
             ((-900, -800), 1),
@@ -677,7 +713,7 @@ mod tests {
         type Fault = fn(&mut ClusterFacts);
         let faults: [(Fault, &str); 13] = [
             (
-                |cluster| cluster.stores[1].status.is_hung = Some(true),
+                |cluster| cluster.stores[1].status.is_hung = true,
                 "error disks",
             ),
             (

@@ -15,7 +15,7 @@ pub struct Facts {
     pub servers: Vec<ServerFacts>,
 }
 
-/// The responses of PD's leader. Those that an earlier release lacks are `None`.
+/// The responses of PD's leader. One whose request has failed is `None` or empty.
 #[derive(Default)]
 pub struct ClusterFacts {
     pub stores: Vec<StoreInfo>,
@@ -27,21 +27,30 @@ pub struct ClusterFacts {
     pub fronts: Vec<Front>,
     /// The names of the paused schedulers.
     pub paused: Vec<String>,
+    pub failed: Vec<FailedRequest>,
 }
 
 pub struct ServerFacts {
     /// A name such as `store 4` or `pd 1`.
     pub name: String,
     pub is_store: bool,
-    /// Its `/system`, which is `None` if it responds but runs an earlier release. If the server waits for something
-    /// and responds with nothing but the reason, this is an error and `unready` is set.
-    pub system: Result<Option<System>, String>,
+    /// Its `/system`. If the server waits for something and responds with nothing but the reason, this is an error
+    /// and `unready` is set.
+    pub system: Result<System, String>,
     /// The reason for which it is not ready.
     pub unready: Option<String>,
-    /// Its `/problems`, which are empty if it runs 0.3 or earlier.
+    /// Its `/problems`, which are empty if that request has failed.
     pub problems: Problems,
-    /// Its `/certificates`, which an earlier release lacks.
+    /// Its `/certificates`, unless that request has failed.
     pub certificates: Option<Certificates>,
     /// The least and the most by which its clock can be ahead of this machine's, in milliseconds.
     pub clock: Option<(i64, i64)>,
+    /// The requests that have failed although it responds.
+    pub failed: Vec<FailedRequest>,
+}
+
+/// A request without a usable response, so that a check knows nothing of its subject.
+pub struct FailedRequest {
+    pub path: &'static str,
+    pub reason: String,
 }

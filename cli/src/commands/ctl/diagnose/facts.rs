@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use std::time::{Duration, SystemTime};
 use yadkv_admin_api::front::Fronts;
 use yadkv_admin_api::server::{Problems, System};
-use yadkv_doctor::facts::{ClusterFacts, Facts, ServerFacts};
+use yadkv_doctor::facts::{ClusterFacts, Facts, FailedRequest, ServerFacts};
 
 /// The timeout of a request to one server.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,21 +45,47 @@ pub(super) async fn collect(pd: &Endpoints) -> CliResult<Collected> {
 }
 
 async fn cluster(pd: &Endpoints) -> CliResult<ClusterFacts> {
+    let stores = pd_api::stores(pd).await?;
+    let regions = pd_api::regions(pd).await?;
+    let replicas = pd_api::replicas(pd).await?;
+    let mut failed = Vec::new();
+    let fronts: Option<Fronts> = ask_leader(pd, "/pd/api/v1/fronts", &mut failed).await;
+    let paused = ask_leader(pd, "/pd/api/v1/schedulers?status=paused", &mut failed).await;
     Ok(ClusterFacts {
-        stores: pd_api::stores(pd).await?,
-        regions: pd_api::regions(pd).await?,
-        replicas: pd_api::replicas(pd).await?,
-        // Earlier releases of PD lack these endpoints.
-        balance: pd_api::get(pd, "/pd/api/v1/balance").await.ok(),
-        gc: pd_api::get(pd, "/pd/api/v1/gc").await.ok(),
-        backup: pd_api::get(pd, "/pd/api/v1/backup").await.ok(),
-        fronts: pd_api::get(pd, "/pd/api/v1/fronts")
-            .await
-            .map_or(Vec::new(), |listed: Fronts| listed.fronts),
-        paused: pd_api::get(pd, "/pd/api/v1/schedulers?status=paused")
-            .await
-            .unwrap_or_default(),
+        stores,
+        regions,
+        replicas,
+        balance: ask_leader(pd, "/pd/api/v1/balance", &mut failed).await,
+        gc: ask_leader(pd, "/pd/api/v1/gc", &mut failed).await,
+        backup: ask_leader(pd, "/pd/api/v1/backup", &mut failed).await,
+        fronts: fronts.map_or(Vec::new(), |listed| listed.fronts),
+        paused: paused.unwrap_or_default(),
+        failed,
     })
+}
+
+async fn ask_leader<T: DeserializeOwned>(
+    pd: &Endpoints,
+    path: &'static str,
+    failed: &mut Vec<FailedRequest>,
+) -> Option<T> {
+    record_failure(path, pd_api::get(pd, path).await, failed)
+}
+
+/// Returns a response, or adds its request to `failed`.
+fn record_failure<T>(
+    path: &'static str,
+    response: CliResult<T>,
+    failed: &mut Vec<FailedRequest>,
+) -> Option<T> {
+    match response {
+        Ok(response) => Some(response),
+        Err(error) => {
+            let reason = error.to_string();
+            failed.push(FailedRequest { path, reason });
+            None
+        }
+    }
 }
 
 pub(super) async fn fetch(pd: &Endpoints, server: &Server, path: &str) -> CliResult<Bytes> {
@@ -103,10 +129,10 @@ async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
     let after = now_ms();
     let mut unready = None;
     let system = match response {
-        Ok((StatusCode::OK, body)) => serde_json::from_slice::<System>(&body)
-            .map(Some)
-            .map_err(|error| error.to_string()),
-        Ok((StatusCode::NOT_FOUND, _)) => Ok(None),
+        Ok((StatusCode::OK, body)) => {
+            serde_json::from_slice::<System>(&body).map_err(|error| error.to_string())
+        }
+        Ok((StatusCode::NOT_FOUND, _)) => Err("it does not serve /system".into()),
         Ok((StatusCode::SERVICE_UNAVAILABLE, body)) => {
             Err(unready.insert(http::text(&body)).clone())
         }
@@ -116,7 +142,7 @@ async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
     let wall_ms = system
         .as_ref()
         .ok()
-        .and_then(|system| i64::try_from(system.as_ref()?.wall_ms).ok());
+        .and_then(|system| i64::try_from(system.wall_ms).ok());
     let clock = wall_ms.map(|wall_ms| {
         (
             wall_ms.saturating_sub(after),
@@ -125,13 +151,13 @@ async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
     });
     let mut certificates = None;
     let mut problems = Problems::default();
+    let mut failed = Vec::new();
     // A server that is down is reported as such, and would only cost another timeout.
     if system.is_ok() {
-        certificates = fetch_json(pd, server, "/certificates").await.ok();
-        // Earlier releases lack this route.
-        problems = fetch_json(pd, server, "/problems")
-            .await
-            .unwrap_or_default();
+        let response = fetch_json(pd, server, "/certificates").await;
+        certificates = record_failure("/certificates", response, &mut failed);
+        let response = fetch_json(pd, server, "/problems").await;
+        problems = record_failure("/problems", response, &mut failed).unwrap_or_default();
         if let Ok((StatusCode::SERVICE_UNAVAILABLE, body)) =
             fetch_with_status(pd, server, "/ready").await
         {
@@ -146,5 +172,6 @@ async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
         unready,
         problems,
         clock,
+        failed,
     }
 }

@@ -175,15 +175,14 @@ const work = new LoadChart();
 async function poll(number) {
   try {
     const withHistory = number % HISTORY_EVERY === 0 || keySpace.history === null;
-    // A leader of an earlier release has no activity, and the rest is still worth showing.
-    const asked = fetchJson("pd/api/v1/activity").catch(() => null);
+    const asked = fetchJson("pd/api/v1/activity");
     const [cluster, picture, activity] = await Promise.all([fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory), asked]);
     showState(cluster);
     showTotal(cluster.total, cluster.backup);
-    showStores(cluster, activity ?? { stores: [] });
-    if (activity) showActivity(activity);
+    showStores(cluster, activity);
+    showActivity(activity);
     showBackups(cluster.backup);
-    showFronts(cluster.fronts ?? []);
+    showFronts(cluster.fronts);
     showOperators(cluster);
     showTransactions(cluster);
     if (picture.history) work.show(picture.history);
