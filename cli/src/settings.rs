@@ -7,6 +7,7 @@ use crate::error::{CliResult, Context};
 use std::path::Path;
 use toml::Table;
 use yadkv_settings::parse::{self, Assignment};
+use yadkv_settings::removed;
 
 /// Reads the file, if there is one, and applies the overrides.
 pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Table> {
@@ -21,6 +22,7 @@ pub(crate) fn table(file: Option<&Path>, overrides: &[String]) -> CliResult<Tabl
         let put = Assignment::parse(one).and_then(|written| written.put(&mut table));
         put.context("--set")?;
     }
+    removed::check_table(&table).context("configuration")?;
     Ok(table)
 }
 
@@ -32,6 +34,22 @@ pub(crate) fn split(one: &str) -> CliResult<(&str, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removed_setting_is_refused_with_its_upgrade_step() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        std::fs::write(file.path(), "[region]\nthrifty_from = 0\n").expect("it is writable");
+        let overrides = ["region.thrifty_from=0".into()];
+        for refused in [table(Some(file.path()), &[]), table(None, &overrides)] {
+            let error = refused.expect_err("it is removed").to_string();
+            assert!(
+                error.contains(
+                    "region.thrifty_from has been removed: it had no effect, so delete it"
+                ),
+                "{error}"
+            );
+        }
+    }
 
     #[test]
     fn the_last_of_two_overrides_wins() {

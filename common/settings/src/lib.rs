@@ -8,5 +8,6 @@ pub mod address;
 pub mod http;
 pub mod live;
 pub mod parse;
+pub mod removed;
 
 pub use yadkv_admin_api::size;

@@ -4,6 +4,7 @@
 //! together with the other settings, applied by the server, and only then published to watchers.
 
 use crate::parse::Assignment;
+use crate::removed::{self, RemovedSetting};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,6 +38,8 @@ macro_rules! changeable {
 pub enum ChangeError {
     #[error("{0} is not a setting of this server: `yadkv ctl config show` lists them")]
     Unknown(String),
+    #[error(transparent)]
+    Removed(#[from] RemovedSetting),
     /// The setting cannot be changed online.
     #[error(
         "{name} = {value} cannot be set while the server runs: change the configuration file and restart"
@@ -174,6 +177,7 @@ impl<C: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Live<C> {
 
     /// Parses one setting and stores it in `changed`.
     fn assign(&self, written: &Assignment, changed: &mut C) -> Result<(), ChangeError> {
+        removed::check(&written.name)?;
         let name = written.name.clone();
         let value = match &written.value {
             toml::Value::String(text) => text.clone(),

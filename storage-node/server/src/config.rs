@@ -175,8 +175,6 @@ pub struct RegionSection {
     /// 3 s to 1 h. A small value sends more of those reads to the leader.
     #[serde(with = "humantime_serde")]
     pub stale_max: Duration,
-    /// Has no effect. It is accepted so that existing configurations keep working.
-    pub thrifty_from: usize,
     /// The Raft tick. Default 100 ms.
     #[serde(with = "humantime_serde")]
     pub tick: Duration,
@@ -312,7 +310,6 @@ impl Default for RegionSection {
             lag_size: ByteSize::b(core.lag_bytes),
             check_interval: core.check_interval,
             rest_after: core.hibernate_after,
-            thrifty_from: 0,
             tick: core.tick,
             stale_max: core.stale_max,
         }

@@ -45,7 +45,6 @@ pub static CHANGEABLE: &[Changeable<Config>] = changeable![
     region.rest_after,
     region.split_keys,
     region.split_size,
-    region.thrifty_from,
     store.heartbeat_interval,
     store.log_size,
     store.snapshot_rate,
@@ -129,9 +128,8 @@ mod tests {
     /// A setting without a consumer would appear effective but change nothing.
     #[tokio::test]
     async fn every_online_setting_has_a_consumer() {
-        // These are read outside the core, except for the first, which is documented as obsolete.
+        // These are read outside the core.
         let watched = [
-            "region.thrifty_from",
             "backup.rate",
             "backup.retry_time",
             "store.heartbeat_interval",

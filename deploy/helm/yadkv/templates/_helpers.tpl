@@ -169,8 +169,7 @@ in schedule.levels. Takes the root.
 */}}
 {{- define "yadkv.location" -}}
 {{- $levels := get .Values.pd.settings "schedule.levels" | default "zone host" -}}
-{{- /* After `helm upgrade --reuse-values` from 0.3.0, the value is missing. */ -}}
-{{- if ne (toString .Values.store.locationLabels) "false" }}
+{{- if .Values.store.locationLabels }}
 {{- if regexMatch "\\bzone\\b" $levels }}
 # Kubernetes 1.35 and later copy this label from the node. Without it, the variable is empty.
 - name: NODE_ZONE

@@ -1,5 +1,4 @@
-{{- /* After `helm upgrade --reuse-values` from 0.3.0, the section is missing. */ -}}
-{{- if and .Values.etcd .Values.etcd.replicas -}}
+{{- if .Values.etcd.replicas -}}
 {{- $name := include "yadkv.name" . -}}
 {{- /* The helpers see the fronts' own certificate in place of the cluster's. */ -}}
 {{- $all := deepCopy .Values -}}

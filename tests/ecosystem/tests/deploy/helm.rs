@@ -234,8 +234,6 @@ pub(crate) const OTHER_VALUES: [&[&str]; 10] = [
     ],
     &["--set", "pd.replicas=5", "--set", "image.tag=1.2.3"],
     &["--set", "pd.join=true,store.locationLabels=false"],
-    // `helm upgrade --reuse-values` from 0.3.0 lacks these values.
-    &["--set", "pd.join=null,store.locationLabels=null,etcd=null"],
     &[
         "--set-json",
         "store.extraVolumes=[{\"name\":\"tmp\",\"emptyDir\":{}}]",
@@ -284,6 +282,15 @@ fn the_chart_takes_other_values() {
     ] {
         let refused = rendered(&["--set", wrong]);
         assert!(refused.is_err(), "{wrong}");
+    }
+}
+
+/// `helm upgrade --reuse-values` from such a chart lacks these values.
+#[test]
+fn values_from_a_chart_before_0_4_are_refused_with_the_upgrade_step() {
+    for missing in ["store.locationLabels=null", "etcd=null"] {
+        let error = template(&["--set", missing]).unwrap_err();
+        assert!(error.contains("--reset-then-reuse-values"), "{error}");
     }
 }
 
