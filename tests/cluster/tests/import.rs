@@ -125,12 +125,6 @@ fn import_and_export_round_trip() {
     interrupt_export(pd, &out);
     assert!(export(&["zz", "zzz"]).contains("another range"));
     assert_eq!(fs::read_to_string(&out).unwrap(), "zz\tlater\n");
-    // Simulate an export that the previous release left incomplete.
-    fs::write(&out, &exported[..exported.len() / 2]).unwrap();
-    export(&[]);
-    assert_eq!(fs::read_to_string(&out).unwrap(), later);
-    let kept = fs::read_to_string(out.with_extension("tsv.interrupted")).unwrap();
-    assert_eq!(kept, exported[..exported.len() / 2]);
     let output = cluster.yadkv(&["raw", "--pd", pd, "export", "zk00199990", "zk00199992"]);
     assert!(
         String::from_utf8(output.stderr)

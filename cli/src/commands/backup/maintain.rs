@@ -22,7 +22,7 @@ use yadkv_proto::backuppb::{Manifest, Piece, PruneSpec, RepairSpec, VerifySpec};
 #[derive(Args, Debug)]
 pub(super) struct SourceArgs {
     /// Use the backups in this destination.
-    #[arg(long, value_name = "DEST", alias = "to")]
+    #[arg(long, value_name = "DEST")]
     from: String,
     #[command(flatten)]
     local: LocalArgs,
@@ -221,7 +221,7 @@ async fn read_schedules(common: &CommonArgs, cluster_id: u64) -> CliResult<Sched
         return Err(CliError("the backups are those of another cluster".into()));
     }
     let schedules = Schedules::read(&client).await?;
-    schedules.ok_or_else(|| CliError("PD does not show them to this principal, or runs 0.3".into()))
+    schedules.ok_or_else(|| CliError("PD does not show them to this principal".into()))
 }
 
 pub(super) async fn undelete(common: &CommonArgs, source: SourceArgs, id: u64) -> CliResult {

@@ -68,10 +68,7 @@ fn next_to(file: &Path, ending: &str) -> PathBuf {
     path.into()
 }
 
-/// Checks the file that an export will replace, and fails if it is not an export.
-///
-/// Earlier releases left a file that ends in mid-line when they were interrupted. Such a file is
-/// kept under another name.
+/// Checks the file that an export will replace, and fails if it is not a complete export.
 pub(super) fn check_destination(destination: &Path) -> CliResult {
     let name = destination.display();
     let Ok(mut file) = File::open(destination) else {
@@ -84,7 +81,11 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
         file.read_exact(&mut last).context(&name)?;
         file.rewind().context(&name)?;
     }
-    let is_truncated = last != [b'\n'];
+    if last != [b'\n'] {
+        return Err(CliError(format!(
+            "{name} ends in the middle of a line: refusing to replace a file that is not an export: choose another file"
+        )));
+    }
     let any_export = FileFormat {
         with_ttl: true,
         ..FileFormat::plain()
@@ -94,7 +95,6 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
         match records.next() {
             Ok(Some(_)) => {}
             Ok(None) => break,
-            Err(_) if is_truncated && records.is_at_end() => break,
             Err(failure) => {
                 return Err(CliError(format!(
                     "{failure}: refusing to replace a file that is not an export: choose another file"
@@ -102,22 +102,6 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
             }
         }
     }
-    if !is_truncated {
-        return Ok(());
-    }
-    let kept = next_to(destination, ".interrupted");
-    if kept.exists() {
-        let reason = "ends in the middle of a line, and its backup name is already in use";
-        return Err(CliError(format!(
-            "{name} {reason}: move {} away",
-            kept.display()
-        )));
-    }
-    fs::rename(destination, &kept).context(&name)?;
-    notice!(
-        "yadkv: {name} ended in the middle of a line: keeping it as {} and starting over",
-        kept.display()
-    );
     Ok(())
 }
 
@@ -317,22 +301,15 @@ mod tests {
             check_destination(&destination).unwrap();
             assert_eq!(fs::read_to_string(&destination).unwrap(), whole);
         }
-        for other in ["a\t1\nsomething else\nmore\n", "notes\n", "two\nlines"] {
+        for other in [
+            "a\t1\nsomething else\nmore\n",
+            "notes\n",
+            "two\nlines",
+            "a\t1\nb\t2",
+        ] {
             fs::write(&destination, other).unwrap();
             assert!(check_destination(&destination).is_err(), "{other}");
             assert_eq!(fs::read_to_string(&destination).unwrap(), other);
         }
-        // An export that an earlier release left incomplete.
-        let cut = "a\t1\nb\t2\nc\\x0";
-        fs::write(&destination, cut).unwrap();
-        check_destination(&destination).unwrap();
-        assert!(!destination.exists());
-        let kept = folder.path().join("out.tsv.interrupted");
-        assert_eq!(fs::read_to_string(&kept).unwrap(), cut);
-        fs::write(&destination, cut).unwrap();
-        assert!(
-            check_destination(&destination).is_err(),
-            "the backup name is in use"
-        );
     }
 }
