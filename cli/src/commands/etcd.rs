@@ -96,7 +96,7 @@ impl Keyspace {
 
     /// Returns none to a tenant, who may not list them.
     async fn listed_quotas(&self) -> CliResult<Vec<Verbatim<Quota>>> {
-        let mut failure = String::new();
+        let mut failures = Vec::new();
         for member in self.pd.list() {
             match fetch_with_status(&self.pd.at(member), QUOTAS, QUOTAS_TIMEOUT).await {
                 Ok((StatusCode::OK, body)) => {
@@ -104,10 +104,11 @@ impl Keyspace {
                     return Ok(listed.quotas);
                 }
                 Ok((StatusCode::FORBIDDEN, _)) => return Ok(Vec::new()),
-                Ok((_, body)) => failure = String::from_utf8_lossy(&body).into_owned(),
-                Err(CliError(reason)) => failure = reason,
+                Ok((_, body)) => failures.push(String::from_utf8_lossy(&body).into_owned()),
+                Err(CliError(reason)) => failures.push(reason),
             }
         }
+        let failure = failures.join("; ");
         Err(CliError(format!(
             "cannot read the quotas: {failure}. Check PD, and run the import again"
         )))

@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use hyper::{Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_admin_client::Error;
 use yadkv_placement_driver::KEYSPACE_NOT_SPLIT;
@@ -111,16 +112,19 @@ async fn request_with_failover<T: DeserializeOwned>(
     let others: Vec<_> = others.map(|member| (member, FAILOVER_TIMEOUT)).collect();
     // Only a GET may be sent twice: first with a short timeout, then with enough time for a large
     // response.
-    let is_repeated = method == Method::GET && !others.is_empty();
-    let brief = is_repeated.then_some((first, FAILOVER_TIMEOUT));
-    let (before, after) = if is_repeated {
-        (others, Vec::new())
+    let order = if method == Method::GET && !others.is_empty() {
+        [
+            vec![(first, FAILOVER_TIMEOUT)],
+            others,
+            vec![(first, TIMEOUT)],
+        ]
+        .concat()
     } else {
-        (Vec::new(), others)
+        [vec![(first, TIMEOUT)], others].concat()
     };
-    let last_try = std::iter::once((first, TIMEOUT));
-    let order = brief.into_iter().chain(before).chain(last_try).chain(after);
-    let mut last = String::new();
+    // A member that responds knows the cause. One that is tried after it may merely be down.
+    let mut refusal = None;
+    let mut unreachable = BTreeMap::new();
     let mut without_leader = None;
     for (member, limit) in order {
         let attempt = exchange((pd, member), method.clone(), path, body.clone());
@@ -130,14 +134,15 @@ async fn request_with_failover<T: DeserializeOwned>(
                     .map_err(|error| CliError(format!("{member}{path}: {error}")));
             }
             Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => {
-                last = text(&response);
+                let reason = text(&response);
                 // The next member would refuse the request as a duplicate.
-                if last == KEYSPACE_NOT_SPLIT {
-                    return Err(CliError(last));
+                if reason == KEYSPACE_NOT_SPLIT {
+                    return Err(CliError(reason));
                 }
-                if last == NO_LEADER {
+                if reason == NO_LEADER {
                     without_leader = Some(member);
                 }
+                refusal.get_or_insert(reason);
             }
             Ok(Ok((StatusCode::NOT_FOUND, response))) if response.is_empty() => {
                 return Err(CliError(format!(
@@ -145,15 +150,20 @@ async fn request_with_failover<T: DeserializeOwned>(
                 )));
             }
             Ok(Ok((_, response))) => return Err(CliError(text(&response))),
-            Ok(Err(error)) => last = format!("{member}: {}", error_text::cause(&*error)),
-            Err(_) => last = format!("{member} did not respond"),
+            Ok(Err(error)) => {
+                let reason = error_text::cause(&*error);
+                unreachable.insert(member, format!("{member}: {reason}"));
+            }
+            Err(_) => {
+                unreachable.insert(member, format!("{member} did not respond"));
+            }
         }
     }
     Err(CliError(match without_leader {
         Some(member) => format!(
             "{member}: {NO_LEADER}, and it knows of none: check that a majority of PD's members are running"
         ),
-        None => last,
+        None => refusal.unwrap_or_else(|| Vec::from_iter(unreachable.into_values()).join("; ")),
     }))
 }
 

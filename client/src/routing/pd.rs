@@ -132,12 +132,12 @@ impl PdClient {
             loop {
                 budget.attempt()?;
                 let generation = self.state.lock().generation;
-                let last_error = budget.wait_for(self.refresh(generation, None)).await?;
+                let failures = budget.wait_for(self.refresh(generation, None)).await?;
                 if self.cluster_id() != 0 {
                     return Ok(());
                 }
                 let mut text = format!("no placement driver responds at {:?}", self.endpoints);
-                if let Some(reason) = last_error {
+                if let Some(reason) = failures {
                     text = format!("{text}: {reason}");
                 }
                 budget
@@ -232,7 +232,7 @@ impl PdClient {
     }
 
     /// Selects another member, unless another task has done so since `generation`. If no leader is
-    /// found, returns the error of an unreachable member.
+    /// found, returns the errors of the unreachable members.
     async fn refresh(&self, generation: u64, silent: Option<&str>) -> Option<String> {
         let _guard = self.refreshing.lock().await;
         let members = {
@@ -250,11 +250,12 @@ impl PdClient {
             .iter()
             .map(|member| {
                 let request = pdpb::GetMembersRequest::default().into();
-                self.runtime.pd(member, request, MEMBERS_TIMEOUT)
+                let asked = self.runtime.pd(member, request, MEMBERS_TIMEOUT);
+                async move { (member, asked.await) }
             })
             .collect();
-        let mut last_error = None;
-        while let Some(result) = requests.next().await {
+        let mut failures = BTreeMap::new();
+        while let Some((member, result)) = requests.next().await {
             match result {
                 Ok(PdResponse::GetMembers(response)) => {
                     if self.learn(response, silent) {
@@ -262,7 +263,9 @@ impl PdClient {
                     }
                 }
                 Ok(_) => {}
-                Err(error) => last_error = Some(error.to_string()),
+                Err(error) => {
+                    failures.insert(member.clone(), error.to_string());
+                }
             }
         }
         // No other leader is known. The next member may forward the request or win the election.
@@ -272,7 +275,7 @@ impl PdClient {
             state.current.clone_from(next);
         }
         state.generation += 1;
-        last_error
+        (!failures.is_empty()).then(|| describe(&failures))
     }
 
     /// Updates the member list. Returns true if the response names a leader other than `silent`.

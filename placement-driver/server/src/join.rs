@@ -87,7 +87,7 @@ async fn join(
 ) -> Result<JoinMemberResponse, String> {
     let mut warnings = LogThrottle::default();
     loop {
-        let mut last = None;
+        let mut failures = Vec::new();
         for member in members {
             match request_join(host_and_port(member), own, incarnation, tls).await {
                 Ok(joined) => return Ok(joined),
@@ -95,19 +95,13 @@ async fn join(
                     Code::InvalidArgument | Code::FailedPrecondition => {
                         return Err(status.message().to_owned());
                     }
-                    Code::Unimplemented => {
-                        return Err(format!(
-                            "the member at {member} runs a release without membership changes: \
-                             upgrade the cluster first"
-                        ));
-                    }
-                    _ => last = Some((member, status)),
+                    _ => failures.push(format!("{member}: {}", status.message())),
                 },
             }
         }
-        if let Some((member, status)) = last.filter(|_| warnings.warn().is_some()) {
-            let reason = status.message();
-            tracing::warn!(member, reason, "waiting to join the cluster");
+        if !failures.is_empty() && warnings.warn().is_some() {
+            let reason = failures.join("; ");
+            tracing::warn!(reason, "waiting to join the cluster");
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

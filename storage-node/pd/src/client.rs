@@ -236,7 +236,7 @@ impl Pd {
     }
 
     /// Tries each member until one responds or rejects the request as invalid. Otherwise returns
-    /// the last error.
+    /// the last error, with the reasons of all members.
     pub async fn call<T>(&self, request: impl Into<PdRequest>) -> Result<T, CallError>
     where
         T: TryFrom<PdResponse, Error = PdResponse>,
@@ -248,6 +248,8 @@ impl Pd {
     async fn fail_over(&self, request: PdRequest) -> Result<PdResponse, CallError> {
         let first = self.last_good.load(Ordering::Relaxed);
         let mut last = unavailable("no placement driver is configured");
+        // The member that is asked last may merely be down, while another one knows the real cause.
+        let mut reasons = Vec::new();
         // The caller gets this only if no member of our own cluster responds.
         let mut from_other_cluster = None;
         let members = self.members.lock().clone();
@@ -275,8 +277,18 @@ impl Pd {
                     return Ok(response);
                 }
                 Err(refusal @ CallError::Refused(_)) => return Err(refusal),
-                Err(error) => last = error,
+                Err(error) => {
+                    reasons.push(format!("{address}: {}", reason(&error)));
+                    last = error;
+                }
             }
+        }
+        if reasons.len() > 1 {
+            let (CallError::NotSent(text)
+            | CallError::Lost(text)
+            | CallError::Refused(text)
+            | CallError::NotServed(text)) = &mut last;
+            *text = reasons.join("; ");
         }
         from_other_cluster.unwrap_or(Err(last))
     }
