@@ -3,7 +3,7 @@
 //! The position is a key rather than a region, so splits and merges do not disturb a scan. A full
 //! page moves it past the last key, and a short page moves it to the region's boundary. The page
 //! size adapts to the values, aiming at [`PAGE_BYTES`]. A store ends a page at that size in any case, but TiKV
-//! and yadkv 0.3 only count its pairs.
+//! only counts its pairs.
 
 use crate::keyspace::Keyspace;
 use crate::routing::Target;

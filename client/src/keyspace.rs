@@ -126,18 +126,6 @@ impl Keyspace {
         region
     }
 
-    /// Returns the key to look up in PD.
-    ///
-    /// An older PD rounds boundaries if the requested key is a valid encoding, which a raw V1 key
-    /// can be by accident. The next key is not an encoding, and lies in the same region because no
-    /// boundary extends an encoding.
-    pub(crate) fn lookup_key(&self, routing_key: &Bytes) -> Bytes {
-        match self {
-            Self::V1 => unambiguous(routing_key),
-            Self::V1Encoded | Self::V2(_) => routing_key.clone(),
-        }
-    }
-
     /// Converts a wire key to a user key. Returns `None` for a key of another keyspace.
     pub(crate) fn user_key(&self, mut wire_key: Bytes) -> Option<Bytes> {
         if let Self::V2(prefix) = self {
@@ -148,17 +136,6 @@ impl Keyspace {
         }
         Some(wire_key)
     }
-}
-
-/// Returns `key`, or the next key if `key` is a valid encoding. See [`Keyspace::lookup_key`].
-pub(crate) fn unambiguous(key: &Bytes) -> Bytes {
-    if !codec::is_encoded(key) {
-        return key.clone();
-    }
-    let mut out = BytesMut::with_capacity(key.len() + 1);
-    out.put_slice(key);
-    out.put_u8(0);
-    out.freeze()
 }
 
 #[cfg(test)]
@@ -190,12 +167,5 @@ mod tests {
         let last = Keyspace::v2(0xFF_FF_FF).wire_range(&range);
         assert_eq!(&last.end[..], b"s\0\0\0");
         assert_eq!(Keyspace::V1.wire_range(&range), range);
-    }
-
-    #[test]
-    fn a_raw_key_is_never_taken_for_an_encoding() {
-        let encoding = codec::encode(b"abc");
-        assert!(!codec::is_encoded(&Keyspace::V1.lookup_key(&encoding)));
-        assert_eq!(Keyspace::V1.lookup_key(&Bytes::from("abc")), "abc");
     }
 }

@@ -101,17 +101,6 @@ impl Job {
     }
 }
 
-impl JobSpec {
-    /// Returns whether a server of 0.3 would run another job than this one, or none.
-    pub fn needs_upgrade(&self) -> bool {
-        match &self.kind {
-            Some(Kind::Restore(restore)) => restore.exact,
-            Some(Kind::Copy(_) | Kind::Repair(_) | Kind::Undelete(_)) => true,
-            _ => false,
-        }
-    }
-}
-
 impl Schedule {
     /// Returns whether the cluster keeps its history from one of the schedule's backups to the next.
     pub fn keeps_history(&self) -> bool {

@@ -1,7 +1,38 @@
-//! Version reporting and the feature gates of rolling upgrades.
+//! The oldest release that may join a cluster, the stored formats that still open, and the feature levels of rolling
+//! upgrades.
+//!
+//! # Programs
+//!
+//! No server works with a release before [`OLDEST`]. PD refuses the registration and the heartbeats of such a store,
+//! and ignores the messages of such a member. A store stops if PD runs such a release. Each reports [`UPGRADE_STEP`].
 //!
 //! A store registers with a TiKV version, by which clients choose features, and carries its yadkv
 //! version in the `git_hash` field.
+//!
+//! # Stored data
+//!
+//! The data of every release opens. `tests/cluster/data` has a data directory of each, and the backups.
+//!
+//! | data | formats that open | written by | read in |
+//! |---|---|---|---|
+//! | Raft log segments | 1 | 0.1 and 0.2 | `common/engine/src/journal/header.rs` |
+//! | | 2 | 0.3 and later | |
+//! | the Raft state in them | 1 | all | `common/consensus/src/layout.rs` |
+//! | a store's records and log entries | 1 | all | `storage-node/core/src/region/layout.rs` |
+//! | PD's records and log entries | 1 | all | `placement-driver/core/src/cluster/record.rs` |
+//! | PD's file `MEMBER` | 1 | all | `placement-driver/server/src/data_dir.rs` |
+//! | backups | 1 | builds before 0.3 | `layers/backup/core/src/format/mod.rs` |
+//! | | 2 | 0.3 and later | |
+//! | the log of an etcd front | 1 | 0.4.0 and later | `layers/etcd/core/src/log/head.rs` |
+//! | watch cursors | `1-` | 0.3 and later | `client/src/watch/position.rs` |
+//! | | `2-` | 0.4.0 and later | |
+//!
+//! An old directory has two kinds of levels below those of [`OLDEST`]:
+//!
+//! - PD's record of a store has the level of the store's last registration. That store can return only with
+//!   [`OLDEST_ENTRIES`] or more, so its record counts as that level.
+//! - PD's state has the command level 0, and its log has entries that were applied by the rules of that level. They are
+//!   replayed by the same rules, and the leader then appends a `RaiseLevel`.
 
 use crate::metapb::Store;
 
@@ -9,40 +40,34 @@ use crate::metapb::Store;
 /// lock resolver below 4.0.0.
 pub const TIKV: &str = "6.1.0";
 
-/// The feature level of the Raft entries that this release's stores can apply. PD distributes the
-/// cluster's minimum, and no store proposes an entry above it.
+/// The oldest release that may join a cluster.
+pub const OLDEST: &str = "0.4.0";
+/// The entry level of [`OLDEST`], which every store has.
+pub const OLDEST_ENTRIES: u32 = 7;
+/// The command level of [`OLDEST`], which every PD member has.
+pub const OLDEST_COMMANDS: u32 = 11;
+
+/// The advice in every refusal of a release before [`OLDEST`].
+pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new release and the same data directories. \
+     See \"Upgrading and restarting\" in the manual";
+
+/// The feature level of the Raft entries that stores can apply. PD persists each store's level and
+/// distributes the minimum, and no store proposes an entry above it.
 ///
-/// | level | adds |
-/// |---|---|
-/// | 1 | the entries of the first release |
-/// | 2 | transactions |
-/// | 3 | fences and ingestion |
-/// | 4 | stamps and the history of raw keys |
-/// | 5 | no entry, but the store enforces the access policy |
-/// | 6 | no entry, but the store knows the policy's `new_principals` and the restore points of jobs |
-/// | 7 | no entry, but the store's watch service accepts cursors with a range |
+/// | level | release | adds |
+/// |---|---|---|
+/// | 7 | 0.4.0 | all entries up to that release |
 pub const ENTRIES: u32 = 7;
 
-/// The feature level of the commands that this release's PD can apply, which members exchange.
+/// The feature level of the commands that PD can apply, which members exchange. The leader persists
+/// it with a `RaiseLevel` once all members have it, and proposes no command above the persisted level.
 ///
-/// | level | adds |
-/// |---|---|
-/// | 0 | the commands of the first release |
-/// | 1 | the owner of the API V1 key space |
-/// | 2 | the automatic GC safe point, and GC barriers |
-/// | 3 | keyspaces other than `DEFAULT` |
-/// | 4 | protection of manual splits from merging |
-/// | 5 | shared settings and placement rules |
-/// | 6 | PD membership changes |
-/// | 7 | jobs and backup schedules |
-/// | 8 | stores that move to another store's address |
-/// | 9 | the access policy, and the deletion of keyspaces |
-/// | 10 | the tuning of stores and schedulers |
-/// | 11 | the limits on each tenant's jobs and barriers, the policy's `new_principals`, and the restore points of jobs |
+/// | level | release | adds |
+/// |---|---|---|
+/// | 11 | 0.4.0 | all commands up to that release |
 pub const COMMANDS: u32 = 11;
 
-/// Formats the cluster version that PD sends to stores: its own release and the minimum entry
-/// level, which is 0 while any server's level is unknown.
+/// Formats the cluster version that PD sends to stores: its own release and the minimum entry level.
 pub fn cluster(own: &str, entries: u32) -> String {
     format!("{own}/{entries}")
 }
@@ -53,6 +78,15 @@ pub fn entries_of_cluster(version: &str) -> u32 {
         .split_once('/')
         .and_then(|(_, level)| level.parse().ok());
     level.unwrap_or(0)
+}
+
+/// Returns PD's release from the result of [`cluster`], if it precedes [`OLDEST`].
+pub fn outdated_pd(version: &str) -> Option<&str> {
+    let numbers = |release: &str| -> Option<Vec<u32>> {
+        release.split('.').map(|part| part.parse().ok()).collect()
+    };
+    let own = version.split_once('/').map_or(version, |(own, _)| own);
+    (numbers(own)? < numbers(OLDEST)?).then_some(own)
 }
 
 /// The prefix of the yadkv version in `git_hash`.
@@ -103,5 +137,14 @@ mod tests {
         assert_eq!((own(&between), entries(&between)), ("0.1.0", 1));
         assert_eq!(entries_of_cluster(&cluster("0.2.0", 2)), 2);
         assert_eq!(entries_of_cluster("0.1.0"), 0, "it does not know");
+    }
+
+    #[test]
+    fn a_pd_is_outdated_by_its_own_release_and_not_by_its_stores() {
+        assert_eq!(outdated_pd("0.1.0"), Some("0.1.0"));
+        assert_eq!(outdated_pd("0.3.0/5"), Some("0.3.0"));
+        for version in ["0.4.0/0", "0.4.0/2", "0.10.0/7", "1.0.0-rc.1/8", ""] {
+            assert_eq!(outdated_pd(version), None, "{version}");
+        }
     }
 }

@@ -14,13 +14,10 @@ use yadkv_proto::backuppb::{
     RestoreSpec, Schedule, TaskFailure, TaskRequest, TaskResponse, UndeleteSpec, VerifySpec,
 };
 use yadkv_proto::metapb::Store;
-use yadkv_proto::release;
 use yadkv_proto::yadkvpb::{SetScheduleRequest, SetScheduleResponse};
 
 /// The time that a store gets to read a catalog, which exceeds its retries of the destination.
 const LIST_TIMEOUT: Duration = Duration::from_secs(180);
-/// The entry level from which stores can check a destination.
-const PREPARE_LEVEL: u32 = 6;
 
 impl AdminClient {
     /// Starts a backup, and returns its job without waiting for it. `destination` is a name in the
@@ -148,8 +145,7 @@ impl AdminClient {
             destination: destination.to_owned(),
             task: Some(Task::Prepare(PrepareTask {})),
         };
-        let mut stores = self.stores(false).await?;
-        stores.retain(|store| release::entries(store) >= PREPARE_LEVEL);
+        let stores = self.stores(false).await?;
         let mut has_answer = false;
         let mut unreachable = None;
         for store in stores {

@@ -88,10 +88,6 @@ impl AdminClient {
     #[cfg_attr(feature = "internal", visibility::make(pub))]
     pub(crate) async fn submit_job(&self, spec: JobSpec, schedule: &str) -> Result<Job> {
         let table = self.job_table(true).await?;
-        if spec.needs_upgrade() && !table.is_upgraded {
-            let reason = "some servers still run 0.3, which does not know this job or its options: finish the upgrade";
-            return Err(refused("submit job", reason.into()));
-        }
         let is_same = |job: &Job| job.spec.as_ref() == Some(&spec) && !job.cancel;
         let mut fencing = table.jobs.into_iter().filter(|job| !job.fenced.is_empty());
         let job = match fencing.find(is_same) {

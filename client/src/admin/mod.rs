@@ -7,7 +7,7 @@ mod jobs;
 mod split;
 
 use crate::error::Result;
-use crate::keyspace::{Keyspace, unambiguous};
+use crate::keyspace::Keyspace;
 use crate::options::Options;
 use crate::routing::cache::Route;
 use crate::routing::expect;
@@ -157,7 +157,7 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn region_by_key(&self, key: impl Into<Bytes>) -> Result<Option<pdpb::Region>> {
-        let region_key = unambiguous(&key.into());
+        let region_key: Bytes = key.into();
         let response: pdpb::GetRegionResponse = self
             .ask("region by key", |header| {
                 pdpb::GetRegionRequest {
@@ -190,15 +190,7 @@ impl AdminClient {
                 .into()
             })
             .await?;
-        let Some(shown) = region_of(response.0) else {
-            return Ok(None);
-        };
-        // An older PD rounds boundaries in a lookup by id, but not in a lookup by key.
-        let start = shown.region.as_ref().map(|region| region.start_key.clone());
-        let found = self.region_by_key(start.unwrap_or_default()).await?;
-        let same =
-            found.filter(|found| found.region.as_ref().map(|region| region.id) == Some(region_id));
-        Ok(Some(same.unwrap_or(shown)))
+        Ok(region_of(response.0))
     }
 
     /// Returns up to `limit` regions in key order, starting with the one that contains `start`. A
@@ -213,7 +205,7 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn regions(&self, start: impl Into<Bytes>, limit: u32) -> Result<Vec<pdpb::Region>> {
-        let start_key = unambiguous(&start.into());
+        let start_key: Bytes = start.into();
         let response: pdpb::ScanRegionsResponse = self
             .ask("regions", |header| {
                 pdpb::ScanRegionsRequest {

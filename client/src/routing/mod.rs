@@ -277,7 +277,7 @@ impl Router {
     ) -> Result<pdpb::GetRegionResponse> {
         let request = |key: &Bytes, header| pdpb::GetRegionRequest {
             header,
-            region_key: self.keyspace.lookup_key(key),
+            region_key: key.clone(),
             ..Default::default()
         };
         let answer = match target {
@@ -313,9 +313,7 @@ impl Router {
         };
         let around: pdpb::GetRegionResponse = self
             .pd
-            .call(budget, |header| {
-                request(self.keyspace.lookup_key(boundary), header).into()
-            })
+            .call(budget, |header| request(boundary.clone(), header).into())
             .await?
             .map_err(|error| budget.refused(error.message))?;
         let reaches_below = around.region.as_ref().is_some_and(|region| {

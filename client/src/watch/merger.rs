@@ -36,7 +36,7 @@ use yadkv_proto::feedpb::{Item, ItemKind, Origin, Subscription};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::space::Space;
 
-/// The reason for a cursor that a store of release 0.3 has refused.
+/// The reason for a refused cursor if the store names none.
 const UNKNOWN_REASON: &str =
     "the changes were garbage-collected, not recorded, or replaced by a restore or recovery";
 

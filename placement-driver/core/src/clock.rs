@@ -112,22 +112,18 @@ impl ClusterClock {
         }
     }
 
-    /// Records the wall clock of another member. Older releases send 0.
+    /// Records the wall clock of another member.
     pub fn observe_wall(&mut self, member: PeerId, wall_ms: u64) {
         let now = self.wall.at;
         self.others
             .retain(|_, sample| now.since(sample.at) < SAMPLE_AGE_MAX);
-        if wall_ms > 0 {
-            self.others.insert(member, Reading::new(wall_ms, now));
-        }
+        self.others.insert(member, Reading::new(wall_ms, now));
     }
 
-    /// Copies the leader's cluster clock. Older releases send 0.
+    /// Copies the leader's cluster clock.
     pub fn follow_leader(&mut self, cluster_ms: u64) {
-        if cluster_ms > 0 {
-            self.cluster = Reading::new(cluster_ms, self.cluster.at);
-            self.is_set = true;
-        }
+        self.cluster = Reading::new(cluster_ms, self.cluster.at);
+        self.is_set = true;
     }
 
     /// Starts a term as the leader, no earlier than `floor_ms`, which an earlier leader's clock has reached.

@@ -5,8 +5,7 @@ use yadkv_placement_core::RequestError;
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb::{
-    AllocIdRequest, PutStoreRequest, SplitRegionsRequest, UpdateGcSafePointRequest,
-    UpdateServiceGcSafePointRequest,
+    AllocIdRequest, SplitRegionsRequest, UpdateGcSafePointRequest, UpdateServiceGcSafePointRequest,
 };
 
 fn at_k(harness: &Harness) -> SplitRegionsRequest {
@@ -37,15 +36,12 @@ fn served() -> (Harness, u64) {
         split(&mut harness, leader),
         Err(RequestError::Unavailable(_))
     ));
-    let store = Some(Store {
+    let request = harness.registration(Store {
         id: ids.id,
         address: "store1:20160".into(),
         ..Default::default()
     });
-    let header = harness.header();
-    harness
-        .call(leader, PutStoreRequest { header, store })
-        .unwrap();
+    harness.call(leader, request).unwrap();
     harness.run(1000);
     (harness, leader)
 }
@@ -54,7 +50,8 @@ fn served() -> (Harness, u64) {
 fn service_safe_points_are_limited() {
     let (mut harness, leader) = served();
     let mut errors = Vec::new();
-    for number in 0..257 {
+    // An admin may also use the room that the tenants leave.
+    for number in 0..449 {
         let request = UpdateServiceGcSafePointRequest {
             header: harness.header(),
             service_id: format!("reader {number}").into(),
@@ -68,8 +65,8 @@ fn service_safe_points_are_limited() {
         errors.push(response.header.unwrap().error);
     }
     let last = errors.pop().unwrap().unwrap();
-    assert!(last.message.contains("256 GC barriers"), "{}", last.message);
-    assert_eq!(errors, vec![None; 256]);
+    assert!(last.message.contains("448 GC barriers"), "{}", last.message);
+    assert_eq!(errors, vec![None; 448]);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 mod decommission;
 mod harness;
+mod levels;
 mod limits;
 mod request_fields;
 mod safe_point;

@@ -5,8 +5,7 @@ use yadkv_placement_core::{Input, Member};
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};
 use yadkv_proto::pdpb::{
-    AllocIdRequest, GetRegionByIdRequest, GetRegionRequest, PutStoreRequest,
-    ReportBatchSplitRequest,
+    AllocIdRequest, GetRegionByIdRequest, GetRegionRequest, ReportBatchSplitRequest,
 };
 
 const REPORTS: u64 = 10;
@@ -30,14 +29,11 @@ fn large() -> (Harness, u64) {
     harness.start_all();
     let leader = harness.await_leader();
     let store_id = ids(&mut harness, leader, 1);
-    let put = PutStoreRequest {
-        header: harness.header(),
-        store: Some(Store {
-            id: store_id,
-            address: "store1:20160".into(),
-            ..Store::default()
-        }),
-    };
+    let put = harness.registration(Store {
+        id: store_id,
+        address: "store1:20160".into(),
+        ..Store::default()
+    });
     harness.call(leader, put).unwrap();
     harness.run(1000);
     let first = GetRegionRequest {

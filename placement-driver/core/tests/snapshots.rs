@@ -41,15 +41,12 @@ fn put_store(harness: &mut Harness, number: u64) {
     let yadkv_proto::api::PdResponse::AllocId(ids) = ids else {
         panic!("unexpected response type");
     };
-    let store = Some(yadkv_proto::metapb::Store {
+    let request = harness.registration(yadkv_proto::metapb::Store {
         id: ids.id,
         address: format!("store{number}:20160"),
         ..Default::default()
     });
-    let header = harness.header();
-    harness
-        .call(leader, pdpb::PutStoreRequest { header, store })
-        .unwrap();
+    harness.call(leader, request).unwrap();
 }
 
 fn transfers(harness: &Harness, id: u64) -> SnapshotStats {

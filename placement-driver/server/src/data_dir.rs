@@ -13,7 +13,7 @@
 //! compacted. Corruption is reported with its file and offset.
 //!
 //! A directory belongs to one member of one cluster forever. Its *incarnation* is a random number,
-//! chosen at creation or when this release first opens it, by which the other members detect a lost
+//! chosen at creation or when it is first opened without one, by which the other members detect a lost
 //! directory.
 
 use serde::{Deserialize, Serialize};

@@ -129,17 +129,11 @@ async fn share(
     };
     let response: Result<Response<ShareSettingsResponse>, Status> =
         dispatcher.unary(Request::new(request)).await;
-    let response = response.map_err(|status| match status.code() {
+    response.map_err(|status| match status.code() {
         Code::InvalidArgument => ChangeError::Range(status.message().to_owned()),
         _ => ChangeError::Busy(status.message().to_owned()),
     })?;
-    Ok(if !response.into_inner().shared {
-        UNTIL_RESTART
-    } else if all {
-        SHARED
-    } else {
-        MIXED
-    })
+    Ok(if all { SHARED } else { MIXED })
 }
 
 /// Applies the cluster-wide settings whenever they change, until the server stops.

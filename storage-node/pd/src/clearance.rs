@@ -15,7 +15,7 @@
 use crate::LocalStore;
 use crate::client::SILENCE;
 use crate::register::RegisterError;
-use crate::witness::{self, Testimony};
+use crate::witness;
 use futures::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_consensus::LogStore;
 use yadkv_proto::metapb::{Store, StoreState};
-use yadkv_proto::recoverypb::{MetadataCopy, RecoverRequest, RecoverResponse};
+use yadkv_proto::recoverypb::MetadataCopy;
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::planted::{self, Planted};
 use yadkv_storage_core::region::records::StoreError;
@@ -191,22 +191,13 @@ impl Renewal<'_> {
         let mut is_vouched_for = false;
         let mut is_undecided = false;
         for (witness, testimony) in witnesses.iter().zip(testimonies) {
-            let is_duplicate = match &testimony {
-                Testimony::Given(response) => {
-                    response.store_id == own && response.boot_id != origin.boot_id
-                }
-                Testimony::Unsupported => {
-                    witness.id == own && self.is_earlier_release_at(&witness.address).await
-                }
-                Testimony::None => false,
+            let Some(response) = testimony else {
+                continue;
             };
-            if is_duplicate {
+            if response.store_id == own && response.boot_id != origin.boot_id {
                 let address = witness.address.clone();
                 return Err(RegisterError::Duplicate { id: own, address });
             }
-            let Testimony::Given(response) = testimony else {
-                continue;
-            };
             if response.declared_lost && may_be_lost {
                 return Err(StoreError::DeclaredLost.into());
             }
@@ -259,22 +250,5 @@ impl Renewal<'_> {
         witnesses.sort_by_key(|one| (one.id != own, !neighbours.contains(&one.id), one.id));
         witnesses.truncate(WITNESSES_MAX);
         witnesses
-    }
-
-    /// Returns whether the store of 0.3 at an address is this one. Only its inventory has its id.
-    async fn is_earlier_release_at(&self, address: &str) -> bool {
-        let LocalStore { pd, dispatcher, .. } = self.store;
-        let response = pd
-            .transport
-            .store(address, RecoverRequest::default().into(), WAIT_MAX)
-            .await;
-        let Ok(Ok(RecoverResponse {
-            inventory: Some(found),
-            ..
-        })) = response.map(RecoverResponse::try_from)
-        else {
-            return false;
-        };
-        found.cluster_id == dispatcher.cluster.0 && found.store_id == dispatcher.store.0
     }
 }

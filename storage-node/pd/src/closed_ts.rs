@@ -3,11 +3,9 @@
 
 use crate::LocalStore;
 use crate::gc::GcState;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_consensus::LogStore;
-use yadkv_proto::ts::Ts;
-use yadkv_storage_core::closed_ts::round::{self, ClosingRound, Schedule, Scope};
+use yadkv_storage_core::closed_ts::round::{ClosingRound, Schedule, Scope};
 use yadkv_storage_core::closed_ts::stamp_clock::TsoSample;
 use yadkv_storage_core::raftstore::message::Input;
 
@@ -51,11 +49,6 @@ impl Rounds<'_> {
         let dispatcher = &self.store.dispatcher;
         let stamps = &dispatcher.store_state.stamps;
         let asked = self.store.pd.now();
-        if stamps.floor() == Ts::ZERO
-            && dispatcher.entry_level.load(Ordering::Relaxed) < round::ENTRY_LEVEL
-        {
-            return Ok(());
-        }
         // The store's heartbeats already log an unreachable PD.
         let Ok(ts) = self.store.timestamp().await else {
             return Ok(());

@@ -13,6 +13,7 @@ use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::metapb::{Region, Store};
 use yadkv_proto::pdpb;
 use yadkv_proto::recovery::OUTDATED_STORE;
+use yadkv_proto::release::{OLDEST, UPGRADE_STEP};
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::region::layout::FORMAT;
@@ -32,6 +33,11 @@ pub enum RegisterError {
     OtherCluster { ours: u64, theirs: u64 },
     #[error("the placement driver refuses this store: {0}")]
     Refused(String),
+    /// Such a PD admits stores that cannot apply this store's log entries.
+    #[error(
+        "the placement driver runs release {0}, but the oldest that this store works with is {OLDEST}: {UPGRADE_STEP}"
+    )]
+    OutdatedPd(String),
     /// The store has been decommissioned and is a tombstone.
     #[error(
         "store {0} was removed from the cluster and can never rejoin. If a recovery has declared it lost, \

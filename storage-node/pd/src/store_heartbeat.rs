@@ -1,6 +1,7 @@
 //! Store heartbeats to PD.
 //!
-//! A failed heartbeat is skipped, and logged if its cause is new. The node stops if PD reports that the store was removed.
+//! A failed heartbeat is skipped, and logged if its cause is new. The node stops if PD reports that the store was removed,
+//! or runs a release before the oldest that may be in a cluster.
 
 use crate::LocalStore;
 use crate::client::reason;
@@ -26,7 +27,7 @@ pub trait Monitor {
     fn on_reported(&mut self);
 }
 
-/// Runs until the store is removed from the cluster, or until it is dropped.
+/// Runs until the store must stop, or until it is dropped.
 pub async fn run(store: &LocalStore, mut monitor: impl Monitor) -> RegisterError {
     let pd = &store.pd;
     let mut refreshed = pd.now();
@@ -58,11 +59,14 @@ pub async fn run(store: &LocalStore, mut monitor: impl Monitor) -> RegisterError
             tracing::info!("the placement driver responds again");
         }
         monitor.on_reported();
+        if let Some(version) = release::outdated_pd(&response.cluster_version) {
+            return RegisterError::OutdatedPd(version.to_owned());
+        }
         let entries = release::entries_of_cluster(&response.cluster_version);
         store
             .dispatcher
             .entry_level
-            .store(entries, Ordering::Relaxed);
+            .store(entries.max(release::OLDEST_ENTRIES), Ordering::Relaxed);
         let error = response.header.and_then(|header| header.error);
         if error.is_some_and(|error| error.r#type() == ErrorType::StoreTombstone) {
             return RegisterError::Removed(store.dispatcher.store.0);

@@ -5,7 +5,7 @@
 
 use crate::LocalStore;
 use crate::client::check as check_header;
-use crate::witness::{self, Testimony};
+use crate::witness;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use yadkv_proto::epoch;
@@ -13,6 +13,7 @@ use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::metapb::{Peer, Region, Store, StoreState};
 use yadkv_proto::pdpb::{ScanRegionsRequest, ScanRegionsResponse};
 use yadkv_proto::quorum::has_quorum;
+use yadkv_proto::recoverypb::WitnessResponse;
 use yadkv_storage_core::raftstore::message::RegionLookup;
 
 /// Returns false if PD or a quorum does not respond. The worker repeats the lookup.
@@ -75,17 +76,19 @@ async fn successors(store: &LocalStore, stale: &RegionLookup) -> Option<Vec<Regi
 }
 
 /// Returns whether a region has a quorum of live voters, at least one of which has its data.
-fn is_live(region: &Region, own: u64, testimonies: &BTreeMap<u64, Testimony>) -> bool {
+fn is_live(
+    region: &Region,
+    own: u64,
+    testimonies: &BTreeMap<u64, Option<WitnessResponse>>,
+) -> bool {
     let version = region.region_epoch.unwrap_or_default().version;
     let has_data = |peer: &Peer| match testimonies.get(&peer.store_id) {
         // A later version may have lost keys to a region that PD does not know yet.
-        Some(Testimony::Given(response)) => response
+        Some(Some(response)) => response
             .replicas
             .iter()
             .any(|replica| replica.peer_id == peer.id && replica.version == version),
-        // An earlier release shows no more than that it runs.
-        Some(Testimony::Unsupported) => true,
-        Some(Testimony::None) | None => false,
+        Some(None) | None => false,
     };
     // This store's own voter counts, because it may be the stale replica that keeps it from catching up.
     region.peers.iter().any(has_data)

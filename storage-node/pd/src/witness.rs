@@ -12,14 +12,6 @@ use yadkv_proto::recoverypb::{WitnessRequest, WitnessResponse};
 /// The longest wait for PD or for one store.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) enum Testimony {
-    /// The response of a store of this cluster, which need not be the one that has registered the address.
-    Given(WitnessResponse),
-    /// A store of 0.3 or earlier runs at the address.
-    Unsupported,
-    None,
-}
-
 /// Returns PD's list of the stores, including the removed ones. The response may also end the store's clearance.
 pub(crate) async fn stores(store: &LocalStore) -> Result<Vec<Store>, CallError> {
     let request = GetAllStoresRequest {
@@ -37,7 +29,12 @@ pub(crate) async fn stores(store: &LocalStore) -> Result<Vec<Store>, CallError> 
     Ok(response.stores)
 }
 
-pub(crate) async fn ask(store: &LocalStore, witness: &Store, regions: Vec<u64>) -> Testimony {
+/// Returns the response of a store of this cluster, which need not be the one that has registered the address.
+pub(crate) async fn ask(
+    store: &LocalStore,
+    witness: &Store,
+    regions: Vec<u64>,
+) -> Option<WitnessResponse> {
     let dispatcher = &store.dispatcher;
     let request = WitnessRequest {
         cluster_id: dispatcher.cluster.0,
@@ -51,11 +48,8 @@ pub(crate) async fn ask(store: &LocalStore, witness: &Store, regions: Vec<u64>) 
         .store(&witness.address, request.into(), TIMEOUT)
         .await;
     match response.map(WitnessResponse::try_from) {
-        Ok(Ok(response)) if response.cluster_id == dispatcher.cluster.0 => {
-            Testimony::Given(response)
-        }
-        Err(CallError::NotServed(_)) => Testimony::Unsupported,
+        Ok(Ok(response)) if response.cluster_id == dispatcher.cluster.0 => Some(response),
         // The callers ask again.
-        _ => Testimony::None,
+        _ => None,
     }
 }

@@ -22,7 +22,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tonic::Code;
 use yadkv_etcd_core::proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse,
+    AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse,
+    RangeRequest, RangeResponse,
 };
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{RequestHeader, SetGcBarrierRequest};
@@ -208,25 +209,58 @@ fn the_killed_cluster_moves_to_new_addresses_with_or_without_its_pd() {
     }
 }
 
+/// PD's records of such a cluster have levels below the oldest release, and one of each kind never changes.
+#[test]
+fn an_old_cluster_has_every_feature_although_a_store_and_a_member_never_return() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let (folder, mut cluster) = (unpack("format-1.tar.gz"), Cluster::start(&[]));
+    cluster.servers().into_iter().for_each(Process::kill);
+    for server in cluster.servers() {
+        fs::remove_dir_all(server.data()).unwrap();
+        if !server.name().ends_with("-2") {
+            fs::rename(folder.path().join(server.name()), server.data()).unwrap();
+            server.start();
+        }
+    }
+    eventually("a transaction commits", Duration::from_secs(60), || {
+        cluster.command("txn put new 1").ok()
+    });
+    assert_eq!(raw_checksums(&cluster.pd()), FORMAT_1);
+    let backups = folder.path().join("backups").display().to_string();
+    for command in [
+        "ctl keyspace create shop",
+        "ctl access grant app write --keyspace shop",
+        &format!("backup create --local --to {backups}"),
+        &format!("restore --local --from {backups} --replace"),
+    ] {
+        if let Err(error) = cluster.command(command) {
+            panic!("{command}: {error}");
+        }
+    }
+    assert_eq!(raw_checksums(&cluster.pd()), FORMAT_1);
+}
+
+/// The [`raw_checksums`] of `format-1.tar.gz`.
+const FORMAT_1: [&str; 2] = [
+    "56b1c91b63cfca39\t5002\t143919\n",
+    "bed200f083835fbe\t5000\t108890\n",
+];
+
+fn raw_checksums(pd: &str) -> [String; 2] {
+    ["v2", "v1"].map(|api| yadkv(&["raw", "--pd", pd, "--api", api, "checksum"]))
+}
+
 #[test]
 fn data_of_release_0_1_opens_intact() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = unpack("format-1.tar.gz");
-    let sums = |pd: &str| {
-        let sum = |api| yadkv(&["raw", "--pd", pd, "--api", api, "checksum"]);
-        [sum("v2"), sum("v1")]
-    };
-    let written = [
-        "56b1c91b63cfca39\t5002\t143919\n",
-        "bed200f083835fbe\t5000\t108890\n",
-    ];
     let first = start(folder.path());
-    assert_eq!(sums(PD), written);
+    assert_eq!(raw_checksums(PD), FORMAT_1);
     // Transactions work on data from before they existed.
     yadkv(&["txn", "--pd", PD, "put", "new", "1"]);
     drop(first);
     let _second = start(folder.path());
-    assert_eq!(sums(PD), written);
+    assert_eq!(raw_checksums(PD), FORMAT_1);
     assert_eq!(yadkv(&["txn", "--pd", PD, "get", "new"]), "1\n");
 }
 
@@ -341,13 +375,17 @@ async fn assert_etcd_keyspace_of_0_4(fronts: &Fronts) {
             revision,
             ..Default::default()
         };
-        etcd.call::<RangeResponse>("/etcdserverpb.KV/Range", request).await
+        etcd.call::<RangeResponse>("/etcdserverpb.KV/Range", request)
+            .await
     };
     let anonymous = Etcd::of(fronts, 0);
     let app = log_in(&anonymous, "app", "secret").await;
     let all = range(&app, "/app/", "/app0", 0).await.unwrap();
     assert_eq!((all.kvs.len(), all.header.unwrap().revision), (41, 54));
-    assert_eq!(range(&app, "/app/k1", "", 30).await.unwrap().kvs[0].value, "v1");
+    assert_eq!(
+        range(&app, "/app/k1", "", 30).await.unwrap().kvs[0].value,
+        "v1"
+    );
 
     range(&app, "/app/k1", "", 20).await.unwrap();
     let compacted = range(&app, "/app/k1", "", 19).await.unwrap_err();

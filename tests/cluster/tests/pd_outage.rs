@@ -1,4 +1,4 @@
-//! What stores and commands do while PD has no quorum.
+//! What stores and commands do while PD lacks members.
 
 use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::{Cluster, Process, assert_has, eventually};
@@ -39,6 +39,39 @@ fn a_command_says_that_pd_lacks_a_majority() {
         error.contains("majority").then_some(error)
     });
     assert_has(&error, &[&cluster.endpoints[0], "not leader"]);
+}
+
+#[test]
+fn every_feature_works_after_two_members_restart_without_the_third() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.pds.iter_mut().for_each(Process::kill);
+    cluster.pds[..2].iter_mut().for_each(Process::start);
+    eventually("PD issues timestamps", TIMEOUT, || {
+        cluster.command("txn put key value").ok()
+    });
+    // The dead member is the last in `--pd`.
+    for command in [
+        "ctl keyspace create shop",
+        "ctl access grant app write --keyspace shop",
+        "ctl keyspace disable shop",
+        "ctl rule set all --replicas 3",
+    ] {
+        if let Err(error) = cluster.command(command) {
+            panic!("{command}: {error}");
+        }
+    }
+}
+
+#[test]
+fn the_refusal_of_a_member_is_reported_although_a_later_one_is_down() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.servers().into_iter().for_each(Process::kill);
+    cluster.pds[..2].iter_mut().for_each(Process::start);
+    eventually("PD has a leader", TIMEOUT, || {
+        cluster.command("ctl store").ok()
+    });
+    let error = cluster.command("ctl keyspace create shop").unwrap_err();
+    assert_has(&error, &["no store has confirmed"]);
 }
 
 #[test]

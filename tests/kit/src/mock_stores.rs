@@ -25,6 +25,7 @@ use yadkv_proto::pdpb::{
     RegionHeartbeatRequest, ReportBatchSplitRequest, RequestHeader, StoreHeartbeatRequest,
     StoreStats,
 };
+use yadkv_proto::release;
 use yadkv_proto::work::Counts;
 
 /// The region heartbeat interval. It and the store heartbeat interval match those of real stores.
@@ -139,6 +140,16 @@ fn peer(id: u64, store_id: u64) -> Peer {
 fn header(cluster_id: u64) -> Option<RequestHeader> {
     Some(RequestHeader {
         cluster_id,
+        ..RequestHeader::default()
+    })
+}
+
+/// Returns the header of a store's requests, which confirm PD.
+fn store_header(cluster_id: u64, store: u64) -> Option<RequestHeader> {
+    Some(RequestHeader {
+        cluster_id,
+        sender_id: store,
+        evidence: Some(Box::default()),
         ..RequestHeader::default()
     })
 }
@@ -270,8 +281,8 @@ async fn create_regions(address: &str, stores: u64, regions: u64) -> Layout {
             ..Store::default()
         };
         let request = PutStoreRequest {
-            header: layout.header(),
-            store: Some(store),
+            header: store_header(cluster_id, id),
+            store: Some(release::tell(release::OLDEST, store)),
         };
         pd.put_store(request).await.expect("a store registers");
         layout.stores.push(id);
@@ -386,7 +397,7 @@ async fn send_store_heartbeats(
             ..StoreStats::default()
         };
         let request = StoreHeartbeatRequest {
-            header: layout.header(),
+            header: store_header(layout.cluster_id, store),
             stats: Some(stats),
             ..StoreHeartbeatRequest::default()
         };

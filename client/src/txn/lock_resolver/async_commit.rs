@@ -128,7 +128,6 @@ impl Shared {
     ) -> Result<Option<LockInfo>> {
         let request = |context| ScanLockRequest {
             context: Some(context),
-            // Stores of release 0.1 refuse any other version while the key has an async-commit lock.
             max_version: u64::MAX,
             end_key: [&key[..], &[0]].concat().into(),
             start_key: key.clone(),

@@ -22,7 +22,7 @@ const TENANT_OPEN_JOBS_MAX: usize = 4;
 /// The same two limits for all tenants together.
 const ALL_TENANTS_JOBS_MAX: usize = 128;
 const ALL_TENANTS_OPEN_JOBS_MAX: usize = 64;
-/// Until all members are upgraded from 0.3, tenants share the admins' limits, and may have this many open jobs.
+/// In the entries before the first `RaiseLevel`, tenants share the admins' limits, and may have this many open jobs.
 const SHARED_OPEN_JOBS_MAX: usize = OPEN_JOBS_MAX / 2;
 const SCHEDULES_MAX: usize = 16;
 /// The longest wait before a schedule retries a failed backup.
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rules_of_0_3_hold_until_all_members_are_upgraded() {
+    fn entries_before_the_first_level_are_applied_by_their_own_rules() {
         let jobs = &mut Jobs::default();
         let mut save_as_before = |job| jobs.save(job, false, &mut WriteBatch::new());
         for id in 1..=40 {

@@ -65,7 +65,7 @@ const RULES_MAX: usize = 256;
 const SETTINGS_MAX: usize = 256;
 
 /// The command level from which each tenant has its own limits on jobs and barriers.
-pub(crate) const TENANT_LEVEL: u32 = 11;
+const TENANT_LEVEL: u32 = 11;
 
 /// The name of keyspace 0, which exists from bootstrap.
 pub const DEFAULT_KEYSPACE: &str = "DEFAULT";
@@ -322,9 +322,16 @@ impl Cluster {
         &self.meta.barriers
     }
 
-    /// Returns whether all members apply commands by the rules of [`TENANT_LEVEL`].
+    /// Returns the persisted command level, which every member has (`release::COMMANDS` in `proto`). It is 0
+    /// until the first `RaiseLevel`.
+    pub fn level(&self) -> u32 {
+        self.meta.level
+    }
+
+    /// Returns whether each tenant has its own limits on jobs and barriers. A log can have entries from before
+    /// that, and every member must replay them with the result that they first had.
     pub(crate) fn limits_each_tenant(&self) -> bool {
-        self.meta.level >= TENANT_LEVEL
+        self.level() >= TENANT_LEVEL
     }
 
     /// Returns the cluster-wide settings.
@@ -350,10 +357,10 @@ impl Cluster {
         self.sequences.get(&store).copied()
     }
 
-    /// Returns the log entry version that all stores can apply, including unresponsive ones.
-    /// Returns `None` if there are no stores.
-    pub fn entry_level(&self) -> Option<u32> {
-        self.entry_level
+    /// Returns the log entry level that all stores can apply, including unresponsive ones.
+    pub fn entry_level(&self) -> u32 {
+        // The record of a store can be older than the oldest release, but that store can return only upgraded.
+        self.entry_level.unwrap_or(0).max(release::OLDEST_ENTRIES)
     }
 
     pub fn regions(&self) -> &RegionMap {

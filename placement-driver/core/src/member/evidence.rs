@@ -62,18 +62,7 @@ pub(super) fn examine(leader: &mut Leader<'_>, request: &PdRequest) -> Result<()
 }
 
 fn evidence_in(request: &PdRequest) -> Option<Evidence> {
-    if let Some(evidence) = &request.header()?.evidence {
-        return Some(**evidence);
-    }
-    // A store of 0.3 names only the index of its copy. Its term is left out of the comparison.
-    let PdRequest::SyncMetadata(sync) = request else {
-        return None;
-    };
-    Some(Evidence {
-        generation: sync.generation,
-        index: sync.index,
-        ..Evidence::default()
-    })
+    request.header()?.evidence.as_deref().copied()
 }
 
 /// Returns whether a store has seen an entry that the leader's log lacks.
@@ -95,18 +84,10 @@ fn is_behind(leader: &Leader<'_>, evidence: &Evidence) -> bool {
 
 /// Returns the store that a request comes from, if it may confirm PD.
 fn witness_of(request: &PdRequest) -> Option<StoreId> {
+    // A stream may deliver old heartbeats for a long time after a pause.
+    if matches!(request, PdRequest::RegionHeartbeat(_)) {
+        return None;
+    }
     let header = request.header()?;
-    let id = match request {
-        // A stream may deliver old heartbeats for a long time after a pause.
-        PdRequest::RegionHeartbeat(_) => return None,
-        _ if let Some(evidence) = &header.evidence => {
-            (!evidence.is_unsure).then_some(header.sender_id)?
-        }
-        // Earlier releases send no evidence, and no client may make these calls.
-        PdRequest::StoreHeartbeat(heartbeat) => heartbeat.stats.as_ref()?.store_id,
-        PdRequest::PutStore(put) => put.store.as_ref()?.id,
-        PdRequest::SyncMetadata(_) | PdRequest::ReportResolved(_) => header.sender_id,
-        _ => return None,
-    };
-    Some(StoreId(id))
+    (!header.evidence.as_ref()?.is_unsure).then_some(StoreId(header.sender_id))
 }

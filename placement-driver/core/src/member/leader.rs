@@ -24,6 +24,7 @@ use crate::service::fronts::FrontRegistry;
 use crate::service::gc::{GcService, barriers};
 use crate::service::ids::IdService;
 use crate::service::keyspaces::KeyspaceSplitter;
+use crate::service::level::LevelRaiser;
 use crate::service::parked::ParkedCalls;
 use crate::service::quotas::QuotaService;
 use crate::service::regions::RegionService;
@@ -66,6 +67,7 @@ pub(super) struct Services {
     pub(super) bootstrapper: Bootstrapper,
     pub(super) decommissioner: Decommissioner,
     pub(super) members: MembershipService,
+    pub(super) level: LevelRaiser,
 }
 
 /// The volatile state of a serving leader.
@@ -113,7 +115,8 @@ impl LeaderState {
                 sequences: SequenceSaver::new(now.moment),
                 bootstrapper: Bootstrapper::default(),
                 decommissioner: Decommissioner::default(),
-                members: MembershipService::new(now.moment),
+                members: MembershipService::default(),
+                level: LevelRaiser::default(),
             },
         }
     }
@@ -193,6 +196,7 @@ impl Leader<'_> {
         if self.replica.is_confirmed() {
             let (services, ctx) = &mut self.services();
             services.tso.raise_bound(ctx);
+            services.level.tick(ctx);
         }
     }
 
@@ -213,6 +217,7 @@ impl Leader<'_> {
         // New entries would hide from the stores that the log has been rolled back.
         if ctx.replica.is_confirmed() {
             services.tso.tick(ctx);
+            services.level.tick(ctx);
         }
 
         let (members, ctx) = &mut self.members();
@@ -226,7 +231,6 @@ impl Leader<'_> {
         services.regions.leaders().persist_hints(ctx);
         barriers::expire(ctx);
         access::revert_unconfirmed(ctx);
-        access::raise_level_if_in_use(ctx);
         services.quotas.tick(ctx);
         services.sequences.tick(ctx);
         splits.advance(ctx, scheduler);

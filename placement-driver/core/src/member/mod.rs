@@ -68,7 +68,7 @@ impl Member {
     /// Opens a member on its state engine `kv`, opened with [`crate::FAMILIES`], and its log.
     ///
     /// `start` says whether the data directory is new; an existing log always means a restart. The
-    /// incarnation is the directory's random nonzero id, or 0 if it has none.
+    /// incarnation is the directory's random nonzero id.
     pub fn open(
         config: Config,
         incarnation: u64,

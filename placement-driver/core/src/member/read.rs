@@ -5,11 +5,11 @@ use crate::error::RequestError;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
 use crate::schedule::View;
+use crate::service::access;
 use crate::service::call::{Call, ReadResponse};
 use crate::service::context::Context;
 use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
 use crate::service::query::{self, backups};
-use crate::service::{access, jobs};
 use yadkv_consensus::{ReadReady, ReadToken};
 use yadkv_proto::api::{PdRequest, PdResponse};
 use yadkv_proto::tenant;
@@ -55,7 +55,8 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
         }
         Call::Pd(PdRequest::GetJobs(request), _) => {
             let mut response = backups::jobs(&ctx.query(), request);
-            response.is_upgraded = jobs::is_upgraded(ctx);
+            // Without this, the SDK and the stores of 0.4.0 refuse some jobs.
+            response.is_upgraded = true;
             ReadResponse::Pd(Box::new(PdResponse::GetJobs(response)))
         }
         Call::Pd(PdRequest::SyncMetadata(request), _) => {

@@ -67,7 +67,7 @@ fn complete(leader: &mut Leader<'_>, completion: Completion, result: ApplyResult
             gc::on_safe_point_updated(ctx, &mut services.tso, ts, reply)
         }
         Completion::Settings(reply) => {
-            reply(result.map(|()| settings::response(true)).map_err(invalid))
+            reply(result.map(|()| settings::response()).map_err(invalid))
         }
         Completion::Rule(reply, response) => {
             scheduler.recheck_all(ctx.cluster);

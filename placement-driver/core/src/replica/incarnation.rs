@@ -31,9 +31,7 @@
 //! # Limits
 //!
 //! A member that never reached the cluster and one that lost its directory form a new cluster if no
-//! other member is reachable. A release that sends no header is accepted while no incarnation is
-//! known for it. In a cluster formed by such a release, admission starts once all members have
-//! announced an incarnation.
+//! other member is reachable.
 //!
 //! `tests/scenarios/lost_directory` covers these cases. See also "Safety hazards" in the manual.
 
@@ -43,7 +41,7 @@ use crate::clock::ClusterClock;
 use crate::cluster::Cluster;
 use crate::error::OpenError;
 use crate::planted::{self, Planted};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use yadkv_consensus::{FIRST_INDEX, LogStore, Role};
 use yadkv_proto::id::{Index, PeerId};
@@ -107,7 +105,6 @@ impl Rollback {
 /// The last incarnation header from another member.
 #[derive(Clone, Copy, Debug)]
 struct Contact {
-    /// 0 if its release has no incarnations.
     incarnation: u64,
     awaits_snapshot: bool,
     commands: u32,
@@ -124,7 +121,7 @@ struct Admission {
 /// This member's volatile knowledge of incarnations.
 #[derive(Debug, Default)]
 pub(super) struct Incarnations {
-    /// The incarnation of the local directory, or 0 if an earlier release created it without one.
+    /// The incarnation of the local directory.
     own: u64,
     /// The latest incarnation that others have admitted for this member.
     admitted: Admission,
@@ -136,6 +133,8 @@ pub(super) struct Incarnations {
     superseded: bool,
     rollback: Option<Rollback>,
     contacts: BTreeMap<PeerId, Contact>,
+    /// The members whose last message was refused for their release, which is logged once.
+    refused: BTreeSet<PeerId>,
 }
 
 impl Incarnations {
@@ -181,7 +180,7 @@ impl Incarnations {
         if self.removed || group.membership.get(group.config.member).is_none() {
             return MemberStatus::Removed;
         }
-        if own == 0 || planted::is(Planted::PdLostMemberCounts) {
+        if planted::is(Planted::PdLostMemberCounts) {
             return MemberStatus::Active;
         }
         let other = admitted.incarnation != 0 && admitted.incarnation != own;
@@ -213,20 +212,15 @@ impl Incarnations {
     }
 
     /// Records that an entry with commands was received or proposed. An append that an empty log
-    /// rejects does not count, because the leader may run a release that never admits members.
+    /// rejects does not count.
     pub(super) fn on_commands_appended(&mut self, group: &Group) {
         self.initialized |= !group.is_empty();
     }
 
     /// Builds the incarnation header for a message to `to`.
-    pub(super) fn header(
-        &self,
-        group: &Group,
-        clock: &ClusterClock,
-        to: PeerId,
-    ) -> Option<Greeting> {
+    pub(super) fn header(&self, group: &Group, clock: &ClusterClock, to: PeerId) -> Greeting {
         let known = group.cluster.incarnation(to).copied().unwrap_or_default();
-        (self.own != 0).then(|| Greeting {
+        Greeting {
             life: self.own,
             since: self.admitted_at(group),
             known: known.life,
@@ -238,7 +232,42 @@ impl Incarnations {
             cluster_ms: clock.cluster_ms(),
             rolled_back: matches!(self.rollback, Some(Rollback::AllMembers)),
             ..Greeting::default()
-        })
+        }
+    }
+
+    /// Returns a message's header, unless its sender cannot apply the commands that the log may have.
+    pub(super) fn check_release(
+        &mut self,
+        group: &Group,
+        from: PeerId,
+        header: Option<Greeting>,
+    ) -> Option<Greeting> {
+        let needed = group.cluster.level().max(release::OLDEST_COMMANDS);
+        let level = header.map_or(0, |header| header.commands);
+        if level >= needed {
+            self.refused.remove(&from);
+            return header;
+        }
+        // Without a contact, the leader neither admits the member nor sends it a snapshot.
+        self.contacts.remove(&from);
+        if !self.refused.insert(from) {
+            return None;
+        }
+        if level < release::OLDEST_COMMANDS {
+            tracing::error!(
+                "ignoring PD member {}, which runs a release before {}: {}",
+                from.0,
+                release::OLDEST,
+                release::UPGRADE_STEP
+            );
+        } else {
+            tracing::error!(
+                "ignoring PD member {}, which cannot apply the commands of level {needed}: \
+                 run the same release as the other members",
+                from.0
+            );
+        }
+        None
     }
 
     /// Records a message's header, and returns whether its payload may be processed.
@@ -246,25 +275,22 @@ impl Incarnations {
         &mut self,
         group: &Group,
         from: PeerId,
-        header: Option<Greeting>,
+        header: Greeting,
         payload: &Payload,
         now: Now,
     ) -> bool {
         let known = group.cluster.incarnation(from);
-        let is_current = match (known, &header) {
-            (None, _) => true,
-            (Some(known), Some(peer)) => peer.life == known.life || peer.since > known.since,
-            (Some(_), None) => false,
-        };
+        let is_current =
+            known.is_none_or(|known| header.life == known.life || header.since > known.since);
         let contact = Contact {
-            incarnation: header.map_or(0, |peer| peer.life),
-            awaits_snapshot: header.is_some_and(|peer| peer.waits),
-            commands: header.map_or(0, |peer| peer.commands),
+            incarnation: header.life,
+            awaits_snapshot: header.waits,
+            commands: header.commands,
             at: now.moment,
         };
         self.contacts.insert(from, contact);
-        if let Some(peer) = header.filter(|_| is_current) {
-            self.observe(group, &peer);
+        if is_current {
+            self.observe(group, &header);
         }
         match self.status(group) {
             MemberStatus::Active => is_current || planted::is(Planted::PdLostMemberCounts),
@@ -303,6 +329,7 @@ impl Incarnations {
     pub(super) fn prune_contacts(&mut self, group: &Group) {
         let membership = &group.membership;
         self.contacts.retain(|id, _| membership.get(*id).is_some());
+        self.refused.retain(|id| membership.get(*id).is_some());
     }
 
     pub(super) fn on_removed(&mut self) {
@@ -321,11 +348,6 @@ impl Incarnations {
     pub(super) fn since_last_contact(&self, member: PeerId, now: Now) -> Duration {
         let contact = self.contacts.get(&member);
         contact.map_or(Duration::MAX, |peer| now.moment.since(peer.at))
-    }
-
-    /// Returns whether no member is known to lack support for this command level.
-    pub(super) fn no_member_below(&self, level: u32) -> bool {
-        self.contacts.values().all(|peer| peer.commands >= level)
     }
 
     /// Returns whether a member is caught up and responsive. Both matter, because a dead member
@@ -361,10 +383,15 @@ impl Incarnations {
         }
     }
 
-    /// Returns whether every other member has sent a message.
-    pub(super) fn all_contacted(&self, group: &Group) -> bool {
-        let mut others = group.config.members.iter().map(|member| member.id);
-        others.all(|id| id == group.config.member || self.contacts.contains_key(&id))
+    /// Returns whether every other member has announced a command level, or a higher one.
+    pub(super) fn all_support(&self, group: &Group, level: u32) -> bool {
+        let supports = |id| {
+            self.contacts
+                .get(&id)
+                .is_some_and(|peer| peer.commands >= level)
+        };
+        let mut members = group.config.members.iter().map(|member| member.id);
+        members.all(|id| id == group.config.member || supports(id))
     }
 
     /// Returns the admitted members that are waiting for their first snapshot.
@@ -379,20 +406,11 @@ impl Incarnations {
         waiting.map(|(id, _)| *id).collect()
     }
 
-    /// Returns the admissions for members that have announced their first incarnation. A cluster
-    /// from an earlier release waits until all have, because the command would stop an old member.
+    /// Returns the admissions for members that have announced their first incarnation.
     pub(super) fn pending_admissions(&self, group: &Group) -> Vec<AdmitMember> {
         let contact = |id: &PeerId| self.contacts.get(id).map(|peer| peer.incarnation);
         let others = group.config.members.iter().map(|member| member.id);
         let others: Vec<PeerId> = others.filter(|id| *id != group.config.member).collect();
-        let all_support = match (group.cluster.incarnations(), group.cluster.id()) {
-            ([_, ..], _) => true,
-            ([], None) => others.iter().all(|id| contact(id) != Some(0)),
-            ([], Some(_)) => others.iter().all(|id| contact(id).unwrap_or(0) != 0),
-        };
-        if self.own == 0 || !all_support {
-            return Vec::new();
-        }
         let own = (group.config.member, self.own);
         let admitted = others.iter().filter_map(|id| Some((*id, contact(id)?)));
         std::iter::once(own)

@@ -47,10 +47,6 @@ use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::state_message::What;
 use yadkv_proto::yadkvpb::{Envelope, Greeting, StateMessage};
 
-/// The command level of all features before jobs (`release::COMMANDS` in `proto`). They must stay
-/// available during a rolling upgrade from a release that has them.
-const BASE_LEVEL: u32 = 6;
-
 pub(crate) struct Replica {
     group: Group,
     clock: ClusterClock,
@@ -139,6 +135,9 @@ impl Replica {
             self.dropped += 1;
             return;
         };
+        let Some(header) = self.incarnations.check_release(&self.group, from, header) else {
+            return;
+        };
         let accepted = self
             .incarnations
             .accept(&self.group, from, header, &payload, now);
@@ -147,10 +146,7 @@ impl Replica {
             Payload::HeaderOnly => return,
             _ if !accepted => {
                 // Inform the sender of this incarnation, and of the one expected for its own id.
-                let response = self.envelope(from);
-                if response.greeting.is_some() {
-                    self.outbox.push(response);
-                }
+                self.outbox.push(self.envelope(from));
                 return;
             }
             // The log that the message refers to is about to be replaced.
@@ -168,7 +164,6 @@ impl Replica {
             }
             Payload::Snapshot(message) => self.on_snapshot_message(from, *message, now),
         }
-        let header = header.unwrap_or_default();
         self.observe_clocks(from, header);
         if self.group.node.leader() == Some(from) {
             self.confirmation
@@ -275,10 +270,10 @@ impl Replica {
     /// Creates an empty envelope with the incarnation header.
     fn envelope(&self, to: PeerId) -> Envelope {
         let mut envelope = new_envelope(self.group.config.member.0, to.0);
-        envelope.greeting = self.incarnations.header(&self.group, &self.clock, to);
-        if let Some(greeting) = &mut envelope.greeting {
-            greeting.unconfirmed = !self.is_confirmed();
-        }
+        envelope.greeting = Some(Greeting {
+            unconfirmed: !self.is_confirmed(),
+            ..self.incarnations.header(&self.group, &self.clock, to)
+        });
         envelope
     }
 
@@ -450,35 +445,10 @@ impl Replica {
         self.incarnations.is_lost(&self.group, member, now)
     }
 
-    pub(crate) fn all_contacted(&self) -> bool {
-        self.incarnations.all_contacted(&self.group)
-    }
-
-    /// Returns whether no member is known to lack the commands of [`BASE_LEVEL`].
-    pub(crate) fn no_member_outdated(&self) -> bool {
-        self.no_member_below(BASE_LEVEL)
-    }
-
-    /// Returns whether no member is known to lack the commands of a level.
-    pub(crate) fn no_member_below(&self, level: u32) -> bool {
-        self.incarnations.no_member_below(level)
-    }
-
-    /// Returns whether every member has announced support for the commands of [`BASE_LEVEL`].
-    pub(crate) fn all_members_upgraded(&self) -> bool {
-        self.all_members_support(BASE_LEVEL)
-    }
-
-    /// Returns whether every member has announced support for a command level.
+    /// Returns whether every other member has announced support for a command level since this one started. A feature
+    /// must depend on [`Cluster::level`] instead, which does not forget a member that is down.
     pub(crate) fn all_members_support(&self, level: u32) -> bool {
-        self.all_contacted() && self.incarnations.no_member_below(level)
-    }
-
-    /// Returns whether every member has an admitted incarnation, and thus a release that supports
-    /// them.
-    pub(crate) fn all_members_admitted(&self) -> bool {
-        let mut members = self.group.config.members.iter();
-        members.all(|member| self.group.cluster.incarnation(member.id).is_some())
+        self.incarnations.all_support(&self.group, level)
     }
 
     /// Returns the commands that admit the first incarnations of members.

@@ -33,7 +33,6 @@ impl Bootstrapper {
         }
         let boundaries = bootstrap::boundaries(&ctx.config.bootstrap.borders);
         let needed = bootstrap::ids_needed(boundaries.len(), stores.len());
-        let open_v1 = ctx.replica.no_member_outdated();
         // Configured split keys count as manual splits.
         let named = !ctx.config.bootstrap.borders.is_empty();
         let protection_ms = ctx.config.schedule.keep_borders.as_millis() as u64;
@@ -54,11 +53,9 @@ impl Bootstrapper {
                     "bootstrapping the initial regions"
                 );
                 self.in_flight = true;
-                if open_v1 {
-                    let unowned = V1Owner::Nobody as i32;
-                    let open = Operation::ClaimV1(ClaimV1 { owner: unowned });
-                    ctx.propose(open, Completion::Nothing);
-                }
+                let unowned = V1Owner::Nobody as i32;
+                let open = Operation::ClaimV1(ClaimV1 { owner: unowned });
+                ctx.propose(open, Completion::Nothing);
                 ctx.propose(Operation::Bootstrap(first), Completion::Bootstrap);
             }
             None => ctx.reserve_ids(needed),

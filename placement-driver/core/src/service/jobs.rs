@@ -23,11 +23,6 @@ use yadkv_proto::yadkvpb::{
     SaveJobRequest, SaveJobResponse, SetScheduleRequest, SetScheduleResponse,
 };
 
-/// The command level that introduced jobs.
-const JOBS_LEVEL: u32 = 7;
-/// The command and entry levels from which PD and the stores know the fields that 0.3 lacks.
-const POINTS_LEVEL: u32 = 11;
-const POINTS_ENTRY_LEVEL: u32 = 6;
 /// The size limit of a job or a schedule.
 const RECORD_BYTES_MAX: usize = 128 << 10;
 const FENCED_RANGES_MAX: usize = 64;
@@ -38,7 +33,7 @@ const CONTRADICTORY: &str = "a backup is either incremental or continuous";
 /// Handles `SaveJob`.
 pub(crate) fn save(ctx: &mut Context<'_>, ids: &IdService, request: SaveJobRequest, reply: Reply) {
     let mut job = Box::new(request.job.unwrap_or_default());
-    if let Err(error) = check_job(&job).and_then(|()| check_supported(ctx)) {
+    if let Err(error) = check_job(&job) {
         return reply(Err(error));
     }
     let known = ctx.cluster.jobs().get(job.id);
@@ -80,9 +75,7 @@ pub(crate) fn on_saved(ctx: &Context<'_>, id: u64, reply: Reply, result: ApplyRe
 /// Handles `SetSchedule`.
 pub(crate) fn set_schedule(ctx: &mut Context<'_>, request: SetScheduleRequest, reply: Reply) {
     let mut schedule = request.schedule.unwrap_or_default();
-    if let Err(error) =
-        check_schedule(&schedule, request.remove).and_then(|()| check_supported(ctx))
-    {
+    if let Err(error) = check_schedule(&schedule, request.remove) {
         return reply(Err(error));
     }
     schedule.created_ms = ctx.now.wall_ms;
@@ -104,27 +97,6 @@ pub(crate) fn on_schedule_set(ctx: &Context<'_>, reply: Reply, result: ApplyResu
         Ok(()) => Ok(PdResponse::SetSchedule(SetScheduleResponse { header })),
         Err(error) => Err(RequestError::Invalid(error.to_string())),
     });
-}
-
-/// Checks that every member can apply the commands. An existing record proves it.
-fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
-    let jobs = ctx.cluster.jobs();
-    let in_use = jobs.all().next().is_some() || jobs.schedules().next().is_some();
-    if in_use || ctx.replica.all_members_support(JOBS_LEVEL) {
-        Ok(())
-    } else {
-        Err(RequestError::Unavailable(
-            "backups are unavailable until every PD member runs this release",
-        ))
-    }
-}
-
-/// Returns whether no server is known to run 0.3. A member that is down does not count, so that its loss does
-/// not prevent a restore.
-pub(crate) fn is_upgraded(ctx: &Context<'_>) -> bool {
-    let entry_level = ctx.cluster.entry_level();
-    ctx.replica.no_member_below(POINTS_LEVEL)
-        && entry_level.is_none_or(|level| level >= POINTS_ENTRY_LEVEL)
 }
 
 fn is_contradictory(spec: &BackupSpec) -> bool {

@@ -69,9 +69,6 @@ pub(crate) fn create(ctx: &mut Context<'_>, request: MakeKeyspaceRequest, reply:
         let reason = "there are no regions yet: retry once the stores have joined";
         return reply(Err(RequestError::Unavailable(reason)));
     }
-    if let Err(error) = check_supported(ctx) {
-        return reply(Err(error));
-    }
     let make = Operation::MakeKeyspace(MakeKeyspace {
         name: name.clone(),
         now_ms: ctx.now.wall_ms,
@@ -84,9 +81,6 @@ pub(crate) fn create(ctx: &mut Context<'_>, request: MakeKeyspaceRequest, reply:
 
 /// Handles `UpdateKeyspaceState`.
 pub(crate) fn set_state(ctx: &mut Context<'_>, request: &UpdateKeyspaceStateRequest, reply: Reply) {
-    if let Err(error) = check_supported(ctx) {
-        return reply(Err(error));
-    }
     let id = match request.keyspace {
         Some(Keyspace::Id(id)) => id,
         Some(Keyspace::KeyspaceIdentity(identity)) => identity.keyspace_id,
@@ -171,15 +165,4 @@ fn split_and_respond(
         Split::new(None, keyspace_boundaries(keyspace).to_vec()),
         on_split,
     );
-}
-
-/// Checks that every member supports the keyspace commands.
-fn check_supported(ctx: &Context<'_>) -> Result<(), RequestError> {
-    if ctx.replica.all_members_upgraded() {
-        Ok(())
-    } else {
-        Err(RequestError::Unavailable(
-            "keyspaces cannot be changed until every PD member runs this release",
-        ))
-    }
 }

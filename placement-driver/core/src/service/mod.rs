@@ -21,6 +21,7 @@ pub(crate) mod gc;
 pub(crate) mod ids;
 pub(crate) mod jobs;
 pub(crate) mod keyspaces;
+pub(crate) mod level;
 pub(crate) mod parked;
 pub mod query;
 pub(crate) mod quotas;

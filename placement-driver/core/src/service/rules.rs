@@ -35,10 +35,6 @@ pub(crate) fn set(ctx: &mut Context<'_>, request: SetRuleRequest, reply: Reply) 
     if let Err(reason) = checked {
         return reply(Err(RequestError::Invalid(reason)));
     }
-    if !all_members_support(ctx, &rule) {
-        let reason = "placement rules are unavailable until every PD member runs this release";
-        return reply(Err(RequestError::Unavailable(reason)));
-    }
     let response = Box::new(PdResponse::SetRule(SetRuleResponse {}));
     let set = Operation::SetRule(SetRule { rule: Some(rule) });
     ctx.propose(set, Completion::Rule(reply, response));
@@ -54,14 +50,6 @@ pub(crate) fn remove(ctx: &mut Context<'_>, name: String, reply: Reply) {
     let response = Box::new(PdResponse::RemoveRule(RemoveRuleResponse {}));
     let remove = Operation::RemoveRule(RemoveRule { name });
     ctx.propose(remove, Completion::Rule(reply, response));
-}
-
-/// Returns whether every member supports the rule. An existing rule with the same features
-/// proves it.
-fn all_members_support(ctx: &Context<'_>, rule: &Rule) -> bool {
-    let mut rules = ctx.cluster.rules().values();
-    let known = rules.any(|one| one.learners > 0 || rule.learners == 0);
-    known || ctx.replica.all_members_upgraded()
 }
 
 fn check_rule(ctx: &Context<'_>, rule: &Rule) -> Result<(), String> {

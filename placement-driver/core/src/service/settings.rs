@@ -27,15 +27,10 @@ pub(crate) fn share(ctx: &mut Context<'_>, settings: Vec<Setting>, reply: Reply)
         let reason = format!("a setting has at most {BYTES_MAX} bytes");
         return reply(Err(RequestError::Invalid(reason)));
     }
-    // If the state already has settings, every member supports the command.
-    let in_use = !ctx.cluster.settings().is_empty();
-    if !(in_use || ctx.replica.all_members_upgraded()) {
-        return reply(Ok(response(false)));
-    }
     let set = Operation::SetSettings(SetSettings { settings });
     ctx.propose(set, Completion::Settings(reply));
 }
 
-pub(crate) fn response(shared: bool) -> PdResponse {
-    PdResponse::ShareSettings(ShareSettingsResponse { shared })
+pub(crate) fn response() -> PdResponse {
+    PdResponse::ShareSettings(ShareSettingsResponse { shared: true })
 }

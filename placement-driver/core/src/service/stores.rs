@@ -19,8 +19,6 @@ use yadkv_proto::release;
 
 /// The size limit of a store's registration.
 const STORE_BYTES_MAX: usize = 16 << 10;
-/// The command level that introduced `MoveStore`.
-const MOVE_LEVEL: u32 = 8;
 
 /// Handles `PutStore`, and `Bootstrap`, which only registers the store because PD creates the
 /// initial regions itself.
@@ -30,20 +28,12 @@ pub(crate) fn register(ctx: &mut Context<'_>, store: Option<Store>, reply: Reply
     if let Err(reason) = check_registration(&store).and(labels) {
         return reply(Err(RequestError::Invalid(reason)));
     }
-    // A log or snapshot may contain entries that this store cannot apply.
-    let wanted = ctx.cluster.entry_level().unwrap_or(0);
-    if release::entries(&store) < wanted {
-        return reply(Err(RequestError::Invalid(format!(
-            "store {} runs release {}, which cannot apply this cluster's log entries: run \
-                 the same release as the other stores",
-            store.id,
-            release::own(&store)
-        ))));
+    if let Err(reason) = check_release(ctx, &store) {
+        return reply(Err(RequestError::Invalid(reason)));
     }
     // A known store may take any address. A new one at a taken address has probably lost its disk.
     let moves = ctx.cluster.stores().contains_key(&StoreId(store.id))
-        && ctx.cluster.address_owner(&store).is_some()
-        && ctx.replica.no_member_below(MOVE_LEVEL);
+        && ctx.cluster.address_owner(&store).is_some();
     let put = PutStore { store: Some(store) };
     let put = if moves {
         Operation::MoveStore(put)
@@ -78,6 +68,30 @@ pub(crate) fn on_registered(ctx: &Context<'_>, reply: Reply, bootstrap: bool, re
     }));
 }
 
+/// Checks that a store can apply every entry that a log or a snapshot may contain.
+fn check_release(ctx: &Context<'_>, store: &Store) -> Result<(), String> {
+    let level = release::entries(store);
+    if level >= ctx.cluster.entry_level() {
+        return Ok(());
+    }
+    let id = store.id;
+    let own = release::own(store);
+    let reason = if level < release::OLDEST_ENTRIES {
+        format!(
+            "store {id} runs release {own}, but the oldest that may join this cluster is {}: {}",
+            release::OLDEST,
+            release::UPGRADE_STEP
+        )
+    } else {
+        format!(
+            "store {id} runs release {own}, which cannot apply this cluster's log entries: run \
+             the same release as the other stores"
+        )
+    };
+    tracing::warn!("{reason}");
+    Err(reason)
+}
+
 fn check_registration(store: &Store) -> Result<(), String> {
     if store.id == 0 {
         return Err("invalid store ID 0: request one with AllocID".to_owned());
@@ -101,10 +115,21 @@ fn check_registration(store: &Store) -> Result<(), String> {
 pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, reply: Reply) {
     let stats = request.stats.unwrap_or_default();
     let id = StoreId(stats.store_id);
+    // A store that has kept running during PD's upgrade does not register again. It is told from an upgraded one,
+    // whose record may be out of date after a recovery, by its lack of evidence.
+    if request
+        .header
+        .is_none_or(|header| header.evidence.is_none())
+        && let Some(store) = ctx.cluster.stores().get(&id)
+        && store.state() != StoreState::Tombstone
+        && let Err(reason) = check_release(ctx, store)
+    {
+        return reply(Err(RequestError::Invalid(reason)));
+    }
     let cluster_id = ctx.cluster_id();
     let mut response = StoreHeartbeatResponse {
         header: header(cluster_id),
-        cluster_version: release::cluster(env!("CARGO_PKG_VERSION"), entry_level(ctx)),
+        cluster_version: release::cluster(env!("CARGO_PKG_VERSION"), ctx.cluster.entry_level()),
         state: NodeState::Serving as i32,
         ..StoreHeartbeatResponse::default()
     };
@@ -114,16 +139,6 @@ pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, r
         ctx.reports.record_store(stats, ctx.now.moment);
     }
     reply(Ok(PdResponse::StoreHeartbeat(response)));
-}
-
-/// Returns the log entry version that every store can apply. It is 0 while an older PD member
-/// could become leader and admit older stores.
-fn entry_level(ctx: &Context<'_>) -> u32 {
-    let reported = ctx.replica.all_members_admitted();
-    reported
-        .then(|| ctx.cluster.entry_level())
-        .flatten()
-        .unwrap_or(0)
 }
 
 pub(crate) fn check_registered(ctx: &Context<'_>, id: StoreId) -> Result<(), (ErrorType, String)> {

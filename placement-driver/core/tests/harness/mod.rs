@@ -21,6 +21,7 @@ use yadkv_proto::id::PeerId;
 use yadkv_proto::metapb::{Peer, Region, Store, StoreLabel};
 use yadkv_proto::pdpb::{AllocIdRequest, PutStoreRequest, RequestHeader, TsoRequest};
 use yadkv_proto::placementpb::{Tune, tune};
+use yadkv_proto::release;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{Envelope, JoinMemberRequest, MemberPlace};
@@ -45,7 +46,7 @@ pub struct Host {
     /// The sum of all pauses, which passed only on this machine. Taking it back would extend
     /// leases.
     paused_ms: u64,
-    /// The directory's incarnation, or 0 for a release without incarnations.
+    /// The directory's incarnation.
     pub incarnation: u64,
     /// The state, log and incarnation of the last lost directory.
     older: Option<(Memory, Memory, u64)>,
@@ -134,7 +135,7 @@ impl Harness {
         let request = JoinMemberRequest {
             address: address.to_owned(),
             life: incarnation,
-            commands: yadkv_proto::release::COMMANDS,
+            commands: release::COMMANDS,
             ..JoinMemberRequest::default()
         };
         let PdResponse::JoinMember(joined) = self.call(target, request)? else {
@@ -368,7 +369,7 @@ impl Harness {
             else {
                 panic!("the leader allocates an id");
             };
-            let store = Some(Store {
+            let request = self.registration(Store {
                 id: id.id,
                 address: format!("store{}:20160", id.id),
                 labels: vec![StoreLabel {
@@ -377,8 +378,7 @@ impl Harness {
                 }],
                 ..Store::default()
             });
-            let header = self.header();
-            let registered = self.call(leader, PutStoreRequest { header, store });
+            let registered = self.call(leader, request);
             registered.expect("the leader registers the store");
             ids.push(id.id);
         }
@@ -414,6 +414,14 @@ impl Harness {
             cluster_id: self.cluster_id(),
             ..RequestHeader::default()
         })
+    }
+
+    /// Returns the request with which a store registers.
+    pub fn registration(&self, store: Store) -> PutStoreRequest {
+        PutStoreRequest {
+            header: of_store(self.header(), store.id),
+            store: Some(release::tell(release::OLDEST, store)),
+        }
     }
 
     /// Sends a request and returns the slot for its response.
@@ -479,6 +487,15 @@ impl Harness {
         self.input(id, input(reply));
         self.wait(&slot)
     }
+}
+
+/// Makes a header that of a store, which confirms PD.
+pub fn of_store(header: Option<RequestHeader>, store: u64) -> Option<RequestHeader> {
+    Some(RequestHeader {
+        sender_id: store,
+        evidence: Some(Box::default()),
+        ..header?
+    })
 }
 
 /// Formats a region and its leader on one line.

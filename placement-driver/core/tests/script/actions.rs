@@ -72,11 +72,6 @@ impl Script {
             "lose-directory" => harness.lose_directory(id),
             "restore-directory" => harness.restore_directory(id),
             "unreachable" => harness.input(leader, Input::Unreachable(PeerId(id))),
-            "upgrade" => {
-                harness.kill(id, false);
-                harness.hosts.get_mut(&id).unwrap().incarnation = 100 + id;
-                harness.start(id)?;
-            }
             "start" => {
                 let dead: Vec<_> = harness
                     .ids()
@@ -105,24 +100,18 @@ impl Script {
         let mut output = String::new();
         for at in 0..count {
             let header = self.rig().header();
-            let PdResponse::AllocId(ids) = self.rig().call(
-                target,
-                pdpb::AllocIdRequest {
-                    header: header.clone(),
-                    count: 1,
-                },
-            )?
+            let PdResponse::AllocId(ids) = self
+                .rig()
+                .call(target, pdpb::AllocIdRequest { header, count: 1 })?
             else {
                 panic!("unexpected response type");
             };
-            let store = Some(Store {
+            let request = self.rig().registration(Store {
                 id: ids.id,
                 address: format!("store{}:20160", at + 1),
                 ..Store::default()
             });
-            let response = self
-                .rig()
-                .call(target, pdpb::PutStoreRequest { header, store });
+            let response = self.rig().call(target, request);
             writeln!(output, "store {} {}", ids.id, self.show(response))?;
         }
         self.rig().run(50);

@@ -44,9 +44,6 @@ impl goldenscript::Runner for Script {
                     list.split(',').map(str::parse).collect()
                 })
             };
-            for id in ids(args.take_key("earlier"))? {
-                harness.hosts.get_mut(&id).unwrap().incarnation = 0;
-            }
             let absent = ids(args.take_key("absent"))?;
             args.reject_next()?;
             harness.config.validate()?;
@@ -58,7 +55,7 @@ impl goldenscript::Runner for Script {
         }
         let output = match command.name.as_str() {
             "leader" | "run" | "kill" | "leave" | "start" | "partition" | "heal" | "clock"
-            | "pause" | "lose-directory" | "restore-directory" | "upgrade" | "unreachable" => {
+            | "pause" | "lose-directory" | "restore-directory" | "unreachable" => {
                 self.host(&command.name, &mut args)?
             }
             _ => self.call(command, context, &mut args)?,

@@ -2,6 +2,7 @@
 
 use super::Script;
 use crate::harness::FIRST_TIMESTAMP;
+use crate::harness::of_store;
 use goldenscript::{ArgumentConsumer, Command};
 use std::error::Error;
 use yadkv_placement_core::key_text;
@@ -11,6 +12,7 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::keyspacepb;
 use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store};
 use yadkv_proto::pdpb;
+use yadkv_proto::release;
 
 impl Script {
     pub(super) fn request(
@@ -84,12 +86,16 @@ impl Script {
             "put-store" => {
                 let id = number(args)?;
                 let address = args.next_pos().unwrap_or("").to_owned();
-                let store = Some(Store {
+                let store = Store {
                     id,
                     address,
                     ..Store::default()
-                });
-                pdpb::PutStoreRequest { header, store }.into()
+                };
+                pdpb::PutStoreRequest {
+                    header: of_store(header, id),
+                    store: Some(release::tell(release::OLDEST, store)),
+                }
+                .into()
             }
             "store-heartbeat" => {
                 let stats = pdpb::StoreStats {
@@ -109,7 +115,7 @@ impl Script {
                     ..Default::default()
                 };
                 pdpb::StoreHeartbeatRequest {
-                    header,
+                    header: of_store(header, stats.store_id),
                     stats: Some(stats),
                     store_report: None,
                 }

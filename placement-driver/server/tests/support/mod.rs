@@ -14,6 +14,7 @@ use yadkv_placement_driver::{Config, NodeError, run};
 use yadkv_proto::metapb::Store;
 use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::*;
+use yadkv_proto::release;
 
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -195,20 +196,30 @@ pub fn header(cluster_id: u64) -> Option<RequestHeader> {
     })
 }
 
+/// Returns the header of a store's requests, which confirm PD.
+pub fn store_header(cluster_id: u64, store: u64) -> Option<RequestHeader> {
+    Some(RequestHeader {
+        cluster_id,
+        sender_id: store,
+        evidence: Some(Box::default()),
+        ..RequestHeader::default()
+    })
+}
+
 pub async fn put_store(
     pd: &mut PdClient<Channel>,
     cluster_id: u64,
     id: u64,
     address: &str,
 ) -> Result<PutStoreResponse, Status> {
-    let store = Some(Store {
+    let store = Store {
         id,
         address: address.into(),
         ..Store::default()
-    });
+    };
     let request = PutStoreRequest {
-        header: header(cluster_id),
-        store,
+        header: store_header(cluster_id, id),
+        store: Some(release::tell(release::OLDEST, store)),
     };
     pd.put_store(request).await.map(tonic::Response::into_inner)
 }

@@ -33,8 +33,6 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::RaftMessage;
 
-/// The log entry level that every store must have before the first round.
-pub const ENTRY_LEVEL: u32 = 4;
 /// The time between the rounds for the regions that are awake.
 const AWAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// One of this many includes the hibernating regions. Those rounds are the main cost of an idle store, and

@@ -72,17 +72,12 @@ pub struct Dispatcher {
     /// Detects a stalled disk.
     pub disk_stalls: StallDetector,
     pub scheduler: Arc<dyn Scheduler>,
-    /// The log entry level that every store can apply (`release::ENTRIES` in `proto`), or 0 until
-    /// PD has reported it.
+    /// The log entry level that every store can apply (`release::ENTRIES` in `proto`). It is that of the
+    /// oldest release until PD has reported a higher one.
     pub entry_level: AtomicU32,
     pub v1_owner: V1Ownership,
     pub tso: TsoEstimate,
 }
-
-/// The log entry level that introduced transactions.
-const TXN_ENTRY_LEVEL: u32 = 2;
-/// The log entry level that introduced fences and ingestion.
-const FENCE_ENTRY_LEVEL: u32 = 3;
 
 /// A request whose locks would fill more Raft entries than this with their primary key is rejected before it is
 /// evaluated. A smaller one may still fit, because a one-phase commit writes no locks.
@@ -218,13 +213,6 @@ impl Dispatcher {
                 let task = CheckTask { context, responder };
                 return Next::Send(region, Input::CheckConsistency(task));
             }
-            StoreRequest::Fence(_) | StoreRequest::Ingest(_)
-                if self.entry_level.load(Ordering::Relaxed) < FENCE_ENTRY_LEVEL =>
-            {
-                let reason = "restores are unavailable until every store runs this release";
-                responder.reject(region_error::busy(reason));
-                return Next::Done;
-            }
             StoreRequest::Fence(fence) => return self.submit_fence(fence, responder, now.moment),
             request if kind.is_txn_command() => {
                 return self.submit_txn_command(request, responder, now);
@@ -244,7 +232,7 @@ impl Dispatcher {
         }
     }
 
-    /// Routes a tenant's fence after PD has confirmed its job. Tenants exist only once every store supports fences.
+    /// Routes a tenant's fence after PD has confirmed its job.
     pub fn raise_fence(&self, request: FenceRequest, reply: Reply, now: Moment) -> Next {
         self.submit_fence(request, Responder::new(Kind::Fence, reply), now)
     }
@@ -492,11 +480,6 @@ impl Dispatcher {
             return Next::Done;
         }
         let region = RegionId(context.region_id);
-        if self.entry_level.load(Ordering::Relaxed) < TXN_ENTRY_LEVEL {
-            let reason = "transactions are unavailable until every store runs this release";
-            responder.reject(region_error::busy(reason));
-            return Next::Done;
-        }
         // Commands that end a transaction stay allowed: they unblock others and eventually free
         // space.
         let locks = matches!(responder.kind(), Kind::KvPrewrite | Kind::KvPessimisticLock);

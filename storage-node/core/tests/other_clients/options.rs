@@ -8,11 +8,11 @@ use yadkv_proto::ts::Ts;
 use yadkv_storage_core::txn::timestamp_check;
 
 #[test]
-fn a_failed_force_lock_has_no_result_for_the_sdk_of_the_first_release() {
+fn a_failed_force_lock_has_a_failed_result() {
     let mut cluster = Cluster::of_two_regions();
     cluster.lock(ts(0), "a", "a");
     let failed = PessimisticLockKeyResultType::LockResultFailed;
-    for (wait_timeout, expected) in [(100, vec![failed]), (0, Vec::new())] {
+    for wait_timeout in [100, 0] {
         let pending = cluster.send(PessimisticLockRequest {
             wait_timeout,
             wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
@@ -22,7 +22,7 @@ fn a_failed_force_lock_has_no_result_for_the_sdk_of_the_first_release() {
         let done: PessimisticLockResponse = crate::other_clients::response(&pending);
         assert!(done.errors[0].locked.is_some());
         let results: Vec<_> = done.results.iter().map(|result| result.r#type()).collect();
-        assert_eq!(results, expected);
+        assert_eq!(results, [failed]);
     }
 }
 

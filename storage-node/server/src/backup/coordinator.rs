@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // PD may be unavailable or still run an older release, which other tasks report.
+        // PD may be unavailable, which other tasks report.
         if let Err(error) = poll(&shared).await {
             tracing::debug!(%error, "cannot look for backup jobs");
         }

@@ -122,7 +122,6 @@ impl Node {
                 .add_service(WatchServer::new(WatchService::new(
                     config,
                     self.handler.access.gate.clone(),
-                    Arc::downgrade(&self.handler.dispatcher),
                     self.failure.stop.clone(),
                 )))
                 .prepare(),

@@ -41,6 +41,7 @@ use yadkv_metrics::gauge_value;
 use yadkv_proto::id::{ClusterId, StoreId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
+use yadkv_proto::release;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
@@ -93,7 +94,7 @@ fn dispatcher(
         log_full: AtomicBool::new(false),
         disk_stalls: StallDetector::new(config.store.workers),
         scheduler: Arc::new(scheduler),
-        entry_level: AtomicU32::new(0),
+        entry_level: AtomicU32::new(release::OLDEST_ENTRIES),
         v1_owner: V1Ownership::load(&*data.kv)?,
         tso: TsoEstimate::default(),
     })

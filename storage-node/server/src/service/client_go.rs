@@ -5,8 +5,7 @@
 //! may have completed the commit. It also ignores the error field of several responses, and would
 //! take an error for an empty result.
 //!
-//! Other clients need the ordinary responses: the SDK of release 0.1 would report the transport
-//! error as a certain failure.
+//! Other clients get the ordinary responses.
 
 use tonic::Status;
 use yadkv_proto::api::{StoreRequest, StoreResponse};

@@ -14,9 +14,7 @@ use clients::Clients;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use memory::{BUFFER_BYTES_MAX, WatchMemory};
-use responses::CursorForm;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use yadkv_access_server::{Gate, Principal};
@@ -26,34 +24,23 @@ use yadkv_proto::access::REFUSED;
 use yadkv_proto::accesspb::Role;
 use yadkv_proto::space::Space;
 use yadkv_proto::watchpb::{WatchRequest, WatchResponse, watch_server};
-use yadkv_storage_core::dispatch::Dispatcher;
 
 /// The limit of the sorting buffer if the request names none.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The level from which every store accepts cursors with a range (see `release::ENTRIES`).
-const RANGE_ENTRY_LEVEL: u32 = 7;
 
 pub struct WatchService {
     gate: Gate,
     clients: Clients,
     memory: WatchMemory,
-    /// It knows the cluster's level. A stream must not keep the engine open.
-    dispatcher: Weak<Dispatcher>,
     stop: CancellationToken,
 }
 
 impl WatchService {
-    pub fn new(
-        config: &Config,
-        gate: Gate,
-        dispatcher: Weak<Dispatcher>,
-        stop: CancellationToken,
-    ) -> Self {
+    pub fn new(config: &Config, gate: Gate, stop: CancellationToken) -> Self {
         Self {
             gate,
             clients: Clients::new(config),
             memory: WatchMemory::new(config.watch_bytes()),
-            dispatcher,
             stop,
         }
     }
@@ -140,17 +127,14 @@ impl watch_server::Watch for WatchService {
             .resume(position)
             .await
             .map_err(status)?;
-        let responses = stream::unfold(
-            (watch, caller, self.dispatcher.clone()),
-            async |(mut watch, mut caller, dispatcher)| {
-                let response = tokio::select! {
-                    biased;
-                    refusal = caller.revoked() => Err(refusal),
-                    response = responses::next(&mut watch, || cursor_form(&dispatcher)) => response?.map_err(status),
-                };
-                Some((response, (watch, caller, dispatcher)))
-            },
-        );
+        let responses = stream::unfold((watch, caller), async |(mut watch, mut caller)| {
+            let response = tokio::select! {
+                biased;
+                refusal = caller.revoked() => Err(refusal),
+                response = responses::next(&mut watch) => response?.map_err(status),
+            };
+            Some((response, (watch, caller)))
+        });
         let stopping = stream::iter([Err(Status::unavailable(
             "the store is stopping: try another",
         ))]);
@@ -163,19 +147,8 @@ impl watch_server::Watch for WatchService {
     }
 }
 
-fn cursor_form(dispatcher: &Weak<Dispatcher>) -> CursorForm {
-    let level = dispatcher.upgrade().map_or(0, |dispatcher| {
-        dispatcher.entry_level.load(Ordering::Relaxed)
-    });
-    if level >= RANGE_ENTRY_LEVEL {
-        CursorForm::WithRange
-    } else {
-        CursorForm::Plain
-    }
-}
-
-/// Returns the later one of the request's cursor and resume point. A store of release 0.3 sends only cursors, so
-/// a consumer that has used one may still have an earlier resume point.
+/// Returns the later one of the request's cursor and resume point. A consumer that saves them separately may
+/// have an earlier resume point.
 fn position_of(request: &WatchRequest) -> Result<Option<ResumePoint>, Status> {
     let parse = |field: &str, text: &str| {
         let parsed = (!text.is_empty())

@@ -9,19 +9,8 @@ use yadkv_proto::watchpb::{self, WatchResponse};
 /// The size at which a response ends. gRPC clients accept 4 MiB by default.
 const RESPONSE_BYTES: usize = 256 << 10;
 
-/// The form of the cursors in responses.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CursorForm {
-    WithRange,
-    /// The consumer may reconnect to a store of release 0.3, which knows no other.
-    Plain,
-}
-
 /// Waits for an update, and adds those that are ready, up to the next resume point.
-pub(super) async fn next(
-    watch: &mut ResumableWatch,
-    form: impl Fn() -> CursorForm,
-) -> Option<Result<WatchResponse, WatchError>> {
+pub(super) async fn next(watch: &mut ResumableWatch) -> Option<Result<WatchResponse, WatchError>> {
     let mut response = WatchResponse::default();
     let mut bytes = 0;
     let mut next = Some(watch.next().await?);
@@ -32,10 +21,7 @@ pub(super) async fn next(
                 response.resume_point = point.to_string();
                 if let Some(cursor) = point.cursor() {
                     response.timestamp = cursor.timestamp().version();
-                    response.cursor = match form() {
-                        CursorForm::WithRange => response.resume_point.clone(),
-                        CursorForm::Plain => cursor.to_string(),
-                    };
+                    response.cursor = response.resume_point.clone();
                 }
                 break;
             }

@@ -23,6 +23,7 @@ use yadkv_proto::pdpb::{
     self, ChangePeer, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader,
     StoreStats,
 };
+use yadkv_proto::release;
 use yadkv_proto::work::Counts;
 
 /// The duration of an operator step that copies no data.
@@ -184,6 +185,16 @@ fn header(cluster_id: u64) -> Option<RequestHeader> {
     })
 }
 
+/// Returns the header of a store's requests, which confirm PD.
+fn store_header(cluster_id: u64, store: u64) -> Option<RequestHeader> {
+    Some(RequestHeader {
+        cluster_id,
+        sender_id: store,
+        evidence: Some(Box::default()),
+        ..RequestHeader::default()
+    })
+}
+
 fn boundary(number: u64, count: u64) -> bytes::Bytes {
     match number {
         0 => bytes::Bytes::new(),
@@ -276,8 +287,8 @@ impl Fleet {
             ..Store::default()
         };
         let request = pdpb::PutStoreRequest {
-            header: header(self.cluster_id()),
-            store: Some(store),
+            header: store_header(self.cluster_id(), id),
+            store: Some(release::tell(release::OLDEST, store)),
         };
         self.pd.request(request, self.now_ms);
         let machine = MockStore {
@@ -432,7 +443,7 @@ impl Fleet {
             ..StoreStats::default()
         };
         let request = pdpb::StoreHeartbeatRequest {
-            header: header(self.cluster_id()),
+            header: store_header(self.cluster_id(), id),
             stats: Some(stats),
             store_report: None,
         };

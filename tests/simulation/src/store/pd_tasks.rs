@@ -204,7 +204,12 @@ impl Tasks {
             .stores
             .insert(record.store_id, number);
         // A fixed version keeps the seeds the same from one release to the next.
-        register::put_store(&store.pd, &record, release::tell("0.3.0", description)).await?;
+        register::put_store(
+            &store.pd,
+            &record,
+            release::tell(release::OLDEST, description),
+        )
+        .await?;
         register::create_bootstrap_regions(store, &record).await?;
         let monitor = Heartbeats {
             host: &self.host,

@@ -131,8 +131,6 @@ impl Claim {
             let expected = Job {
                 revision: sent.revision + 1,
                 updated_ms: stored.updated_ms,
-                // The PD of 0.3 drops this field, which only feeds an alert.
-                omitted: stored.omitted,
                 ..sent
             };
             // Otherwise a cancellation or an earlier save has changed the revision first, and the

@@ -143,13 +143,6 @@ fn validate(ctx: &Context<'_>, id: StoreId, command: StoreCommand) -> Result<boo
         StoreCommand::Drain => StoreStatus::Draining,
         StoreCommand::Remove => StoreStatus::Offline,
     };
-    if command == StoreCommand::Drain && !ctx.replica.all_members_admitted() {
-        return Err(
-            "not every PD member is known to support draining: run this release on all of \
-                 them, or remove the store"
-                .into(),
-        );
-    }
     if current == StoreStatus::Up {
         check_remaining_stores(ctx, id, status)?;
     }

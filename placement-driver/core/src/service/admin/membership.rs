@@ -16,7 +16,6 @@
 use crate::config::VOTERS_MAX;
 use crate::error::RequestError;
 use crate::replica::Replica;
-use crate::replica::incarnation::CONTACT_TIMEOUT;
 use crate::replica::membership::{MEMBERS_MAX, Membership};
 use crate::replica::write::{Callback, ProposalQueue};
 use crate::service::call::{AdminCommand, AdminReply, Call, Reply};
@@ -47,20 +46,13 @@ enum JoinPlan {
     New(PeerId),
 }
 
+#[derive(Default)]
 pub(crate) struct MembershipService {
-    leader_since: Moment,
     /// True while automatic admissions are in flight.
     admitting: bool,
 }
 
 impl MembershipService {
-    pub(crate) fn new(now: Moment) -> Self {
-        Self {
-            leader_since: now,
-            admitting: false,
-        }
-    }
-
     /// Admits the first incarnations of members, and sends snapshots to those that wait for one.
     pub(crate) fn admit_members(&mut self, ctx: &mut MembershipContext<'_>) {
         let admissions = ctx.replica.pending_admissions();
@@ -119,6 +111,13 @@ impl MembershipService {
         if request.life == 0 || !matches!(port, Some(Ok(1..=u16::MAX))) {
             return invalid(format!("{:?} is not host:port", request.address));
         }
+        if request.commands < release::OLDEST_COMMANDS {
+            return invalid(format!(
+                "the new member runs a release before {}: start it with the release of the others",
+                release::OLDEST
+            ));
+        }
+        // The persisted level would not suffice, because a `RaiseLevel` may be in flight.
         if request.commands < release::COMMANDS {
             return invalid(
                 "a new member must run the same release as the others, or a later one".into(),
@@ -154,14 +153,6 @@ impl MembershipService {
                 "there are {MEMBERS_MAX} members: remove one first (`yadkv ctl member remove ID`)"
             ));
         }
-        // After one membership change, every member supports the entry.
-        let in_use = !ctx.replica.cluster().members().is_empty();
-        if !(in_use || self.live_members_upgraded(ctx)) {
-            return Err(RequestError::Unavailable(
-                "a member runs an earlier release or has not been reached yet: start all \
-                 members with this release and retry",
-            ));
-        }
         let highest = ctx
             .replica
             .membership()
@@ -173,16 +164,6 @@ impl MembershipService {
             .unwrap_or(1)
             .max(ctx.replica.cluster().member_id_bound());
         Ok(JoinPlan::New(PeerId(next)))
-    }
-
-    /// Returns whether all live members support membership changes. One that has sent nothing for
-    /// [`CONTACT_TIMEOUT`] is presumed down, which may be the reason for the change.
-    fn live_members_upgraded(&self, ctx: &MembershipContext<'_>) -> bool {
-        let waited = ctx.now.moment.since(self.leader_since) >= CONTACT_TIMEOUT;
-        let replica = &ctx.replica;
-        replica.all_members_admitted()
-            && replica.no_member_outdated()
-            && (replica.all_contacted() || waited)
     }
 }
 

@@ -9,8 +9,6 @@ use yadkv_proto::placementpb::Tune;
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::tune::Change;
 
-/// The command level that introduced `Tune`.
-const COMMAND_LEVEL: u32 = 10;
 const LABEL_BYTES_MAX: usize = 253;
 
 pub(crate) fn execute(ctx: &mut Context<'_>, tune: Tune, reply: AdminReply) {
@@ -19,10 +17,6 @@ pub(crate) fn execute(ctx: &mut Context<'_>, tune: Tune, reply: AdminReply) {
         if let Err(reason) = change.labels.iter().try_for_each(check) {
             return reply(Err(RequestError::Invalid(reason)));
         }
-    }
-    if !ctx.cluster.tuning().is_in_use() && !ctx.replica.all_members_support(COMMAND_LEVEL) {
-        let reason = "this is unavailable until every PD member runs this release";
-        return reply(Err(RequestError::Unavailable(reason)));
     }
     let now_ms = ctx.now.wall_ms;
     ctx.propose(

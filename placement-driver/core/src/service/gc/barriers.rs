@@ -1,6 +1,5 @@
 //! GC barriers, which hold the safe point back until they are deleted or expire.
 
-use super::all_members_support_gc;
 use crate::cluster::{ApplyResult, CommandError};
 use crate::error::RequestError;
 use crate::replica::write::Callback;
@@ -98,10 +97,6 @@ fn set_barrier(
             barrier.ts
         );
         return reply.reject(RequestError::Invalid(reason));
-    }
-    if !all_members_support_gc(ctx) {
-        let reason = "GC barriers are unavailable until every PD member runs this release";
-        return reply.reject(RequestError::Unavailable(reason));
     }
     let set = Operation::SetBarrier(SetBarrier {
         barrier: Some(barrier),

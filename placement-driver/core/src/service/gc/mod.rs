@@ -59,7 +59,6 @@ impl GcService {
         let life = ctx.config.gc.life;
         let store = StoreId(request.header.map_or(0, |header| header.sender_id));
         let safe_point = ctx.cluster.safe_point();
-        let is_supported = all_members_support_gc(ctx);
         // Use the oracle rather than the clock. Stores commit nothing below the target, so it must
         // not be ahead of the timestamps.
         let current_ms = tso.current_ms(ctx.now);
@@ -74,7 +73,7 @@ impl GcService {
         // Earlier reports lie above the target if `gc.life` has been raised since.
         let reached = self.ranges.resolved().1.min(target);
         let last = safe_point.max(self.proposed);
-        if is_supported && reached.physical_ms() >= last.physical_ms() + step.max(1) {
+        if reached.physical_ms() >= last.physical_ms() + step.max(1) {
             self.proposed = reached;
             let raise = Operation::RaiseSafePoint(RaiseSafePoint {
                 safe_point: reached.0,
@@ -149,13 +148,6 @@ pub(crate) fn on_safe_point_updated(
         new_safe_point: highest.unwrap_or(Ts::ZERO).max(ctx.cluster.safe_point()).0,
     };
     reply(Ok(PdResponse::UpdateGcSafePoint(response)));
-}
-
-/// Returns whether every member supports the GC commands: all have announced it, or one has
-/// been applied already.
-fn all_members_support_gc(ctx: &Context<'_>) -> bool {
-    let in_use = !ctx.cluster.safe_point().is_zero() || !ctx.cluster.barriers().is_empty();
-    in_use || ctx.replica.all_members_upgraded()
 }
 
 /// Returns the age of a safe point, or zero if there is none.

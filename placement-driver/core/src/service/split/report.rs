@@ -41,9 +41,7 @@ pub(crate) fn ask_split(
         .map_or(0, |region| region.peers.len());
     let count = u64::from(request.split_count) * (1 + peers as u64);
     let protection_ms = match request.reason() {
-        SplitReason::Admin if ctx.replica.all_members_upgraded() => {
-            ctx.config.schedule.keep_borders.as_millis() as u64
-        }
+        SplitReason::Admin => ctx.config.schedule.keep_borders.as_millis() as u64,
         _ => 0,
     };
     let Some(mut ids) = ctx.ids.allocate(count) else {

@@ -101,11 +101,9 @@ pub(super) fn evaluate(
 
 /// The response to a request that locks nothing.
 ///
-/// In force-lock mode, client-go requires a `Failed` result beside a `locked` error. The SDK of
-/// release 0.1 would take any result for a granted lock. It leaves `wait_timeout` at 0, which
-/// client-go never does.
+/// In force-lock mode, client-go requires a `Failed` result beside a `locked` error.
 fn failure(request: &PessimisticLockRequest, error: KeyError) -> StoreResponse {
-    let has_result = is_force_lock(request) && error.locked.is_some() && request.wait_timeout != 0;
+    let has_result = is_force_lock(request) && error.locked.is_some();
     let failed = has_result.then(|| PessimisticLockKeyResult {
         r#type: PessimisticLockKeyResultType::LockResultFailed as i32,
         ..Default::default()

@@ -20,7 +20,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 use yadkv_engine::Engine;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
@@ -205,15 +204,13 @@ impl OutgoingSnapshots {
         let offer = SnapshotOffer {
             region_id: task.region.0,
         };
-        match client.offer_snapshot(offer).await {
-            Ok(response) => {
-                let refusal = response.into_inner().refusal;
-                if !refusal.is_empty() {
-                    return Err(refusal);
-                }
-            }
-            Err(status) if status.code() == Code::Unimplemented => {}
-            Err(status) => return Err(connector.explain(&status)),
+        let offered = client.offer_snapshot(offer).await;
+        let refusal = offered
+            .map_err(|status| connector.explain(&status))?
+            .into_inner()
+            .refusal;
+        if !refusal.is_empty() {
+            return Err(refusal);
         }
         let (sender, chunks) = mpsc::channel(CHUNKS_IN_FLIGHT);
         let this = self.clone();

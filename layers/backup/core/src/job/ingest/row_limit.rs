@@ -19,24 +19,16 @@ const RAW_OVERHEAD_BYTES: u64 = 16;
 pub struct RowLimit {
     /// The smallest `region.entry_size`, because any store can come to lead a range.
     entry_size: u64,
-    /// False if a store runs 0.3, which does not report its limit and rejects a loaded row just below it.
-    is_known: bool,
 }
 
 impl RowLimit {
     pub async fn of(client: &Client) -> Result<Self> {
         let stores = client.admin().stores(false).await?;
-        let size = |bytes| {
-            if bytes == 0 {
-                DEFAULT_ENTRY_BYTES as u64
-            } else {
-                bytes
-            }
-        };
-        let smallest = stores.iter().map(|store| size(store.entry_bytes_max)).min();
+        // A record from before 0.4.0 has no limit. Its store reports one before it serves again.
+        let limits = stores.iter().map(|store| store.entry_bytes_max);
+        let smallest = limits.filter(|bytes| *bytes != 0).min();
         Ok(Self {
-            entry_size: size(smallest.unwrap_or(0)),
-            is_known: stores.iter().all(|store| store.entry_bytes_max != 0),
+            entry_size: smallest.unwrap_or(DEFAULT_ENTRY_BYTES as u64),
         })
     }
 
@@ -47,12 +39,8 @@ impl RowLimit {
 
     /// Returns whether a row with these [`entry_bytes`] can be loaded behind a fence.
     pub(in crate::job) fn admits(self, row_bytes: u64) -> bool {
-        if self.is_known {
-            row_bytes.saturating_add(LOAD_OVERHEAD_BYTES)
-                <= self.entry_size + ENTRY_OVERHEAD_BYTES as u64
-        } else {
-            row_bytes.saturating_add(RAW_OVERHEAD_BYTES) <= self.entry_size
-        }
+        row_bytes.saturating_add(LOAD_OVERHEAD_BYTES)
+            <= self.entry_size + ENTRY_OVERHEAD_BYTES as u64
     }
 
     /// Checks that a row can be loaded behind a fence.
@@ -74,21 +62,15 @@ impl RowLimit {
         } else {
             (key.len() + value_bytes) as u64 + RAW_OVERHEAD_BYTES <= self.entry_size
         };
-        // Nothing is deleted first, so a store with an unknown limit can decide for itself.
-        if fits || !self.is_known {
+        if fits {
             return Ok(());
         }
         Err(self.exceeded_by(key, value_bytes))
     }
 
     fn exceeded_by(self, key: &[u8], value_bytes: usize) -> Error {
-        let advice = if self.is_known {
-            "raise it on every store"
-        } else {
-            "finish the upgrade from 0.3, whose stores do not report it"
-        };
         Error::Refused(format!(
-            "key {} and its value of {value_bytes} bytes exceed the cluster's region.entry_size of {} bytes: {advice}",
+            "key {} and its value of {value_bytes} bytes exceed the cluster's region.entry_size of {} bytes: raise it on every store",
             quote(key),
             self.entry_size
         ))

@@ -19,7 +19,7 @@ use yadkv_proto::ts::Ts;
 /// The most by which the encoding of a key lets a row exceed its own bytes in a Raft entry.
 const KEY_GROWTH_MAX: u64 = 2 << 10;
 
-/// The size of the largest row in each file that was read, by object id. A store of 0.3 reports 0.
+/// The size of the largest row in each file that was read, by object id.
 type Measured = BTreeMap<u64, u64>;
 
 pub(super) async fn run(

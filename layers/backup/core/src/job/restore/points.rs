@@ -1,8 +1,8 @@
 //! Records the choice of a restore in its job, so that every attempt and every successor loads the same data.
 //!
-//! A job has a list of points, each with a backup, a timestamp and some key spaces. 0.3 knows only one backup and one
-//! timestamp, and takes all selected key spaces that it has then. A choice that fits that form works without the list,
-//! and therefore during an upgrade and with any number of keyspaces.
+//! A job has a list of points, each with a backup, a timestamp and some key spaces. It also has one backup and one
+//! timestamp, which alone stand for all selected key spaces that this backup has then. A choice that fits that form works
+//! without the list, and therefore with any number of keyspaces. The stored jobs of 0.3 have only that form.
 
 use super::choose::Wanted;
 use crate::error::{Error, Result};
@@ -40,7 +40,7 @@ pub(super) fn group(wanted: &[Wanted]) -> Vec<RestorePoint> {
 }
 
 /// Records the key spaces, which must name their backups. `main_backup` is the one whose settings are restored.
-pub(super) async fn record(
+pub(super) fn record(
     claim: &Claim,
     spec: &RestoreSpec,
     inventory: &Inventory,
@@ -50,21 +50,16 @@ pub(super) async fn record(
     let mut points = group(wanted);
     let oldest_ts = points.first().map_or(Ts::ZERO, |point| Ts(point.ts));
     let fits = points.iter().map(Message::encoded_len).sum::<usize>() <= POINTS_BYTES_MAX;
-    let is_upgraded = claim.client.admin().job_table(true).await?.is_upgraded;
-    if !fits || !is_upgraded {
+    if !fits {
         // Without the list, a successor derives the choice from one backup and one timestamp. That
         // must give the same key spaces.
         let implied = implied(spec, inventory, main_backup, oldest_ts);
         if implied.len() != wanted.len() || !wanted.iter().all(|one| implied.contains(one)) {
-            let limit = if fits {
-                "which needs every server to be upgraded from 0.3"
-            } else {
-                "and there are too many of them for one job"
-            };
-            return Err(Error::Refused(format!(
-                "the keyspaces come from different times or backups, {limit}: restore them in groups with --keyspace, \
-                 or pass --at or --backup"
-            )));
+            return Err(Error::Refused(
+                "the keyspaces come from different times or backups, and there are too many of them for one job: \
+                 restore them in groups with --keyspace, or pass --at or --backup"
+                    .into(),
+            ));
         }
         points.clear();
     }
@@ -105,7 +100,7 @@ pub(super) fn recorded(
     Some(wanted)
 }
 
-/// Returns what 0.3 restores from a backup at a timestamp.
+/// Returns what a job without a list restores from a backup at a timestamp.
 fn implied(spec: &RestoreSpec, inventory: &Inventory, backup_id: u64, ts: Ts) -> Vec<Wanted> {
     let selection = spec.selection.clone().unwrap_or_default();
     let mut entries = inventory.entries.iter();

@@ -88,7 +88,7 @@ pub(super) async fn run(
     let metadata = main.found.metadata.clone();
     if !search.is_recorded {
         let wanted = Vec::from_iter(sources.iter().map(|one| one.wanted.clone()));
-        points::record(claim, spec, inventory, &wanted, main.wanted.backup_id).await?;
+        points::record(claim, spec, inventory, &wanted, main.wanted.backup_id)?;
         for point in points::group(&wanted) {
             let time = inventory.clock.describe(Ts(point.ts));
             let text = format!(
