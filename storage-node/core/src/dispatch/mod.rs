@@ -145,65 +145,103 @@ impl Dispatcher {
     /// Validates and routes a request.
     pub fn submit(&self, mut request: StoreRequest, reply: Reply, now: Now) -> Next {
         let Some((kind, context)) = describe(&request) else {
-            reply.respond(match &request {
-                StoreRequest::Witness(asked) => StoreResponse::Witness(witness::respond(
-                    &self.store_state,
-                    self.cluster,
-                    self.store,
-                    asked,
-                    now.moment,
-                )),
-                _ => self.store_response(&request),
-            });
+            reply.respond(self.answer_store_call(&request, now.moment));
             return Next::Done;
         };
         if let Err(invalid) = options::check(&request, context, self.cluster) {
             reply.respond(kind.invalid(invalid.to_string()));
             return Next::Done;
         }
-        let mut lookup = None;
-        if let Some(sender) = reply.tenant()
-            && let Some(view) = self.store_state.regions.get(RegionId(context.region_id))
-        {
-            if !sender.rights.sees_region(view.range()) {
-                reply.respond(tenant::foreign_region(kind, view.id()));
+        let doubtful = match self.check_tenant(&request, context, &reply) {
+            Ok(doubtful) => doubtful,
+            Err(region) => {
+                reply.respond(tenant::foreign_region(kind, region));
                 return Next::Done;
             }
-            let doubtful = tenant::timestamp_to_confirm(sender, &view, &request, &self.tso);
-            lookup = doubtful.map(PdLookup::IssuedTimestamp);
-        }
-        match self.v1_owner.access(kind, &request, context) {
-            Access::Granted => {}
+        };
+        let claim = match self.v1_owner.access(kind, &request, context) {
+            Access::Granted => None,
+            // The claim is permanent, so a request that writes no V1 key must not make it.
+            Access::Unknown(owner) => names_v1_key(&mut request).then_some(owner),
             Access::Denied(reason) => {
                 reply.respond(kind.invalid(reason.into()));
                 return Next::Done;
             }
-            Access::Unknown(owner) => {
-                // The claim is permanent, so a request that writes no V1 key must not make it.
-                if names_v1_key(&mut request) {
-                    lookup = Some(PdLookup::V1Owner(owner));
-                }
-            }
-        }
-        let latest = timestamp_check::highest_ts(&request);
-        if lookup.is_none() && !self.tso.covers(latest, now.moment) {
-            lookup = Some(PdLookup::Timestamp(latest));
-        }
-        let lookup = lookup.or_else(|| self.unsynced(&request).map(PdLookup::MaxTs));
-        if let Some(lookup) = lookup {
-            return Next::AskPd(Box::new(PendingLookup {
+        };
+        match self.choose_lookup(&request, &reply, claim, doubtful, now.moment) {
+            Some(lookup) => Next::AskPd(Box::new(PendingLookup {
                 lookup,
                 request,
                 reply,
-            }));
+            })),
+            None => self.route(request, kind, reply, now),
         }
-        if reply.tenant().is_some() && tenant::raises_fence(&request) {
-            return Next::AskPd(Box::new(PendingLookup {
-                lookup: PdLookup::Job,
-                request,
-                reply,
-            }));
+    }
+
+    /// Answers a request that concerns the store, and no region.
+    fn answer_store_call(&self, request: &StoreRequest, now: Moment) -> StoreResponse {
+        match request {
+            StoreRequest::Witness(asked) => StoreResponse::Witness(witness::respond(
+                &self.store_state,
+                self.cluster,
+                self.store,
+                asked,
+                now,
+            )),
+            _ => self.store_response(request),
         }
+    }
+
+    /// Returns the timestamp of a tenant that PD must confirm, if any. The error is a region that the tenant may not see.
+    fn check_tenant(
+        &self,
+        request: &StoreRequest,
+        context: &Context,
+        reply: &Reply,
+    ) -> Result<Option<Ts>, RegionId> {
+        let Some(sender) = reply.tenant() else {
+            return Ok(None);
+        };
+        let Some(view) = self.store_state.regions.get(RegionId(context.region_id)) else {
+            return Ok(None);
+        };
+        if !sender.rights.sees_region(view.range()) {
+            return Err(view.id());
+        }
+        Ok(tenant::timestamp_to_confirm(
+            sender, &view, request, &self.tso,
+        ))
+    }
+
+    /// Returns the first thing that a request needs from PD. `claim` is its claim of the V1 key space, and `doubtful`
+    /// the result of [`Self::check_tenant`].
+    fn choose_lookup(
+        &self,
+        request: &StoreRequest,
+        reply: &Reply,
+        claim: Option<V1Owner>,
+        doubtful: Option<Ts>,
+        now: Moment,
+    ) -> Option<PdLookup> {
+        if let Some(owner) = claim {
+            return Some(PdLookup::V1Owner(owner));
+        }
+        if let Some(ts) = doubtful {
+            return Some(PdLookup::IssuedTimestamp(ts));
+        }
+        let latest = timestamp_check::highest_ts(request);
+        if !self.tso.covers(latest, now) {
+            return Some(PdLookup::Timestamp(latest));
+        }
+        if let Some(leadership) = self.unsynced(request) {
+            return Some(PdLookup::MaxTs(leadership));
+        }
+        // This comes last, because the request does not return to `submit` afterwards.
+        (reply.tenant().is_some() && tenant::raises_fence(request)).then_some(PdLookup::Job)
+    }
+
+    /// Passes a valid request to the scheduler, a lease read or its region's worker.
+    fn route(&self, request: StoreRequest, kind: Kind, reply: Reply, now: Now) -> Next {
         let responder = Responder::new(kind, reply);
         let mut request = match request {
             StoreRequest::SplitRegion(split) => return submit_split(split, responder),
