@@ -2,15 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 use super::record::FAMILIES;
+use super::region_map::RegionMapError;
 use super::*;
-use yadkv_engine::Durability;
+use prost::Message;
 use yadkv_engine::LogEngine;
 use yadkv_engine::memory::Memory;
+use yadkv_engine::{Durability, WriteBatch};
+use yadkv_proto::id::{ClusterId, Index, Term};
 use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
+use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{
-    Bootstrap, FormCluster, MakeKeyspace, NoteLeaders, PutStore, RaiseGcSafePoint, RaiseIdBound,
-    ReplaceRegions, SetKeyspaceState,
+    Bootstrap, Command, Entry, FormCluster, MakeKeyspace, NoteLeaders, PutStore, RaiseGcSafePoint,
+    RaiseIdBound, ReplaceRegions, SetKeyspaceState,
 };
 
 struct Harness {
