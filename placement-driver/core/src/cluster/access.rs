@@ -36,6 +36,7 @@ impl Cluster {
             self.limits_each_tenant(),
             has_keyspace,
         )?;
+        // A principal without the role cannot delete its barriers, which would hold GC back until they expire.
         if let Some(Action::Revoke(grant)) = &change.action
             && self.limits_each_tenant()
             && policy::allows_barriers(self.policy(), &grant.principal)

@@ -56,6 +56,7 @@ impl Cluster {
             Operation::PutStore(put) => self.put_store(put.store.unwrap_or_default(), false, batch),
             Operation::MoveStore(put) => self.put_store(put.store.unwrap_or_default(), true, batch),
             Operation::SetStoreState(set) => self.set_store_state(&set, batch),
+            // A bound never moves back, or the next leader would start below what has been issued.
             Operation::RaiseIdBound(raise) => {
                 self.meta.id_bound = self.meta.id_bound.max(raise.bound);
                 Ok(())
@@ -69,6 +70,8 @@ impl Cluster {
                 Ok(())
             }
             Operation::RaiseSafePoint(raise) => {
+                // A barrier may have been applied since the leader chose this value, and its owner has been told
+                // that its versions are safe.
                 let barriers = self.meta.barriers.iter().map(|barrier| barrier.ts);
                 let highest = barriers.min().unwrap_or(u64::MAX);
                 let safe_point = raise.safe_point.min(highest);
@@ -78,6 +81,7 @@ impl Cluster {
             Operation::SetBarrier(set) => self.set_barrier(set),
             Operation::DeleteBarrier(delete) => {
                 let gone = delete.barrier.unwrap_or_default();
+                // Only an equal barrier goes, so an expiry cannot delete one that has been renewed since.
                 self.meta.barriers.retain(|barrier| *barrier != gone);
                 Ok(())
             }
@@ -177,6 +181,7 @@ impl Cluster {
     }
 
     fn claim_v1(&mut self, owner: V1Owner) -> ApplyResult {
+        // The leader has checked this too, but a rival claim or a raw split may have been applied since.
         self.check_claim(owner)?;
         self.meta.set_v1_owner(owner);
         Ok(())

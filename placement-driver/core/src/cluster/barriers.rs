@@ -16,6 +16,7 @@ impl Cluster {
         let barrier = set.barrier.unwrap_or_default();
         let safe_point = self.safe_point();
         let ts = Ts(barrier.ts);
+        // The log orders this against every rise of the safe point, so an accepted barrier has lost no version.
         if ts < safe_point {
             return Err(CommandError::BelowSafePoint { ts, safe_point });
         }

@@ -110,9 +110,12 @@ impl Jobs {
             return Err(JobError::Foreign(job.id));
         }
         let revision = self.get(job.id).map_or(0, |known| known.revision);
+        // Of two coordinators that have read the same revision, only one succeeds. The other thereby learns that it
+        // has lost the job.
         if job.revision != revision + 1 {
             return Err(JobError::Outdated);
         }
+        // Two jobs in one range would delete each other's rows.
         self.check_unfenced(&job.fenced, job.id)?;
         self.check_open_jobs_of_tenants(&job, limits_each_tenant)?;
         if revision == 0 {
@@ -174,6 +177,7 @@ impl Jobs {
         limits_each_tenant: bool,
         batch: &mut WriteBatch,
     ) -> Result<(), JobError> {
+        // Several coordinators can find a schedule due at once, and only the first may start its job.
         if !job.schedule.is_empty() && !self.is_due(&job.schedule, job.created_ms) {
             return Err(JobError::Outdated);
         }

@@ -31,6 +31,8 @@ impl Cluster {
         if self.keyspaces.contains_key(&make.name) {
             return Err(CommandError::KeyspaceExists(make.name));
         }
+        // Deleted keyspaces count. The id is the prefix of the keys, so a reused one would show the old keys, or
+        // have its new ones purged.
         let last = self.keyspaces.values().map(|keyspace| keyspace.id).max();
         let next = last.map_or(0, |last| last + 1);
         // Clients decode all boundaries in their keyspace, so skip ids whose range is split at a
@@ -62,9 +64,11 @@ impl Cluster {
     ) -> ApplyResult {
         let known = self.keyspace_by_id(delete.id).cloned();
         let mut keyspace = known.ok_or(CommandError::NoKeyspace(delete.id))?;
+        // Apply checks this, because the keyspace may have been enabled since the request.
         if keyspace.state() == KeyspaceState::Enabled {
             return Err(CommandError::KeyspaceEnabled(keyspace.name));
         }
+        // A restore or import that has fenced these keys would go on writing while the stores remove them.
         let ranges = [false, true].map(|txn| {
             Space {
                 keyspace: Some(delete.id),

@@ -6,6 +6,7 @@ use yadkv_proto::placementpb::{self, AdmitMember, MemberLife, MembersEntry};
 
 impl Cluster {
     pub(super) fn form(&mut self, form: placementpb::FormCluster) -> ApplyResult {
+        // Stores and members persist the first id, so another one would lock them all out.
         if self.meta.cluster_id != 0 || form.cluster_id == 0 {
             return Err(CommandError::AlreadyDone);
         }
@@ -28,6 +29,8 @@ impl Cluster {
                 since: meta.applied_index + 1,
             });
         }
+        // The bound covers removed members. If an id were used again, the old directory could vote as the new
+        // member.
         let before = meta.member_ids.iter().chain(&ids);
         let bound = before.map(|id| id + 1).max().unwrap_or(0);
         meta.member_id_bound = meta.member_id_bound.max(bound);
@@ -37,6 +40,8 @@ impl Cluster {
 
     pub(super) fn admit_member(&mut self, admit: &AdmitMember) -> ApplyResult {
         let known = self.incarnation(PeerId(admit.member_id));
+        // An admission names the incarnation that it replaces. One that was overtaken would otherwise displace a
+        // directory that has voted since.
         let replaced = known.map_or(0, |known| known.life) == admit.replaces;
         let member = self.meta.member_ids.contains(&admit.member_id);
         if !replaced || !member || [0, admit.replaces].contains(&admit.life) {

@@ -131,6 +131,7 @@ impl RegionMap {
             return Err(RegionMapError::RangeMismatch);
         };
         let range = KeyRange::new(first.start_key.clone(), last.end_key.clone());
+        // A gap would leave keys without a region, and an overlap would give them two.
         if !tiles(&old, &range) || !tiles(added, &range) {
             return Err(RegionMapError::RangeMismatch);
         }
@@ -139,6 +140,8 @@ impl RegionMap {
             if self.by_id.contains_key(&id) && !removed.contains(&id) {
                 return Err(RegionMapError::DuplicateId(id));
             }
+            // Every overlapped region counts, not only the one with this id. A delayed report could otherwise undo
+            // a split or a merge.
             let overlapped = old
                 .iter()
                 .filter(|old| KeyRange::of(old).overlaps(&KeyRange::of(new)));

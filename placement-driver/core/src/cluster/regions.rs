@@ -15,6 +15,7 @@ impl Cluster {
         first: placementpb::Bootstrap,
         batch: &mut WriteBatch,
     ) -> ApplyResult {
+        // Stores may already have created the first regions, and a second set would overlap them.
         if self.is_bootstrapped() {
             return Err(CommandError::AlreadyDone);
         }
@@ -39,11 +40,13 @@ impl Cluster {
         batch: &mut WriteBatch,
     ) -> ApplyResult {
         let removed: Vec<_> = replace.removed.iter().map(|id| RegionId(*id)).collect();
+        // Protection from merges belongs to a start key. A split gives that key to a region with a new id.
         let starts = removed.iter().filter_map(|id| {
             let start = self.regions.by_id(*id)?.start_key.clone();
             Some((start, self.protected_until_ms(*id)))
         });
         let starts: BTreeMap<Bytes, u64> = starts.collect();
+        // This is the only step that can fail, and nothing has changed before it.
         self.regions.replace(&removed, replace.added.clone())?;
         for id in removed {
             self.protected_until.remove(&id);
@@ -82,6 +85,7 @@ impl Cluster {
     pub(super) fn save_leader_hints(&mut self, leaders: Vec<LeaderHint>, batch: &mut WriteBatch) {
         for hint in leaders {
             let id = RegionId(hint.region_id);
+            // A hint of an earlier term names a deposed leader, to which a new PD leader would send the clients.
             let newer = self
                 .leaders
                 .get(&id)

@@ -32,10 +32,12 @@ impl Cluster {
         batch: &mut WriteBatch,
     ) -> ApplyResult {
         let id = StoreId(new.id);
+        // An id above the bound would later be allocated to another store.
         if id == StoreId::NONE || id.0 >= self.meta.id_bound {
             return Err(CommandError::UnknownId(id));
         }
         let old = self.stores.get(&id);
+        // The regions have gone on without this store, so its replicas are stale.
         if old.is_some_and(|old| old.state() == StoreState::Tombstone) {
             return Err(CommandError::Tombstone(id));
         }
@@ -46,6 +48,7 @@ impl Cluster {
             });
         }
         let mut store = new;
+        // A restart must not undo a drain or a removal.
         store.state = old.map_or(StoreState::Up as i32, |old| old.state);
         store.node_state = old.map_or(NodeState::Serving as i32, |old| old.node_state);
         self.tuning.restore_labels(&mut store);

@@ -49,6 +49,8 @@ pub(super) fn examine(leader: &mut Leader<'_>, request: &PdRequest) -> Result<()
     }
     if let Some(store) = witness_of(request) {
         let known = leader.replica.cluster().stores().get(&store);
+        // A removed store may have been declared lost by a recovery, and know nothing of the PD that has replaced
+        // this one.
         if known.is_some_and(|known| known.state() != StoreState::Tombstone) {
             leader.advance_confirmation(Some(store));
             let sequence = evidence_in(request).and_then(|evidence| evidence.sequence);

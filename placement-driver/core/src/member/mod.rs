@@ -289,6 +289,7 @@ impl Member {
             Leadership::Elected { term, .. } => Some(*term),
             Leadership::Leader(state) => Some(state.term),
         };
+        // Another leader may have served between two terms of this member, so its ids and timestamp bound are void.
         if held.is_some() && (!leads || held != Some(term)) {
             self.step_down();
         }
@@ -305,7 +306,8 @@ impl Member {
             }
             _ => {}
         }
-        // A sole member may apply its first entry before the role change is observed.
+        // Only an applied entry of its own term proves that the leader has applied all earlier commits. A sole
+        // member may apply it before the role change is observed.
         if matches!(self.leadership, Leadership::Elected { .. })
             && self.cluster().applied().1 == term
         {
@@ -322,6 +324,7 @@ impl Member {
             term,
             "an own-term entry was applied"
         );
+        // The bound at the election may lack the predecessor's last raise, below which timestamps have been issued.
         let early = planted::is(Planted::TsoBoundReadTooEarly);
         let bound = if early {
             tso_bound_ms

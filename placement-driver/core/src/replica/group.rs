@@ -58,6 +58,7 @@ impl Group {
         let cluster = Cluster::load(&*kv, FIRST_INDEX, FIRST_TERM)?;
         let listed = config.member_ids();
         let changed = !cluster.members().is_empty();
+        // With another list, this member would count quorums that need not intersect those of the others.
         if cluster.id().is_some() && !changed && cluster.member_ids() != listed {
             let formed = cluster.member_ids().to_vec();
             return Err(OpenError::OtherMembers { formed, listed });
@@ -134,6 +135,7 @@ impl Group {
                     )));
                 }
             };
+            // The index is in the same batch as the changes, so a replay neither repeats nor skips a command.
             self.cluster.set_applied(index, term, &mut batch);
             applied.push(AppliedEntry {
                 index,

@@ -184,6 +184,8 @@ impl Incarnations {
             return MemberStatus::Active;
         }
         let other = admitted.incarnation != 0 && admitted.incarnation != own;
+        // An empty directory has forgotten any votes and acknowledgements of its predecessor, so it may count only
+        // in a cluster that has none yet.
         if group.is_empty() {
             if other {
                 return MemberStatus::Lost;
@@ -280,6 +282,8 @@ impl Incarnations {
         now: Now,
     ) -> bool {
         let known = group.cluster.incarnation(from);
+        // A replaced directory must not count beside its successor. A later admission than the known one is one that
+        // this member has not applied yet.
         let is_current =
             known.is_none_or(|known| header.life == known.life || header.since > known.since);
         let contact = Contact {
@@ -376,6 +380,7 @@ impl Incarnations {
         let known = state
             .incarnation(group.config.member)
             .map(|known| known.life);
+        // An earlier snapshot may lack entries that the lost directory has acknowledged.
         if self.status(group) == MemberStatus::Waiting && known != Some(self.own) {
             Err("the snapshot predates this member's admission: send a newer one".into())
         } else {
@@ -456,6 +461,8 @@ impl Incarnations {
             .cluster
             .incarnation(member)
             .map_or(0, |known| known.life);
+        // A directory with data may be an old copy, which would vote without entries that the member has
+        // acknowledged.
         if !contact.awaits_snapshot {
             return Err(format!(
                 "member {id} has data in its directory: only an empty directory can replace a \
@@ -473,6 +480,7 @@ impl Incarnations {
             .filter(|other| self.is_up(group, *other, now))
             .count();
         let majority = listed.len() / 2 + 1;
+        // The admission must be committed without this member, so that the quorum has every earlier entry.
         if healthy < majority {
             return Err(format!(
                 "besides member {id}, {majority} members must be up and caught up, but only \

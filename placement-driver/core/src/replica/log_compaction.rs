@@ -155,6 +155,7 @@ impl LogCompaction {
     /// Returns the end of the prefix that can be deleted now.
     pub(super) fn prefix(&self, group: &Group) -> Option<Index> {
         let due = self.due(&group.config.log)?;
+        // After a crash, the state restarts from its last flush and needs every later entry.
         let durable = if planted::is(Planted::PdLogTruncatedBeforeSync) {
             group.cluster.applied().0
         } else {

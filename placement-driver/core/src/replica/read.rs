@@ -108,6 +108,8 @@ impl<R: Read> ReadQueue<R> {
                 self.confirmed.push((result.index, reads));
             }
         }
+        // A quorum has confirmed the leadership, but the state lacks acknowledged writes until the read index is
+        // applied.
         let due = self
             .confirmed
             .extract_if(.., |(index, _)| *index <= applied);

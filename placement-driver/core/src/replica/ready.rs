@@ -67,6 +67,8 @@ impl Replica {
             return Ok(None);
         };
         Ok(Some(Round {
+            // The leader takes the acknowledgement to mean that this member has the state, so the reset of the log
+            // must be durable first.
             batch: install::begin(&self.group, &mut snapshot)?,
             must_sync: true,
             send_now: Vec::new(),
@@ -76,6 +78,7 @@ impl Replica {
 
     /// Starts a round, which must then pass through [`Self::apply`] and [`Self::collect_messages`].
     pub(crate) fn ready(&mut self, now: Now) -> Result<Option<Round>, Fatal> {
+        // A member that cannot read its log must neither vote nor skip an entry.
         if let Some(corruption) = self.group.node.corruption() {
             return Err(Fatal::Log(corruption));
         }
@@ -133,6 +136,7 @@ impl Replica {
                 install::finish(&mut self.group, snapshot.cluster, now)?;
                 self.incarnations.prune_contacts(&self.group);
                 self.compaction = LogCompaction::default();
+                // The installation has synced the state.
                 self.compaction.on_flushed(self.group.cluster.applied().0);
                 self.receiver.on_installed(snapshot.id);
                 self.respond_to_snapshot(snapshot.id, What::Taken(true));

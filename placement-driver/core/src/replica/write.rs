@@ -120,6 +120,8 @@ impl<C: Callback> ProposalQueue<C> {
             return Vec::new();
         };
         self.in_flight -= callbacks.len();
+        // The same index with another term is another leader's entry, whose results are not those of these
+        // commands.
         if proposed == term {
             return callbacks;
         }
@@ -137,6 +139,7 @@ impl<C: Callback> ProposalQueue<C> {
             .proposed
             .into_values()
             .flat_map(|(_, callbacks)| callbacks);
+        // The next leader may still commit these entries, so their callers must not be told that they have failed.
         for callback in in_flight {
             callback.reject(RequestError::Unavailable(
                 "leadership was lost; the outcome is unknown",

@@ -53,6 +53,7 @@ pub(in crate::replica) fn begin(
     let mut state = std::mem::take(&mut snapshot.batch);
     let record = record::encode(&marker);
     state.put(record::META, record::SNAPSHOT_MARKER_KEY, record);
+    // The state must be durable before the log is reset, or a crash would leave neither.
     group.kv.write(state, Durability::Synced)?;
     let mut batch = WriteBatch::new();
     let reset = group
@@ -92,6 +93,7 @@ pub(in crate::replica) fn resume(
         return Err(LoadError::corrupt(record::META, record::SNAPSHOT_MARKER_KEY, reason).into());
     }
     let kept = planted::is(Planted::PdLogKeptOnResume);
+    // A log that is already reset may have entries that this member has acknowledged since.
     if log.truncated_index(GROUP)? < Some(position.index) && !kept {
         let mut batch = WriteBatch::new();
         log.reset(GROUP, config.member, position, &mut batch)?;

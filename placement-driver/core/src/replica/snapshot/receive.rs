@@ -73,6 +73,8 @@ pub(in crate::replica) struct CompleteSnapshot {
 impl IncomingSnapshot {
     fn begin(id: TransferId, head: &SnapshotHead, position: LogPosition, now: Moment) -> Self {
         let mut batch = WriteBatch::new();
+        // A record that the leader has deleted is merely absent from the snapshot, and would otherwise survive
+        // here.
         if !planted::is(Planted::PdOldStateKept) {
             for family in record::ALL {
                 batch.delete_range(family, "", "");
@@ -103,6 +105,7 @@ impl IncomingSnapshot {
         let family = family.ok_or("records of an unknown column family: upgrade this member")?;
         for pair in pairs {
             let replicated = self.records.add(family, &pair.key, &pair.value);
+            // A member that ignored a record would apply later entries to another state than the leader's.
             if !replicated.map_err(|error| error.to_string())? {
                 return Err("a record of an unknown kind: upgrade this member".into());
             }
@@ -191,6 +194,8 @@ impl SnapshotReceiver {
                 self.receiving = Some(receiving);
                 Some(What::Wanted(wanted))
             }
+            // The log may have caught up during the transfer. An installation would then discard acknowledged
+            // entries.
             Ok(true) if !needs_snapshot(group, receiving.position) => Some(What::Taken(true)),
             Ok(true) => match receiving
                 .finish()

@@ -94,21 +94,20 @@ impl fmt::Display for Rejection {
 #[derive(Debug, Default)]
 pub struct Search {
     budget: usize,
-    /// The stores that have no worthwhile leader transfer, and those that have no worthwhile
-    /// replica move.
-    done: [BTreeSet<StoreId>; 2],
+    /// The stores that have no worthwhile leader transfer in this pass.
+    no_leader_to_move: BTreeSet<StoreId>,
+    /// The same for replica moves.
+    no_replica_to_move: BTreeSet<StoreId>,
     /// The cursors of stores with more regions than one pass examines.
     cursors: BTreeMap<StoreId, RegionId>,
 }
-
-const LEADERS: usize = 0;
-const DATA: usize = 1;
 
 impl Search {
     /// Starts a pass.
     pub fn begin(&mut self) {
         self.budget = REGIONS_PER_PASS;
-        self.done = Default::default();
+        self.no_leader_to_move.clear();
+        self.no_replica_to_move.clear();
     }
 
     /// Returns a store's regions from its cursor on, up to the remaining budget of the pass.
@@ -144,7 +143,7 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
     for (_, from) in all.iter().rev() {
         let count = view.leaders.score(*from, emptiest, 1.0, 1.0);
         let is_worthwhile = count.is_some_and(Score::is_worthwhile);
-        if !is_worthwhile || search.done[LEADERS].contains(from) || !within_limit(*from) {
+        if !is_worthwhile || search.no_leader_to_move.contains(from) || !within_limit(*from) {
             continue;
         }
         let mut best = None;
@@ -175,7 +174,7 @@ pub fn leaders(view: &View<'_>, search: &mut Search) -> Option<Operator> {
         }
         let found = best.and_then(|(region, to)| Some((region.transferee(to)?, region)));
         let Some((to, region)) = found else {
-            search.done[LEADERS].insert(*from);
+            search.no_leader_to_move.insert(*from);
             continue;
         };
         let reason = reason("leaders", &view.leaders, *from, StoreId(to.store_id));
@@ -205,7 +204,7 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
             .data
             .may_be_worthwhile(*from, emptiest, projected.mean_weight());
         let may_give = totals.knows_data() && view.is_within_rate(*from, PeerChange::Remove);
-        if !is_promising || search.done[DATA].contains(from) || !may_give {
+        if !is_promising || search.no_replica_to_move.contains(from) || !may_give {
             continue;
         }
         let mut best = None;
@@ -223,7 +222,7 @@ pub fn data(view: &View<'_>, search: &mut Search, new_id: Option<u64>) -> Option
             transferee,
         }) = best
         else {
-            search.done[DATA].insert(*from);
+            search.no_replica_to_move.insert(*from);
             continue;
         };
         let id = RegionId(region.region.id);

@@ -45,6 +45,7 @@ impl Decommissioner {
         // The map is authoritative but may have a million regions, so filter by the projection
         // first.
         leaving.retain(|id| projected.store(*id).regions.is_empty());
+        // A change in flight may add a peer on the store, and a tombstone cannot be undone.
         if leaving.is_empty() || self.in_flight || regions.has_changes_in_flight() {
             return;
         }
@@ -114,6 +115,7 @@ pub(crate) fn remove_lost(ctx: &mut Context<'_>, id: StoreId, reply: Reply) {
             result => result.map(|()| response),
         })
     };
+    // Apply accepts a tombstone only for an Offline store. The first command fails harmlessly if it is one already.
     ctx.propose(
         set_state(id, StoreState::Offline, false),
         Completion::Nothing,

@@ -130,6 +130,7 @@ impl MembershipService {
         let mut members = ctx.replica.membership().records().iter();
         if let Some(same) = members.find(|member| member.address == request.address) {
             let id = same.id;
+            // A voter's lost directory had votes, so only an admin may replace it. A learner's had none.
             if same.role() != MemberRole::Learner {
                 return invalid(format!(
                     "address {} belongs to voting member {id}: if its directory is lost, run \
@@ -153,6 +154,7 @@ impl MembershipService {
                 "there are {MEMBERS_MAX} members: remove one first (`yadkv ctl member remove ID`)"
             ));
         }
+        // A removed member's id is never used again, because its directory may still be started.
         let highest = ctx
             .replica
             .membership()
@@ -353,6 +355,7 @@ fn check_quorum(ctx: &MembershipContext<'_>, next: &Membership) -> Result<(), St
     let healthy =
         |id: &&PeerId| **id == ctx.replica.config().member || ctx.replica.is_up(**id, ctx.now);
     let healthy = voters.iter().filter(healthy).count();
+    // The new voters must commit every later entry, including one that would undo this change.
     if healthy < majority {
         Err(format!(
             "of the {} members that would vote, {majority} must be up and caught up, but \

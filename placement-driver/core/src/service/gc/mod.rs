@@ -73,6 +73,8 @@ impl GcService {
         // Earlier reports lie above the target if `gc.life` has been raised since.
         let reached = self.ranges.resolved().1.min(target);
         let last = safe_point.max(self.proposed);
+        // The safe point may pass only resolved locks. GC could otherwise delete the commit record that decides
+        // one.
         if reached.physical_ms() >= last.physical_ms() + step.max(1) {
             self.proposed = reached;
             let raise = Operation::RaiseSafePoint(RaiseSafePoint {

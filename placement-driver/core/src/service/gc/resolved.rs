@@ -24,6 +24,7 @@ pub(super) struct ResolvedRanges {
 impl Default for ResolvedRanges {
     fn default() -> Self {
         Self {
+            // A range that nobody has reported may have locks of any age, so it holds the safe point back.
             resolved: BTreeMap::from([(Bytes::new(), Ts::ZERO)]),
             garbage: BTreeMap::new(),
         }

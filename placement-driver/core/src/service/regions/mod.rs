@@ -85,6 +85,7 @@ impl RegionService {
             return ctx.parked.park(call, deadline);
         }
         let id = RegionId(region.id);
+        // A deposed leader can still report. It must neither become the known leader nor get an operator's step.
         let stale = ctx
             .reports
             .region(id)

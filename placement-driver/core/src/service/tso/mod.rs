@@ -82,6 +82,7 @@ impl TsoService {
 
     /// Allocates timestamps to as many requests as the bound and the clock allow.
     pub(crate) fn allocate(&mut self, ctx: &mut Context<'_>) {
+        // Without a lease, a successor may already issue higher timestamps.
         if self.queue.is_empty() || !ctx.replica.lease_covers(ctx.now.moment) {
             return;
         }
@@ -109,6 +110,8 @@ impl TsoService {
     /// and the requests return to the front of the queue.
     pub(crate) fn release(&mut self, replica: &Replica, now: Now) {
         let held = std::mem::take(&mut self.held);
+        // The process may have paused since the allocation. A timestamp from before the pause could precede one
+        // that a successor has issued.
         if replica.lease_covers(now.moment) {
             for (request, response) in held {
                 request.call.respond(response);

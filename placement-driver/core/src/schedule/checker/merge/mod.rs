@@ -150,6 +150,7 @@ fn mergeable(
         return None;
     }
     let region = view.region(id)?;
+    // A merge blocks the source's writes, and a lagging replica would prolong that.
     let healthy = region.unhealthy.is_empty() && check(view, id, None) == CheckResult::Healthy;
     let mut stores = region.stores().into_iter();
     let within_limit = stores.all(|store| view.in_flight.merges(store) < MERGES_MAX);
@@ -180,6 +181,7 @@ pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<
              number first"
         ));
     }
+    // Each store merges its own two replicas, so both regions must be on the same stores first.
     let leaving = here.iter().filter(|store| !there.contains(store));
     let coming = there.iter().filter(|store| !here.contains(store));
     let mut steps = Vec::new();
