@@ -33,10 +33,17 @@ pub(super) enum Delay {
 impl fmt::Display for Delay {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotClosed => formatter.write_str("the closed timestamp is not advancing: it needs PD and a quorum"),
-            Self::Fenced => formatter.write_str("a restore or import is replacing the keys: see `yadkv backup status`"),
-            Self::Locked(start_ts) => write!(formatter, "transaction {start_ts} holds a lock: see `yadkv ctl locks`"),
-            Self::TooManyLocks => formatter.write_str("transactions hold more locks than the store can track: see `yadkv ctl locks`"),
+            Self::NotClosed => formatter
+                .write_str("the closed timestamp is not advancing: it needs PD and a quorum"),
+            Self::Fenced => formatter
+                .write_str("a restore or import is replacing the keys: see `yadkv backup status`"),
+            Self::Locked(start_ts) => write!(
+                formatter,
+                "transaction {start_ts} holds a lock: see `yadkv ctl locks`"
+            ),
+            Self::TooManyLocks => formatter.write_str(
+                "transactions hold more locks than the store can track: see `yadkv ctl locks`",
+            ),
         }
     }
 }

@@ -46,9 +46,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(400);
 const PROBE_AFTER: u32 = 60;
 /// The follower wakes if the probe is not answered within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A peer that sent a Raft message this recently, without store heartbeats, runs an older release
-/// that cannot hibernate.
-const LEGACY_PEER_WINDOW: Duration = Duration::from_secs(5);
 
 /// A leader's announcement of hibernation.
 #[derive(Clone, Copy, Debug)]
@@ -227,18 +224,13 @@ impl Hibernation {
 }
 
 /// Hibernates an idle leader and tells its followers, unless one of them lags.
-pub(super) fn announce(
-    core: &mut PeerCore,
-    contacts: &Contacts,
-    now: Moment,
-    effects: &mut Effects,
-) {
+pub(super) fn announce(core: &mut PeerCore, now: Moment, effects: &mut Effects) {
     assert_eq!(
         core.applied.index,
         core.node.last_index(),
         "a leader hibernates only after applying its whole log"
     );
-    let Some(others) = peers_to_hibernate(core, contacts, now) else {
+    let Some(others) = peers_to_hibernate(core, now) else {
         return;
     };
     let messages = others
@@ -269,12 +261,8 @@ fn hibernate_message(core: &PeerCore, to: metapb::Peer, asks: bool) -> Envelope 
     }
 }
 
-/// Returns the other peers on live stores, or `None` if one lags or cannot hibernate.
-fn peers_to_hibernate(
-    core: &PeerCore,
-    contacts: &Contacts,
-    now: Moment,
-) -> Option<Vec<metapb::Peer>> {
+/// Returns the other peers on live stores, or `None` if one lags.
+fn peers_to_hibernate(core: &PeerCore, now: Moment) -> Option<Vec<metapb::Peer>> {
     let own = core.view.peer().id;
     let others = core.view.region().peers.iter();
     let mut peers = Vec::new();
@@ -286,9 +274,7 @@ fn peers_to_hibernate(
                 return None;
             }
             peers.push(*peer);
-        } else if contacts.since_last_message(core, id, now) < LEGACY_PEER_WINDOW
-            || planted::is(Planted::HibernationNeedsAllStores)
-        {
+        } else if planted::is(Planted::HibernationNeedsAllStores) {
             return None;
         }
     }

@@ -65,7 +65,7 @@ impl Peer {
             && self.is_size_current(config)
             && !self.has_fence_changed()
         {
-            hibernate::announce(&mut self.core, &self.contacts, now.moment, effects);
+            hibernate::announce(&mut self.core, now.moment, effects);
         }
         if self.hibernation.has_announcement() {
             let is_idle = self.is_idle();
