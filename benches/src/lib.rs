@@ -102,11 +102,11 @@ mod tests {
 
     #[test]
     fn the_cluster_benchmarks_take_names_and_no_flags() {
-        let cli = parse("cluster idle watch").expect("valid arguments");
+        let cli = parse("cluster fleet locks").expect("valid arguments");
         let Some(Command::Cluster { names }) = cli.command else {
             panic!("expected the cluster command");
         };
-        assert_eq!(names, ["idle", "watch"]);
+        assert_eq!(names, ["fleet", "locks"]);
         assert!(parse("--seconds 1 cluster").is_err());
     }
 

@@ -62,7 +62,7 @@ impl<T: Send + 'static> Clients<T> {
     }
 
     /// Returns each client's number of responses.
-    pub(crate) fn responses(&self) -> Vec<u64> {
+    fn responses(&self) -> Vec<u64> {
         let clients = self.progress.iter();
         clients
             .map(|client| client.responses.load(Ordering::Relaxed))

@@ -3,7 +3,7 @@
 //! Each result is the median of three ratios, each from two runs that are close in time. A case
 //! that several comparisons share runs once per round.
 
-use super::bench::{Run, run_on};
+use super::bench::{self, Run};
 use crate::Measurement;
 use std::collections::BTreeMap;
 
@@ -18,8 +18,6 @@ pub(super) struct Case {
     target: &'static str,
     load: &'static str,
     clients: u32,
-    /// The latency added to every fsync.
-    slower_ms: u32,
     /// The value of `--isolation`, if the case has one.
     isolation: Option<&'static str>,
 }
@@ -39,7 +37,7 @@ impl Case {
             .map(|(name, value)| format!("--{name}={value}"))
             .to_vec();
         flags.extend(self.isolation.map(|level| format!("--isolation={level}")));
-        run_on(self.slower_ms, &flags)
+        bench::run(&flags)
     }
 }
 
@@ -74,17 +72,11 @@ pub(super) const fn case(target: &'static str, load: &'static str, clients: u32)
         target,
         load,
         clients,
-        slower_ms: 0,
         isolation: None,
     }
 }
 
 impl Case {
-    /// Adds fsync latency to this case.
-    pub(super) const fn slower(self, slower_ms: u32) -> Self {
-        Self { slower_ms, ..self }
-    }
-
     pub(super) const fn serializable(self) -> Self {
         Self {
             isolation: Some("serializable"),
@@ -103,14 +95,6 @@ pub(super) const fn comparison(what: Quantity, ours: Case, theirs: Case, goal: f
 }
 
 pub(super) fn compare(comparisons: &[Comparison]) -> Vec<Measurement> {
-    rounds(comparisons, |_| {})
-}
-
-/// Runs the comparisons, and passes the runs of each round to a callback.
-pub(super) fn rounds(
-    comparisons: &[Comparison],
-    mut on_round: impl FnMut(&BTreeMap<Case, Run>),
-) -> Vec<Measurement> {
     let mut ratios = vec![Vec::new(); comparisons.len()];
     for round in 1..=ROUNDS {
         let mut runs: BTreeMap<Case, Run> = BTreeMap::new();
@@ -124,7 +108,6 @@ pub(super) fn rounds(
             );
             ratios.push(ours / theirs);
         }
-        on_round(&runs);
     }
     let results = comparisons.iter().zip(ratios);
     results
@@ -132,7 +115,7 @@ pub(super) fn rounds(
         .collect()
 }
 
-pub(super) fn median(mut of: Vec<f64>) -> f64 {
+fn median(mut of: Vec<f64>) -> f64 {
     of.sort_by(f64::total_cmp);
     of[of.len() / 2]
 }
@@ -143,7 +126,6 @@ impl Comparison {
             target,
             load,
             clients,
-            slower_ms,
             isolation,
         } = self.ours;
         let what = match self.what {
@@ -158,11 +140,7 @@ impl Comparison {
         if self.theirs.clients != clients {
             other += &format!(" with {} clients", self.theirs.clients);
         }
-        let disk = match slower_ms {
-            0 => String::new(),
-            more => format!(", fsync +{more} ms"),
-        };
-        format!("{load}, {clients} clients{disk}, {target}{level} vs {other}: {what}")
+        format!("{load}, {clients} clients, {target}{level} vs {other}: {what}")
     }
 
     fn result(&self, ratios: Vec<f64>) -> Measurement {

@@ -3,7 +3,7 @@
 //! Two clusters take turns, of which one is backed up to a directory.
 
 use crate::Measurement;
-use crate::watch::{self, WRITERS, percentile};
+use crate::puts::{self, percentile};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime::Runtime;
@@ -35,8 +35,8 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let mut results =
         vec![runtime.block_on(incremental(Cluster::start(&[&destination("incremental")])))];
     let clusters = [
-        watch::start_cluster(&[]),
-        watch::start_cluster(&[&destination("continuous")]),
+        puts::start_cluster(&[]),
+        puts::start_cluster(&[&destination("continuous")]),
     ];
     let backed_up = &clusters[1];
     backed_up.run(&[
@@ -99,7 +99,7 @@ async fn lag_s(admin: &AdminClient) -> Option<f64> {
 
 async fn puts_per_second(cluster: &Cluster, is_raw: bool) -> f64 {
     let target: Arc<dyn Target> = if is_raw {
-        watch::target(cluster).await
+        puts::target(cluster).await
     } else {
         let connected =
             Transactions::connect(&cluster.pd(), Vec::new(), None, ReadMode::PerTransaction).await;
@@ -107,7 +107,7 @@ async fn puts_per_second(cluster: &Cluster, is_raw: bool) -> f64 {
     };
     let mut sum = 0.0;
     for _ in 0..RUNS_PER_TURN {
-        sum += watch::put(target.clone(), WRITERS, None).await.ops_per_s;
+        sum += puts::put(target.clone()).await.ops_per_s;
     }
     sum / RUNS_PER_TURN as f64
 }

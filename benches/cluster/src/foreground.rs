@@ -105,11 +105,6 @@ impl Foreground {
         Self { clients }
     }
 
-    /// Returns the number of completed requests.
-    pub(super) fn count(&self) -> u64 {
-        self.clients.responses().iter().sum()
-    }
-
     /// Stops the clients and returns their p99 latency in milliseconds.
     pub(super) fn stop(self, runtime: &Runtime) -> f64 {
         let mut calls: Vec<Duration> = self.clients.stop(runtime).concat();

@@ -1,40 +1,30 @@
 //! `yadkv-bench cluster`: benchmarks whole clusters of real processes, and prints a Markdown table
 //! of the results and their targets.
 //!
-//! `yadkv-bench cluster NAME…` runs only the named benchmarks of [`BENCHMARKS`]. The release builds
-//! of `yadkv` and `slow-disk` must be next to this binary, where `make figures` puts them.
+//! `yadkv-bench cluster NAME…` runs only the named benchmarks of [`BENCHMARKS`]. The release build
+//! of `yadkv` must be next to this binary, where `make figures` puts it.
 //!
 //! A missed target is marked in the table and makes the exit code 1. A correctness violation, such
 //! as a client error, a lost write or a timestamp regression, aborts the run.
 #![allow(clippy::print_stdout)]
 
-mod access;
 mod backup;
 mod balance;
 mod bench;
 mod clients;
 mod comparison;
-mod console;
 mod continuous_backup;
-mod expiry;
 mod fleet;
 mod foreground;
-mod fsync_latency;
-mod gc;
-mod gc_impact;
 mod hibernation;
-mod idle;
-mod import;
 mod locks;
 mod pd_kill;
 mod pd_scale;
+mod puts;
 mod recovery;
 mod rolling;
-mod split_stall;
 mod store_kill;
 mod transactions;
-mod watch;
-mod watch_scale;
 mod writers;
 
 use std::process::ExitCode;
@@ -75,33 +65,22 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 26] = [
-    ("idle", idle::measure),
+const BENCHMARKS: [(&str, Measure); 15] = [
     ("hibernation", hibernation::measure),
     ("balance", balance::measure),
     ("fleet", fleet::measure),
     ("pd-scale", pd_scale::measure),
-    ("console", console::measure),
-    ("split-stall", split_stall::measure),
-    ("expiry", expiry::measure),
     ("store-kill", store_kill::measure),
     ("pd-kill", pd_kill::measure),
     ("rolling-restart", rolling::measure),
     ("rolling-upgrade", rolling::upgrade),
-    ("import", import::measure),
     ("backup", backup::measure),
     ("continuous-backup", continuous_backup::measure),
     ("recovery", recovery::measure),
-    ("watch", watch::measure),
-    ("watch-scale", watch_scale::measure),
-    ("access", access::measure),
-    ("syncs", fsync_latency::measure),
     ("transactions", transactions::measure),
     ("contention", transactions::contention),
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
-    ("gc", gc::measure),
-    ("gc-impact", gc_impact::measure),
 ];
 
 /// Runs the benchmarks with these names, or all of them if there is no name.

@@ -4,8 +4,8 @@
 //! exit cleanly within [`STOP_SECONDS_MAX`]. No write may fail, and every acknowledged write is
 //! read back at the end.
 //!
-//! The upgrade also checks that replicas move between stores of both releases, and that a cluster
-//! without transactions gains them only when all servers are upgraded. Watches must work afterwards.
+//! The upgrade also checks that replicas move between stores of both releases, and that transactions
+//! commit before, between and after the upgrades of the stores and PD. Watches must work afterwards.
 
 use super::writers::Writers;
 use crate::Measurement;
@@ -51,25 +51,19 @@ pub(crate) fn upgrade() -> Vec<Measurement> {
         ..Setup::default()
     });
     cluster.wait_for_leader_balance();
-    let had_transactions = transact(&cluster);
-    // The data balancer would compete with `exchange_replicas` for the new store. Release 0.1 has neither it nor
-    // transactions.
-    if had_transactions {
-        let stopped = cluster.command("ctl config set schedule.balance_data=false");
-        stopped.expect("the setting changes");
-    }
+    assert_transaction_commits(&cluster);
+    // The data balancer would compete with `exchange_replicas` for the new store.
+    let stopped = cluster.command("ctl config set schedule.balance_data=false");
+    stopped.expect("the setting changes");
     let results = restart_all(&mut cluster, "upgraded", |cluster, restarted| {
         if restarted == 1 {
             exchange_replicas(cluster);
         }
         if restarted == NODES {
-            let reason = "the release of PD decides whether transactions are served";
-            assert_eq!(transact(cluster), had_transactions, "{reason}");
+            assert_transaction_commits(cluster);
         }
     });
-    eventually("transactions are served", TIMEOUT, || {
-        transact(&cluster).then_some(())
-    });
+    assert_transaction_commits(&cluster);
     Runtime::new()
         .expect("a runtime")
         .block_on(assert_watches_work(&cluster));
@@ -77,12 +71,10 @@ pub(crate) fn upgrade() -> Vec<Measurement> {
     results
 }
 
-fn transact(cluster: &Cluster) -> bool {
-    let pd = cluster.pd();
-    cluster.succeeds_within(
-        &["txn", "--pd", &pd, "put", "k", "v"],
-        Duration::from_secs(3),
-    )
+fn assert_transaction_commits(cluster: &Cluster) {
+    let put = ["txn", "--pd", &cluster.pd(), "put", "k", "v"];
+    let has_committed = cluster.succeeds_within(&put, Duration::from_secs(3));
+    assert!(has_committed, "a transaction fails during the upgrade");
 }
 
 /// Moves a replica from an old-release store to a new one and makes it the leader, then moves a

@@ -6,7 +6,7 @@
 //! machine is faster than letting followers forward. A scan in etcd counts all keys in its range,
 //! whatever the limit.
 //!
-//! The calls follow the etcd v3.4 API reference for the KV, Watch and Maintenance services.
+//! The calls follow the etcd v3.4 API reference for the KV and Maintenance services.
 
 use super::process::{Process, free_ports};
 use bytes::Bytes;
@@ -14,14 +14,11 @@ use etcd::kv_client::KvClient;
 use etcd::maintenance_client::MaintenanceClient;
 use etcd::request_op::Request as Operation;
 use etcd::response_op::Response as Outcome;
-use etcd::watch_client::WatchClient;
 use etcd::{
     PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, StreamExt};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
@@ -47,7 +44,6 @@ const BATCH_MAX: &str = "4096";
 /// A running cluster and its client.
 pub struct Etcd {
     leader: KvClient<Channel>,
-    leader_port: u16,
     members: Vec<Process>,
     _data: TempDir,
 }
@@ -86,44 +82,14 @@ impl Etcd {
         let mut leader = None;
         for port in client_ports {
             let (client, leads) = connect(*port, deadline).await?;
-            leader = leader.or(leads.then_some((client, *port)));
+            leader = leader.or(leads.then_some(client));
         }
-        let (leader, leader_port) =
-            leader.ok_or_else(|| failed(NAME, "the cluster has no leader: try again"))?;
+        let leader = leader.ok_or_else(|| failed(NAME, "the cluster has no leader: try again"))?;
         Ok(Self {
             leader,
-            leader_port,
             members,
             _data: data,
         })
-    }
-
-    /// Watches a range on a connection of its own. Returns the written values, until the watch fails.
-    pub async fn watch(
-        &self,
-        key: Bytes,
-        range_end: Bytes,
-    ) -> Result<BoxStream<'static, Bytes>, Error> {
-        let client = WatchClient::connect(url(self.leader_port))
-            .await
-            .map_err(|error| failed(NAME, error))?;
-        let request = WatchRequest {
-            create_request: Some(WatchCreateRequest { key, range_end }),
-        };
-        let started = client
-            .max_decoding_message_size(usize::MAX)
-            .watch(stream::iter([request]).chain(stream::pending()))
-            .await;
-        let mut responses = started.map_err(|error| failed(NAME, error))?.into_inner();
-        responses
-            .message()
-            .await
-            .map_err(|error| failed(NAME, error))?;
-        let events =
-            responses.flat_map(|response| stream::iter(response.unwrap_or_default().events));
-        Ok(events
-            .map(|event| event.kv.unwrap_or_default().value)
-            .boxed())
     }
 }
 

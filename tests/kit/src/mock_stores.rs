@@ -1,5 +1,4 @@
-//! Mock stores that make a real PD process manage a very large cluster, for benchmarks of PD and
-//! the console.
+//! Mock stores that make a real PD process manage a very large cluster, for benchmarks of PD.
 //!
 //! The stores register and report splits of the first region. Then each region sends a heartbeat
 //! once a minute on its leader's stream, with the heartbeats spread evenly over the minute.
