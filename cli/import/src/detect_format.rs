@@ -1,6 +1,6 @@
 //! Detects the format of an import file and validates it before anything is written.
 //!
-//! The encoding comes from the byte-order mark, and the line ending from the first line. Then every
+//! The encoding is that of the byte-order mark, or else `--encoding` or UTF-8, and is never guessed. Every
 //! record is parsed. If any field starts with a quote, the file is parsed again with spreadsheet
 //! quoting, and the two results decide:
 //!
@@ -13,15 +13,16 @@
 //! The output of `raw export` is therefore never silently imported as different bytes. For a long
 //! stream, only the buffered beginning is examined.
 
-use super::decode::{Charset, Decoded};
+use super::decode::Charset;
 use super::heading::Heading;
 use super::quoted::{Quoting, content};
 use super::source::Source;
-use super::tsv::{FileFormat, LINE_BYTES_MAX, Record, Records};
+use super::tsv::{FileFormat, Record, Records};
 use crate::Error;
 use crate::text::show;
 use bytes::Bytes;
-use std::io::{BufRead, Read};
+use encoding_rs::Encoding;
+use std::io::BufRead;
 
 /// The user's choices, which replace detection.
 #[derive(Clone, Debug, Default)]
@@ -64,27 +65,25 @@ pub fn find(
 ) -> crate::Result<Detected> {
     let mut reader = source.peek().map_err(Error::reading(name))?;
     let beginning = reader.fill_buf().map_err(Error::reading(name))?;
-    let charset = match &overrides.encoding {
-        Some(encoding) => Charset::named(encoding)?,
-        None if is_unmarked_utf_16(beginning) => {
-            let reason = "the file looks like UTF-16 without a byte-order mark";
-            return Err(Error::Invalid(format!(
-                "{name}: {reason}: try --encoding utf-16le, or save it as UTF-8"
-            )));
-        }
-        None => Charset::from_bom(beginning),
+    let bom = Encoding::for_bom(beginning);
+    let named = overrides
+        .encoding
+        .as_deref()
+        .map(Charset::named)
+        .transpose()?;
+    let charset = match (named, bom) {
+        (Some(Charset::Bytes), _) => Charset::Bytes,
+        (_, Some((encoding, _))) => Charset::Known(encoding),
+        (named, None) => named.unwrap_or(Charset::UTF_8),
     };
-    let has_bom = charset.is_utf_8() && beginning.starts_with(b"\xef\xbb\xbf");
-    let text = Decoded::new(reader, charset).map_err(Error::reading(name))?;
     let plain = FileFormat {
         charset,
-        line_end: line_end(text),
         quoted: false,
         with_ttl,
         skip_lines: overrides.skip_lines,
     };
     let mut seen = TrialParse::through(source, name, plain, check)?;
-    seen.is_sorted &= charset.is_utf_8() && !has_bom && overrides.skip_lines == 0;
+    seen.is_sorted &= charset == Charset::UTF_8 && bom.is_none() && overrides.skip_lines == 0;
     let in_quotes = || {
         TrialParse::through(
             source,
@@ -109,30 +108,6 @@ pub fn find(
         bytes: seen.bytes,
         notes: seen.notes,
     })
-}
-
-/// Recognises Latin text in UTF-16 without a byte-order mark, where every other byte is zero.
-fn is_unmarked_utf_16(beginning: &[u8]) -> bool {
-    let beginning = &beginning[..beginning.len().min(1024)];
-    if Charset::from_bom(beginning) != Charset::from_bom(b"") {
-        return false;
-    }
-    let zeros = |from: usize| {
-        let bytes = beginning.iter().skip(from).step_by(2);
-        bytes.filter(|byte| **byte == 0).count()
-    };
-    let (even, odd) = (zeros(0), zeros(1));
-    even.min(odd) == 0 && even.max(odd) * 4 > beginning.len()
-}
-
-/// Returns the line terminator: a carriage return if the first line ends with one alone, and
-/// otherwise a line feed.
-fn line_end(text: impl BufRead) -> u8 {
-    let mut bytes = text.take(LINE_BYTES_MAX).bytes().map_while(Result::ok);
-    match bytes.find(|byte| matches!(byte, b'\r' | b'\n')) {
-        Some(b'\r') if bytes.next().is_some_and(|next| next != b'\n') => b'\r',
-        _ => b'\n',
-    }
 }
 
 /// The result of parsing the input in one candidate format.
@@ -168,18 +143,18 @@ impl TrialParse {
             is_all_quoted: true,
             is_doubled: false,
             is_ascii: true,
-            is_sorted: form.line_end == b'\n',
+            is_sorted: true,
             notes: Vec::new(),
         };
         let reader = source.peek().map_err(Error::reading(name))?;
-        let mut records = Records::new(reader, name.to_owned(), form)?;
+        let mut records = Records::new(reader, name.to_owned(), form);
         let mut last: Option<Bytes> = None;
         let mut is_ended = true;
         let mut heading = Heading::default();
         loop {
             let next = records.next();
             if !records.lines().is_empty() {
-                is_ended = records.lines().ends_with(&[form.line_end]);
+                is_ended = records.lines().ends_with(b"\n");
                 let line = records.position().line + u64::from(next.is_err());
                 seen.take(records.lines(), line);
             }
@@ -371,22 +346,86 @@ mod tests {
     }
 
     #[test]
-    fn detects_line_endings_and_encoding() {
+    fn an_incomplete_last_line_is_noted_or_refused() {
         let plain = found(b"a\t1\nb\t2\n", None).unwrap();
         assert_eq!(
             (plain.form, plain.bytes, plain.notes.len()),
             (FileFormat::plain(), 8, 0)
         );
-        assert_eq!(found(b"a\t1\rb\t2\r", None).unwrap().form.line_end, b'\r');
-        assert_eq!(
-            found(b"a\t1\r\nb\t2\r\n", None).unwrap().form.line_end,
-            b'\n'
-        );
         assert_eq!(found(b"a\t1", None).unwrap().notes.len(), 1);
         assert_eq!(found(b"", None).unwrap().bytes, 0);
-        let message = found(b"a\0\t\x001\0\n\0", None).unwrap_err().to_string();
-        assert!(message.contains("--encoding utf-16le"), "{message}");
         assert!(found(b"a\t1\nb", None).is_err());
+    }
+
+    fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    /// Validates a file, and returns its records as an export would write them.
+    fn imported(bytes: &[u8], encoding: Option<&str>, skip_lines: u64) -> crate::Result<String> {
+        let overrides = Overrides {
+            encoding: encoding.map(String::from),
+            quotes: None,
+            skip_lines,
+        };
+        let source = Source::stream(std::io::Cursor::new(bytes.to_vec())).unwrap();
+        let form = find(&source, "f", &overrides, false, &|_| Ok(()))?.form;
+        // The small buffer splits characters across reads.
+        let reader = std::io::BufReader::with_capacity(3, bytes);
+        let mut records = Records::new(reader, "f".into(), form);
+        let mut text = String::new();
+        while let Some(record) = records.next()? {
+            text += &(record.line(false) + "\n");
+        }
+        Ok(text)
+    }
+
+    #[test]
+    fn the_byte_order_mark_or_else_the_option_selects_the_encoding() {
+        let text = "é\t€\n";
+        let marked = format!("\u{feff}{text}");
+        for (bytes, encoding) in [
+            (text.into(), None),
+            (marked.clone().into(), None),
+            (marked.clone().into(), Some("windows-1252")),
+            (utf_16(&marked, u16::to_le_bytes), None),
+            (utf_16(&marked, u16::to_be_bytes), None),
+            (utf_16(text, u16::to_le_bytes), Some("utf-16le")),
+            (b"\xe9\t\x80\n".into(), Some("windows-1252")),
+        ] {
+            assert_eq!(imported(&bytes, encoding, 0).unwrap(), text, "{bytes:?}");
+        }
+        assert!(imported(text.as_bytes(), Some("latin-99"), 0).is_err());
+    }
+
+    #[test]
+    fn a_file_that_is_not_lines_of_text_is_refused_with_the_cause() {
+        for (bytes, cause) in [
+            (
+                utf_16("a\t1\nb\t2\n", u16::to_le_bytes),
+                "--encoding utf-16le",
+            ),
+            (utf_16("a\t1\nb\t2\n", u16::to_be_bytes), "utf-16be"),
+            (utf_16("é\t1\n", u16::to_le_bytes), "utf-16le"),
+            (b"a\t1\rb\t2\r".into(), "end lines with LF or CRLF"),
+            (b"a\t\"1\"\rb\t2\r".into(), "end lines with LF or CRLF"),
+            (b"\xff\xfea\0b".into(), "character 2 is not valid UTF-16LE"),
+        ] {
+            for skip_lines in [0, 1] {
+                let message = imported(&bytes, None, skip_lines).unwrap_err().to_string();
+                assert!(message.contains(cause), "{message}");
+                assert!(!message.contains("--skip-lines"), "{message}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_character_may_cross_the_end_of_the_head_but_not_be_malformed() {
+        // The head of 16 MiB ends after the first byte of an é.
+        let text = format!("k\t{}\n", "é".repeat(500)).repeat(17_000);
+        assert!(!text.is_char_boundary(16 << 20));
+        assert!(found(text.as_bytes(), None).is_ok());
+        assert!(found(&[b"k\t\xff\xff\n", text.as_bytes()].concat(), None).is_err());
     }
 
     #[test]

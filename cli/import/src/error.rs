@@ -9,6 +9,9 @@ pub enum Error {
     /// The file could not be opened or read.
     #[error("{name}: {reason}")]
     Read { name: String, reason: io::Error },
+    /// The file is not lines of text in the chosen encoding.
+    #[error("{0}")]
+    NotText(String),
     /// The user must correct the file or name its format.
     #[error("{0}")]
     Invalid(String),

@@ -1,7 +1,7 @@
 //! The file format of `import` and `export`, and the detection of the variants that other programs write.
 //!
-//! An import opens a [`source::Source`], lets [`detect_format`] validate it and choose its encoding,
-//! line ending and quoting, and then reads its [`tsv::Records`]. This crate only reads and formats
+//! An import opens a [`source::Source`], lets [`detect_format`] validate it and choose its
+//! quoting, and then reads its [`tsv::Records`]. This crate only reads and formats
 //! text. The commands write the records to a cluster.
 
 mod decode;

@@ -87,7 +87,7 @@ impl Quoted {
             (ReadRecordResult::InputEmpty, _) => Ok(false),
             (ReadRecordResult::Record | ReadRecordResult::End, b"" | b"\n") => Ok(true),
             (ReadRecordResult::Record | ReadRecordResult::End, _) => {
-                Err("found a carriage return outside quotes".into())
+                Err("found a carriage return outside quotes: end lines with LF or CRLF".into())
             }
             _ => Err(format!("found more than {COLUMNS_MAX} fields")),
         }

@@ -3,21 +3,23 @@
 //! that it never expires.
 //!
 //! The reader transcodes a line, splits it into two fields, removes spreadsheet quotes if the
-//! format has them, and unescapes the fields. Unescaped bytes other than line terminators are taken
-//! literally. A record is limited to [`LINE_BYTES_MAX`], and every error carries its line number.
+//! format has them, and unescapes the fields. Lines end with LF or CRLF. Other unescaped bytes are taken
+//! literally, except that text must not contain NUL. A record is limited to [`LINE_BYTES_MAX`], and
+//! every error carries its line number.
 //!
 //! A [`Position`] always lies between two records. Its checksum covers the decoded text before it,
 //! which for plain UTF-8 is the file's own bytes.
 
-use super::decode::{Charset, Decoded};
+use super::decode::Charset;
 use super::quoted::{Quoted, Quoting, content};
 use crate::Error;
 use crate::text::{self, show};
 use bytes::Bytes;
-use std::io::{BufRead, Read};
+use encoding_rs_rw::MalformedError;
+use std::io::{self, BufRead, Read};
 
 /// Large enough for any key and value that a store accepts, with every byte escaped.
-pub(super) const LINE_BYTES_MAX: u64 = 64 << 20;
+const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// Represents the empty key, which would otherwise look like a missing field. It cannot collide
 /// with another key, because `\e` is not a valid escape.
@@ -48,8 +50,6 @@ pub fn line(key: &[u8], value: &[u8]) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileFormat {
     pub charset: Charset,
-    /// The last byte of a line: a line feed, or a carriage return.
-    pub line_end: u8,
     /// True if quotes around fields are spreadsheet quoting instead of data.
     pub quoted: bool,
     pub with_ttl: bool,
@@ -61,8 +61,7 @@ impl FileFormat {
     /// Returns the format that `raw export` writes.
     pub fn plain() -> Self {
         Self {
-            charset: Charset::from_bom(b""),
-            line_end: b'\n',
+            charset: Charset::UTF_8,
             quoted: false,
             with_ttl: false,
             skip_lines: 0,
@@ -120,8 +119,8 @@ impl Record {
 }
 
 /// A reader of TSV records.
-pub struct Records<R> {
-    reader: Decoded<R>,
+pub struct Records<'a> {
+    reader: Box<dyn BufRead + 'a>,
     name: String,
     form: FileFormat,
     /// The lines of the last record, with their terminators.
@@ -132,18 +131,18 @@ pub struct Records<R> {
     columns: Option<usize>,
 }
 
-impl<R: BufRead> Records<R> {
+impl<'a> Records<'a> {
     /// Reads from the start of `reader`. `name` identifies the input in errors.
-    pub fn new(reader: R, name: String, form: FileFormat) -> crate::Result<Self> {
-        Ok(Self {
-            reader: Decoded::new(reader, form.charset).map_err(Error::reading(&name))?,
+    pub fn new(reader: impl BufRead + 'a, name: String, form: FileFormat) -> Self {
+        Self {
+            reader: form.charset.decode(reader),
             name,
             form,
             lines: Vec::new(),
             position: Position::default(),
             quoted: Quoted::default(),
             columns: None,
-        })
+        }
     }
 
     /// Returns the position after the last record read.
@@ -161,7 +160,7 @@ impl<R: BufRead> Records<R> {
     }
 
     pub fn is_at_end(&mut self) -> bool {
-        self.reader.fill_buf().map_or(true, <[u8]>::is_empty)
+        self.reader.fill_buf().is_ok_and(<[u8]>::is_empty)
     }
 
     /// Skips to `offset` without parsing, and sets the line number to `line`.
@@ -185,10 +184,7 @@ impl<R: BufRead> Records<R> {
     #[allow(clippy::should_implement_trait)]
     pub fn next(&mut self) -> crate::Result<Option<Record>> {
         loop {
-            let (count, record) = self.read().map_err(|reason| {
-                let (name, number) = (&self.name, self.position.line + 1);
-                Error::Invalid(format!("{name}, line {number}: {reason}"))
-            })?;
+            let (count, record) = self.read()?;
             self.position.add(&self.lines);
             self.position.line += count;
             if record.is_some() || count == 0 {
@@ -198,56 +194,92 @@ impl<R: BufRead> Records<R> {
     }
 
     /// Reads one record, or a blank or skipped line. The first result is the number of lines consumed.
-    fn read(&mut self) -> Result<(u64, Option<Record>), String> {
+    fn read(&mut self) -> crate::Result<(u64, Option<Record>)> {
         self.lines.clear();
         self.quoted.clear();
+        let is_skipped = self.position.line < self.form.skip_lines;
         let mut count = 0;
         loop {
             let begin = self.lines.len();
-            let mut limited = (&mut self.reader).take(LINE_BYTES_MAX - begin as u64);
-            let read = limited.read_until(self.form.line_end, &mut self.lines);
-            let line = &self.lines[begin..];
-            match read.map_err(|error| error.to_string())? {
+            let read = self.read_line(is_skipped);
+            match read.map_err(|reason| Error::NotText(self.locate(&reason)))? {
                 0 if count == 0 => return Ok((0, None)),
-                0 => return Err("unterminated quote".into()),
+                0 => return Err(Error::Invalid(self.locate("unterminated quote"))),
                 _ => count += 1,
             }
-            if self.lines.len() as u64 >= LINE_BYTES_MAX {
-                return Err(format!("longer than {} MiB", LINE_BYTES_MAX >> 20));
-            }
-            let is_skipped = self.position.line < self.form.skip_lines;
-            if begin == 0 && (is_skipped || content(line).iter().all(|byte| *byte == b' ')) {
+            let is_blank = content(&self.lines).iter().all(|byte| *byte == b' ');
+            if begin == 0 && (is_skipped || is_blank) {
                 return Ok((count, None));
             }
-            // The last line may lack a terminator.
-            let is_complete = !self.form.quoted
-                || self.quoted.take(line)?
-                || !line.ends_with(&[self.form.line_end]) && self.quoted.take(b"\n")?;
-            if is_complete {
-                return Ok((count, self.record()?));
-            }
+            let record = match self.completes_record(begin) {
+                Ok(false) => continue,
+                Ok(true) => self.record(),
+                Err(reason) => Err(reason),
+            };
+            let record = record.map_err(|reason| Error::Invalid(self.locate(&reason)))?;
+            return Ok((count, record));
         }
+    }
+
+    /// Adds the file's name and the current record's first line to a message.
+    fn locate(&self, reason: &str) -> String {
+        format!("{}, line {}: {reason}", self.name, self.position.line + 1)
+    }
+
+    /// Appends one line to `lines`, and returns its length.
+    fn read_line(&mut self, is_skipped: bool) -> Result<usize, String> {
+        let begin = self.lines.len();
+        let mut limited = (&mut self.reader).take(LINE_BYTES_MAX - begin as u64);
+        let read = limited.read_until(b'\n', &mut self.lines);
+        let line = &self.lines[begin..];
+        // UTF-16 often passes for UTF-8, but each of its tabs and line ends contains a zero byte.
+        if self.form.charset != Charset::Bytes && line.contains(&0) {
+            return Err(
+                "found a NUL character: for UTF-16 without a byte-order mark, pass --encoding utf-16le or \
+                 utf-16be; otherwise escape it as \\x00 (--encoding bytes stores the data unchanged)"
+                    .into(),
+            );
+        }
+        // A file whose lines end with a lone CR is a single line, which must not be skipped as a title.
+        if (is_skipped || !self.form.quoted) && content(line).contains(&b'\r') {
+            return Err(
+                "found a stray carriage return: end lines with LF or CRLF, and escape a line break in a \
+                 value as \\r or \\n"
+                    .into(),
+            );
+        }
+        let length = read.map_err(|error| self.describe_failure(&error))?;
+        if self.lines.len() as u64 >= LINE_BYTES_MAX {
+            return Err(format!("longer than {} MiB", LINE_BYTES_MAX >> 20));
+        }
+        Ok(length)
+    }
+
+    fn describe_failure(&self, error: &io::Error) -> String {
+        if MalformedError::wrapped_in(error).is_none() {
+            return error.to_string();
+        }
+        format!(
+            "character {} is not valid {}: specify the file's encoding (--encoding windows-1252, utf-16le, …), \
+             or escape the byte as \\xNN (--encoding bytes stores the data unchanged)",
+            String::from_utf8_lossy(&self.lines).chars().count() + 1,
+            self.form.charset
+        )
+    }
+
+    /// Returns whether the line from `begin` on ends a record, which it does unless a quote is open.
+    fn completes_record(&mut self, begin: usize) -> Result<bool, String> {
+        let line = &self.lines[begin..];
+        // The last line may lack a terminator.
+        Ok(!self.form.quoted
+            || self.quoted.take(line)?
+            || !line.ends_with(b"\n") && self.quoted.take(b"\n")?)
     }
 
     fn record(&mut self) -> Result<Option<Record>, String> {
         let line = content(&self.lines);
-        if self.form.charset.is_utf_8()
-            && let Err(error) = std::str::from_utf8(line)
-        {
-            let byte = line[error.valid_up_to()];
-            return Err(format!(
-                "byte {} is {byte:#04x}, which is not valid UTF-8: specify the file's encoding (--encoding \
-                 windows-1252, …), or escape the byte as \\x{byte:02x} (--encoding bytes stores the data unchanged)",
-                error.valid_up_to() + 1
-            ));
-        }
         let fields = if self.form.quoted {
             self.quoted.fields(&self.lines)?
-        } else if line.contains(&b'\r') || line.contains(&b'\n') {
-            let reason = "found a stray carriage return or mixed line endings";
-            return Err(format!(
-                "{reason}: escape a line break in a value as \\r or \\n"
-            ));
         } else {
             line.split(|byte| *byte == b'\t').collect()
         };
@@ -319,8 +351,8 @@ mod tests {
     use super::*;
     use crate::text::escape;
 
-    fn records(text: &[u8], form: FileFormat) -> Records<&[u8]> {
-        Records::new(text, "f.tsv".into(), form).unwrap()
+    fn records(text: &[u8], form: FileFormat) -> Records<'_> {
+        Records::new(text, "f.tsv".into(), form)
     }
 
     fn read_as(text: &[u8], form: FileFormat) -> crate::Result<Vec<Record>> {
@@ -432,11 +464,6 @@ mod tests {
                 "{text:?}"
             );
         }
-        let form = FileFormat {
-            line_end: b'\r',
-            ..FileFormat::plain()
-        };
-        assert_eq!(read_as(b"a\t1\r\rb\t\r", form).unwrap(), expected);
     }
 
     #[test]
@@ -450,7 +477,7 @@ mod tests {
             (b"a\tb\rc\n", "carriage return"),
             (b"a\tb\\q\n", "byte 2 of the value"),
             (b"a\\x4\tb\n", "byte 2 of the key"),
-            (b"a\tcaf\xe9\n", "byte 6 is 0xe9, which is not valid UTF-8"),
+            (b"a\tcaf\xe9\n", "character 6 is not valid UTF-8"),
         ] {
             let text = [b"good\tone\n", line].concat();
             let message = read(&text).unwrap_err().to_string();

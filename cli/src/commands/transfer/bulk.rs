@@ -4,7 +4,6 @@ use super::{KeyKind, Keys};
 use crate::commands::job;
 use crate::error::{CliResult, Context};
 use indicatif::ProgressBar;
-use std::io::BufRead;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_backup::job::Input;
@@ -23,9 +22,9 @@ const FILE_BYTES: u64 = 2 << 20;
 /// The number of records between updates of the progress bar.
 const BAR_RECORDS: u64 = 1000;
 
-pub(super) async fn run<R: BufRead>(
+pub(super) async fn run(
     keys: &Keys,
-    mut records: Records<R>,
+    mut records: Records<'_>,
     name: &str,
     replace: bool,
     check: Check<'_>,

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use std::collections::{HashSet, VecDeque};
 use std::ffi::OsString;
 use std::fs;
-use std::io::{BufRead, ErrorKind, Write};
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -64,7 +64,7 @@ pub(super) async fn run(
         Some(checkpoint) => {
             let open = || -> CliResult<_> {
                 let reader = source.peek().context(&name)?;
-                Ok(Records::new(reader, name.clone(), form)?)
+                Ok(Records::new(reader, name.clone(), form))
             };
             let mut records = open()?;
             if checkpoint.resume(&mut records)? {
@@ -73,7 +73,7 @@ pub(super) async fn run(
                 open()?
             }
         }
-        None => Records::new(source.read().context(&name)?, name.clone(), form)?,
+        None => Records::new(source.read().context(&name)?, name.clone(), form),
     };
     // A file in a read-only directory can still be imported, but must not fail halfway for its checkpoint.
     let checkpoint = checkpoint.filter(|checkpoint| match checkpoint.write(records.position()) {
@@ -113,9 +113,9 @@ struct Batch {
     end: Position,
 }
 
-struct Import<R> {
+struct Import<'a> {
     target: Keys,
-    records: Records<R>,
+    records: Records<'a>,
     checkpoint: Option<Checkpoint>,
     bar: ProgressBar,
     in_flight: VecDeque<Batch>,
@@ -132,10 +132,10 @@ struct Import<R> {
     checkpointed_at: Instant,
 }
 
-impl<R: BufRead> Import<R> {
+impl<'a> Import<'a> {
     fn new(
         target: Keys,
-        records: Records<R>,
+        records: Records<'a>,
         checkpoint: Option<Checkpoint>,
         bar: ProgressBar,
     ) -> Self {
@@ -295,7 +295,7 @@ impl Checkpoint {
 
     /// Skips the records that are already imported. Returns false if the import must restart from
     /// the beginning.
-    fn resume<R: BufRead>(&self, records: &mut Records<R>) -> CliResult<bool> {
+    fn resume(&self, records: &mut Records<'_>) -> CliResult<bool> {
         let name = self.path.display().to_string();
         let text = match fs::read_to_string(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(true),
@@ -375,8 +375,8 @@ mod tests {
 
     const TEXT: &[u8] = b"a\t1\nb\t2\nc\t3\n";
 
-    fn records(text: &'static [u8]) -> Records<&'static [u8]> {
-        Records::new(text, "f".into(), FileFormat::plain()).unwrap()
+    fn records(text: &'static [u8]) -> Records<'static> {
+        Records::new(text, "f".into(), FileFormat::plain())
     }
 
     #[test]

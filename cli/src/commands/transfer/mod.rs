@@ -119,7 +119,7 @@ pub(super) async fn import(keys: Keys, args: ImportArgs) -> CliResult {
         bar.set_length(bytes);
     }
     if args.bulk {
-        let records = Records::new(source.read().context(&name)?, name.clone(), form)?;
+        let records = Records::new(source.read().context(&name)?, name.clone(), form);
         return bulk::run(&keys, records, &name, args.replace, &check, bar).await;
     }
     import::run(keys, (&args.file, name), source, form, bar).await

@@ -90,7 +90,7 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
         with_ttl: true,
         ..FileFormat::plain()
     };
-    let mut records = Records::new(BufReader::new(file), name.to_string(), any_export)?;
+    let mut records = Records::new(BufReader::new(file), name.to_string(), any_export);
     for _ in 0..SAMPLE_RECORDS {
         match records.next() {
             Ok(Some(_)) => {}
@@ -176,7 +176,7 @@ impl Partial {
                 with_ttl,
                 ..FileFormat::plain()
             },
-        )?;
+        );
         let (mut count, mut end, mut last) = (0, 0, None);
         while let Ok(Some(record)) = records.next() {
             let written = record.line(with_ttl) + "\n";
@@ -187,6 +187,7 @@ impl Partial {
             last = Some(record.key);
             count += 1;
         }
+        drop(records);
         self.file.set_len(end).context(&name)?;
         self.file.seek(SeekFrom::End(0)).context(&name)?;
         if count > 0 {
