@@ -2,6 +2,9 @@
 
 use crate::error::CliResult;
 use crate::output::print_line;
+use bytesize::ByteSize;
+use comfy_table::Table;
+use comfy_table::presets::NOTHING;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::fmt::Display;
@@ -85,21 +88,12 @@ pub(crate) fn optional(value: Option<impl Display>) -> String {
 
 /// Aligns rows under their column headers, without trailing spaces.
 pub(crate) fn columns(names: &[&str], rows: &[Vec<String>]) -> Vec<String> {
-    let own = names.iter().map(ToString::to_string).collect();
-    let all: Vec<&Vec<String>> = std::iter::once(&own).chain(rows).collect();
-    let width = |column: usize| {
-        let cells = all.iter().filter_map(|row| row.get(column));
-        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..names.len()).map(width).collect();
-    let show = |row: &&Vec<String>| {
-        let cells = row.iter().zip(&widths);
-        let cells: Vec<String> = cells
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect();
-        cells.join("  ").trim_end().to_owned()
-    };
-    all.iter().map(show).collect()
+    let mut table = Table::new();
+    table.load_style(NOTHING).set_header(names).add_rows(rows);
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.lines().map(|line| line.trim_end().into()).collect()
 }
 
 /// Formats a value and truncates it to 40 characters.
@@ -114,7 +108,7 @@ pub(crate) fn truncated(value: &str) -> String {
 
 /// Formats a byte count, such as `1.5 GiB`.
 pub(crate) fn bytes(bytes: impl Into<Option<u64>>) -> String {
-    optional(bytes.into().map(units::bytes))
+    optional(bytes.into().map(ByteSize))
 }
 
 /// Formats a number of seconds, such as `3 h 5 min`.
@@ -157,7 +151,7 @@ mod tests {
             (Some(1023), "1023 B"),
             (Some(1536), "1.5 KiB"),
             (Some(1u64 << 40), "1.0 TiB"),
-            (Some(u64::MAX), "16384.0 PiB"),
+            (Some(u64::MAX), "16.0 EiB"),
             (None, "-"),
         ] {
             assert_eq!(bytes(value), shown);
@@ -198,5 +192,7 @@ mod tests {
         ];
         let lines = columns(&["ID", "STATE"], &rows);
         assert_eq!(lines, ["ID   STATE", "1    Üp", "100"]);
+        let wide = [vec!["東京".to_owned(), "up".into()]];
+        assert_eq!(columns(&["", ""], &wide), ["", "東京  up"]);
     }
 }

@@ -1,19 +1,4 @@
-//! The text forms of the API's sizes and durations, which the command line's tables and the doctor's findings share.
-
-/// Formats a byte count, such as `1.5 KiB`.
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut size = bytes as f64;
-    let mut shown = format!("{bytes} B");
-    for unit in UNITS {
-        if size < 1024.0 {
-            break;
-        }
-        size /= 1024.0;
-        shown = format!("{size:.1} {unit}");
-    }
-    shown
-}
+//! The text form of the API's durations, which the command line's tables and the doctor's findings share.
 
 /// Formats a number of seconds, such as `3 h 5 min`.
 pub fn duration(seconds: f64) -> String {

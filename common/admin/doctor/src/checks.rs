@@ -4,13 +4,14 @@ use crate::facts::{ClusterFacts, Facts, FailedRequest, ServerFacts};
 use crate::finding::{Finding, Level, Report};
 use crate::health::{HealthChecker, RegionProblem};
 use crate::{certificates, fronts, problems};
+use bytesize::ByteSize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_admin_api::backup::BackupStatus;
 use yadkv_admin_api::gc::{Gc, HeldBy};
 use yadkv_admin_api::server::System;
 use yadkv_admin_api::store::{Store, StoreState};
-use yadkv_admin_api::units::{bytes, duration};
+use yadkv_admin_api::units::duration;
 
 /// The clock error from which raw TTLs visibly expire early or late.
 const SKEW_MS_MAX: i64 = 500;
@@ -208,7 +209,7 @@ fn disks(facts: &Facts, report: &mut Report) -> String {
         );
         let message = format!(
             "the disk of {name} is {used} % full, with {} free",
-            bytes(available)
+            ByteSize(available)
         );
         if one.problems.is_disk_stalled {
             report.error(format!("the disk of {name} is stalled"), STALLED);
@@ -298,7 +299,7 @@ fn limits(facts: &Facts, report: &mut Report) -> String {
         let setting = system.memory_setting;
         let memory = system.memory_bytes;
         if setting > memory / 4 * 3 {
-            report.warn(format!("{name} is set to use {} of its {} of memory", bytes(setting), bytes(memory)), "Lower store.memory or pd.memory to half, because requests and compactions come on top.");
+            report.warn(format!("{name} is set to use {} of its {} of memory", ByteSize(setting), ByteSize(memory)), "Lower store.memory or pd.memory to half, because requests and compactions come on top.");
         }
     }
     "the limits on open files and memory are sufficient".into()
