@@ -46,6 +46,8 @@ mod testing;
 mod tso;
 mod txn;
 pub mod watch;
+#[doc(hidden)]
+pub mod wrapper;
 
 pub use admin::{AdminClient, Members};
 pub use client::Client;

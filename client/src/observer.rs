@@ -4,6 +4,7 @@
 //! without one has no overhead. The `metrics` feature provides an observer for Prometheus.
 
 use crate::runtime::{CallError, Runtime};
+use crate::wrapper::Wrapper;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::fmt::Debug;
@@ -89,24 +90,12 @@ impl Observed {
     }
 }
 
-impl Runtime for Observed {
-    fn now(&self) -> Moment {
-        self.runtime.now()
+impl Wrapper for Observed {
+    fn inner(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.runtime.sleep(duration)
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task);
-    }
-
-    fn random(&self) -> u64 {
-        self.runtime.random()
-    }
-
-    fn pd(
+    fn call_pd(
         &self,
         address: &str,
         request: PdRequest,
@@ -116,7 +105,7 @@ impl Runtime for Observed {
         self.watch(name, self.runtime.pd(address, request, timeout), |_| None)
     }
 
-    fn store(
+    fn call_store(
         &self,
         address: &str,
         request: StoreRequest,

@@ -9,11 +9,11 @@ use yadkv_backup::JobLimits;
 use yadkv_backup::job::{self, Claim, Input, Source};
 use yadkv_client::grpc::{GrpcRuntime, Tls};
 use yadkv_client::runtime::{CallError, Runtime};
+use yadkv_client::wrapper::Wrapper;
 use yadkv_client::{Client, Options};
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Job, JobSpec, JobState, LoadSpec};
-use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{FenceAction, FenceRequest};
 use yadkv_test_kit::Cluster;
 use yadkv_test_kit::backup::*;
@@ -111,24 +111,12 @@ async fn migrate(source: &Client, target: &Client, txn: bool, is_final: bool) ->
     job::run(&claim, &input).await.unwrap()
 }
 
-impl Runtime for Recorder {
-    fn now(&self) -> Moment {
-        self.runtime.now()
+impl Wrapper for Recorder {
+    fn inner(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.runtime.sleep(duration)
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task);
-    }
-
-    fn random(&self) -> u64 {
-        self.runtime.random()
-    }
-
-    fn pd(
+    fn call_pd(
         &self,
         address: &str,
         request: PdRequest,
@@ -138,7 +126,7 @@ impl Runtime for Recorder {
         self.runtime.pd(address, request, timeout)
     }
 
-    fn store(
+    fn call_store(
         &self,
         address: &str,
         request: StoreRequest,

@@ -7,41 +7,20 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::{CallError, Runtime};
-use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
-use yadkv_proto::time::Moment;
+use yadkv_client::wrapper::Wrapper;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 
 /// The longest delay of a copy.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Stragglers(pub(super) Arc<SimulatedRuntime>);
 
-impl Runtime for Stragglers {
-    fn now(&self) -> Moment {
-        self.0.now()
+impl Wrapper for Stragglers {
+    fn inner(&self) -> &dyn Runtime {
+        &*self.0
     }
 
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.0.sleep(duration)
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.0.spawn(task);
-    }
-
-    fn random(&self) -> u64 {
-        self.0.random()
-    }
-
-    fn pd(
-        &self,
-        address: &str,
-        request: PdRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        self.0.pd(address, request, timeout)
-    }
-
-    fn store(
+    fn call_store(
         &self,
         address: &str,
         request: StoreRequest,

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_access::{Tenant, pd};
 use yadkv_client::runtime::{CallError, Runtime};
+use yadkv_client::wrapper::Wrapper;
 use yadkv_client::{Api, Client, Options};
-use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
-use yadkv_proto::time::Moment;
+use yadkv_proto::api::{PdRequest, PdResponse};
 
 #[derive(Clone)]
 pub(super) struct Gate {
@@ -70,24 +70,12 @@ impl Gate {
     }
 }
 
-impl Runtime for Gate {
-    fn now(&self) -> Moment {
-        self.runtime.now()
+impl Wrapper for Gate {
+    fn inner(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.runtime.sleep(duration)
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task);
-    }
-
-    fn random(&self) -> u64 {
-        self.runtime.random()
-    }
-
-    fn pd(
+    fn call_pd(
         &self,
         address: &str,
         mut request: PdRequest,
@@ -113,14 +101,5 @@ impl Runtime for Gate {
             Ok(response)
         }
         .boxed()
-    }
-
-    fn store(
-        &self,
-        address: &str,
-        request: StoreRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        self.runtime.store(address, request, timeout)
     }
 }

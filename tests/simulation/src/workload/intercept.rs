@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::TransactionClient;
 use yadkv_client::runtime::{CallError, Runtime};
-use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
-use yadkv_proto::time::Moment;
+use yadkv_client::wrapper::Wrapper;
+use yadkv_proto::api::{StoreRequest, StoreResponse};
 
 pub(crate) type Answer = Result<StoreResponse, CallError>;
 type Hook = Arc<dyn Fn(StoreCall) -> BoxFuture<'static, Answer> + Send + Sync>;
@@ -56,33 +56,12 @@ struct Intercepted {
     hook: Hook,
 }
 
-impl Runtime for Intercepted {
-    fn now(&self) -> Moment {
-        self.runtime.now()
+impl Wrapper for Intercepted {
+    fn inner(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.runtime.sleep(duration)
-    }
-
-    fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.runtime.spawn(task);
-    }
-
-    fn random(&self) -> u64 {
-        self.runtime.random()
-    }
-
-    fn pd(
-        &self,
-        address: &str,
-        request: PdRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        self.runtime.pd(address, request, timeout)
-    }
-
-    fn store(
+    fn call_store(
         &self,
         address: &str,
         request: StoreRequest,

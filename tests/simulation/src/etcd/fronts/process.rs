@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
-use yadkv_client::runtime::{CallError, Runtime};
-use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
-use yadkv_proto::time::Moment;
+use yadkv_client::runtime::Runtime;
+use yadkv_client::wrapper::Wrapper;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Status {
@@ -89,16 +88,12 @@ impl Process {
     }
 }
 
-impl Runtime for Process {
-    fn now(&self) -> Moment {
-        self.runtime.now()
+impl Wrapper for Process {
+    fn inner(&self) -> &dyn Runtime {
+        &*self.runtime
     }
 
-    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        self.runtime.sleep(duration)
-    }
-
-    fn spawn(&self, mut task: BoxFuture<'static, ()>) {
+    fn spawn_task(&self, mut task: BoxFuture<'static, ()>) {
         let life = self.life.clone();
         let id = {
             let mut life = life.lock();
@@ -121,27 +116,5 @@ impl Runtime for Process {
             }
             polled
         })));
-    }
-
-    fn random(&self) -> u64 {
-        self.runtime.random()
-    }
-
-    fn pd(
-        &self,
-        address: &str,
-        request: PdRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        self.runtime.pd(address, request, timeout)
-    }
-
-    fn store(
-        &self,
-        address: &str,
-        request: StoreRequest,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        self.runtime.store(address, request, timeout)
     }
 }
