@@ -1,17 +1,17 @@
 //! Invalid input gets a clear error and loses no data: wrong directories, ports, keys and values,
 //! and garbage on every port.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::Request;
 use tonic::transport::Endpoint;
-use tonic::{Request, Status};
 use yadkv_client::{Client, Error, Options};
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::yadkvpb::{Envelope, Frame, RaftMessage};
+use yadkv_test_kit::codec::Verbatim;
 use yadkv_test_kit::http::page;
 use yadkv_test_kit::{Cluster, eventually, free_addresses};
 
@@ -228,7 +228,7 @@ async fn call_with_garbage(address: &str, path: &'static str) {
         grpc.ready().await.unwrap();
         let request = Request::new(tokio_stream::iter([Bytes::copy_from_slice(garbage)]));
         let uri = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-        if let Ok(response) = grpc.streaming(request, uri, Raw).await {
+        if let Ok(response) = grpc.streaming(request, uri, Verbatim).await {
             match response.into_inner().message().await {
                 Ok(Some(_)) => panic!("{path} answers garbage"),
                 Ok(None) => assert!(!path.starts_with("/tikvpb"), "{path} gives no reason"),
@@ -305,42 +305,4 @@ fn send_as_peer(address: &str, bytes: &[u8], answer_bytes: Option<u64>) -> Vec<u
     let mut read = stream.take(answer_bytes.unwrap_or(u64::MAX));
     read.read_to_end(&mut received).unwrap();
     received
-}
-
-/// A codec that passes bytes through unchanged.
-#[derive(Clone, Copy, Default)]
-struct Raw;
-
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(item);
-        Ok(())
-    }
-}
-
-impl Decoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }

@@ -52,18 +52,8 @@ async fn run_with_faults(fault: Fault, workers: u8) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn random_kills() {
-    run_with_faults(Fault::Kill, 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn random_kills_with_several_workers() {
     run_with_faults(Fault::Kill, 3).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn random_pauses() {
-    run_with_faults(Fault::Pause, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

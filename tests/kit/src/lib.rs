@@ -6,7 +6,7 @@
 //! | workloads | [`workers`], [`load`], [`recorder`], [`bank`], [`hot_region`], [`demo`], [`watch`] |
 //! | faults | [`random_faults`], [`network`], [`clocks`], [`disk`], [`stall`], [`repair`], [`doctor`] |
 //! | administration | [`regions`], [`scatter`], [`backup`] |
-//! | utilities | [`poll`], [`random`], [`http`], [`tools`], [`program`], [`process`] |
+//! | utilities | [`poll`], [`random`], [`http`], [`codec`], [`tools`], [`program`], [`process`] |
 
 pub mod access;
 mod addresses;
@@ -17,6 +17,7 @@ pub mod browser;
 pub mod certificates;
 pub mod clocks;
 mod cluster;
+pub mod codec;
 pub mod demo;
 pub mod disk;
 pub mod doctor;

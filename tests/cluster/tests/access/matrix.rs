@@ -4,16 +4,15 @@
 //! test until its row has been reviewed. `UPDATE_GOLDENFILES=1` rewrites the file. No request has an effect,
 //! because none names the cluster, a region or a valid argument.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use tokio::io::AsyncReadExt;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request};
 use yadkv_proto::access::REFUSED;
 use yadkv_proto::backuppb::{Job, JobSpec, Row, Space};
 use yadkv_proto::kvrpcpb::{self as kv, ApiVersion, Context, KvPair};
@@ -22,6 +21,7 @@ use yadkv_proto::yadkvpb::{DataKind, Fence, FenceRequest, IngestRequest, SaveJob
 use yadkv_proto::{pdpb, watchpb};
 use yadkv_test_kit::access::{Secured, http};
 use yadkv_test_kit::certificates::NODE;
+use yadkv_test_kit::codec::Verbatim;
 use yadkv_test_kit::repository;
 
 const HEADER: &str = "\
@@ -55,43 +55,6 @@ const ROUTE_SOURCES: [&str; 6] = [
     "placement-driver/server/src",
     "storage-node/server/src",
 ];
-
-/// Passes messages through as bytes.
-struct Verbatim;
-
-impl Codec for Verbatim {
-    type Encode = Vec<u8>;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Verbatim {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&item);
-        Ok(())
-    }
-}
-
-impl Decoder for Verbatim {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
-}
 
 /// Returns the text of a file, or of all files below a folder.
 fn texts(path: &Path) -> Vec<String> {
@@ -212,9 +175,8 @@ fn message(method: &str) -> Vec<u8> {
 async fn send(channel: Channel, path: &str) -> Result<Option<Bytes>, tonic::Status> {
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
-    let request = Request::new(futures::stream::iter([message(
-        path.rsplit('/').next().unwrap(),
-    )]));
+    let body = Bytes::from(message(path.rsplit('/').next().unwrap()));
+    let request = Request::new(futures::stream::iter([body]));
     let responses = client
         .streaming(request, path.parse().unwrap(), Verbatim)
         .await?;
