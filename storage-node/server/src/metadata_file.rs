@@ -11,10 +11,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use yadkv_access_server::Gate;
-use yadkv_backup::format::record::{frame, unframe};
 use yadkv_proto::recoverypb::MetadataCopy;
+use yadkv_util::frame;
 
 const FILE: &str = "CLUSTER";
+/// The format number in the file's frame. Format 1 has the same body.
+const FORMAT: u32 = 2;
+
+fn decode(bytes: &[u8]) -> Option<MetadataCopy> {
+    match frame::decode(bytes) {
+        Ok((1..=FORMAT, body)) => MetadataCopy::decode(body).ok(),
+        _ => None,
+    }
+}
 
 /// Makes a gate enforce the policy in a copy, if it has one.
 pub fn publish(gate: &Gate, copy: &MetadataCopy) {
@@ -37,9 +46,7 @@ impl MetadataFile {
     /// Loads the copy. A missing or corrupt one counts as empty, because every store has its own.
     pub fn load(directory: &Path) -> Self {
         let path = directory.join(FILE);
-        let copy = fs::read(&path)
-            .ok()
-            .and_then(|bytes| MetadataCopy::decode(unframe(bytes.into()).ok()?).ok());
+        let copy = fs::read(&path).ok().and_then(|bytes| decode(&bytes));
         if copy.is_none() && path.exists() {
             tracing::warn!(file = %path.display(), "the copy of PD's metadata is unreadable, and is ignored");
         }
@@ -67,7 +74,7 @@ impl MetadataFile {
     pub fn save(&self, copy: MetadataCopy) -> io::Result<()> {
         let path = self.directory.join(FILE);
         let mut fresh = File::create(path.with_extension("new"))?;
-        fresh.write_all(&frame(&copy.encode_to_vec()))?;
+        fresh.write_all(&frame::encode(FORMAT, &copy.encode_to_vec()))?;
         fresh.sync_all()?;
         fs::rename(path.with_extension("new"), path)?;
         File::open(&self.directory)?.sync_all()?;

@@ -1,20 +1,13 @@
 //! A record: one protobuf message with a checksum. Manifests, indexes and cluster metadata are records.
 //!
-//! ```text
-//! "YADKVREC"  CRC-32C: u32  format: u32  message
-//! ```
-//!
-//! Integers are little-endian, and the CRC covers everything after it. Every later format keeps this
-//! frame, so that a reader can tell a newer record from a corrupt one.
+//! Its bytes are a [frame](yadkv_util::frame) with the repository's [`FORMAT`].
 
 use super::FormatError::{self, Malformed};
 use super::{FORMAT, check_format};
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use yadkv_proto::backuppb::{ClusterMetadata, Index, Manifest, ObjectList};
-
-const MAGIC: &[u8] = b"YADKVREC";
 
 /// The largest record.
 pub const RECORD_BYTES_MAX: u64 = 16 << 20;
@@ -67,31 +60,20 @@ pub fn decode<R: Record>(bytes: Bytes) -> Result<R, FormatError> {
 
 /// Adds the magic number, the checksum and the format.
 pub fn frame(body: &[u8]) -> Bytes {
-    let format = FORMAT.to_le_bytes();
-    let mut out = MAGIC.to_vec();
-    out.put_u32_le(crc32c::crc32c_append(crc32c::crc32c(&format), body));
-    out.put_slice(&format);
-    out.put_slice(body);
-    out.into()
+    yadkv_util::frame::encode(FORMAT, body).into()
 }
 
 /// Checks and removes what [`frame`] has added.
-pub fn unframe(mut bytes: Bytes) -> Result<Bytes, FormatError> {
-    if !bytes.starts_with(MAGIC) || bytes.len() < MAGIC.len() + 2 * size_of::<u32>() {
-        return Err(Malformed("it is truncated or not a record"));
-    }
-    bytes.advance(MAGIC.len());
-    if bytes.get_u32_le() != crc32c::crc32c(&bytes) {
-        return Err(Malformed("it does not match its checksum"));
-    }
-    check_format(bytes.get_u32_le())?;
-    Ok(bytes)
+pub fn unframe(bytes: Bytes) -> Result<Bytes, FormatError> {
+    let (format, body) = yadkv_util::frame::decode(&bytes).map_err(Malformed)?;
+    check_format(format)?;
+    Ok(bytes.slice_ref(body))
 }
 
 fn check_limits<R: Record>(message: &[u8]) -> Result<(), FormatError> {
     let entries = count_entries(message, &R::NESTED);
     let entries = entries.ok_or(Malformed("its message cannot be decoded"))?;
-    let framed_bytes = MAGIC.len() + 2 * size_of::<u32>() + message.len();
+    let framed_bytes = yadkv_util::frame::HEADER_BYTES + message.len();
     if entries <= ENTRIES_MAX && framed_bytes as u64 <= RECORD_BYTES_MAX {
         Ok(())
     } else {
@@ -207,7 +189,7 @@ mod tests {
     #[test]
     fn a_newer_format_is_told_apart_from_corruption() {
         let body = 3_u32.to_le_bytes();
-        let bytes = [MAGIC, &crc32c::crc32c(&body).to_le_bytes(), &body].concat();
+        let bytes = [b"YADKVREC", &crc32c::crc32c(&body).to_le_bytes()[..], &body].concat();
         assert_eq!(decode::<Index>(bytes.into()), Err(FormatError::TooNew(3)));
     }
 }
