@@ -5,7 +5,7 @@ use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input};
+use yadkv_storage_core::raftstore::message::{AdminInput, ConfChangeTask, Input};
 
 #[test]
 fn lease_survives_a_membership_change() {
@@ -27,7 +27,10 @@ fn lease_survives_a_membership_change() {
         epoch: cluster.region(1).unwrap().region_epoch.unwrap(),
         changes: vec![learner],
     };
-    cluster.input(leader, Input::ChangePeers(RegionId(1), task));
+    cluster.input(
+        leader,
+        Input::Admin(RegionId(1), AdminInput::ChangePeers(task)),
+    );
     cluster.settle();
     let worker = &cluster.stores[&leader].running.as_ref().unwrap().worker;
     let view = worker.peer(RegionId(1)).unwrap().view();

@@ -4,7 +4,7 @@ use crate::harness::Cluster;
 use yadkv_proto::id::{Index, RegionId};
 use yadkv_proto::kvrpcpb::{ApiVersion, RawBatchDeleteRequest};
 use yadkv_storage_core::config::Config;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{AdminInput, Input};
 
 /// One region whose log is compacted at 64 KiB.
 fn cluster() -> Cluster {
@@ -53,7 +53,7 @@ fn new_leader_does_not_count_compacted_bytes() {
     let mut peers = cluster.region(1).unwrap().peers.into_iter();
     let to = peers.find(|peer| peer.store_id != leader).unwrap();
     let region = RegionId(1);
-    cluster.input(leader, Input::TransferLeader { region, to });
+    cluster.input(leader, Input::Admin(region, AdminInput::TransferLeader(to)));
     (0..5).for_each(|_| cluster.tick());
     assert_eq!(cluster.leader(1), Some(to.store_id));
     assert_eq!(truncated_after(&mut cluster, 1), before);

@@ -6,7 +6,7 @@ use yadkv_proto::errorpb::Error;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::{ApiVersion, RawPutRequest, SplitRegionRequest};
 use yadkv_proto::yadkvpb::{Envelope, LogEntry, RaftMessage};
-use yadkv_storage_core::raftstore::message::{Input, RegionLookup};
+use yadkv_storage_core::raftstore::message::{Input, LifecycleInput, RegionLookup, TaskResult};
 
 /// The message types of raft-rs.
 const APPEND: u32 = 3;
@@ -68,8 +68,14 @@ fn remove(cluster: &mut Cluster, leader: u64) {
     let mut region = view.region().clone();
     region.peers.retain(|peer| peer.store_id != leader);
     region.region_epoch.as_mut().unwrap().conf_ver += 1;
-    cluster.input(leader, Input::Superseded(lookup.clone()));
-    cluster.input(leader, Input::Located(region, lookup.asked));
+    cluster.input(
+        leader,
+        Input::Lifecycle(LifecycleInput::Superseded(lookup.clone())),
+    );
+    cluster.input(
+        leader,
+        Input::Lifecycle(LifecycleInput::Located(region, lookup.asked)),
+    );
 }
 
 /// Requests a split and runs the cluster until it is idle.
@@ -87,7 +93,7 @@ fn split(cluster: &mut Cluster, leader: u64, key: &'static str) -> ResponseSlot 
 /// Returns the input that acknowledges the last split report.
 fn reported(cluster: &Cluster) -> Input {
     let epoch = cluster.region(1).unwrap().region_epoch.unwrap();
-    Input::SplitReported(RegionId(1), epoch.version)
+    Input::Task(TaskResult::SplitReported(RegionId(1), epoch.version))
 }
 
 #[track_caller]

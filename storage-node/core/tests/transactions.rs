@@ -6,7 +6,7 @@ use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::yadkvpb::SweepRequest;
-use yadkv_storage_core::raftstore::message::{Input, MergeTask};
+use yadkv_storage_core::raftstore::message::{AdminInput, Input, MergeTask};
 use yadkv_storage_core::txn::deadlock;
 
 const START: u64 = 10 << 18;
@@ -286,7 +286,7 @@ fn max_ts_covers_reads_of_a_merge_source() {
         epoch: cluster.region(2).unwrap().region_epoch.unwrap(),
         target: cluster.region(1).unwrap(),
     };
-    cluster.input(source, Input::Merge(RegionId(2), task));
+    cluster.input(source, Input::Admin(RegionId(2), AdminInput::Merge(task)));
     for _ in 0..10 {
         cluster.tick();
     }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use yadkv_client::runtime::CallError;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
-use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, LoadSplitTask, MergeTask};
+use yadkv_storage_core::raftstore::message::{
+    AdminInput, ConfChangeTask, Input, LoadSplitTask, MergeTask, StoreInput,
+};
 use yadkv_storage_core::raftstore::task::SplitTask;
 
 /// Maximum queued heartbeats. Beyond that, workers keep the latest one of each region.
@@ -45,7 +47,9 @@ async fn stream(
     let mut operators = transport
         .open_region_heartbeats(&leader, receiver, CALL_TIMEOUT)
         .await?;
-    store.host.broadcast(&|| Input::ReportAll);
+    store
+        .host
+        .broadcast(&|| Input::Store(StoreInput::ReportAll));
     let send = pin!(async {
         while let Some(mut report) = reports.next().await {
             report.header = store.header();
@@ -69,13 +73,13 @@ async fn stream(
 pub fn dispatch_operator(host: &dyn Host, operator: RegionHeartbeatResponse) {
     let region = RegionId(operator.region_id);
     if let Some(task) = MergeTask::from_heartbeat(&operator) {
-        host.send(region, Input::Merge(region, task));
+        host.send(region, Input::Admin(region, AdminInput::Merge(task)));
     }
     if let Some(task) = SplitTask::from_heartbeat(&operator) {
         host.send(region, Input::Split(task));
     }
     if let Some(task) = LoadSplitTask::from_heartbeat(&operator) {
-        host.send(region, Input::LoadSplit(region, task));
+        host.send(region, Input::Admin(region, AdminInput::LoadSplit(task)));
     }
     if let Some(task) = ConfChangeTask::from_heartbeat(&operator) {
         tracing::info!(
@@ -83,7 +87,7 @@ pub fn dispatch_operator(host: &dyn Host, operator: RegionHeartbeatResponse) {
             changes = ?task.changes,
             "PD requested a membership change"
         );
-        host.send(region, Input::ChangePeers(region, task));
+        host.send(region, Input::Admin(region, AdminInput::ChangePeers(task)));
     }
     if let Some(to) = operator.transfer_leader.and_then(|transfer| transfer.peer) {
         tracing::info!(
@@ -91,6 +95,6 @@ pub fn dispatch_operator(host: &dyn Host, operator: RegionHeartbeatResponse) {
             to = to.id,
             "PD requested a leader transfer"
         );
-        host.send(region, Input::TransferLeader { region, to });
+        host.send(region, Input::Admin(region, AdminInput::TransferLeader(to)));
     }
 }

@@ -15,7 +15,7 @@ use yadkv_proto::pdpb;
 use yadkv_proto::recovery::OUTDATED_STORE;
 use yadkv_proto::release::{OLDEST, UPGRADE_STEP};
 use yadkv_proto::storagepb::StoreRecord;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, LifecycleInput};
 use yadkv_storage_core::region::layout::FORMAT;
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::region::records::StoreError;
@@ -161,7 +161,9 @@ pub async fn create_bootstrap_regions(
         scan_regions(pd, header.clone()).await
     });
     let regions = regions.await?;
-    store.host.broadcast(&|| Input::Bootstrap(regions.clone()));
+    store
+        .host
+        .broadcast(&|| Input::Lifecycle(LifecycleInput::Bootstrap(regions.clone())));
     wait_until_created(store, &regions).await?;
     records::write_store_record(
         &*store.kv,

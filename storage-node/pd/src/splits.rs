@@ -15,7 +15,9 @@ use yadkv_proto::pdpb::{
     AskBatchSplitRequest, AskBatchSplitResponse, GetRegionByIdRequest, GetRegionRequest,
     GetRegionResponse, ReportBatchSplitRequest, ReportBatchSplitResponse, SplitId, SplitReason,
 };
-use yadkv_storage_core::raftstore::message::{Input, RegionLookup, SplitReport};
+use yadkv_storage_core::raftstore::message::{
+    AdminInput, Input, LifecycleInput, RegionLookup, SplitReport, TaskResult,
+};
 use yadkv_storage_core::raftstore::task::SplitIdRequest;
 use yadkv_storage_core::request::region_error;
 
@@ -61,7 +63,7 @@ impl Splits<'_> {
             Job::Ids(request) => self.allocate_ids(request).await,
             Job::Report(split) => {
                 self.report(split.regions).await;
-                let reported = Input::SplitReported(split.region, split.version);
+                let reported = Input::Task(TaskResult::SplitReported(split.region, split.version));
                 self.store.host.send(split.region, reported);
             }
             Job::Locate(lookup) => self.locate(lookup).await,
@@ -97,14 +99,19 @@ impl Splits<'_> {
             .is_some_and(|known| known.region_epoch == Some(lookup.epoch));
         let since = lookup.asked;
         if !is_current && superseded::check(self.store, &lookup).await {
-            self.store.host.send(region, Input::Superseded(lookup));
+            self.store
+                .host
+                .send(region, Input::Lifecycle(LifecycleInput::Superseded(lookup)));
         }
         match (known.region, owner.region) {
-            (Some(known), _) => self.store.host.send(region, Input::Located(known, since)),
-            (None, Some(owner)) if !rejected => self
-                .store
-                .host
-                .send(region, Input::RegionGone(region, owner)),
+            (Some(known), _) => self.store.host.send(
+                region,
+                Input::Lifecycle(LifecycleInput::Located(known, since)),
+            ),
+            (None, Some(owner)) if !rejected => self.store.host.send(
+                region,
+                Input::Lifecycle(LifecycleInput::RegionGone(region, owner)),
+            ),
             _ => {}
         }
     }
@@ -119,7 +126,9 @@ impl Splits<'_> {
                 // data depends on them, or nothing would show that PD has forgotten them.
                 self.store.pd.request_sync();
                 if let Some(task) = request.with_ids(ids) {
-                    self.store.host.send(region, Input::SplitIds(task));
+                    self.store
+                        .host
+                        .send(region, Input::Admin(region, AdminInput::SplitIds(task)));
                 }
             }
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_engine::Engine;
 use yadkv_storage_core::health::corruption::{self, Corruption};
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,7 +50,8 @@ impl CorruptionWatch {
             tracing::info!("no corrupt SST files remain");
         }
         // Repeat this on every poll, because a full inbox drops it.
-        self.router.offer(|| Input::Corrupt(found.regions.clone()));
+        self.router
+            .offer(|| Input::Store(StoreInput::Corrupt(found.regions.clone())));
         let files = i64::try_from(found.files.len()).unwrap_or(i64::MAX);
         self.metrics.regions.corrupt_files.set(files);
         *last = found;

@@ -27,7 +27,7 @@ use yadkv_engine::Statistics;
 use yadkv_engine::rocks::Rocks;
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::health::disk_space::DiskSpace;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 /// Client writes are rejected below this much free space. Hard states, apply and flushes use the
 /// reserve.
@@ -94,7 +94,7 @@ impl DiskWatch {
         let log = self.log.engine().recent_statistics();
         let bytes_max = self.log_bytes_max();
         if self.settings.borrow().must_compact_logs(&log) {
-            self.router.offer(|| Input::CompactLogs);
+            self.router.offer(|| Input::Store(StoreInput::CompactLogs));
         }
         let runs = self
             .reclaiming
@@ -137,7 +137,8 @@ impl DiskWatch {
         };
         self.free = free;
         // Repeat this on every check, because a full inbox drops it.
-        self.router.offer(|| Input::DiskSpace(level));
+        self.router
+            .offer(|| Input::Store(StoreInput::DiskSpace(level)));
         let full = log_bytes > self.log_bytes_max() || level != DiskSpace::Normal;
         let was = self.dispatcher.log_full.swap(full, Ordering::Relaxed);
         if full != was {

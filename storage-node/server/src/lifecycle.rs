@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use yadkv_storage_core::dispatch::Dispatcher;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 /// The limit for leader transfers. Together with draining calls, it stays below the 10 s after
 /// which a stopping store is killed.
@@ -110,7 +110,7 @@ impl Lifecycle {
         let first = count_leaders();
         while count_leaders() > 0 && began.elapsed() < EVICTION_TIMEOUT {
             // Repeat the input, because a full inbox drops it.
-            self.router.offer(|| Input::EvictLeaders);
+            self.router.offer(|| Input::Store(StoreInput::EvictLeaders));
             sleep(POLL_INTERVAL).await;
         }
         let left = count_leaders();

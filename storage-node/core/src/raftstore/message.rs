@@ -34,7 +34,7 @@ use yadkv_proto::pdpb::{ChangePeer, RegionHeartbeatRequest, RegionHeartbeatRespo
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
 
-/// A split to report to PD. Completes with [`Input::SplitReported`].
+/// A split to report to PD. Completes with [`TaskResult::SplitReported`].
 #[derive(Debug)]
 pub struct SplitReport {
     /// The parent region.
@@ -45,7 +45,7 @@ pub struct SplitReport {
     pub regions: Vec<Region>,
 }
 
-/// A background size check. Completes with [`Input::SizeChecked`].
+/// A background size check. Completes with [`TaskResult::SizeChecked`].
 #[derive(Debug)]
 pub struct SizeCheckTask {
     pub region: Region,
@@ -61,7 +61,7 @@ impl SizeCheckTask {
         let found = self
             .check
             .run(engine, &KeyRange::of(&self.region), self.clock_ms)?;
-        Ok(Input::SizeChecked(region, version, found))
+        Ok(Input::Task(TaskResult::SizeChecked(region, version, found)))
     }
 }
 
@@ -158,44 +158,70 @@ impl LoadSplitTask {
 pub enum Input {
     /// One tick of Raft time has passed (missed ticks count once).
     Tick,
+    /// Start a closing round.
+    Close(ClosingRound),
     /// A Raft message from another store.
     Raft(Envelope),
     Write(WriteTask),
     /// A read that needs ReadIndex.
     Read(ReadTask),
-    /// Entries were applied.
-    Applied(Vec<Progress>),
     /// Split a region at the given keys.
     Split(SplitTask),
+    /// Run a consistency check.
+    CheckConsistency(CheckTask),
+    /// Entries were applied.
+    Applied(Vec<Progress>),
+    Admin(RegionId, AdminInput),
+    Task(TaskResult),
+    Lifecycle(LifecycleInput),
+    Store(StoreInput),
+}
+
+/// An order or a report for one peer, which wakes up to act on it.
+#[derive(Debug)]
+pub enum AdminInput {
+    TransferLeader(Peer),
+    ChangePeers(ConfChangeTask),
     /// Split a hot region into parts of equal load.
-    LoadSplit(RegionId, LoadSplitTask),
+    LoadSplit(LoadSplitTask),
     /// PD has allocated the ids for a split.
     SplitIds(AllocatedSplit),
-    /// The report of the split to this epoch version has reached PD or has failed.
-    SplitReported(RegionId, u64),
+    /// Merge a region into its neighbour.
+    Merge(MergeTask),
+    /// Absorb a prepared merge source.
+    CommitMerge(Box<CommitMergeRequest>),
+    /// Much of a region's data has expired.
+    Expired,
+    /// Sending a snapshot has finished.
+    SnapshotSent {
+        to: PeerId,
+        /// True if the receiver installed it.
+        arrived: bool,
+    },
+}
+
+/// The result of a background task. It does not wake a hibernating peer.
+#[derive(Debug)]
+pub enum TaskResult {
     /// The data engine is durable up to these applied indexes.
     Durable(Vec<(RegionId, Index)>),
     /// A size check that started at this epoch version has finished.
     SizeChecked(RegionId, u64, SizeCheckResult),
-    /// Much of a region's data has expired.
-    Expired(RegionId),
-    /// Run a consistency check.
-    CheckConsistency(CheckTask),
+    /// The report of the split to this epoch version has reached PD or has failed.
+    SplitReported(RegionId, u64),
     /// The local digest for a consistency check is ready.
     Digested(DigestTask, DigestReply),
-    /// Start the peers that a split on another worker created.
-    StartSplitPeers(Vec<SplitPeer>),
+}
+
+/// An input that may lead to the creation, replacement or destruction of peers.
+#[derive(Debug)]
+pub enum LifecycleInput {
     /// Create the bootstrap regions that PD assigned. Existing ones are skipped.
     Bootstrap(Vec<Region>),
-    TransferLeader {
-        region: RegionId,
-        to: Peer,
-    },
-    ChangePeers(RegionId, ConfChangeTask),
-    /// Merge a region into its neighbour.
-    Merge(RegionId, MergeTask),
-    /// Absorb a prepared merge source.
-    CommitMerge(Box<CommitMergeRequest>),
+    /// Start the peers that a split on another worker created.
+    StartSplitPeers(Vec<SplitPeer>),
+    /// A snapshot has been received completely and staged.
+    Snapshot(Box<StagedSnapshot>),
     /// Release a replica whose region has been merged away.
     ReleaseSource {
         region: RegionId,
@@ -203,17 +229,8 @@ pub enum Input {
         /// it.
         replaced: Arc<[RegionId]>,
     },
-    /// Sending a snapshot has finished.
-    SnapshotSent {
-        region: RegionId,
-        to: PeerId,
-        /// True if the receiver installed it.
-        arrived: bool,
-    },
-    /// A snapshot has been received completely and staged.
-    Snapshot(Box<StagedSnapshot>),
     /// Snapshots have been installed or peers destroyed.
-    LifecycleDone(Vec<LifecycleDone>),
+    Done(Vec<LifecycleDone>),
     /// PD's descriptor of a region, as of the given time or later.
     Located(Region, Moment),
     /// All keys of the replica are in newer regions that have shown live quorums since the lookup began. It
@@ -221,6 +238,11 @@ pub enum Input {
     Superseded(RegionLookup),
     /// PD does not know the region. The given region now contains its start key.
     RegionGone(RegionId, Region),
+}
+
+/// An input that concerns all peers of a store.
+#[derive(Debug)]
+pub enum StoreInput {
     /// The complete set of regions whose local data may be corrupt.
     Corrupt(BTreeSet<RegionId>),
     DiskSpace(DiskSpace),
@@ -231,8 +253,6 @@ pub enum Input {
     /// Validated settings for [`Config::update_online`].
     Configure(Box<Config>),
     Inspect(Inspection),
-    /// Start a closing round.
-    Close(ClosingRound),
     /// The Raft logs are large: compact them as far as possible.
     CompactLogs,
     /// PD has a new leader: report every region that this store leads.
@@ -259,8 +279,8 @@ impl Input {
             Self::Read(task) => task.responder.reject(error),
             Self::Split(task) => task.responder.reject(error),
             Self::CheckConsistency(task) => task.responder.reject(error),
-            Self::Snapshot(received) => received.reject(error.message),
-            Self::SplitIds(task) => {
+            Self::Lifecycle(LifecycleInput::Snapshot(received)) => received.reject(error.message),
+            Self::Admin(_, AdminInput::SplitIds(task)) => {
                 if let Some(responder) = task.responder {
                     responder.reject(error);
                 }
@@ -327,7 +347,7 @@ pub struct Effects {
     pub ids: Vec<SplitIdRequest>,
     /// Splits to report to PD.
     pub split_reports: Vec<SplitReport>,
-    /// Each completes with [`Input::Durable`]. Must not be dropped.
+    /// Each completes with [`TaskResult::Durable`]. Must not be dropped.
     pub flush: Vec<FlushRequest>,
     pub size_checks: Vec<SizeCheckTask>,
     /// Digests to compute for consistency checks. May be dropped.
@@ -338,17 +358,17 @@ pub struct Effects {
     pub split_peers: Vec<SplitPeer>,
     pub snapshots: Vec<SendTask>,
     /// Snapshots to install and peers to destroy, after all earlier apply tasks. Must not be
-    /// dropped. Completes with [`Input::LifecycleDone`].
+    /// dropped. Completes with [`LifecycleInput::Done`].
     pub lifecycle_tasks: Vec<LifecycleTask>,
     /// Requests from merge sources to their local targets. May be dropped.
     pub merges: Vec<CommitMergeRequest>,
-    /// Arguments of [`Input::ReleaseSource`]. May be dropped.
+    /// Arguments of [`LifecycleInput::ReleaseSource`]. May be dropped.
     pub releases: Vec<(RegionId, Arc<[RegionId]>)>,
     /// Replicas for apply to drop, after all earlier apply tasks.
     pub forget: Vec<RegionId>,
     /// Lifecycle tasks whose completion the worker has processed, to be passed on to apply.
     pub lifecycle_acks: Vec<RegionId>,
-    /// Region lookups. PD's response arrives as [`Input::Located`] or [`Input::RegionGone`].
+    /// Region lookups. PD's response arrives as [`LifecycleInput::Located`] or [`LifecycleInput::RegionGone`].
     pub lookups: Vec<RegionLookup>,
     /// Region heartbeats for PD.
     pub heartbeats: Vec<RegionHeartbeatRequest>,

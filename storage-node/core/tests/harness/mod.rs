@@ -27,7 +27,9 @@ use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::health::disk_stall::StallDetector;
 use yadkv_storage_core::raftstore::apply::queue::{self, ApplyQueue, ApplyTask};
 use yadkv_storage_core::raftstore::apply::{Applier, replay};
-use yadkv_storage_core::raftstore::message::{Effects, FlushRequest, Input, RegionLookup};
+use yadkv_storage_core::raftstore::message::{
+    AdminInput, Effects, FlushRequest, Input, LifecycleInput, RegionLookup, StoreInput, TaskResult,
+};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::{self, Engines, LifecycleTask, advance};
 use yadkv_storage_core::raftstore::snapshot::receive::{
@@ -185,7 +187,7 @@ impl Cluster {
         for id in 1..=BOOTSTRAP_STORES {
             cluster.start(id);
             let regions = cluster.regions.clone();
-            cluster.input(id, Input::Bootstrap(regions));
+            cluster.input(id, Input::Lifecycle(LifecycleInput::Bootstrap(regions)));
         }
         cluster
     }
@@ -285,7 +287,7 @@ impl Cluster {
         }
         corruption::discard_files(&store.kv, &[]).unwrap();
         let regions = corruption::find(&store.kv).unwrap().regions;
-        self.input(id, Input::Corrupt(regions));
+        self.input(id, Input::Store(StoreInput::Corrupt(regions)));
     }
 
     /// Runs all stores until they are idle.
@@ -309,7 +311,7 @@ impl Cluster {
                 envelope.to.unwrap().store_id,
             );
             if self.stores[&to].running.is_none() {
-                self.input(from, Input::Unreachable(to));
+                self.input(from, Input::Store(StoreInput::Unreachable(to)));
             } else if self.partitioned.contains(&from) == self.partitioned.contains(&to) {
                 self.input(to, Input::Raft(envelope));
             }
@@ -369,7 +371,7 @@ impl Cluster {
                 .drain(..)
                 .map(|request| (request.region, request.index))
                 .collect();
-            self.input(id, Input::Durable(durable));
+            self.input(id, Input::Task(TaskResult::Durable(durable)));
         }
     }
 
@@ -414,7 +416,10 @@ impl Cluster {
                 self.routes(&split.regions);
             }
             if self.acks_splits {
-                self.input(id, Input::SplitReported(split.region, split.version));
+                self.input(
+                    id,
+                    Input::Task(TaskResult::SplitReported(split.region, split.version)),
+                );
             }
         }
         self.flush(id, flush);
@@ -427,7 +432,7 @@ impl Cluster {
                 .snapshot
                 .digest(&task)
                 .map_err(|error| error.to_string());
-            self.input(id, Input::Digested(task, pending));
+            self.input(id, Input::Task(TaskResult::Digested(task, pending)));
         }
         for task in snapshots {
             self.send_snapshot(id, &task);
@@ -437,10 +442,16 @@ impl Cluster {
         }
         let calls = merges.into_iter().filter(|_| self.merges);
         for call in calls.collect::<Vec<_>>() {
-            self.input(id, Input::CommitMerge(Box::new(call)));
+            self.input(
+                id,
+                Input::Admin(call.target, AdminInput::CommitMerge(Box::new(call))),
+            );
         }
         for (region, replaced) in releases {
-            self.input(id, Input::ReleaseSource { region, replaced });
+            self.input(
+                id,
+                Input::Lifecycle(LifecycleInput::ReleaseSource { region, replaced }),
+            );
         }
         if let Some(running) = &mut self.stores.get_mut(&id).unwrap().running {
             running.lifecycle_tasks.extend(tasks);
@@ -528,18 +539,20 @@ impl Cluster {
             }
         }
         if !done.is_empty() {
-            self.input(id, Input::LifecycleDone(done));
+            self.input(id, Input::Lifecycle(LifecycleInput::Done(done)));
         }
     }
 
     /// Transfers a snapshot immediately if the receiver is reachable.
     fn send_snapshot(&mut self, id: u64, task: &SendTask) {
         let to = task.to.store_id;
-        let rejected = Input::SnapshotSent {
-            region: task.region,
-            to: PeerId(task.to.id),
-            arrived: false,
-        };
+        let rejected = Input::Admin(
+            task.region,
+            AdminInput::SnapshotSent {
+                to: PeerId(task.to.id),
+                arrived: false,
+            },
+        );
         let open = self.partitioned.contains(&id) == self.partitioned.contains(&to);
         if !open || self.stores[&to].running.is_none() || !self.snapshots {
             return self.input(id, rejected);
@@ -566,17 +579,16 @@ impl Cluster {
             responses.lock().unwrap().push((id, region, peer, arrived));
         });
         let received = StagedSnapshot::new(head, notify);
-        self.input(to, Input::Snapshot(Box::new(received)));
+        self.input(
+            to,
+            Input::Lifecycle(LifecycleInput::Snapshot(Box::new(received))),
+        );
     }
 
     fn report_snapshots(&mut self) {
         let arrivals = std::mem::take(&mut *self.arrivals.lock().unwrap());
         for (id, region, to, arrived) in arrivals {
-            let sent = Input::SnapshotSent {
-                region,
-                to,
-                arrived,
-            };
+            let sent = Input::Admin(region, AdminInput::SnapshotSent { to, arrived });
             self.input(id, sent);
         }
     }
@@ -629,11 +641,20 @@ impl Cluster {
         let overlaps = |region: &&Region| KeyRange::of(region).overlaps(&lookup.range);
         let mut successors = self.regions.iter().filter(overlaps);
         if !is_current && successors.all(|region| self.is_live(region, id)) {
-            self.input(id, Input::Superseded(lookup.clone()));
+            self.input(
+                id,
+                Input::Lifecycle(LifecycleInput::Superseded(lookup.clone())),
+            );
         }
         match (known, owner) {
-            (Some(known), _) => self.input(id, Input::Located(known, lookup.asked)),
-            (None, Some(owner)) => self.input(id, Input::RegionGone(region, owner)),
+            (Some(known), _) => self.input(
+                id,
+                Input::Lifecycle(LifecycleInput::Located(known, lookup.asked)),
+            ),
+            (None, Some(owner)) => self.input(
+                id,
+                Input::Lifecycle(LifecycleInput::RegionGone(region, owner)),
+            ),
             (None, None) => {}
         }
     }
@@ -663,7 +684,11 @@ impl Cluster {
             new_peer_ids: request.region.peers.iter().map(|_| next()).collect(),
         });
         let ids = ids.collect();
-        self.input(id, Input::SplitIds(request.with_ids(ids).unwrap()));
+        let region = RegionId(request.region.id);
+        self.input(
+            id,
+            Input::Admin(region, AdminInput::SplitIds(request.with_ids(ids).unwrap())),
+        );
     }
 
     /// Adds or replaces regions in the map.

@@ -8,7 +8,7 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::*;
 use yadkv_proto::metapb::Peer;
 use yadkv_proto::pdpb::ChangePeer;
-use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input};
+use yadkv_storage_core::raftstore::message::{AdminInput, ConfChangeTask, Input};
 use yadkv_storage_core::raftstore::read::ConfirmedRead;
 use yadkv_storage_core::request::responder::{Kind, Responder};
 use yadkv_storage_core::txn::scheduler::Scheduler;
@@ -32,7 +32,10 @@ fn add_learner(cluster: &mut Cluster) {
         }],
     };
     let store = cluster.leader(1).unwrap();
-    cluster.input(store, Input::ChangePeers(RegionId(1), task));
+    cluster.input(
+        store,
+        Input::Admin(RegionId(1), AdminInput::ChangePeers(task)),
+    );
     cluster.settle();
     assert_eq!(cluster.region(1).unwrap().peers.len(), 4);
 }

@@ -64,7 +64,9 @@ use yadkv_proto::pdpb::ChangePeer;
 use yadkv_proto::yadkvpb::CheckRegionRequest;
 use yadkv_storage_core::config::Config;
 use yadkv_storage_core::raftstore::inspect::{Inspected, Inspection};
-use yadkv_storage_core::raftstore::message::{ConfChangeTask, Input, MergeTask};
+use yadkv_storage_core::raftstore::message::{
+    AdminInput, ConfChangeTask, Input, LifecycleInput, MergeTask, StoreInput,
+};
 use yadkv_storage_core::region::{layout, records};
 
 struct Script {
@@ -156,7 +158,7 @@ impl Runner for Script {
                 let replaced = [region, target].map(RegionId);
                 let region = RegionId(region);
                 let replaced = Arc::from(replaced);
-                let input = Input::ReleaseSource { region, replaced };
+                let input = Input::Lifecycle(LifecycleInput::ReleaseSource { region, replaced });
                 self.cluster.input(store, input);
             }
             "corruption" => out = self.corruption(&mut args)?,
@@ -192,8 +194,10 @@ impl Runner for Script {
                 let peers = &self.cluster.region(region)?.peers;
                 let peer = *peers.iter().find(|peer| peer.store_id == to).ok_or("no")?;
                 let region = yadkv_proto::id::RegionId(region);
-                self.cluster
-                    .input(leader, Input::TransferLeader { region, to: peer });
+                self.cluster.input(
+                    leader,
+                    Input::Admin(region, AdminInput::TransferLeader(peer)),
+                );
                 self.cluster.settle();
             }
             "leader" => {
@@ -274,8 +278,10 @@ impl Script {
             epoch: descriptor.region_epoch.unwrap(),
             changes,
         };
-        self.cluster
-            .input(leader, Input::ChangePeers(RegionId(region), task));
+        self.cluster.input(
+            leader,
+            Input::Admin(RegionId(region), AdminInput::ChangePeers(task)),
+        );
         self.cluster.settle();
         Ok(())
     }
@@ -289,7 +295,7 @@ impl Script {
             epoch: self.cluster.region(source)?.region_epoch.unwrap(),
             target: self.cluster.region(target)?,
         };
-        let input = Input::Merge(RegionId(source), task);
+        let input = Input::Admin(RegionId(source), AdminInput::Merge(task));
         self.cluster.input(leader, input);
         self.cluster.settle();
         Ok(())
@@ -368,7 +374,8 @@ impl Script {
             limit: 1,
             reply: Box::new(move |found| sender.send(found).unwrap()),
         };
-        self.cluster.input(store, Input::Inspect(inspection));
+        self.cluster
+            .input(store, Input::Store(StoreInput::Inspect(inspection)));
         let Some(found) = pending.recv()?.pop() else {
             return Ok("nothing\n".into());
         };

@@ -48,7 +48,7 @@ use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::disk_stall::StallDetector;
 use yadkv_storage_core::raftstore::apply::{Applier, replay};
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
-use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask, StoreInput};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::worker::{Shared, Worker};
@@ -211,7 +211,7 @@ impl Node {
         let outgoing = RaftClient::new(
             ClusterId(self.record.cluster_id),
             self.stores.clone(),
-            Box::new(move |store| router.offer(|| Input::Unreachable(store.0))),
+            Box::new(move |store| router.offer(|| Input::Store(StoreInput::Unreachable(store.0)))),
             (Handle::current(), self.tls.clone()),
             (config.message_bytes(), self.handler.metrics.clone()),
             self.failure.stop.clone(),

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::inspect::Inspection;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 /// The time before a 503. It exceeds any round on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,7 +63,7 @@ impl Probe {
                 });
                 let from = RegionId(0);
                 let limit = 0;
-                Input::Inspect(Inspection { from, limit, reply })
+                Input::Store(StoreInput::Inspect(Inspection { from, limit, reply }))
             });
             if try_join_all(responses).await.is_ok() {
                 return;

@@ -24,7 +24,7 @@ use yadkv_proto::id::{PeerId, RegionId};
 use yadkv_storage_core::raftstore::inspect::{
     Follower, INSPECTED_MAX, Inspected, Inspection, ReplicaStatus,
 };
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 /// Maximum concurrent requests.
 const CONCURRENCY: usize = 4;
@@ -129,7 +129,7 @@ fn inspect_input(from: RegionId, limit: usize) -> (Input, oneshot::Receiver<Vec<
     // The request may have timed out.
     let reply = Box::new(move |found| drop(sender.send(found)));
     let inspection = Inspection { from, limit, reply };
-    (Input::Inspect(inspection), response)
+    (Input::Store(StoreInput::Inspect(inspection)), response)
 }
 
 impl Inspector {

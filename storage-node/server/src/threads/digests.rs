@@ -7,7 +7,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError};
 use tokio_util::sync::CancellationToken;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, TaskResult};
 
 /// Maximum queued tasks, each of which pins an engine snapshot. Further ones are dropped, and their
 /// checks proceed without this replica.
@@ -37,6 +37,7 @@ impl DigestThread {
             tracing::error!(region = region.0, %error, "cannot read replica for a consistency check");
             error.to_string()
         });
-        self.router.send(region, Input::Digested(task, reply));
+        self.router
+            .send(region, Input::Task(TaskResult::Digested(task, reply)));
     }
 }

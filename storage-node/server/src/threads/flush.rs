@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use yadkv_engine::LogEngine;
 use yadkv_engine::rocks::Rocks;
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::raftstore::message::{FlushRequest, Input};
+use yadkv_storage_core::raftstore::message::{FlushRequest, Input, TaskResult};
 use yadkv_storage_core::region::records::durable_index;
 use yadkv_storage_core::region::store_state::StoreState;
 
@@ -100,7 +100,8 @@ impl FlushThread {
             found.is_none() && self.store_state.regions.get(*region).is_some()
         });
         if !durable.is_empty() {
-            self.router.broadcast(|| Input::Durable(durable.clone()));
+            self.router
+                .broadcast(|| Input::Task(TaskResult::Durable(durable.clone())));
         }
         !durable.is_empty()
     }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use yadkv_engine::rocks::{CompactionFilter, FamilyRange, Rocks};
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::key::KeyRange;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{AdminInput, Input};
 use yadkv_storage_core::raw::ttl::{self, ExpiryFilter};
 use yadkv_storage_core::region::layout::RAW_FAMILIES;
 use yadkv_storage_core::region::records::StoreError;
@@ -150,7 +150,7 @@ impl ReclaimThread {
             };
             // The report is not repeated, so a full inbox must not drop it.
             self.router
-                .send_blocking(view.id(), Input::Expired(view.id()));
+                .send_blocking(view.id(), Input::Admin(view.id(), AdminInput::Expired));
             if expired > 0 {
                 let KeyRange { start, end } = view.range();
                 ranges.extend(RAW_FAMILIES.map(|family| FamilyRange {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
-use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask, TaskResult};
 use yadkv_storage_core::raftstore::split::size_check::SizeCheckResult;
 
 /// Maximum queued checks.
@@ -38,7 +38,9 @@ impl SizeCheckThread {
         let region = RegionId(task.region.id);
         match task.run(&self.kv) {
             Ok(found) => {
-                if let Input::SizeChecked(.., SizeCheckResult::Exact(found)) = &found {
+                if let Input::Task(TaskResult::SizeChecked(.., SizeCheckResult::Exact(found))) =
+                    &found
+                {
                     let unsplittable = &self.metrics.regions.unsplittable;
                     unsplittable.inc_by(found.unsplittable.into());
                 }

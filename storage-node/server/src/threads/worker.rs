@@ -32,7 +32,9 @@ use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::raftstore::apply::queue::Barrier;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::inspect::PendingRequests;
-use yadkv_storage_core::raftstore::message::{Effects, Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::message::{
+    AdminInput, Effects, Input, LifecycleInput, SizeCheckTask, StoreInput,
+};
 use yadkv_storage_core::raftstore::read::ConfirmedRead;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
@@ -161,10 +163,11 @@ impl WorkerThread {
         if self.settings.has_changed().unwrap_or(false) {
             let wanted = self.settings.borrow_and_update().core();
             self.worker
-                .handle(Input::Configure(Box::new(wanted)), now)?;
+                .handle(Input::Store(StoreInput::Configure(Box::new(wanted))), now)?;
         }
         let stall = self.dispatcher.disk_stalls.is_stalled(now.moment);
-        self.worker.handle(Input::DiskStalled(stall), now)?;
+        self.worker
+            .handle(Input::Store(StoreInput::DiskStalled(stall)), now)?;
         self.worker.handle(Input::Tick, now)
     }
 
@@ -176,12 +179,16 @@ impl WorkerThread {
         }
         // Lifecycle results must follow the apply results that preceded them.
         if !mail.lifecycle_done.is_empty() {
-            self.worker
-                .handle(Input::LifecycleDone(mail.lifecycle_done), clock::now())?;
+            self.worker.handle(
+                Input::Lifecycle(LifecycleInput::Done(mail.lifecycle_done)),
+                clock::now(),
+            )?;
         }
         if !mail.split_peers.is_empty() {
-            self.worker
-                .handle(Input::StartSplitPeers(mail.split_peers), clock::now())?;
+            self.worker.handle(
+                Input::Lifecycle(LifecycleInput::StartSplitPeers(mail.split_peers)),
+                clock::now(),
+            )?;
         }
         Ok(())
     }
@@ -310,12 +317,16 @@ impl WorkerThread {
         let barriers = lifecycle_acks.chain(lifecycle_tasks).chain(forgotten);
         self.apply.add(apply, barriers);
         for request in merges {
-            self.router
-                .offer_to(request.target, Input::CommitMerge(Box::new(request)));
+            self.router.offer_to(
+                request.target,
+                Input::Admin(request.target, AdminInput::CommitMerge(Box::new(request))),
+            );
         }
         for (region, replaced) in releases {
-            self.router
-                .offer_to(region, Input::ReleaseSource { region, replaced });
+            self.router.offer_to(
+                region,
+                Input::Lifecycle(LifecycleInput::ReleaseSource { region, replaced }),
+            );
         }
         for task in snapshots {
             self.snapshots.send(task);

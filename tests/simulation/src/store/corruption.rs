@@ -9,7 +9,7 @@ use crate::scheduler::{Scheduler, Shared};
 use std::time::Duration;
 use yadkv_engine::Engine;
 use yadkv_storage_core::health::corruption::{self, Corruption};
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 /// The poll interval, and the longest time between attempts to delete files.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,9 @@ impl StoreHost {
         let halts = !running.store_state.regions.halted().is_empty();
         if !found.files.is_empty() || found != last || halts {
             self.trace_corruption(scheduler, &found, &last);
-            self.broadcast(scheduler, || Input::Corrupt(found.regions.clone()));
+            self.broadcast(scheduler, || {
+                Input::Store(StoreInput::Corrupt(found.regions.clone()))
+            });
         }
     }
 

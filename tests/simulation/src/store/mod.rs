@@ -53,7 +53,7 @@ use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::health::corruption::Corruption;
 use yadkv_storage_core::health::disk_stall::StallDetector;
 use yadkv_storage_core::raftstore::apply::replay;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{AdminInput, Input, StoreInput, TaskResult};
 use yadkv_storage_core::raftstore::peer::Peer;
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
@@ -253,19 +253,27 @@ impl StoreHost {
             }
             StoreEvent::TransferLeader(region, to) => {
                 let region = RegionId(region);
-                self.input(scheduler, region, Input::TransferLeader { region, to });
+                self.input(
+                    scheduler,
+                    region,
+                    Input::Admin(region, AdminInput::TransferLeader(to)),
+                );
             }
             StoreEvent::RequestSplit(region, key) => self.request_split(scheduler, region, key),
             StoreEvent::SizeCheck(task) => self.check_size(scheduler, &task),
             StoreEvent::Digest(task) => self.digest(scheduler, *task),
             StoreEvent::Flushed(positions) => {
                 self.kv.sync().expect("no engine error is injected");
-                self.broadcast(scheduler, || Input::Durable(positions.clone()));
+                self.broadcast(scheduler, || {
+                    Input::Task(TaskResult::Durable(positions.clone()))
+                });
             }
             StoreEvent::Flush => {
                 let _ = self.kv.sync();
             }
-            StoreEvent::CompactLogs => self.broadcast(scheduler, || Input::CompactLogs),
+            StoreEvent::CompactLogs => {
+                self.broadcast(scheduler, || Input::Store(StoreInput::CompactLogs))
+            }
             StoreEvent::ChangePeers(region, task) if pd_tasks::lacks_id(&task) => {
                 if let Some(running) = self.runs() {
                     let host = self.process_host(scheduler);
@@ -279,7 +287,11 @@ impl StoreHost {
             }
             StoreEvent::ChangePeers(region, task) => {
                 let region = RegionId(region);
-                self.input(scheduler, region, Input::ChangePeers(region, *task));
+                self.input(
+                    scheduler,
+                    region,
+                    Input::Admin(region, AdminInput::ChangePeers(*task)),
+                );
             }
             StoreEvent::SendSnapshot(task) => self.send_snapshot(scheduler, &task),
             StoreEvent::SnapshotTimeout(transfer) => {
@@ -291,7 +303,11 @@ impl StoreHost {
             StoreEvent::FeedStep => self.step_feed(scheduler),
             StoreEvent::FeedScan => self.step_scan(scheduler),
             StoreEvent::Merge(region, task) => {
-                self.input(scheduler, region, Input::Merge(region, *task));
+                self.input(
+                    scheduler,
+                    region,
+                    Input::Admin(region, AdminInput::Merge(*task)),
+                );
             }
         }
         // Any step may have released a latch or lock that other commands wait for.

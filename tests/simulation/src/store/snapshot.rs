@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_engine::{Engine, Ingest};
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{AdminInput, Input, LifecycleInput};
 use yadkv_storage_core::raftstore::snapshot::install::{
     Engines, LifecycleJob, LifecycleTask, advance,
 };
@@ -133,11 +133,7 @@ impl StoreHost {
         let Some(known) = known else { return };
         running.lifecycle.sending.remove(known);
         let (region, to) = (transfer.region, transfer.to);
-        let sent = Input::SnapshotSent {
-            region,
-            to,
-            arrived,
-        };
+        let sent = Input::Admin(region, AdminInput::SnapshotSent { to, arrived });
         self.input(scheduler, region, sent);
     }
 
@@ -148,7 +144,7 @@ impl StoreHost {
                 self.input(
                     scheduler,
                     transfer.region,
-                    Input::Snapshot(Box::new(received)),
+                    Input::Lifecycle(LifecycleInput::Snapshot(Box::new(received))),
                 );
             }
             Ok(None) => {}

@@ -8,7 +8,7 @@ use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::Context;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
-use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask};
+use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask, TaskResult};
 use yadkv_storage_core::raftstore::task::SplitTask;
 use yadkv_storage_core::request::responder::{Kind, Responder};
 use yadkv_storage_node_pd::splits::Job;
@@ -64,6 +64,10 @@ impl StoreHost {
             .digest(&task)
             .map_err(|error| error.to_string());
         let region = RegionId(task.snapshot.region.id);
-        self.input(scheduler, region, Input::Digested(task, answer));
+        self.input(
+            scheduler,
+            region,
+            Input::Task(TaskResult::Digested(task, answer)),
+        );
     }
 }

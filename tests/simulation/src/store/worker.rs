@@ -28,7 +28,7 @@ use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
 use yadkv_storage_core::raftstore::apply::Progress;
 use yadkv_storage_core::raftstore::apply::queue::Barrier;
-use yadkv_storage_core::raftstore::message::{Effects, Input, Round};
+use yadkv_storage_core::raftstore::message::{AdminInput, Effects, Input, LifecycleInput, Round};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
@@ -189,7 +189,7 @@ impl StoreHost {
         let moved = std::mem::take(&mut host.moved);
         if !moved.is_empty() {
             host.worker
-                .handle(Input::LifecycleDone(moved), now)
+                .handle(Input::Lifecycle(LifecycleInput::Done(moved)), now)
                 .expect(failed);
         }
         if now.moment >= host.next_tick {
@@ -380,10 +380,18 @@ impl StoreHost {
         let orders = settled.chain(lifecycle_tasks).chain(forgotten).collect();
         self.submit_to_apply(scheduler, apply, orders);
         for call in merges {
-            self.input(scheduler, call.target, Input::CommitMerge(Box::new(call)));
+            self.input(
+                scheduler,
+                call.target,
+                Input::Admin(call.target, AdminInput::CommitMerge(Box::new(call))),
+            );
         }
         for (region, replaced) in yields {
-            self.input(scheduler, region, Input::ReleaseSource { region, replaced });
+            self.input(
+                scheduler,
+                region,
+                Input::Lifecycle(LifecycleInput::ReleaseSource { region, replaced }),
+            );
         }
         for task in snapshots {
             self.send_later(scheduler, task);
@@ -393,7 +401,11 @@ impl StoreHost {
         }
         for adopted in split_peers {
             let region = RegionId(adopted.region.id);
-            self.input(scheduler, region, Input::StartSplitPeers(vec![adopted]));
+            self.input(
+                scheduler,
+                region,
+                Input::Lifecycle(LifecycleInput::StartSplitPeers(vec![adopted])),
+            );
         }
         let jobs = ids.into_iter().map(Job::Ids);
         let jobs = jobs.chain(split_reports.into_iter().map(Job::Report));

@@ -83,7 +83,7 @@ impl fmt::Debug for CheckSnapshot {
     }
 }
 
-/// A background task that hashes a snapshot. Completes with `Input::Digested`.
+/// A background task that hashes a snapshot. Completes with `TaskResult::Digested`.
 #[derive(Clone, Debug)]
 pub struct DigestTask {
     pub snapshot: CheckSnapshot,

@@ -17,7 +17,7 @@ use yadkv_proto::storagepb::{AppliedRecord, PeerState, RegionRecord};
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{DataKind, SnapshotChunk, SnapshotHead};
 
-/// A snapshot to send. Completes with `Input::SnapshotSent`.
+/// A snapshot to send. Completes with `AdminInput::SnapshotSent`.
 #[derive(Clone, Debug)]
 pub struct SendTask {
     pub region: RegionId,

@@ -4,7 +4,7 @@
 //! Stores shard their regions differently, so any worker answers for all of its store's replicas,
 //! from their views. Nothing is resent, because the next round replaces a lost one.
 
-use super::Worker;
+use super::worker_core::WorkerCore;
 use crate::closed_ts::demand::Interest;
 use crate::closed_ts::demand::ServedBy;
 use crate::closed_ts::quorum::{ByStore, Candidate, OpenRound};
@@ -24,7 +24,10 @@ use yadkv_proto::yadkvpb::{Closing, ClosingRegion, ClosingStep, Envelope};
 const TRACKS_MAX: usize = 64;
 
 /// The rounds that wait for confirmations, by timestamp.
-pub(super) type OpenRounds = BTreeMap<Ts, OpenRound<Arc<RegionView>>>;
+#[derive(Default)]
+pub(super) struct OpenRounds {
+    open: BTreeMap<Ts, OpenRound<Arc<RegionView>>>,
+}
 
 fn other_peers(view: &RegionView) -> impl Iterator<Item = &metapb::Peer> {
     view.region()
@@ -33,21 +36,20 @@ fn other_peers(view: &RegionView) -> impl Iterator<Item = &metapb::Peer> {
         .filter(|peer| peer.id != view.peer().id)
 }
 
-impl Worker {
-    pub(super) fn start_closing(&mut self, round: &ClosingRound, now: Now) {
-        self.closing
-            .retain(|_, open| !open.has_timed_out(now.moment));
-        self.forward_demand(round, now.moment);
+impl OpenRounds {
+    pub(super) fn start(&mut self, worker: &mut WorkerCore, round: &ClosingRound, now: Now) {
+        self.open.retain(|_, open| !open.has_timed_out(now.moment));
+        forward_demand(worker, round, now.moment);
         // This store is part of the quorum, so its own floor must survive a restart too.
-        if !self.shared.store_state.stamps.join_round(round.ts) {
+        if !worker.shared.store_state.stamps.join_round(round.ts) {
             return;
         }
         let watched = &round.scope.watched;
         let mut candidates = Vec::new();
         let mut asks = ByStore::new();
         let mut tracks = 0;
-        for position in self.positions_in(&round.scope) {
-            let peer = &mut self.peers[position];
+        for position in positions_in(worker, &round.scope) {
+            let peer = &mut worker.peers[position];
             let Some(promise) = peer
                 .is_leader()
                 .then(|| peer.prepare_promise(round.ts))
@@ -75,58 +77,25 @@ impl Worker {
                 && tracks < TRACKS_MAX
             {
                 tracks += 1;
-                self.wake(region, now);
-                let peer = &mut self.peers[position];
+                worker.wake(region, now);
+                let peer = &mut worker.peers[position];
                 peer.recording.propose_track(&mut peer.core, track, now);
-                self.touched.push(region);
+                worker.touched.push(region);
             }
         }
-        self.send_closing(ClosingStep::Ask, round.ts, asks, now.moment);
+        send_closing(worker, ClosingStep::Ask, round.ts, asks, now.moment);
         let open = OpenRound::new(candidates, now.moment);
-        self.publish_confirmed(round.ts, open, now.moment);
+        self.publish_confirmed(worker, round.ts, open, now.moment);
     }
 
-    /// Returns the positions of a round's peers, in the order of their region ids.
-    fn positions_in(&self, scope: &Scope) -> Vec<usize> {
-        let watched = scope.watched.keys().copied();
-        let regions: BTreeSet<_> = match scope.unwatched {
-            Unwatched::None => watched.collect(),
-            Unwatched::Awake => watched.chain(self.awake().map(|peer| peer.id())).collect(),
-            Unwatched::All => return (0..self.peers.len()).collect(),
-        };
-        regions
-            .iter()
-            .filter_map(|region| self.peers.get_index_of(region))
-            .collect()
-    }
-
-    /// Tells the leaders about the watches that their followers serve here.
-    fn forward_demand(&mut self, round: &ClosingRound, now: Moment) {
-        let mut demands = ByStore::new();
-        for (region, wanted) in round
-            .scope
-            .watched
-            .iter()
-            .filter(|(_, wanted)| now < wanted.local)
-        {
-            let follower = self.peer(*region).filter(|peer| !peer.is_leader());
-            if let Some(leader) = follower.and_then(|peer| peer.view().leader()) {
-                let demand = ClosingRegion {
-                    id: region.0,
-                    record: now < wanted.history,
-                    ..ClosingRegion::default()
-                };
-                demands
-                    .entry(StoreId(leader.store_id))
-                    .or_default()
-                    .push(demand);
-            }
-        }
-        self.send_closing(ClosingStep::Demand, round.ts, demands, now);
-    }
-
-    pub(super) fn on_closing(&mut self, from: StoreId, mut message: Closing, now: Moment) {
-        let store_state = &self.shared.store_state;
+    pub(super) fn on_message(
+        &mut self,
+        worker: &mut WorkerCore,
+        from: StoreId,
+        mut message: Closing,
+        now: Moment,
+    ) {
+        let store_state = &worker.shared.store_state;
         let ts = Ts(message.ts);
         let view = |region: &ClosingRegion| store_state.regions.get(RegionId(region.id));
         match message.step() {
@@ -137,7 +106,8 @@ impl Worker {
                         view.raft().term().0 == region.term && !view.lifecycle().is_stopped()
                     })
                 });
-                self.send_closing(
+                send_closing(
+                    worker,
                     ClosingStep::Confirm,
                     ts,
                     [(from, message.regions)].into(),
@@ -147,9 +117,9 @@ impl Worker {
             // The floor is not yet durable. A later round finds a higher bound.
             ClosingStep::Ask => {}
             ClosingStep::Confirm => {
-                if let Some(mut open) = self.closing.remove(&ts) {
+                if let Some(mut open) = self.open.remove(&ts) {
                     open.count(from, &message.regions);
-                    self.publish_confirmed(ts, open, now);
+                    self.publish_confirmed(worker, ts, open, now);
                 }
             }
             ClosingStep::Publish => {
@@ -181,7 +151,13 @@ impl Worker {
     }
 
     /// Publishes the promises that have a quorum, and keeps the round open for the others.
-    fn publish_confirmed(&mut self, ts: Ts, mut open: OpenRound<Arc<RegionView>>, now: Moment) {
+    fn publish_confirmed(
+        &mut self,
+        worker: &mut WorkerCore,
+        ts: Ts,
+        mut open: OpenRound<Arc<RegionView>>,
+        now: Moment,
+    ) {
         let mut published = ByStore::new();
         for Candidate {
             id, view, promise, ..
@@ -203,42 +179,89 @@ impl Worker {
                     .push(region);
             }
         }
-        self.send_closing(ClosingStep::Publish, ts, published, now);
+        send_closing(worker, ClosingStep::Publish, ts, published, now);
         if open.is_waiting() {
-            self.closing.insert(ts, open);
+            self.open.insert(ts, open);
         }
     }
+}
 
-    fn send_closing(&mut self, step: ClosingStep, ts: Ts, messages: ByStore, now: Moment) {
-        let at = |store: StoreId| {
-            Some(metapb::Peer {
-                store_id: store.0,
-                ..metapb::Peer::default()
-            })
-        };
-        let interval_ms = self
-            .shared
-            .store_state
-            .demand
-            .interval(ServedBy::Local, now)
-            .as_millis() as u32;
-        for (store, regions) in messages
-            .into_iter()
-            .filter(|(_, regions)| !regions.is_empty())
-        {
-            self.effects.send.push(Envelope {
-                // This routes a confirmation to the worker that has asked for it.
-                region_id: regions[0].id,
-                from: at(self.shared.store),
-                to: at(store),
-                closing: Some(Box::new(Closing {
-                    step: step.into(),
-                    ts: ts.0,
-                    regions,
-                    interval_ms,
-                })),
-                ..Envelope::default()
-            });
+/// Returns the positions of a round's peers, in the order of their region ids.
+fn positions_in(worker: &WorkerCore, scope: &Scope) -> Vec<usize> {
+    let watched = scope.watched.keys().copied();
+    let regions: BTreeSet<_> = match scope.unwatched {
+        Unwatched::None => watched.collect(),
+        Unwatched::Awake => watched
+            .chain(worker.awake().map(|peer| peer.id()))
+            .collect(),
+        Unwatched::All => return (0..worker.peers.len()).collect(),
+    };
+    regions
+        .iter()
+        .filter_map(|region| worker.peers.get_index_of(region))
+        .collect()
+}
+
+/// Tells the leaders about the watches that their followers serve here.
+fn forward_demand(worker: &mut WorkerCore, round: &ClosingRound, now: Moment) {
+    let mut demands = ByStore::new();
+    for (region, wanted) in round
+        .scope
+        .watched
+        .iter()
+        .filter(|(_, wanted)| now < wanted.local)
+    {
+        let follower = worker.peer(*region).filter(|peer| !peer.is_leader());
+        if let Some(leader) = follower.and_then(|peer| peer.view().leader()) {
+            let demand = ClosingRegion {
+                id: region.0,
+                record: now < wanted.history,
+                ..ClosingRegion::default()
+            };
+            demands
+                .entry(StoreId(leader.store_id))
+                .or_default()
+                .push(demand);
         }
+    }
+    send_closing(worker, ClosingStep::Demand, round.ts, demands, now);
+}
+
+fn send_closing(
+    worker: &mut WorkerCore,
+    step: ClosingStep,
+    ts: Ts,
+    messages: ByStore,
+    now: Moment,
+) {
+    let at = |store: StoreId| {
+        Some(metapb::Peer {
+            store_id: store.0,
+            ..metapb::Peer::default()
+        })
+    };
+    let interval_ms = worker
+        .shared
+        .store_state
+        .demand
+        .interval(ServedBy::Local, now)
+        .as_millis() as u32;
+    for (store, regions) in messages
+        .into_iter()
+        .filter(|(_, regions)| !regions.is_empty())
+    {
+        worker.effects.send.push(Envelope {
+            // This routes a confirmation to the worker that has asked for it.
+            region_id: regions[0].id,
+            from: at(worker.shared.store),
+            to: at(store),
+            closing: Some(Box::new(Closing {
+                step: step.into(),
+                ts: ts.0,
+                regions,
+                interval_ms,
+            })),
+            ..Envelope::default()
+        });
     }
 }

@@ -1,21 +1,19 @@
 //! Answers status requests for a worker's replicas.
 
-use super::Worker;
+use super::worker_core::WorkerCore;
 use crate::raftstore::inspect::{INSPECTED_MAX, Inspected, Inspection};
 use yadkv_proto::time::Moment;
 
-impl Worker {
-    pub(super) fn inspect(&self, inspection: Inspection, now: Moment) {
-        let Inspection { from, limit, reply } = inspection;
-        let limit = limit.min(INSPECTED_MAX);
-        let first = self.peers.partition_point(|region, _| *region < from);
-        let active = self.peers[first..].iter().take(limit);
-        let active = active.map(|(_, peer)| Inspected::Active(Box::new(peer.inspect(now))));
-        let in_transition = self.in_transition.range(from..).take(limit);
-        let in_transition = in_transition.map(|region| Inspected::InTransition(*region));
-        let mut all: Vec<_> = active.chain(in_transition).collect();
-        all.sort_by_key(Inspected::region);
-        all.truncate(limit);
-        reply(all);
-    }
+pub(super) fn inspect(worker: &WorkerCore, inspection: Inspection, now: Moment) {
+    let Inspection { from, limit, reply } = inspection;
+    let limit = limit.min(INSPECTED_MAX);
+    let first = worker.peers.partition_point(|region, _| *region < from);
+    let active = worker.peers[first..].iter().take(limit);
+    let active = active.map(|(_, peer)| Inspected::Active(Box::new(peer.inspect(now))));
+    let in_transition = worker.in_transition.range(from..).take(limit);
+    let in_transition = in_transition.map(|region| Inspected::InTransition(*region));
+    let mut all: Vec<_> = active.chain(in_transition).collect();
+    all.sort_by_key(Inspected::region);
+    all.truncate(limit);
+    reply(all);
 }

@@ -1,7 +1,7 @@
 //! Sends and receives the heartbeats of [store liveness](crate::region::store_liveness). They also carry each
 //! store's [log sequence](crate::region::log_sequence) and its contact with PD.
 
-use super::Worker;
+use super::worker_core::WorkerCore;
 use crate::region::store_liveness::{HEARTBEAT_TICKS, PdContact};
 use std::collections::BTreeSet;
 use yadkv_proto::id::StoreId;
@@ -19,22 +19,22 @@ pub(super) struct Beats {
     ticks: u64,
 }
 
-impl Worker {
+impl Beats {
     /// Sends liveness heartbeats, except during a disk stall, when other stores should take over.
-    pub(super) fn send_liveness(&mut self, now: Moment) {
-        self.beats.ticks += 1;
-        if self.shard.number != 0 || self.disk_stalled {
+    pub(super) fn tick(&mut self, worker: &mut WorkerCore, disk_stalled: bool, now: Moment) {
+        self.ticks += 1;
+        if worker.shard.number != 0 || disk_stalled {
             return;
         }
-        let store_state = &self.shared.store_state;
-        let own = self.shared.store;
-        let is_due = self.beats.ticks % HEARTBEAT_TICKS == 1;
+        let store_state = &worker.shared.store_state;
+        let own = worker.shared.store;
+        let is_due = self.ticks % HEARTBEAT_TICKS == 1;
         // A new store must not stay silent for long after it has got its first replicas.
-        if self.beats.ticks % NEIGHBOUR_TICKS == 1 || (is_due && self.beats.neighbours.is_empty()) {
+        if self.ticks % NEIGHBOUR_TICKS == 1 || (is_due && self.neighbours.is_empty()) {
             let views = store_state.regions.all();
             let peers = views.iter().flat_map(|view| &view.region().peers);
             let stores = peers.map(|peer| StoreId(peer.store_id));
-            self.beats.neighbours = stores.filter(|store| *store != own).collect();
+            self.neighbours = stores.filter(|store| *store != own).collect();
         }
         if !is_due {
             return;
@@ -43,14 +43,14 @@ impl Worker {
             store_id: store.0,
             ..metapb::Peer::default()
         };
-        for store in &self.beats.neighbours {
+        for store in &self.neighbours {
             let beat = Beat {
-                boot_id: self.shared.boot_id,
+                boot_id: worker.shared.boot_id,
                 own: Some(store_state.sequences.own()),
                 yours: store_state.sequences.of(*store),
                 reaches_pd: store_state.liveness.pd_contact() == PdContact::Steady,
             };
-            self.effects.send.push(Envelope {
+            worker.effects.send.push(Envelope {
                 from: Some(at(own)),
                 to: Some(at(*store)),
                 beat: Some(Box::new(beat)),
@@ -60,18 +60,18 @@ impl Worker {
         // This store counts towards its own regions' quorums.
         store_state
             .liveness
-            .record_heartbeat(own, self.shared.boot_id, now);
+            .record_heartbeat(own, worker.shared.boot_id, now);
     }
+}
 
-    pub(super) fn on_beat(&self, from: StoreId, beat: &Beat, now: Moment) {
-        let store_state = &self.shared.store_state;
-        store_state
-            .liveness
-            .record_heartbeat(from, beat.boot_id, now);
-        store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
-        store_state.check_own_sequence(beat.yours);
-        if let Some(sequence) = beat.own.filter(|sequence| sequence.store_id == from.0) {
-            store_state.sequences.observe(sequence);
-        }
+pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Moment) {
+    let store_state = &worker.shared.store_state;
+    store_state
+        .liveness
+        .record_heartbeat(from, beat.boot_id, now);
+    store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
+    store_state.check_own_sequence(beat.yours);
+    if let Some(sequence) = beat.own.filter(|sequence| sequence.store_id == from.0) {
+        store_state.sequences.observe(sequence);
     }
 }

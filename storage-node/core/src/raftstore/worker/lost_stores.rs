@@ -1,6 +1,7 @@
 //! Keeps the stores and peers that a disaster recovery has given up out of Raft.
 
-use super::{Shared, Worker};
+use super::Shared;
+use super::worker_core::WorkerCore;
 use crate::planted::{self, Planted};
 use crate::region::clearance::Origin;
 use crate::region::records::{self, StoreError};
@@ -36,18 +37,19 @@ impl LostStores {
             retired_peers: record.retired_peers.into_iter().collect(),
         })
     }
-}
 
-impl Worker {
     /// Handles a message from a lost store or to a retired peer, and returns false for any other.
     /// A snapshot needs no such check, because a leader sends one only to a peer that has responded.
-    pub(super) fn shuts_out(&mut self, envelope: &Envelope) -> Result<bool, StoreError> {
+    pub(super) fn shuts_out(
+        &self,
+        worker: &mut WorkerCore,
+        envelope: &Envelope,
+    ) -> Result<bool, StoreError> {
         let from = envelope.from.unwrap_or_default();
         let to = envelope.to.unwrap_or_default();
-        if self.lost_stores.lost_stores.contains(&from.store_id)
-            && !planted::is(Planted::LostStoreAccepted)
-        {
-            self.effects
+        if self.lost_stores.contains(&from.store_id) && !planted::is(Planted::LostStoreAccepted) {
+            worker
+                .effects
                 .send
                 .extend((!envelope.declared_lost).then(|| Envelope {
                     from: Some(to),
@@ -57,14 +59,13 @@ impl Worker {
                 }));
             return Ok(true);
         }
-        if envelope.declared_lost && to.store_id == self.shared.store.0 {
+        if envelope.declared_lost && to.store_id == worker.shared.store.0 {
             return Err(StoreError::DeclaredLost);
         }
         let region = RegionId(envelope.region_id);
-        let is_retired =
-            self.lost_stores.retired_peers.contains(&to.id) && !self.peers.contains_key(&region);
+        let is_retired = self.retired_peers.contains(&to.id) && !worker.peers.contains_key(&region);
         if is_retired && envelope.message.as_ref().is_some_and(is_from_leader) {
-            self.shared.store_state.report_retired(region);
+            worker.shared.store_state.report_retired(region);
         }
         Ok(is_retired)
     }

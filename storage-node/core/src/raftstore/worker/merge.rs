@@ -20,7 +20,8 @@
 //! A source's data is given up only in the batch that absorbs it, or when no local replica,
 //! including one about to open, may still have to absorb it.
 
-use super::Worker;
+use super::Shared;
+use super::worker_core::WorkerCore;
 use crate::planted::{self, Planted};
 use crate::raftstore::apply::{Change, Progress};
 use crate::raftstore::message::{CommitMergeRequest, RegionLookup};
@@ -47,321 +48,325 @@ enum Target {
     Unknown,
 }
 
-impl Worker {
-    /// Advances a region's prepared merge, if it has one.
-    pub(super) fn check_merge(&mut self, region: RegionId, now: Now) {
-        let Some(peer) = self.peers.get(&region) else {
-            return;
-        };
-        let Some(pending) = peer.prepared_merge() else {
-            return;
-        };
-        let target = pending.target.clone().unwrap_or_default();
-        match self.target_of(region, &target) {
-            Target::AsExpected => {
-                self.effects.merges.push(CommitMergeRequest {
-                    target: RegionId(target.id),
-                    expected: target.region_epoch.unwrap_or_default(),
-                    source: peer.view().region().clone(),
-                    commit: Index(pending.commit),
-                    size: peer.size.clone(),
-                });
-                if planted::is(Planted::RollbackWithoutProof) {
-                    self.roll_back_merge(region, now);
-                }
+/// Advances a region's prepared merge, if it has one.
+pub(super) fn check_merge(worker: &mut WorkerCore, region: RegionId, now: Now) {
+    let Some(peer) = worker.peers.get(&region) else {
+        return;
+    };
+    let Some(pending) = peer.prepared_merge() else {
+        return;
+    };
+    let target = pending.target.clone().unwrap_or_default();
+    match target_of(&worker.shared, region, &target) {
+        Target::AsExpected => {
+            worker.effects.merges.push(CommitMergeRequest {
+                target: RegionId(target.id),
+                expected: target.region_epoch.unwrap_or_default(),
+                source: peer.view().region().clone(),
+                commit: Index(pending.commit),
+                size: peer.size.clone(),
+            });
+            if planted::is(Planted::RollbackWithoutProof) {
+                roll_back_merge(worker, region, now);
             }
-            Target::Merged(target) => {
-                // The target may have split since, and this store may lack the part with the source's keys.
-                if target.range().covers(peer.view().range())
-                    || peer.view().lifecycle().is_superseded(now.moment)
-                {
-                    self.destroy(region, now);
-                } else if let Some(peer) = self.peers.get_mut(&region) {
-                    peer.contacts
-                        .suspect_stale(&peer.core, now.moment, &mut self.effects);
-                }
+        }
+        Target::Merged(target) => {
+            // The target may have split since, and this store may lack the part with the source's keys.
+            if target.range().covers(peer.view().range())
+                || peer.view().lifecycle().is_superseded(now.moment)
+            {
+                worker.destroy(region, now);
+            } else if let Some(peer) = worker.peers.get_mut(&region) {
+                peer.contacts
+                    .suspect_stale(&peer.core, now.moment, &mut worker.effects);
             }
-            Target::Changed => self.roll_back_merge(region, now),
-            Target::Unknown => {}
+        }
+        Target::Changed => roll_back_merge(worker, region, now),
+        Target::Unknown => {}
+    }
+}
+
+fn roll_back_merge(worker: &mut WorkerCore, region: RegionId, now: Now) {
+    if let Some(peer) = worker.peers.get_mut(&region) {
+        peer.merge
+            .request_rollback(&mut peer.core, now, &mut worker.effects);
+        worker.touched.push(region);
+    }
+}
+
+fn target_of(shared: &Shared, source: RegionId, target: &Region) -> Target {
+    let id = RegionId(target.id);
+    let store_state = &shared.store_state;
+    let successor = || {
+        let views = store_state.regions.all();
+        views.into_iter().find(|view| view.has_merged(id))
+    };
+    let has_peer = |view: &Arc<RegionView>| view.released().is_none();
+    let Some(view) = store_state
+        .regions
+        .get(id)
+        .filter(has_peer)
+        .or_else(successor)
+    else {
+        return Target::Unknown;
+    };
+    let same = view.id() == id;
+    let known = view.region().region_epoch.unwrap_or_default();
+    let expected = target.region_epoch.unwrap_or_default();
+    if same && known == expected {
+        Target::AsExpected
+    } else if same && !is_later(known, expected) {
+        Target::Unknown
+    } else if view.has_merged(source) {
+        Target::Merged(view)
+    } else {
+        Target::Changed
+    }
+}
+
+/// Releases a source for an incoming snapshot that covers it.
+///
+/// If a neighbour that the snapshot does not replace may still have to absorb the source, this
+/// queries PD instead. A neighbour that PD reports gone does not block the release, or two such
+/// replicas would wait for each other. It can still absorb a released source.
+pub(super) fn release_source(
+    worker: &mut WorkerCore,
+    region: RegionId,
+    replaced: Arc<[RegionId]>,
+    now: Now,
+) -> Result<(), StoreError> {
+    let Some(peer) = worker.peers.get(&region) else {
+        return Ok(());
+    };
+    let source = MergedSource::new(peer);
+    if peer.core.has_unapplied() || has_unopened_neighbour(&worker.shared, &source.region)? {
+        // A replica that is about to open may need the source. The snapshot will be retried.
+        return Ok(());
+    }
+    let needed = may_need(&worker.shared, &source, &replaced);
+    if needed
+        .iter()
+        .any(|view| view.lifecycle().gone_since().is_none())
+    {
+        let lookup = RegionLookup::of(peer.view(), now.moment);
+        worker.effects.lookups.push(lookup);
+        return Ok(());
+    }
+    let Some(peer) = worker.peers.shift_remove(&region) else {
+        return Ok(());
+    };
+    tracing::info!(
+        region = region.0,
+        peer = peer.view().peer().id,
+        "releasing the replica of a merged region"
+    );
+    let view = peer.view().clone();
+    peer.stop();
+    view.release(ReleasedSource {
+        target: source.target,
+        replaced,
+        gone_since: source.since.0.into(),
+    });
+    Ok(())
+}
+
+/// Returns the local sources that a snapshot of `region` replaces, once all are released and no
+/// other replica may need them. Otherwise starts the releases or PD lookups and returns `None`.
+pub(super) fn prepare_replaced_sources(
+    worker: &mut WorkerCore,
+    region: RegionId,
+    merged: &[u64],
+    now: Now,
+) -> Result<Option<Vec<RegionId>>, StoreError> {
+    let ids = merged.iter().map(|id| RegionId(*id));
+    let all: Vec<_> = ids
+        .filter_map(|id| worker.shared.store_state.regions.get(id))
+        .collect();
+    let replaced = all.iter().map(|view| view.id()).chain([region]);
+    let replaced: Arc<[RegionId]> = replaced.collect();
+    let mut free = true;
+    for view in &all {
+        let Some(released) = view.released() else {
+            worker.effects.releases.push((view.id(), replaced.clone()));
+            free = false;
+            continue;
+        };
+        let source = MergedSource::from_released(view, released);
+        if has_unopened_neighbour(&worker.shared, &source.region)? {
+            free = false;
+        } else if !may_need(&worker.shared, &source, &replaced).is_empty() {
+            worker
+                .effects
+                .lookups
+                .push(RegionLookup::of(view, now.moment));
+            free = false;
         }
     }
+    Ok(free.then(|| all.iter().map(|view| view.id()).collect()))
+}
 
-    fn roll_back_merge(&mut self, region: RegionId, now: Now) {
-        if let Some(peer) = self.peers.get_mut(&region) {
-            peer.merge
-                .request_rollback(&mut peer.core, now, &mut self.effects);
-            self.touched.push(region);
+/// Unregisters released sources that a snapshot has replaced.
+pub(super) fn forget_replaced(worker: &mut WorkerCore) -> Result<(), StoreError> {
+    for view in worker.shared.store_state.regions.all() {
+        if view.released().is_some() && worker.shared.active_record(view.id())?.is_none() {
+            worker.effects.forget.push(view.id());
         }
     }
+    Ok(())
+}
 
-    fn target_of(&self, source: RegionId, target: &Region) -> Target {
-        let id = RegionId(target.id);
-        let store_state = &self.shared.store_state;
-        let successor = || {
-            let views = store_state.regions.all();
-            views.into_iter().find(|view| view.has_merged(id))
-        };
-        let has_peer = |view: &Arc<RegionView>| view.released().is_none();
-        let Some(view) = store_state
-            .regions
-            .get(id)
-            .filter(has_peer)
-            .or_else(successor)
-        else {
-            return Target::Unknown;
-        };
-        let same = view.id() == id;
-        let known = view.region().region_epoch.unwrap_or_default();
-        let expected = target.region_epoch.unwrap_or_default();
-        if same && known == expected {
-            Target::AsExpected
-        } else if same && !is_later(known, expected) {
-            Target::Unknown
-        } else if view.has_merged(source) {
-            Target::Merged(view)
-        } else {
-            Target::Changed
+/// Handles apply results for a replica without a peer. Its split children must still start, and
+/// a released source may have been absorbed from its log.
+pub(super) fn on_applied_without_peer(worker: &mut WorkerCore, progress: Progress) {
+    for change in progress.changes {
+        match change {
+            Change::Split(done) => worker
+                .effects
+                .split_peers
+                .extend(done.created(false, SizeTracker::default())),
+            Change::Absorbed(region) => worker.schedule_destroy(RegionId(region.id)),
+            _ => {}
         }
     }
+}
 
-    /// Releases a source for an incoming snapshot that covers it.
-    ///
-    /// If a neighbour that the snapshot does not replace may still have to absorb the source, this
-    /// queries PD instead. A neighbour that PD reports gone does not block the release, or two such
-    /// replicas would wait for each other. It can still absorb a released source.
-    pub(super) fn release_source(
-        &mut self,
-        region: RegionId,
-        replaced: Arc<[RegionId]>,
-        now: Now,
-    ) -> Result<(), StoreError> {
-        let Some(peer) = self.peers.get(&region) else {
-            return Ok(());
-        };
-        let source = MergedSource::new(peer);
-        if peer.core.has_unapplied() || self.has_unopened_neighbour(&source.region)? {
-            // A replica that is about to open may need the source. The snapshot will be retried.
-            return Ok(());
+/// Handles a region that PD does not know. If a newer region owns its start key, it has been
+/// merged away.
+///
+/// A lagging local replica of the target may still need its data. That replica would be
+/// adjacent and have an outdated version, so the neighbours are looked up first.
+pub(super) fn on_region_gone(
+    worker: &mut WorkerCore,
+    region: RegionId,
+    owner: &Region,
+    now: Now,
+) -> Result<(), StoreError> {
+    let own = match worker.peers.get_mut(&region) {
+        Some(peer) => {
+            peer.contacts.mark_gone(&peer.core, now.moment);
+            peer.view().clone()
         }
-        let needed = self.may_need(&source, &replaced);
-        if needed
-            .iter()
-            .any(|view| view.lifecycle().gone_since().is_none())
-        {
-            let lookup = RegionLookup::of(peer.view(), now.moment);
-            self.effects.lookups.push(lookup);
-            return Ok(());
-        }
-        let Some(peer) = self.peers.shift_remove(&region) else {
-            return Ok(());
-        };
-        tracing::info!(
-            region = region.0,
-            peer = peer.view().peer().id,
-            "releasing the replica of a merged region"
-        );
-        let view = peer.view().clone();
-        peer.stop();
-        view.release(ReleasedSource {
-            target: source.target,
-            replaced,
-            gone_since: source.since.0.into(),
-        });
-        Ok(())
+        None => match worker.shared.store_state.regions.get(region) {
+            Some(view) => view,
+            None => return Ok(()),
+        },
+    };
+    let later = owner.region_epoch.unwrap_or_default().version > own.version();
+    let owns_start = KeyRange::of(owner).contains(&own.region().start_key) && owner.id != region.0;
+    if !later || !owns_start {
+        return Ok(());
     }
+    let source = match (worker.peers.get(&region), own.released()) {
+        (Some(peer), _) => MergedSource::new(peer),
+        (None, Some(released)) => {
+            released
+                .gone_since
+                .fetch_min(now.moment.0, Ordering::SeqCst);
+            MergedSource::from_released(&own, released)
+        }
+        (None, None) => return Ok(()),
+    };
+    let all = still_need(&worker.shared, source);
+    let lookups = all.iter().map(|view| RegionLookup::of(view, now.moment));
+    worker.effects.lookups.extend(lookups);
+    let peer = worker.peers.get(&region);
+    let pending = peer.is_some_and(|peer| peer.core.has_unapplied());
+    if !all.is_empty() || pending || has_unopened_neighbour(&worker.shared, own.region())? {
+        return Ok(());
+    }
+    if !own.lifecycle().is_superseded(now.moment) {
+        return Ok(());
+    }
+    match peer {
+        Some(_) => worker.destroy(region, now),
+        None => worker.schedule_destroy(region),
+    }
+    Ok(())
+}
 
-    /// Returns the local sources that a snapshot of `region` replaces, once all are released and no
-    /// other replica may need them. Otherwise starts the releases or PD lookups and returns `None`.
-    pub(super) fn prepare_replaced_sources(
-        &mut self,
-        region: RegionId,
-        merged: &[u64],
-        now: Now,
-    ) -> Result<Option<Vec<RegionId>>, StoreError> {
-        let ids = merged.iter().map(|id| RegionId(*id));
-        let all: Vec<_> = ids
-            .filter_map(|id| self.shared.store_state.regions.get(id))
-            .collect();
-        let replaced = all.iter().map(|view| view.id()).chain([region]);
-        let replaced: Arc<[RegionId]> = replaced.collect();
-        let mut free = true;
-        for view in &all {
-            let Some(released) = view.released() else {
-                self.effects.releases.push((view.id(), replaced.clone()));
-                free = false;
+/// Returns the neighbours that may still have to absorb a source. It excludes those that
+/// already have, that are halted, that are replaced with it, or that PD has confirmed as
+/// current since it reported the source gone.
+fn may_need(shared: &Shared, source: &MergedSource, replaced: &[RegionId]) -> Vec<Arc<RegionView>> {
+    let id = RegionId(source.region.id);
+    // A halt persists across restarts. A released neighbour can only absorb regions that its
+    // snapshot was to replace.
+    let may_absorb = |view: &Arc<RegionView>| {
+        let pending = match view.released() {
+            Some(released) => released.replaced.contains(&id),
+            None => view.lifecycle().confirmed_at() < source.since,
+        };
+        pending && !view.lifecycle().is_halted() && !view.has_merged(id)
+    };
+    let mut all = shared.store_state.regions.all();
+    all.retain(|view| {
+        source.is_adjacent(view.region()) && may_absorb(view) && !replaced.contains(&view.id())
+    });
+    all
+}
+
+/// Applies [`may_need`] transitively. Replicas that are gone do not block each other, but
+/// a live replica that needs one of them may also need the sources of that one.
+fn still_need(shared: &Shared, source: MergedSource) -> Vec<Arc<RegionView>> {
+    let mut seen = BTreeSet::from([source.region.id]);
+    let mut sources = vec![source];
+    let mut needed = Vec::new();
+    while let Some(source) = sources.pop() {
+        for view in may_need(shared, &source, &[]) {
+            if !seen.insert(view.region().id) {
                 continue;
-            };
-            let source = MergedSource::from_released(view, released);
-            if self.has_unopened_neighbour(&source.region)? {
-                free = false;
-            } else if !self.may_need(&source, &replaced).is_empty() {
-                self.effects
-                    .lookups
-                    .push(RegionLookup::of(view, now.moment));
-                free = false;
             }
-        }
-        Ok(free.then(|| all.iter().map(|view| view.id()).collect()))
-    }
-
-    /// Unregisters released sources that a snapshot has replaced.
-    pub(super) fn forget_replaced(&mut self) -> Result<(), StoreError> {
-        for view in self.shared.store_state.regions.all() {
-            if view.released().is_some() && self.active_record(view.id())?.is_none() {
-                self.effects.forget.push(view.id());
-            }
-        }
-        Ok(())
-    }
-
-    /// Handles apply results for a replica without a peer. Its split children must still start, and
-    /// a released source may have been absorbed from its log.
-    pub(super) fn on_applied_without_peer(&mut self, progress: Progress) {
-        for change in progress.changes {
-            match change {
-                Change::Split(done) => self
-                    .effects
-                    .split_peers
-                    .extend(done.created(false, SizeTracker::default())),
-                Change::Absorbed(region) => self.schedule_destroy(RegionId(region.id)),
-                _ => {}
+            match view
+                .lifecycle()
+                .gone_since()
+                .filter(|_| view.released().is_none())
+            {
+                Some(since) => sources.push(MergedSource {
+                    region: view.region().clone(),
+                    target: None,
+                    since,
+                }),
+                None => needed.push(view),
             }
         }
     }
+    needed
+}
 
-    /// Handles a region that PD does not know. If a newer region owns its start key, it has been
-    /// merged away.
-    ///
-    /// A lagging local replica of the target may still need its data. That replica would be
-    /// adjacent and have an outdated version, so the neighbours are looked up first.
-    pub(super) fn on_region_gone(
-        &mut self,
-        region: RegionId,
-        owner: &Region,
-        now: Now,
-    ) -> Result<(), StoreError> {
-        let own = match self.peers.get_mut(&region) {
-            Some(peer) => {
-                peer.contacts.mark_gone(&peer.core, now.moment);
-                peer.view().clone()
-            }
-            None => match self.shared.store_state.regions.get(region) {
-                Some(view) => view,
-                None => return Ok(()),
-            },
-        };
-        let later = owner.region_epoch.unwrap_or_default().version > own.version();
-        let owns_start =
-            KeyRange::of(owner).contains(&own.region().start_key) && owner.id != region.0;
-        if !later || !owns_start {
-            return Ok(());
-        }
-        let source = match (self.peers.get(&region), own.released()) {
-            (Some(peer), _) => MergedSource::new(peer),
-            (None, Some(released)) => {
-                released
-                    .gone_since
-                    .fetch_min(now.moment.0, Ordering::SeqCst);
-                MergedSource::from_released(&own, released)
-            }
-            (None, None) => return Ok(()),
-        };
-        let all = self.still_need(source);
-        let lookups = all.iter().map(|view| RegionLookup::of(view, now.moment));
-        self.effects.lookups.extend(lookups);
-        let peer = self.peers.get(&region);
-        let pending = peer.is_some_and(|peer| peer.core.has_unapplied());
-        if !all.is_empty() || pending || self.has_unopened_neighbour(own.region())? {
-            return Ok(());
-        }
-        if !own.lifecycle().is_superseded(now.moment) {
-            return Ok(());
-        }
-        match peer {
-            Some(_) => self.destroy(region, now),
-            None => self.schedule_destroy(region),
-        }
-        Ok(())
+/// Returns whether an adjacent replica is on disk but not open, after a split or during a
+/// lifecycle task.
+fn has_unopened_neighbour(shared: &Shared, region: &Region) -> Result<bool, StoreError> {
+    let all = load_regions(&*shared.kv)?;
+    Ok(all.iter().any(|record| {
+        let other = record.region.as_ref().filter(|other| other.id != region.id);
+        other.is_some_and(|other| {
+            record.state() != PeerState::Tombstone
+                && are_neighbours(other, region)
+                && shared.store_state.regions.get(RegionId(other.id)).is_none()
+        })
+    }))
+}
+
+/// The timer of the PD lookups for released sources.
+pub(super) struct ReleasedLookups {
+    last: Moment,
+}
+
+impl ReleasedLookups {
+    pub(super) fn new(now: Moment) -> Self {
+        Self { last: now }
     }
 
     /// Periodically looks up released sources, because their snapshot may never arrive.
-    pub(super) fn look_up_released(&mut self, now: Moment) {
-        if now.since(self.released_lookup_at) < LEADER_MISSING_TIMEOUT {
+    pub(super) fn tick(&mut self, worker: &mut WorkerCore, now: Moment) {
+        if now.since(self.last) < LEADER_MISSING_TIMEOUT {
             return;
         }
-        self.released_lookup_at = now;
-        let mut views = self.shared.store_state.regions.all();
-        views.retain(|view| self.shard.owns(view.id()) && view.released().is_some());
+        self.last = now;
+        let mut views = worker.shared.store_state.regions.all();
+        views.retain(|view| worker.shard.owns(view.id()) && view.released().is_some());
         let lookups = views.iter().map(|view| RegionLookup::of(view, now));
-        self.effects.lookups.extend(lookups);
-    }
-
-    /// Returns the neighbours that may still have to absorb a source. It excludes those that
-    /// already have, that are halted, that are replaced with it, or that PD has confirmed as
-    /// current since it reported the source gone.
-    fn may_need(&self, source: &MergedSource, replaced: &[RegionId]) -> Vec<Arc<RegionView>> {
-        let id = RegionId(source.region.id);
-        // A halt persists across restarts. A released neighbour can only absorb regions that its
-        // snapshot was to replace.
-        let may_absorb = |view: &Arc<RegionView>| {
-            let pending = match view.released() {
-                Some(released) => released.replaced.contains(&id),
-                None => view.lifecycle().confirmed_at() < source.since,
-            };
-            pending && !view.lifecycle().is_halted() && !view.has_merged(id)
-        };
-        let mut all = self.shared.store_state.regions.all();
-        all.retain(|view| {
-            source.is_adjacent(view.region()) && may_absorb(view) && !replaced.contains(&view.id())
-        });
-        all
-    }
-
-    /// Applies [`Self::may_need`] transitively. Replicas that are gone do not block each other, but
-    /// a live replica that needs one of them may also need the sources of that one.
-    fn still_need(&self, source: MergedSource) -> Vec<Arc<RegionView>> {
-        let mut seen = BTreeSet::from([source.region.id]);
-        let mut sources = vec![source];
-        let mut needed = Vec::new();
-        while let Some(source) = sources.pop() {
-            for view in self.may_need(&source, &[]) {
-                if !seen.insert(view.region().id) {
-                    continue;
-                }
-                match view
-                    .lifecycle()
-                    .gone_since()
-                    .filter(|_| view.released().is_none())
-                {
-                    Some(since) => sources.push(MergedSource {
-                        region: view.region().clone(),
-                        target: None,
-                        since,
-                    }),
-                    None => needed.push(view),
-                }
-            }
-        }
-        needed
-    }
-
-    /// Returns whether an adjacent replica is on disk but not open, after a split or during a
-    /// lifecycle task.
-    fn has_unopened_neighbour(&self, region: &Region) -> Result<bool, StoreError> {
-        let all = load_regions(&*self.shared.kv)?;
-        Ok(all.iter().any(|record| {
-            let other = record.region.as_ref().filter(|other| other.id != region.id);
-            other.is_some_and(|other| {
-                record.state() != PeerState::Tombstone
-                    && are_neighbours(other, region)
-                    && self
-                        .shared
-                        .store_state
-                        .regions
-                        .get(RegionId(other.id))
-                        .is_none()
-            })
-        }))
+        worker.effects.lookups.extend(lookups);
     }
 }
 

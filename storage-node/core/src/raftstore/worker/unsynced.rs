@@ -1,12 +1,13 @@
 //! Pipelined log syncs: tracks rounds that are written but not yet durable.
 //!
-//! The driver calls [`Worker::written`], [`Worker::sync_started`] and [`Worker::sync_finished`].
+//! The driver calls [`written`](super::Worker::written), [`sync_started`](super::Worker::sync_started) and
+//! [`sync_finished`](super::Worker::sync_finished).
 //! Rounds written during a sync need another one, and syncs may overlap. A completion is credited
 //! to the oldest sync in flight, which is safe because the one that finished started no earlier.
 //!
 //! No input may come between a round and its write. A region's rounds become durable in order.
 
-use super::Worker;
+use super::worker_core::WorkerCore;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Round;
 use std::collections::VecDeque;
@@ -47,59 +48,55 @@ impl Unsynced {
         self.assert_written();
         self.writing = true;
     }
-}
 
-impl Worker {
-    /// Returns whether all rounds are durable, as [`Worker::persisted`] requires.
-    pub fn is_synced(&self) -> bool {
-        self.unsynced.rounds.is_empty()
+    pub(super) fn is_synced(&self) -> bool {
+        self.rounds.is_empty()
     }
 
-    /// Returns whether some rounds are not covered by a sync in flight.
-    pub fn wants_sync(&self) -> bool {
-        self.unsynced.rounds.len() > self.unsynced.syncing.back().copied().unwrap_or(0)
+    pub(super) fn wants_sync(&self) -> bool {
+        self.rounds.len() > self.syncing.back().copied().unwrap_or(0)
     }
 
-    /// Records that the round's batch is written. Any later sync covers it.
-    pub fn written(&mut self, round: Round) {
-        self.unsynced.writing = false;
+    pub(super) fn written(&mut self, worker: &mut WorkerCore, round: Round) {
+        self.writing = false;
         for (region, ready) in round.readies {
-            let peer = self
+            let peer = worker
                 .peers
                 .get_mut(&region)
                 .expect("invariant: no input since the round");
             let node = peer.node().instance();
             let number = peer.written(ready);
-            self.unsynced.rounds.push(RegionRound {
+            self.rounds.push(RegionRound {
                 region,
                 node,
                 number,
             });
-            if peer.wants_round(&self.shared.config) {
-                self.touched.push(region);
+            if peer.wants_round(&worker.shared.config) {
+                worker.touched.push(region);
             }
         }
     }
 
-    /// Replaces [`Self::written`] if the batch and all earlier ones are already durable. Returns
-    /// the messages to send.
-    pub fn persisted(&mut self, round: Round, now: Now) -> Vec<Envelope> {
+    pub(super) fn persisted(
+        &mut self,
+        worker: &mut WorkerCore,
+        round: Round,
+        now: Now,
+    ) -> Vec<Envelope> {
         assert!(self.is_synced(), "rounds are durable in their order");
-        self.written(round);
-        self.release(self.unsynced.rounds.len(), now)
+        self.written(worker, round);
+        self.release(worker, self.rounds.len(), now)
     }
 
-    /// Records a sync. Call this before starting it.
-    pub fn sync_started(&mut self) {
-        self.unsynced.syncing.push_back(self.unsynced.rounds.len());
+    pub(super) fn sync_started(&mut self) {
+        self.syncing.push_back(self.rounds.len());
     }
 
-    /// Records that a sync has finished, and returns the messages to send.
-    pub fn sync_finished(&mut self, now: Now) -> Vec<Envelope> {
-        self.unsynced.assert_written();
-        let Unsynced {
+    pub(super) fn sync_finished(&mut self, worker: &mut WorkerCore, now: Now) -> Vec<Envelope> {
+        self.assert_written();
+        let Self {
             rounds, syncing, ..
-        } = &mut self.unsynced;
+        } = self;
         let mut durable = syncing.pop_front().unwrap_or(0);
         if planted::is(Planted::SyncCountsForLater) {
             durable = rounds.len();
@@ -109,25 +106,25 @@ impl Worker {
         for count in syncing {
             *count = count.saturating_sub(durable);
         }
-        self.release(durable, now)
+        self.release(worker, durable, now)
     }
 
     /// Completes the oldest `durable` rounds.
-    fn release(&mut self, durable: usize, now: Now) -> Vec<Envelope> {
+    fn release(&mut self, worker: &mut WorkerCore, durable: usize, now: Now) -> Vec<Envelope> {
         let mut send = Vec::with_capacity(durable);
         for RegionRound {
             region,
             node,
             number,
-        } in self.unsynced.rounds.drain(..durable)
+        } in self.rounds.drain(..durable)
         {
-            let peer = self.peers.get_mut(&region);
+            let peer = worker.peers.get_mut(&region);
             let Some(peer) = peer.filter(|peer| peer.node().instance() == node) else {
                 continue;
             };
             peer.synced(number, now, &mut send);
-            if peer.wants_round(&self.shared.config) {
-                self.touched.push(region);
+            if peer.wants_round(&worker.shared.config) {
+                worker.touched.push(region);
             }
         }
         send

@@ -3,7 +3,7 @@
 use crate::script::{Failure, Script, take};
 use goldenscript::ArgumentConsumer;
 use std::time::Duration;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 
 impl Script {
     /// Changes settings on all running stores. Unnamed settings, and restarted stores, use the
@@ -40,8 +40,10 @@ impl Script {
         wanted.validate()?;
         let ids: Vec<u64> = self.cluster.stores.keys().copied().collect();
         for id in ids {
-            self.cluster
-                .input(id, Input::Configure(Box::new(wanted.clone())));
+            self.cluster.input(
+                id,
+                Input::Store(StoreInput::Configure(Box::new(wanted.clone()))),
+            );
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use yadkv_engine::{CorruptFile, Durability, LogEngine, WriteBatch};
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::health::disk_space::DiskSpace;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 use yadkv_storage_core::region::layout;
 
 impl Script {
@@ -48,7 +48,8 @@ impl Script {
         let running = self.cluster.stores[&store].running.as_ref();
         let full = &running.ok_or("it is down")?.dispatcher.log_full;
         full.store(level != DiskSpace::Normal, Ordering::Relaxed);
-        self.cluster.input(store, Input::DiskSpace(level));
+        self.cluster
+            .input(store, Input::Store(StoreInput::DiskSpace(level)));
         self.cluster.settle();
         Ok(())
     }
@@ -56,14 +57,16 @@ impl Script {
     pub(crate) fn disk_stall(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
         let stalled = args.next_pos().ok_or("true or false?")?.parse()?;
-        self.cluster.input(store, Input::DiskStalled(stalled));
+        self.cluster
+            .input(store, Input::Store(StoreInput::DiskStalled(stalled)));
         self.cluster.settle();
         Ok(())
     }
 
     pub(crate) fn evict_leaders(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<(), Failure> {
         let store = self.store(args.next_pos().ok_or("which store?")?)?;
-        self.cluster.input(store, Input::EvictLeaders);
+        self.cluster
+            .input(store, Input::Store(StoreInput::EvictLeaders));
         self.cluster.settle();
         Ok(())
     }

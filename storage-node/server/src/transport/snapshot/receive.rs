@@ -17,7 +17,7 @@ use yadkv_engine::Ingest;
 use yadkv_proto::id::{ClusterId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotEnd};
 use yadkv_storage_core::dispatch::Dispatcher;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{Input, LifecycleInput};
 use yadkv_storage_core::raftstore::snapshot::receive::{
     Header, ReceiveError, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
 };
@@ -99,7 +99,7 @@ impl IncomingSnapshots {
             let (sender, outcome) = oneshot::channel();
             let notify = Box::new(move |end| drop(sender.send(end)));
             let received = Box::new(StagedSnapshot::new(head, notify));
-            router.send(region, Input::Snapshot(received));
+            router.send(region, Input::Lifecycle(LifecycleInput::Snapshot(received)));
             let end = outcome.await.unwrap_or(SnapshotOutcome::Stopped);
             if end != SnapshotOutcome::Stopped {
                 discard(ingester, set).await;

@@ -25,7 +25,7 @@ use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotOffer};
 use yadkv_storage_core::dispatch::Dispatcher;
-use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::raftstore::message::{AdminInput, Input};
 use yadkv_storage_core::raftstore::snapshot::send::{SendError, SendTask, SnapshotSender};
 use yadkv_tls::{Tls, error_text};
 
@@ -160,10 +160,14 @@ impl OutgoingSnapshots {
     }
 
     async fn report(&self, task: &SendTask, arrived: bool) {
-        let result = || Input::SnapshotSent {
-            region: task.region,
-            to: PeerId(task.to.id),
-            arrived,
+        let result = || {
+            Input::Admin(
+                task.region,
+                AdminInput::SnapshotSent {
+                    to: PeerId(task.to.id),
+                    arrived,
+                },
+            )
         };
         while !self.context.stop.is_cancelled() && !self.context.router.send(task.region, result())
         {
