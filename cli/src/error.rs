@@ -1,13 +1,12 @@
-//! The error type of all commands. `main` prints it and exits with code 1.
+//! The result of all commands. `main` prints an error and exits with code 1.
 
-/// A one-line message that says what failed, where, and what to do.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CliError(pub(crate) String);
-
-pub type CliResult<T = ()> = Result<T, CliError>;
+/// An error is one line that says what failed, where, and what to do.
+pub type CliResult<T = ()> = anyhow::Result<T>;
 
 /// Adds context to an error.
+///
+/// `anyhow::Context` builds a chain instead. Printing that would repeat each cause, because the
+/// libraries' messages already contain their sources.
 pub trait Context<T> {
     /// Converts the error to the message `what: error`.
     fn context(self, what: impl std::fmt::Display) -> CliResult<T>;
@@ -15,18 +14,6 @@ pub trait Context<T> {
 
 impl<T, E: std::fmt::Display> Context<T> for Result<T, E> {
     fn context(self, what: impl std::fmt::Display) -> CliResult<T> {
-        self.map_err(|error| CliError(format!("{what}: {error}")))
-    }
-}
-
-impl From<yadkv_backup::Error> for CliError {
-    fn from(error: yadkv_backup::Error) -> Self {
-        Self(error.to_string())
-    }
-}
-
-impl From<yadkv_import::Error> for CliError {
-    fn from(error: yadkv_import::Error) -> Self {
-        Self(error.to_string())
+        self.map_err(|error| anyhow::anyhow!("{what}: {error}"))
     }
 }

@@ -22,7 +22,7 @@ mod text;
 mod tls;
 
 pub use commands::bench;
-pub use error::{CliError, CliResult, Context};
+pub use error::{CliResult, Context};
 pub use output::print_line;
 
 use crate::output::notice;

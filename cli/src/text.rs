@@ -2,13 +2,12 @@
 
 pub(crate) use yadkv_import::text::{escape, show, unescape_bytes};
 
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
+use anyhow::anyhow;
 
 /// Decodes escapes. The error gives the position of an invalid one.
 pub(crate) fn unescape(text: &str) -> CliResult<Vec<u8>> {
     unescape_bytes(text.as_bytes()).map_err(|position| {
-        CliError(format!(
-            "{text:?}: bad escape at byte {position}: use \\t \\n \\r \\\\ or \\xNN"
-        ))
+        anyhow!("{text:?}: bad escape at byte {position}: use \\t \\n \\r \\\\ or \\xNN")
     })
 }

@@ -4,7 +4,8 @@
 //! file. Client commands fall back to `YADKV_TLS_CA`, `YADKV_TLS_CERT` and `YADKV_TLS_KEY`; servers
 //! ignore these variables.
 
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
+use anyhow::anyhow;
 use clap::Args;
 use std::path::PathBuf;
 use yadkv_client::TlsFiles;
@@ -56,13 +57,10 @@ impl TlsArgs {
                 ca,
                 identity: Some((cert, key)),
             })),
-            (None, ..) => Err(CliError(
+            (None, ..) => Err(anyhow!(
                 "--tls-ca is missing: a client certificate requires a CA to verify the server"
-                    .into(),
             )),
-            _ => Err(CliError(
-                "--tls-cert and --tls-key must be given together".into(),
-            )),
+            _ => Err(anyhow!("--tls-cert and --tls-key must be given together")),
         }
     }
 }

@@ -3,9 +3,10 @@
 //! The CA is `ca.pem` with `ca-key.pem`, and each certificate is `NAME.pem` with `NAME-key.pem`. No file is
 //! ever overwritten.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::notice;
 use crate::table::Output;
+use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use std::fs;
@@ -72,10 +73,10 @@ pub(crate) fn run(CertificateArgs { dir, json, command }: CertificateArgs) -> Cl
     };
     let (cert, key) = files(&dir, &name);
     if let Some(known) = [&cert, &key].into_iter().find(|file| file.exists()) {
-        return Err(CliError(format!(
+        bail!(
             "{} exists: move it away first, or use another --dir",
             known.display()
-        )));
+        );
     }
     fs::create_dir_all(&dir)
         .and_then(|()| pair.write(&cert, &key))
@@ -105,9 +106,9 @@ fn issue(dir: &Path, name: &str, hosts: &[String], ttl: Duration) -> CliResult<P
         || !name.starts_with(char::is_alphanumeric)
         || !name.chars().all(is_allowed)
     {
-        return Err(CliError(format!(
+        bail!(
             "a name has at most {NAME_BYTES_MAX} bytes of letters, digits and \"-_.@\", and begins with a letter or digit"
-        )));
+        );
     }
     let hosts = Vec::from_iter(hosts.iter().map(|host| host.trim()));
     let is_host = |host: &str| {
@@ -115,9 +116,7 @@ fn issue(dir: &Path, name: &str, hosts: &[String], ttl: Duration) -> CliResult<P
             || !(host.is_empty() || host.contains([':', '/', ' ']))
     };
     if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
-        return Err(CliError(format!(
-            "{host:?} is not a host name or an IP address: leave out the scheme and the port"
-        )));
+        bail!("{host:?} is not a host name or an IP address: leave out the scheme and the port");
     }
     let (cert, key) = files(dir, "ca");
     let authority = Authority::load(&cert, &key)

@@ -2,9 +2,10 @@
 
 use crate::connection::http::{QUOTAS, fetch_with_status};
 use crate::connection::{Endpoints, new_keyspace};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::notice;
 use crate::table::{Output, bytes};
+use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -105,18 +106,18 @@ impl Keyspace {
                 }
                 Ok((StatusCode::FORBIDDEN, _)) => return Ok(Vec::new()),
                 Ok((_, body)) => failures.push(String::from_utf8_lossy(&body).into_owned()),
-                Err(CliError(reason)) => failures.push(reason),
+                Err(error) => failures.push(error.to_string()),
             }
         }
         let failure = failures.join("; ");
-        Err(CliError(format!(
+        Err(anyhow!(
             "cannot read the quotas: {failure}. Check PD, and run the import again"
-        )))
+        ))
     }
 
-    fn failure(&self, error: CommandError) -> CliError {
+    fn failure(&self, error: CommandError) -> anyhow::Error {
         let CommandError::Source(cause) = &error else {
-            return CliError(format!("keyspace {}: {error}", self.name));
+            return anyhow!("keyspace {}: {error}", self.name);
         };
         let is_anonymous = cause.to_string() == Error::UserEmpty.to_string();
         let advice = if is_anonymous || cause.code() == Code::PERMISSION_DENIED {
@@ -129,7 +130,7 @@ impl Keyspace {
         };
         // The TLS errors name the flags for the cluster.
         let reason = error.to_string().replace("--tls-", "--from-tls-");
-        CliError(format!("{reason}. {advice}"))
+        anyhow!("{reason}. {advice}")
     }
 }
 
@@ -165,17 +166,15 @@ impl ImportArgs {
         let urls = self.from.split(',').map(str::trim);
         let urls = Vec::from_iter(urls.filter(|url| !url.is_empty()).map(String::from));
         if urls.is_empty() {
-            return Err(CliError("--from names no member of etcd".into()));
+            bail!("--from names no member of etcd");
         }
         for url in &urls {
             // The flags decide, and a password must not travel in plain text against the URL's word.
             if url.starts_with("https://") && self.from_tls_ca.is_none() {
-                return Err(CliError(format!("{url} needs TLS: add --from-tls-ca")));
+                bail!("{url} needs TLS: add --from-tls-ca");
             }
             if url.starts_with("http://") && self.from_tls_ca.is_some() {
-                return Err(CliError(format!(
-                    "{url} has no TLS: use https://, or omit --from-tls-ca"
-                )));
+                bail!("{url} has no TLS: use https://, or omit --from-tls-ca");
             }
         }
         Ok(urls)
@@ -195,11 +194,7 @@ impl ImportArgs {
         let Some(name) = self.from_user.clone() else {
             return Ok(None);
         };
-        let missing = |_| {
-            CliError(format!(
-                "--from-user needs the password in ${PASSWORD_VARIABLE}"
-            ))
-        };
+        let missing = |_| anyhow!("--from-user needs the password in ${PASSWORD_VARIABLE}");
         let password = std::env::var(PASSWORD_VARIABLE).map_err(missing)?;
         Ok(Some(AuthenticateRequest { name, password }))
     }

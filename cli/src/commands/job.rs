@@ -1,8 +1,9 @@
 //! Runs or follows a job with a progress bar, and reports its result.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line};
 use crate::table::{bytes, duration};
+use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -145,7 +146,7 @@ pub(super) async fn run_here(
     };
     let ended = tokio::select! {
         ended = job::run(&claim, &input) => ended.context(format!("job {id}")),
-        () = interrupt => Err(CliError(format!("job {id} was interrupted"))),
+        () = interrupt => Err(anyhow!("job {id} was interrupted")),
         never = draw => never,
     };
     display.update(&claim.job());
@@ -241,11 +242,11 @@ pub(super) fn report(job: &Job, json: bool) -> CliResult {
         next += ". No key was changed";
     }
     match job.state() {
-        JobState::Failed => Err(CliError(format!(
+        JobState::Failed => Err(anyhow!(
             "{kind} job {id} failed: {}{next}",
             printable(&job.error)
-        ))),
-        JobState::Cancelled => Err(CliError(format!("{kind} job {id} was cancelled"))),
+        )),
+        JobState::Cancelled => Err(anyhow!("{kind} job {id} was cancelled")),
         _ => Ok(()),
     }
 }

@@ -18,7 +18,8 @@ mod watch;
 use clap::{Args, ValueEnum};
 use yadkv_client::{Api, DEFAULT_KEYSPACE};
 
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
+use anyhow::anyhow;
 
 /// The values of `--api`. All commands share one default, so that `region split m` and `raw put m`
 /// mean the same key.
@@ -46,8 +47,8 @@ impl KeyspaceArgs {
     pub(crate) fn api(&self) -> CliResult<Api> {
         match (self.api, &self.keyspace) {
             (ApiVersion::V1, None) => Ok(Api::V1),
-            (ApiVersion::V1, Some(_)) => Err(CliError(
-                "API V1 has no keyspaces: omit either --keyspace or --api v1".into(),
+            (ApiVersion::V1, Some(_)) => Err(anyhow!(
+                "API V1 has no keyspaces: omit either --keyspace or --api v1"
             )),
             (ApiVersion::V2, None) => Ok(Api::default()),
             (ApiVersion::V2, Some(name)) => Ok(Api::V2 {

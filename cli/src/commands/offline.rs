@@ -1,11 +1,12 @@
 //! `yadkv store dump` and `yadkv store salvage`, which work on a stopped store's data directory.
 
 use super::job::printable;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::recovery::keys::UserKeys;
 use crate::recovery::report::time;
 use crate::table::{Output, bytes};
+use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::Subcommand;
 use indicatif::{HumanBytes, ProgressBar};
@@ -53,7 +54,7 @@ pub(crate) async fn run(command: OfflineCommand) -> CliResult {
     match command {
         OfflineCommand::Dump { to, json, .. } => dump(&config, to.as_deref(), json).await,
         OfflineCommand::Salvage { .. } => {
-            let intact = || CliError("the Raft log is intact, so nothing was changed".into());
+            let intact = || anyhow!("the Raft log is intact, so nothing was changed");
             let lost = salvage::run(&config)
                 .context("cannot salvage the store")?
                 .ok_or_else(intact)?;
@@ -76,8 +77,8 @@ async fn dump(config: &Config, to: Option<&Path>, json: bool) -> CliResult {
         config.store.data_dir.display().to_string(),
     );
     let located = |text: &str| printable(&text.replace(&linked, &real));
-    let dump = Dump::open(config, scratch.path())
-        .map_err(|error| CliError(located(&error.to_string())))?;
+    let dump =
+        Dump::open(config, scratch.path()).map_err(|error| anyhow!(located(&error.to_string())))?;
     let print = |row: Value, lines: Vec<String>| Output::both(vec![row], lines).print(json);
     list(&dump, print)?;
     for problem in dump

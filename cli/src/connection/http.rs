@@ -6,7 +6,8 @@
 //! error status is final. If no member responds, the request fails after [`PROBE_TIMEOUT`].
 
 use super::{Endpoints, wait_notice};
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -92,10 +93,10 @@ async fn first(pd: &Endpoints) -> CliResult<String> {
         }
         return Ok(pd.first.get_or_init(|| chosen.to_owned()).clone());
     }
-    Err(CliError(format!(
+    Err(anyhow!(
         "{}: check the address and that the server is running",
         errors.join("; ")
-    )))
+    ))
 }
 
 async fn request_with_failover<T: DeserializeOwned>(
@@ -131,13 +132,13 @@ async fn request_with_failover<T: DeserializeOwned>(
         match tokio::time::timeout(limit, attempt).await {
             Ok(Ok((StatusCode::OK, response))) => {
                 return serde_json::from_slice(&response)
-                    .map_err(|error| CliError(format!("{member}{path}: {error}")));
+                    .map_err(|error| anyhow!("{member}{path}: {error}"));
             }
             Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, response))) => {
                 let reason = text(&response);
                 // The next member would refuse the request as a duplicate.
                 if reason == KEYSPACE_NOT_SPLIT {
-                    return Err(CliError(reason));
+                    bail!(reason);
                 }
                 if reason == NO_LEADER {
                     without_leader = Some(member);
@@ -145,11 +146,9 @@ async fn request_with_failover<T: DeserializeOwned>(
                 refusal.get_or_insert(reason);
             }
             Ok(Ok((StatusCode::NOT_FOUND, response))) if response.is_empty() => {
-                return Err(CliError(format!(
-                    "{member} does not serve {path}: it may run an older release"
-                )));
+                bail!("{member} does not serve {path}: it may run an older release");
             }
-            Ok(Ok((_, response))) => return Err(CliError(text(&response))),
+            Ok(Ok((_, response))) => bail!(text(&response)),
             Ok(Err(error)) => {
                 let reason = error_text::cause(&*error);
                 unreachable.insert(member, format!("{member}: {reason}"));
@@ -159,7 +158,7 @@ async fn request_with_failover<T: DeserializeOwned>(
             }
         }
     }
-    Err(CliError(match without_leader {
+    Err(anyhow!(match without_leader {
         Some(member) => format!(
             "{member}: {NO_LEADER}, and it knows of none: check that a majority of PD's members are running"
         ),
@@ -171,7 +170,7 @@ async fn request_with_failover<T: DeserializeOwned>(
 pub(crate) async fn fetch(servers: &Endpoints, path: &str, limit: Duration) -> CliResult<Bytes> {
     match fetch_with_status(servers, path, limit).await? {
         (StatusCode::OK, response) => Ok(response),
-        (_, response) => Err(CliError(text(&response))),
+        (_, response) => Err(anyhow!(text(&response))),
     }
 }
 
@@ -187,11 +186,9 @@ pub(crate) async fn fetch_with_status(
         Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => {
             let reason = error_text::cause(&*error);
-            Err(CliError(format!("{server}: {reason}")))
+            Err(anyhow!("{server}: {reason}"))
         }
-        Err(_) => Err(CliError(format!(
-            "{server} did not respond within {limit:?}"
-        ))),
+        Err(_) => Err(anyhow!("{server} did not respond within {limit:?}")),
     }
 }
 

@@ -5,8 +5,9 @@
 
 use crate::connection::Endpoints;
 use crate::connection::http::{KEYSPACES, request_json};
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::output::notice;
+use anyhow::anyhow;
 use hyper::Method;
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ pub(crate) async fn create(pd: &Endpoints, name: &str) -> CliResult<Verbatim<Key
         config: None,
     });
     let not_split = match request_json(pd, Method::POST, KEYSPACES, Some(wanted)).await {
-        Err(CliError(reason)) if reason == KEYSPACE_NOT_SPLIT => reason,
+        Err(error) if error.to_string() == KEYSPACE_NOT_SPLIT => error.to_string(),
         result => return result,
     };
     notice!("yadkv: waiting for the regions of keyspace {name} to split");
@@ -38,7 +39,5 @@ pub(crate) async fn create(pd: &Endpoints, name: &str) -> CliResult<Verbatim<Key
             return Ok(keyspace);
         }
     }
-    Err(CliError(format!(
-        "{not_split}; see `yadkv ctl doctor` for the cause"
-    )))
+    Err(anyhow!("{not_split}; see `yadkv ctl doctor` for the cause"))
 }

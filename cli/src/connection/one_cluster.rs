@@ -4,7 +4,8 @@
 //! random. A member that does not respond within [`TIMEOUT`] is not checked.
 
 use super::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
+use anyhow::bail;
 use futures::future::join_all;
 use std::time::Duration;
 use yadkv_client::grpc::GrpcRuntime;
@@ -31,10 +32,13 @@ pub(crate) async fn check(pd: &Endpoints) -> CliResult {
     if let Some(first) = members.next()
         && let Some(other) = members.find(|member| member.cluster_id != first.cluster_id)
     {
-        return Err(CliError(format!(
+        bail!(
             "{} and {} belong to different clusters, {} and {}: list the PD members of only one",
-            first.address, other.address, first.cluster_id, other.cluster_id
-        )));
+            first.address,
+            other.address,
+            first.cluster_id,
+            other.cluster_id
+        );
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Prints a recovery plan: its ranges, and then a summary. With `--json` it is one object.
 
 use super::keys::UserKeys;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::table::{Output, date_time};
+use anyhow::anyhow;
 use serde_json::{Value, json};
 use std::time::SystemTime;
 use yadkv_proto::recoverypb::{NewRegion, Outcome};
@@ -17,7 +18,7 @@ pub(crate) fn checked<T>(result: yadkv_recovery::Result<T>, json: bool) -> CliRe
     if let Err(Error::Unconfirmed(report, _)) = &result {
         output(report, false).print(json)?;
     }
-    result.map_err(|error| CliError(error.to_string()))
+    result.map_err(|error| anyhow!("{error}"))
 }
 
 pub(crate) fn output(report: &Report, is_applied: bool) -> Output {

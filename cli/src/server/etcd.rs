@@ -3,10 +3,11 @@
 use super::shutdown;
 use crate::connection::args::pd_from_environment;
 use crate::connection::{Endpoints, new_keyspace};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::settings;
 use crate::tls::{self, TlsArgs};
+use anyhow::bail;
 use clap::Args;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -75,7 +76,7 @@ pub(crate) async fn run(args: EtcdArgs) -> CliResult {
 /// Waits for the cluster, and creates the keyspace if it has never existed.
 async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
     let mut creations = 0;
-    let mut last_failure: Option<CliError> = None;
+    let mut last_failure: Option<anyhow::Error> = None;
     loop {
         match server.connect().await {
             Ok(client) => return Ok(client),
@@ -83,9 +84,9 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
                 // A failure counts only now, because it may have meant that another front was faster.
                 if let Some(failure) = last_failure.take() {
                     if creations >= CREATIONS_MAX {
-                        return Err(CliError(format!(
+                        bail!(
                             "cannot create it: {failure}. An admin can run `yadkv ctl keyspace create {name}`"
-                        )));
+                        );
                     }
                     tracing::warn!(%failure, "cannot create the keyspace yet");
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -98,9 +99,9 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
                         last_failure = new_keyspace::create(&endpoints(config)?, &name).await.err();
                     }
                     Ok(true) => {
-                        return Err(CliError(format!(
+                        bail!(
                             "it has been deleted: restore it, or run `yadkv ctl keyspace create {name}` to start without keys and users"
-                        )));
+                        );
                     }
                     Err(failure) => {
                         last_failure = Some(failure);
@@ -111,7 +112,7 @@ async fn connect(server: &Server, config: &Config) -> CliResult<Client> {
                 tracing::warn!(%error, pd = config.etcd.pd.join(","), "waiting for PD");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            Err(error) => return Err(CliError(error.to_string())),
+            Err(error) => bail!("{error}"),
         }
     }
 }

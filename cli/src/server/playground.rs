@@ -13,9 +13,10 @@ use super::certificates::Certificates;
 use super::ports::{self, Ports};
 use super::shutdown;
 use crate::connection::{Endpoints, http};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line};
 use crate::settings;
+use anyhow::{anyhow, bail};
 use clap::Args;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -124,9 +125,7 @@ impl Playground {
         if args.etcd == 0
             && let Some(unused) = args.set.iter().find(|one| one.starts_with("etcd."))
         {
-            return Err(CliError(format!(
-                "--set {unused}: add --etcd N to start fronts"
-            )));
+            bail!("--set {unused}: add --etcd N to start fronts");
         }
         let certificates = if args.tls {
             Some(Certificates::prepare(&root.join("tls"))?)
@@ -234,7 +233,7 @@ impl Playground {
         let ready = self.poll_until_ready().await;
         ready.map_err(|failure| {
             self.temporary.take().map(TempDir::keep);
-            CliError(format!("{failure}; logs: {}/*.log", self.root.display()))
+            anyhow!("{failure}; logs: {}/*.log", self.root.display())
         })
     }
 
@@ -242,15 +241,13 @@ impl Playground {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             if let Some((name, status)) = self.first_exited() {
-                return Err(CliError(format!("{name} exited ({status})")));
+                bail!("{name} exited ({status})");
             }
             match tokio::time::timeout(READY_TIMEOUT, self.is_ready()).await {
                 Ok(Ok(true)) => return Ok(()),
                 Ok(Err(failure)) if Instant::now() >= deadline => return Err(failure),
                 _ if Instant::now() >= deadline => {
-                    return Err(CliError(format!(
-                        "the cluster is not ready after {READY_TIMEOUT:?}"
-                    )));
+                    bail!("the cluster is not ready after {READY_TIMEOUT:?}");
                 }
                 _ => tokio::time::sleep(POLL).await,
             }
@@ -377,9 +374,9 @@ fn partition_settings(set: &[String]) -> CliResult<Overrides> {
                 overrides.fronts.push(one.clone());
             }
             _ => {
-                return Err(CliError(format!(
+                bail!(
                     "--set {one}: unknown section; use schedule.*, bootstrap.*, log.*, gc.*, backup.*, region.*, store.*, etcd.* or tls.*"
-                )));
+                );
             }
         }
     }

@@ -7,7 +7,8 @@
 //! With N = 0 the operating system picks the ports, and `yadkv_load::ports` reserves them for a
 //! minute. A child whose port is taken reports that itself.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
+use anyhow::anyhow;
 use yadkv_load::ports::reserve;
 
 const HOST: &str = "127.0.0.1";
@@ -67,8 +68,8 @@ impl Ports {
     }
 }
 
-fn too_high() -> CliError {
-    CliError("--port-base is too high: the last port would be above 65535".into())
+fn too_high() -> anyhow::Error {
+    anyhow!("--port-base is too high: the last port would be above 65535")
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! `yadkv pd --recover`: fills a new data directory from the stores, before the member starts.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::recovery::LossArgs;
 use crate::recovery::report::{checked, output};
+use anyhow::{anyhow, bail};
 use clap::Args;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -45,7 +46,7 @@ impl RecoverArgs {
         bound: SocketAddr,
     ) -> CliResult<ControlFlow<()>> {
         if !self.recover && (self.loss.apply.is_some() || !self.loss.lost_stores.is_empty()) {
-            return Err(CliError("--lost-stores and --apply need --recover".into()));
+            bail!("--lost-stores and --apply need --recover");
         }
         if !self.recover {
             return Ok(ControlFlow::Continue(()));
@@ -53,11 +54,11 @@ impl RecoverArgs {
         if !self.dry_run && is_rebuilt(config)? {
             // Success would tell the operator of a second disaster that this old state is the recovered one.
             if self.no_start {
-                return Err(CliError(format!(
+                bail!(
                     "nothing was recovered, because {} comes from an earlier recovery: start the member \
                      on it, or keep it and give --recover a new --data-dir",
                     config.pd.data_dir.display()
-                )));
+                );
             }
             tracing::warn!(
                 "--recover is ignored, because this directory comes from a recovery; another one needs a new --data-dir"
@@ -111,8 +112,8 @@ fn is_rebuilt(config: &Config) -> CliResult<bool> {
     if data_dir::is_new(root).context(&name)? {
         Ok(false)
     } else {
-        Err(CliError(format!(
+        Err(anyhow!(
             "{name} belongs to an earlier member: keep it, and give --recover a new --data-dir"
-        )))
+        ))
     }
 }

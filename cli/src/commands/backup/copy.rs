@@ -3,7 +3,8 @@
 use super::CommonArgs;
 use super::destination::LocalArgs;
 use crate::commands::job;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
+use anyhow::bail;
 use clap::Args;
 use futures::FutureExt;
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ pub(super) struct CopyArgs {
 pub(super) async fn run(common: &CommonArgs, args: CopyArgs) -> CliResult {
     let (from, to, local) = (&args.from, &args.to, &args.local);
     if from == to {
-        return Err(CliError("--from and --to name the same destination".into()));
+        bail!("--from and --to name the same destination");
     }
     if !local.local {
         return common

@@ -3,8 +3,9 @@
 use super::destination::LocalArgs;
 use super::{CommonArgs, milliseconds, show};
 use crate::commands::job::{self, LOCAL_TASKS, printable};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line};
+use anyhow::{anyhow, bail};
 use clap::Args;
 use futures::FutureExt;
 use serde_json::json;
@@ -218,10 +219,10 @@ pub(super) async fn prune(common: &CommonArgs, args: PruneArgs) -> CliResult {
 async fn read_schedules(common: &CommonArgs, cluster_id: u64) -> CliResult<Schedules> {
     let client = common.connect().await?;
     if client.cluster_id() != cluster_id {
-        return Err(CliError("the backups are those of another cluster".into()));
+        bail!("the backups are those of another cluster");
     }
     let schedules = Schedules::read(&client).await?;
-    schedules.ok_or_else(|| CliError("PD does not show them to this principal".into()))
+    schedules.ok_or_else(|| anyhow!("PD does not show them to this principal"))
 }
 
 pub(super) async fn undelete(common: &CommonArgs, source: SourceArgs, id: u64) -> CliResult {

@@ -14,8 +14,9 @@ mod time;
 
 use super::job;
 use crate::connection::args::ClusterArgs;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use destination::{LocalArgs, SelectionArgs, follow_unless};
 use serde_json::json;
@@ -222,11 +223,11 @@ async fn cancel(common: &CommonArgs, id: u64) -> CliResult {
     }
     match job.state() {
         JobState::Cancelled => Ok(()),
-        _ if job.fenced.is_empty() => Err(CliError(format!("{kind} job {id} has already {state}"))),
-        _ => Err(CliError(format!(
+        _ if job.fenced.is_empty() => Err(anyhow!("{kind} job {id} has already {state}")),
+        _ => Err(anyhow!(
             "{kind} job {id} still holds its fence: {}",
             job::printable(&job.error)
-        ))),
+        )),
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::destination::SelectionArgs;
 use super::{CommonArgs, milliseconds, show};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
+use anyhow::bail;
 use clap::{ArgGroup, Args};
 use std::time::Duration;
 use yadkv_backup::job::check_keyspaces;
@@ -51,9 +52,7 @@ pub(super) async fn run(common: &CommonArgs, args: ScheduleArgs) -> CliResult {
         (Some(name), Some(destination)) => {
             let full_every = args.full_every.unwrap_or(FULL_EVERY);
             if args.every.is_some_and(|every| every >= full_every) {
-                return Err(CliError(
-                    "--every must be shorter than --full-every, which is 24h by default".into(),
-                ));
+                bail!("--every must be shorter than --full-every, which is 24h by default");
             }
             let keep_history = args
                 .keep_history

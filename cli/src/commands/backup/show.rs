@@ -1,9 +1,10 @@
 //! Prints backups, windows, jobs and schedules, as tables or as JSON.
 
 use crate::commands::job::{self, printable};
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::output::print_line;
 use crate::table::{self, columns, text};
+use anyhow::bail;
 use serde_json::{Value, json};
 use yadkv_backup::repository::clock::Clock;
 use yadkv_proto::backuppb::{Backup, Selection, Window};
@@ -134,9 +135,7 @@ pub(super) fn jobs(mut response: GetJobsResponse, only: Option<u64>, json: bool)
     if let Some(id) = only {
         response.jobs.retain(|job| job.id == id);
         if response.jobs.is_empty() {
-            return Err(CliError(format!(
-                "there is no job {id}: PD keeps the 100 most recent ones"
-            )));
+            bail!("there is no job {id}: PD keeps the 100 most recent ones");
         }
     }
     let rows = response.jobs.iter().map(|job| {

@@ -1,8 +1,9 @@
 //! `yadkv bench --data-set`: runs the phases of [`yadkv_load::data_set`] and prints them.
 
 use super::target::Running;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line};
+use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::ValueEnum;
 use std::time::Duration;
@@ -112,9 +113,9 @@ fn check_errors(report: &Report, has_load: bool) -> CliResult {
         notice!("yadkv: {errors}");
         return Ok(());
     }
-    Err(CliError(format!(
+    Err(anyhow!(
         "{errors}. If records are missing, run the load phase with the same --data-set, --value-size and --target"
-    )))
+    ))
 }
 
 /// Lists the kinds of a report's errors in parentheses, if it has any.

@@ -17,10 +17,11 @@ pub use target::{Cluster, ReadyCluster, Running, TargetName, presplit_setting};
 
 use super::isolation::IsolationName;
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::server::shutdown;
 use crate::tls::TlsArgs;
+use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
@@ -222,10 +223,12 @@ impl BenchArgs {
     /// Returns the cluster that yadkv's targets use.
     pub fn cluster(&self) -> CliResult<Cluster> {
         if self.isolation.is_some() && self.target != TargetName::YadkvTxn {
-            return Err(CliError("--isolation needs --target yadkv-txn".into()));
+            bail!("--isolation needs --target yadkv-txn");
         }
         if self.pd.is_none() && self.phases.first() != Some(&PhaseName::Load) {
-            return Err(CliError("a new cluster is empty: begin --phases with load, or name a loaded cluster with --pd".into()));
+            bail!(
+                "a new cluster is empty: begin --phases with load, or name a loaded cluster with --pd"
+            );
         }
         let options = self.options();
         let keys = options.workload.keys(&options.shape);
@@ -279,7 +282,7 @@ pub async fn until_interrupted(benchmark: impl Future<Output = CliResult>) -> Cl
     let signal = shutdown(false)?.leave;
     tokio::select! {
         ended = benchmark => ended,
-        () = signal.cancelled() => Err(CliError("interrupted".into())),
+        () = signal.cancelled() => Err(anyhow!("interrupted")),
     }
 }
 

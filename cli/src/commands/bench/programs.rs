@@ -4,7 +4,8 @@
 //! `yadkv-bench`, it passes its own path in [`SERVER_BINARY`]. The servers that are measured are
 //! therefore those of the binary that the user has started, whatever its name is.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
+use anyhow::anyhow;
 use std::env;
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt;
@@ -27,11 +28,11 @@ pub(super) fn exec_bench() -> CliResult {
     if error.kind() != ErrorKind::NotFound {
         return Err(error).context(program.display());
     }
-    Err(CliError(format!(
+    Err(anyhow!(
         "this benchmark needs {BENCH}, which is neither beside {} nor on PATH: install the package \
          or the tarball, or build it with `cargo build --release --package yadkv`",
         own_path.display()
-    )))
+    ))
 }
 
 /// Returns the binary from which `yadkv-bench` starts the servers of a playground.

@@ -3,8 +3,9 @@
 use super::pd_api;
 use super::servers::{self, Server};
 use crate::connection::{Endpoints, http};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::table::Output;
+use anyhow::{anyhow, bail};
 use futures::{StreamExt, stream};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -42,9 +43,7 @@ pub(super) async fn run(
         let is_last = started.elapsed() >= wait;
         match pd_api::stores(pd).await {
             Ok(stores) if stores.iter().all(|shown| shown.store.id != store) => {
-                return Err(CliError(format!(
-                    "there is no store {store}: `yadkv ctl store` lists them"
-                )));
+                bail!("there is no store {store}: `yadkv ctl store` lists them");
             }
             Ok(stores) => match ask(pd, store, &servers::of_stores(&stores)).await {
                 Ok(answer) if is_last || answer.blockers.is_empty() => break answer,
@@ -71,18 +70,16 @@ pub(super) async fn run(
     }
     let lines = listed().map(|one| format!("region {}: {}", one.region_id, one.reason));
     Output::both(vec![row], lines.chain(unreachable).collect()).print(json)?;
-    Err(CliError(format!(
+    Err(anyhow!(
         "{} regions would lack a caught-up quorum without store {store}: keep it running, and ask again with --wait",
         blockers.len()
-    )))
+    ))
 }
 
 async fn ask(pd: &Endpoints, store: u64, servers: &[Server]) -> CliResult<Answer> {
     let regions = pd_api::regions(pd).await?;
     if regions.is_empty() {
-        return Err(CliError(
-            "PD knows no regions: check --pd, and see `yadkv ctl doctor`".into(),
-        ));
+        bail!("PD knows no regions: check --pd, and see `yadkv ctl doctor`");
     }
     let ask_one = async |server| (server, replicas_of(pd, server).await);
     let responses: Vec<_> = stream::iter(servers)
@@ -95,9 +92,7 @@ async fn ask(pd: &Endpoints, store: u64, servers: &[Server]) -> CliResult<Answer
     for (server, response) in responses {
         match response {
             Ok(found) => drop(replicas.insert(server.id, found)),
-            Err(error) => {
-                unreachable.push(format!("{} cannot be asked: {}", server.name(), error.0))
-            }
+            Err(error) => unreachable.push(format!("{} cannot be asked: {}", server.name(), error)),
         }
     }
     Ok(Answer {
@@ -107,7 +102,7 @@ async fn ask(pd: &Endpoints, store: u64, servers: &[Server]) -> CliResult<Answer
 }
 
 async fn replicas_of(pd: &Endpoints, server: &Server) -> CliResult<BTreeMap<u64, RaftState>> {
-    let address = pd.at(&server.address.clone().map_err(CliError)?);
+    let address = pd.at(&server.address.clone().map_err(anyhow::Error::msg)?);
     let mut replicas = BTreeMap::new();
     let mut next = Some(0);
     while let Some(from) = next {
@@ -119,10 +114,7 @@ async fn replicas_of(pd: &Endpoints, server: &Server) -> CliResult<BTreeMap<u64,
         .await?;
         let page: Replicas = serde_json::from_slice(&page).context("its list of replicas")?;
         if page.store_id != server.id {
-            return Err(CliError(format!(
-                "store {} responds at its status address",
-                page.store_id
-            )));
+            bail!("store {} responds at its status address", page.store_id);
         }
         replicas.extend(
             page.regions

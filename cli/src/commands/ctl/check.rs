@@ -7,10 +7,11 @@
 
 use super::key_encoding::KeyspaceNames;
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::print_line;
 use crate::table::line;
 use crate::text::escape;
+use anyhow::anyhow;
 use serde_json::{Value, json};
 use std::time::Duration;
 use yadkv_client::{AdminClient, Api, Options};
@@ -45,10 +46,10 @@ pub(super) async fn run(pd: &Endpoints, region: Option<u64>, json: bool) -> CliR
     }
     match bad {
         0 => Ok(()),
-        bad => Err(CliError(format!(
+        bad => Err(anyhow!(
             "{bad} of {checked} regions have replicas that differ or were not compared: see `difference` and `silent`; \
              `yadkv ctl region move-peer` replaces a replica"
-        ))),
+        )),
     }
 }
 
@@ -57,7 +58,7 @@ async fn regions(admin: &AdminClient, id: Option<u64>) -> CliResult<Vec<Region>>
         Some(id) => {
             let found = admin.region_by_id(id).await.context("region")?;
             let missing = || format!("region {id}: not found; `yadkv ctl region` lists them");
-            vec![found.ok_or_else(|| CliError(missing()))?]
+            vec![found.ok_or_else(|| anyhow!(missing()))?]
         }
         None => admin.regions("", u32::MAX).await.context("regions")?,
     };

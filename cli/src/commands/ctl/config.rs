@@ -10,8 +10,9 @@
 use super::servers::{Kind, Server, ServerSelector, servers};
 use crate::connection::Endpoints;
 use crate::connection::http::request_json;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::table::{Output, amended, cell, columns, optional, text};
+use anyhow::anyhow;
 use clap::Subcommand;
 use futures::future::join_all;
 use hyper::Method;
@@ -71,7 +72,7 @@ pub(super) async fn run(pd: &Endpoints, action: &ConfigAction) -> CliResult<Resp
         let method = body.as_ref().map_or(Method::GET, |_| Method::PUT);
         let results = match &server.address {
             Ok(address) => request_json(&pd.at(address), method, PATH, body).await,
-            Err(reason) => Err(CliError(reason.clone())),
+            Err(reason) => Err(anyhow!(reason.clone())),
         };
         (server.name(), results)
     });
@@ -89,15 +90,15 @@ fn owner(setting: &Assignment) -> CliResult<Kind> {
     match setting.name.split('.').next() {
         Some("schedule" | "log" | "pd" | "bootstrap" | "gc") => Ok(Kind::Member),
         Some("backup" | "region" | "store") => Ok(Kind::Store),
-        Some("tls") => Err(CliError(format!(
+        Some("tls") => Err(anyhow!(
             "{} cannot be set while the server runs: change each server's file or flags, and restart it",
             setting.name
-        ))),
-        _ => Err(CliError(format!(
+        )),
+        _ => Err(anyhow!(
             "{} is not a known setting: PD has schedule.*, gc.*, log.*, pd.* and bootstrap.*, stores \
              have backup.*, region.* and store.*",
             setting.name
-        ))),
+        )),
     }
 }
 
@@ -195,8 +196,8 @@ mod tests {
                 ("store 1".into(), setting("1MiB", Some("2MiB"))),
                 ("store 2".into(), setting("2MiB", None)),
                 ("store 3".into(), setting("1MiB", Some("2MiB"))),
-                ("store 4".into(), Err(CliError("is down".into()))),
-                ("store 5".into(), Err(CliError("is down".into()))),
+                ("store 4".into(), Err(anyhow!("is down"))),
+                ("store 5".into(), Err(anyhow!("is down"))),
             ],
             true,
         );

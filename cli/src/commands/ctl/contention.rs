@@ -4,10 +4,11 @@ use super::key_encoding::KeyspaceNames;
 use super::pd_api;
 use super::servers::{self, Server};
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::output::notice;
 use crate::table::{Output, columns, truncated};
 use crate::text::{escape, unescape};
+use anyhow::bail;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use yadkv_admin_api::contention::{ContendedKey, Contention};
@@ -90,7 +91,7 @@ pub(super) async fn show(pd: &Endpoints, limit: usize) -> CliResult<Output> {
     let stores = servers::stores(pd).await?;
     let keyspaces = KeyspaceNames::load(pd).await;
     let ask = async |store: &Server| {
-        let address = store.address.clone().map_err(CliError)?;
+        let address = store.address.clone().map_err(anyhow::Error::msg)?;
         pd_api::get::<Contention>(&pd.at(&address), "/contention").await
     };
     let mut rows = Vec::new();
@@ -105,7 +106,7 @@ pub(super) async fn show(pd: &Endpoints, limit: usize) -> CliResult<Output> {
         }
     }
     if responses == 0 {
-        return Err(CliError("no store has reported its contended keys".into()));
+        bail!("no store has reported its contended keys");
     }
     rows.sort_by(|left, right| right.total_rate().total_cmp(&left.total_rate()));
     rows.truncate(limit);

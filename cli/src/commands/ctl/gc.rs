@@ -2,8 +2,9 @@
 
 use super::pd_api;
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::table::{Output, date_time, duration};
+use anyhow::anyhow;
 use clap::Subcommand;
 use serde_json::json;
 use yadkv_admin_api::Verbatim;
@@ -45,7 +46,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&GcAction>) -> CliResult<
         .ask("remove", request)
         .await
         .context(format!("barrier {name:?}"))?;
-    let unknown = || CliError(format!("there is no barrier {name:?}: see `yadkv ctl gc`"));
+    let unknown = || anyhow!("there is no barrier {name:?}: see `yadkv ctl gc`");
     let ts = response
         .deleted_barrier_info
         .ok_or_else(unknown)?

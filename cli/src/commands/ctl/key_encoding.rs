@@ -13,8 +13,9 @@
 use super::pd_api;
 use crate::commands::ApiVersion;
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::text::{show, unescape};
+use anyhow::bail;
 use bytes::Bytes;
 use clap::Args;
 use std::collections::BTreeMap;
@@ -55,9 +56,7 @@ impl SpaceArgs {
     pub(super) async fn resolve(&self, pd: &Endpoints) -> CliResult<UserSpace> {
         let keyspace = match (self.api, &self.keyspace) {
             (Some(ApiVersion::V1), Some(_)) => {
-                return Err(CliError(
-                    "API V1 has no keyspaces: omit either --keyspace or --api v1".into(),
-                ));
+                bail!("API V1 has no keyspaces: omit either --keyspace or --api v1");
             }
             (Some(ApiVersion::V1), None) => None,
             (_, None) => Some(0),

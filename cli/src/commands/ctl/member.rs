@@ -3,8 +3,9 @@
 
 use super::pd_api::{self, MEMBERS};
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::output::notice;
+use anyhow::anyhow;
 use clap::Subcommand;
 use hyper::Method;
 use serde_json::{Value, json};
@@ -103,9 +104,9 @@ fn id(members: &Members, named: &str) -> CliResult<u64> {
     };
     let member = members.members.iter().find(is_named);
     let none = || {
-        CliError(format!(
+        anyhow!(
             "there is no member {named}: `yadkv ctl member` lists them; start a new member first with `yadkv pd --join`"
-        ))
+        )
     };
     member.map(|member| member.member_id).ok_or_else(none)
 }

@@ -32,10 +32,11 @@ mod why;
 
 use crate::connection::args::ClusterArgs;
 use crate::connection::{Endpoints, http};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::recovery::LossArgs;
 use crate::table::Output;
 use access::AccessAction;
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use config::ConfigAction;
 use gc::GcAction;
@@ -340,7 +341,7 @@ pub(crate) async fn run(args: CtlArgs) -> CliResult {
         return if result.failed.is_empty() {
             Ok(())
         } else {
-            Err(CliError(result.failed.join("; ")))
+            Err(anyhow!(result.failed.join("; ")))
         };
     }
     show(&pd, &args).await?.print(args.json)

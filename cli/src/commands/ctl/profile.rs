@@ -6,7 +6,8 @@
 use super::servers::{ServerSelector, servers};
 use crate::connection::Endpoints;
 use crate::connection::http::fetch;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
+use anyhow::bail;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -47,17 +48,17 @@ pub(super) struct ProfileArgs {
 pub(super) async fn run(pd: &Endpoints, args: &ProfileArgs) -> CliResult<Vec<Value>> {
     if args.selector.only().is_none() {
         let reason = "select the server to profile with --store ID or --member ID";
-        return Err(CliError(reason.into()));
+        bail!(reason);
     }
     if args.svg && args.what == ProfileKind::Heap {
         let reason = "--svg works only for CPU profiles: use pprof to view a heap profile";
-        return Err(CliError(reason.into()));
+        bail!(reason);
     }
     let Some(server) = servers(pd, &args.selector).await?.pop() else {
         return Ok(Vec::new());
     };
     let name = server.name();
-    let address = server.address.map_err(CliError).context(&name)?;
+    let address = server.address.map_err(anyhow::Error::msg).context(&name)?;
     let path = match (args.what, args.svg) {
         (ProfileKind::Heap, _) => format!("/debug/pprof/heap?seconds={}", args.seconds),
         (ProfileKind::Cpu, svg) => format!(

@@ -7,9 +7,10 @@
 use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use super::pd_api;
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::table::{Output, bytes, columns, json_rows, optional, truncated};
 use crate::text::escape;
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use serde::Serialize;
 use yadkv_admin_api::Verbatim;
@@ -84,9 +85,7 @@ pub(super) async fn list(
     let stores = pd_api::stores(pd).await?;
     let known = |id: u64| stores.iter().any(|shown| shown.store.id == id);
     if let Some(id) = store.filter(|id| !known(*id)) {
-        return Err(CliError(format!(
-            "store {id} was not found: `yadkv ctl store` lists them"
-        )));
+        bail!("store {id} was not found: `yadkv ctl store` lists them");
     }
     let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
     let on = |region: &Region, id: u64| region.peers.iter().any(|peer| peer.store_id == id);
@@ -107,15 +106,15 @@ async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Region>> {
     let space = args.resolve(pd).await?;
     let id = space
         .keyspace()
-        .ok_or_else(|| CliError("--api v1 applies only to --key".into()))?;
+        .ok_or_else(|| anyhow!("--api v1 applies only to --key"))?;
     let mut regions = pd_api::regions_of_keyspace(pd, id).await?;
     if args.txn {
         let starts: Result<Vec<_>, _> = regions
             .iter()
             .map(|region| hex::decode(&region.start_key))
             .collect();
-        let starts = starts
-            .map_err(|_| CliError("--txn needs the regions' keys, which PD has redacted".into()))?;
+        let starts =
+            starts.map_err(|_| anyhow!("--txn needs the regions' keys, which PD has redacted"))?;
         regions.drain(..starts.partition_point(|start| !space.all().contains(start)));
     }
     Ok(regions)
@@ -138,7 +137,7 @@ pub(super) async fn id_by_key(pd: &Endpoints, space: &SpaceArgs, typed: &str) ->
     let found = found.context("region")?.and_then(|found| found.region);
     found
         .map(|region| region.id)
-        .ok_or_else(|| CliError(format!("key {typed}: no region contains it yet")))
+        .ok_or_else(|| anyhow!("key {typed}: no region contains it yet"))
 }
 
 /// Splits regions and returns a table of the resulting regions.
@@ -167,9 +166,7 @@ pub(super) async fn split(
             let decode = |text: String, key: &Bytes| {
                 text.replace(&key.escape_ascii().to_string(), &keyspaces.describe(key))
             };
-            Err(CliError(
-                keys.iter().fold(format!("split: {error}"), decode),
-            ))
+            Err(anyhow!(keys.iter().fold(format!("split: {error}"), decode)))
         }
     }
 }

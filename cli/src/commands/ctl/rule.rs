@@ -3,8 +3,9 @@
 use super::key_encoding::{KeyspaceNames, SpaceArgs};
 use super::{pd_api, region};
 use crate::connection::{Endpoints, http};
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::table::{Output, amended, cell, columns};
+use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::json;
@@ -90,8 +91,8 @@ impl RuleArgs {
             Some((from, to)) => space.range(from, to),
             None if !self.space.is_given() => Ok(KeyRange::default()),
             None if space.keyspace().is_some() => Ok(space.all()),
-            None => Err(CliError(
-                "--api v1 needs --from and --to, because its keys surround the keyspaces".into(),
+            None => Err(anyhow!(
+                "--api v1 needs --from and --to, because its keys surround the keyspaces"
             )),
         }
     }
@@ -142,9 +143,7 @@ fn constraints(text: Option<&str>) -> CliResult<Constraints> {
                 levels.insert(level.into(), values.into_iter().map(String::from).collect());
             }
             _ => {
-                return Err(CliError(format!(
-                    "{part:?} is not a label constraint: use the form zone=a or zone=a|b"
-                )));
+                bail!("{part:?} is not a label constraint: use the form zone=a or zone=a|b");
             }
         }
     }

@@ -4,7 +4,8 @@
 
 use super::pd_api;
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
+use anyhow::anyhow;
 use clap::Args;
 use yadkv_admin_api::member::Member;
 use yadkv_admin_api::store::{Store, StoreInfo, StoreState};
@@ -66,10 +67,10 @@ pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliRes
             Kind::Member => ("PD member", "member"),
             Kind::Store => ("store", "store"),
         };
-        Err(CliError(format!(
+        Err(anyhow!(
             "there is no {what} {}: `yadkv ctl {list}` lists them",
             only.1
-        )))
+        ))
     } else {
         Ok(all)
     }

@@ -4,7 +4,7 @@ use super::key_encoding::KeyspaceNames;
 use super::pd_api;
 use super::servers::{self, Server};
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::table::{Output, bytes, cell, columns, duration, optional};
 use crate::text::unescape;
 use futures::future::join_all;
@@ -29,7 +29,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let keyspaces = KeyspaceNames::load(pd).await;
     let ask = async |store: &Server| {
         pd_api::get::<Verbatim<Watches>>(
-            &pd.at(&store.address.clone().map_err(CliError)?),
+            &pd.at(&store.address.clone().map_err(anyhow::Error::msg)?),
             "/watches",
         )
         .await
@@ -46,7 +46,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
             }
             Err(error) => {
                 notes.push(format!("{} is not included: {error}", store.name()));
-                rows.push(json!({ "store_id": store.id, "error": error.0 }));
+                rows.push(json!({ "store_id": store.id, "error": error.to_string() }));
             }
         }
     }

@@ -10,9 +10,10 @@ use super::KeyspaceArgs;
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
 use crate::connection::args::ClusterArgs;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{ignore_broken_pipe, print_line};
 use crate::text::{show, unescape, unescape_bytes};
+use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use std::ffi::OsString;
@@ -252,9 +253,7 @@ async fn cas(
         return Ok(());
     }
     let Some(present) = swap.previous else {
-        return Err(CliError(format!(
-            "{key}: not swapped, the key does not exist"
-        )));
+        bail!("{key}: not swapped, the key does not exist");
     };
     // Detect an OLD that the user copied from escaped output.
     let is_printed = old.is_some_and(|old| unescape_bytes(&old).as_deref() == Ok(&present[..]));
@@ -264,18 +263,16 @@ async fn cas(
         ""
     };
     let present = show(&present);
-    Err(CliError(format!(
+    Err(anyhow!(
         "{key}: not swapped, the current value is {present}{help}"
-    )))
+    ))
 }
 
 /// Returns the remaining TTL in seconds, or 0 if the key never expires.
 async fn ttl_s(raw: &RawClient, key: &str) -> CliResult<u64> {
     // The lookup would terminate a TiKV store that has no TTLs.
     if !raw.keeps_ttls(unescape(key)?).await.context(key)? {
-        return Err(CliError(format!(
-            "{key}: this cluster stores no TTLs, so none of its keys expires"
-        )));
+        bail!("{key}: this cluster stores no TTLs, so none of its keys expires");
     }
     match raw.ttl(unescape(key)?).await.context(key)? {
         None => Err(not_found(key)),
@@ -302,6 +299,6 @@ async fn scan(raw: &RawClient, start: Vec<u8>, end: Vec<u8>, options: ScanOption
     ignore_broken_pipe(out.flush()).map(|_| ())
 }
 
-fn not_found(key: &str) -> CliError {
-    CliError(format!("{key}: not found"))
+fn not_found(key: &str) -> anyhow::Error {
+    anyhow!("{key}: not found")
 }

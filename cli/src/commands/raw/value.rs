@@ -3,9 +3,10 @@
 //! An argument is stored byte for byte unless `--escaped` is given. Files and standard input are
 //! never unescaped, and reading them stops with an error beyond [`VALUE_BYTES_MAX`].
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{ignore_broken_pipe, notice};
 use crate::text::{show, unescape_bytes};
+use anyhow::{anyhow, bail};
 use clap::Args;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -33,7 +34,7 @@ impl EscapeArgs {
             return unescape_bytes(typed).map_err(|position| {
                 let typed = String::from_utf8_lossy(typed);
                 let help = "use \\t \\n \\r \\\\ or \\xNN, or omit --escaped";
-                CliError(format!("{typed:?}: bad escape at byte {position}: {help}"))
+                anyhow!("{typed:?}: bad escape at byte {position}: {help}")
             });
         }
         if has_hex_escape(typed) {
@@ -71,7 +72,7 @@ pub(crate) fn given(
             whole(input, "standard input")
         }
         (Some(value), None) => typed.read(value),
-        (None, None) => Err(CliError("the value is missing".into())),
+        (None, None) => Err(anyhow!("the value is missing")),
     }
 }
 
@@ -81,9 +82,7 @@ fn whole(from: impl Read, name: &str) -> CliResult<Vec<u8>> {
     limited.read_to_end(&mut value).context(name)?;
     if value.len() as u64 > VALUE_BYTES_MAX {
         let most = VALUE_BYTES_MAX >> 20;
-        return Err(CliError(format!(
-            "{name}: the value is too large (more than {most} MiB)"
-        )));
+        bail!("{name}: the value is too large (more than {most} MiB)");
     }
     Ok(value)
 }

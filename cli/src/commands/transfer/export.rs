@@ -10,8 +10,9 @@
 
 use super::partial::{Partial, Range, check_destination};
 use super::{KeyKind, Keys};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{ignore_broken_pipe, notice};
+use anyhow::{anyhow, bail};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
@@ -107,8 +108,8 @@ impl Export<'_> {
         } else {
             "resume"
         };
-        let count = count
-            .map_err(|failure| CliError(format!("{failure}; run the same command to {next}")))?;
+        let count =
+            count.map_err(|failure| anyhow!("{failure}; run the same command to {next}"))?;
         partial.finish()?;
         Ok(resume + count)
     }
@@ -127,7 +128,7 @@ impl Export<'_> {
                 Err(error) => {
                     // Flush the complete lines, so that the export can resume after them.
                     check_write(out.flush())?;
-                    return Err(CliError(format!("after {count} records: {error}")));
+                    bail!("after {count} records: {error}");
                 }
             };
             let line = record.line(self.keys.kind == KeyKind::RawWithTtl);

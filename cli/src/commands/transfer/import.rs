@@ -17,8 +17,9 @@
 //! beginning is found only after the preceding records were written.
 
 use super::{KeyKind, Keys};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line};
+use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
@@ -175,9 +176,9 @@ impl<'a> Import<'a> {
                     }
                     None => "omit them when you retry",
                 };
-                Err(CliError(format!(
+                Err(anyhow!(
                     "{failure}; the first {line} lines are imported; {next}"
-                )))
+                ))
             }
         }
     }
@@ -313,9 +314,7 @@ impl Checkpoint {
         };
         if read["target"] != self.target {
             let reason = "belongs to an import into another cluster or key space";
-            return Err(CliError(format!(
-                "{name} {reason}: remove it to start over"
-            )));
+            bail!("{name} {reason}: remove it to start over");
         }
         // 0.3 has not saved the id.
         if number("keyspace_id").is_some_and(|id| Some(id) != self.keyspace_id.map(u64::from)) {

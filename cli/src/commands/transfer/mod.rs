@@ -9,9 +9,10 @@ mod partial;
 
 pub(super) use keys::{KeyKind, Keys};
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::notice;
 use crate::text::unescape;
+use anyhow::bail;
 use clap::{Args, ValueEnum};
 use std::path::{Path, PathBuf};
 use yadkv_backup::job::{RowLimit, check_key};
@@ -132,9 +133,7 @@ pub(super) async fn export(keys: Keys, args: ExportArgs) -> CliResult {
         end: unescape(&args.end)?,
     };
     if !range.end.is_empty() && range.start > range.end {
-        return Err(CliError(
-            "the range is reversed: give the lower key first".into(),
-        ));
+        bail!("the range is reversed: give the lower key first");
     }
     export::run(&keys, range, args.out.as_deref()).await
 }

@@ -7,9 +7,10 @@
 //! After a power loss the data file may contain garbage, so it is truncated at the first line that
 //! an export could not have written.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::notice;
 use crate::text::escape;
+use anyhow::bail;
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
@@ -82,9 +83,9 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
         file.rewind().context(&name)?;
     }
     if last != [b'\n'] {
-        return Err(CliError(format!(
+        bail!(
             "{name} ends in the middle of a line: refusing to replace a file that is not an export: choose another file"
-        )));
+        );
     }
     let any_export = FileFormat {
         with_ttl: true,
@@ -96,9 +97,9 @@ pub(super) fn check_destination(destination: &Path) -> CliResult {
             Ok(Some(_)) => {}
             Ok(None) => break,
             Err(failure) => {
-                return Err(CliError(format!(
+                bail!(
                     "{failure}: refusing to replace a file that is not an export: choose another file"
-                )));
+                );
             }
         }
     }
@@ -125,7 +126,7 @@ impl Partial {
         let is_here = fs::metadata(&path).is_ok_and(|here| here.ino() == known.ino());
         if is_taken || !is_here {
             let reason = "another export is writing it: wait for it, or choose another file";
-            return Err(CliError(format!("{name}: {reason}")));
+            bail!("{name}: {reason}");
         }
         if let Ok(before) = destination.metadata() {
             // Whoever could read the previous export, and no one else, can read the new one.

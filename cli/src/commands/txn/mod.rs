@@ -13,9 +13,10 @@ use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
 use crate::connection::args::ClusterArgs;
 use crate::connection::wait_notice;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{ignore_broken_pipe, notice};
 use crate::text::{show, unescape};
+use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use statement::show_key;
@@ -160,7 +161,7 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
                 .get(unescape(&key)?)
                 .await
                 .context(&key)?;
-            let value = value.ok_or_else(|| CliError(format!("{key}: not found")))?;
+            let value = value.ok_or_else(|| anyhow!("{key}: not found"))?;
             value::print(&value, raw)?;
         }
         TxnCommand::Put {

@@ -5,9 +5,10 @@
 
 use super::print;
 use super::statement::{self, Access, Statement, show_key};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line, write_to_stderr};
 use crate::text::show;
+use anyhow::{anyhow, bail};
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::ops::ControlFlow;
 use yadkv_client::raw::ScanOptions;
@@ -50,8 +51,8 @@ pub(super) async fn run(client: &TransactionClient) -> CliResult {
         }
     }
     match open {
-        Some(_) if !is_terminal => Err(CliError(
-            "the input ended before commit, so the open transaction was rolled back".into(),
+        Some(_) if !is_terminal => Err(anyhow!(
+            "the input ended before commit, so the open transaction was rolled back"
         )),
         _ => Ok(()),
     }
@@ -64,10 +65,10 @@ fn read_line() -> CliResult<Option<Vec<u8>>> {
     let length = input.read_until(b'\n', &mut line);
     match length.context("standard input")? as u64 {
         0 => Ok(None),
-        LINE_BYTES_MAX => Err(CliError(format!(
+        LINE_BYTES_MAX => Err(anyhow!(
             "the line is longer than {} MiB: write one statement per line",
             LINE_BYTES_MAX >> 20
-        ))),
+        )),
         _ => Ok(Some(line)),
     }
 }
@@ -77,15 +78,13 @@ async fn execute(
     open: &mut Option<Transaction>,
     line: &[u8],
 ) -> CliResult<ControlFlow<()>> {
-    let none_open = || CliError("no transaction is open: begin one".into());
+    let none_open = || anyhow!("no transaction is open: begin one");
     match statement::parse(line)? {
         Statement::Blank => {}
         Statement::Exit => return Ok(ControlFlow::Break(())),
         Statement::Help => print_line(HELP)?,
         Statement::Begin(_) if open.is_some() => {
-            return Err(CliError(
-                "a transaction is open: commit or rollback it first".into(),
-            ));
+            bail!("a transaction is open: commit or rollback it first");
         }
         Statement::Begin(isolation) => {
             let client = client.with_isolation(isolation);

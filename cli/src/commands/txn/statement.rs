@@ -7,8 +7,9 @@
 //! `put`, a space and any line that `txn scan` prints store exactly the pair that was printed. A line that has two plausible
 //! meanings is refused, because a wrong guess would silently overwrite data.
 
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::text::{show, unescape};
+use anyhow::anyhow;
 use yadkv_client::Isolation;
 
 const QUOTES: [char; 2] = ['"', '\''];
@@ -86,7 +87,7 @@ fn isolation(text: &str) -> CliResult<Isolation> {
 }
 
 fn refuse<T>(reason: impl Into<String>) -> CliResult<T> {
-    Err(CliError(reason.into()))
+    Err(anyhow!(reason.into()))
 }
 
 /// Returns the text of a line without a byte order mark and without its line ending.

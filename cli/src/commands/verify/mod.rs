@@ -10,9 +10,10 @@ use crate::commands::isolation::IsolationName;
 use crate::connection::Endpoints;
 use crate::connection::args::ClusterArgs;
 use crate::connection::new_keyspace;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::output::notice;
 use crate::table::{Output, columns};
+use anyhow::anyhow;
 use clap::Args;
 use std::time::Duration;
 use tally::{Tally, Verdict};
@@ -90,9 +91,15 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     report(&tallies).print(args.json)?;
     match verdict {
         Verdict::Kept => Ok(()),
-        Verdict::Inconclusive => Err(CliError("the result is inconclusive: repair the cluster, and run this again".into())),
-        Verdict::Violated if !is_broken => Err(CliError("snapshot isolation has allowed write skew, as it may: use `--isolation serializable` to prevent it".into())),
-        Verdict::Violated => Err(CliError("the cluster has broken a guarantee: report this output with `yadkv ctl debug-bundle`; the keys are kept".into())),
+        Verdict::Inconclusive => Err(anyhow!(
+            "the result is inconclusive: repair the cluster, and run this again"
+        )),
+        Verdict::Violated if !is_broken => Err(anyhow!(
+            "snapshot isolation has allowed write skew, as it may: use `--isolation serializable` to prevent it"
+        )),
+        Verdict::Violated => Err(anyhow!(
+            "the cluster has broken a guarantee: report this output with `yadkv ctl debug-bundle`; the keys are kept"
+        )),
     }
 }
 
@@ -139,9 +146,7 @@ async fn partition(client: &Client) -> CliResult {
     let finished = client.admin().split_and_scatter(&missing).await;
     match finished.context("split")? {
         100.. => Ok(()),
-        done => Err(CliError(format!(
-            "only {done} % of the splits have finished"
-        ))),
+        done => Err(anyhow!("only {done} % of the splits have finished")),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The file of `--cursor-file`, which holds one cursor or resume point as text.
 
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
+use anyhow::anyhow;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
@@ -19,10 +20,10 @@ pub(super) fn load(path: &Path) -> CliResult<Option<ResumePoint>> {
     };
     // This follows a byte-order mark, which Windows tools write.
     match encoding_rs::UTF_8.decode(&bytes).0.trim() {
-        "" => Err(CliError(format!(
+        "" => Err(anyhow!(
             "{} is empty: remove it to start without a cursor",
             path.display()
-        ))),
+        )),
         text => text.parse().map(Some).context(path.display()),
     }
 }

@@ -3,9 +3,10 @@
 mod cursor_file;
 mod lines;
 
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::output::{ignore_broken_pipe, notice};
 use crate::text::unescape;
+use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::Args;
 use futures::StreamExt;
@@ -178,8 +179,8 @@ impl Printer<'_> {
     }
 }
 
-fn explain(error: WatchError) -> CliError {
-    CliError(match error {
+fn explain(error: WatchError) -> anyhow::Error {
+    anyhow!(match error {
         WatchError::TooOld { reason, .. } => format!(
             "the cursor is too old: {reason}. Pass --snapshot to continue from the current data"
         ),

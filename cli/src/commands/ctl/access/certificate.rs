@@ -3,8 +3,9 @@
 use super::{PATH, change, show};
 use crate::commands::ctl::{pd_api, propagation};
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::table::Output;
+use anyhow::{anyhow, bail};
 use std::path::Path;
 use yadkv_admin_api::access::{ChangeBody, Policy};
 use yadkv_proto::access::NODE_REVOCATION;
@@ -14,7 +15,7 @@ pub(super) async fn revoke(pd: &Endpoints, certificate: &str) -> CliResult<Outpu
     let (fingerprint, holder) = match read(certificate)? {
         // PD recognises the fingerprint only of a node that is connected to it.
         Some(identity) if is_of_node(pd, &identity).await? => {
-            return Err(CliError(NODE_REVOCATION.into()));
+            bail!(NODE_REVOCATION);
         }
         Some(identity) => (
             identity.fingerprint.to_string(),
@@ -89,7 +90,7 @@ fn parse_fingerprint(text: &str) -> CliResult<String> {
     if digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Ok(digits);
     }
-    Err(CliError(format!(
+    Err(anyhow!(
         "{text:?} is neither a file nor a SHA-256 fingerprint of 64 hexadecimal digits"
-    )))
+    ))
 }

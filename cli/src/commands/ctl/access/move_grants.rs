@@ -3,8 +3,9 @@
 use super::PATH;
 use crate::commands::ctl::{pd_api, propagation};
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use crate::table::Output;
+use anyhow::bail;
 use hyper::Method;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -13,16 +14,12 @@ use yadkv_admin_api::access::{ChangeBody, Grant, GrantBody, Policy};
 /// All grants are made before any is revoked, so an interrupted command locks nobody out and can be repeated.
 pub(super) async fn run(pd: &Endpoints, from: &str, to: &[String]) -> CliResult<Output> {
     if to.iter().any(|name| name == from) {
-        return Err(CliError(format!(
-            "{from:?} cannot both give and get the grants: leave it out of the new names"
-        )));
+        bail!("{from:?} cannot both give and get the grants: leave it out of the new names");
     }
     let policy: Policy = pd_api::get(pd, PATH).await?;
     let mut grants = Vec::from_iter(policy.grants.iter().filter(|grant| grant.principal == from));
     if grants.is_empty() {
-        return Err(CliError(format!(
-            "{from:?} has no grants: list them with `yadkv ctl access`"
-        )));
+        bail!("{from:?} has no grants: list them with `yadkv ctl access`");
     }
     // The caller may be one of these principals, and needs the admin role for every step. That role is also the
     // only one whose revocation can be refused.

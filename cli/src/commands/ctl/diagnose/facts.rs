@@ -3,7 +3,7 @@
 use crate::commands::ctl::pd_api;
 use crate::commands::ctl::servers::{self, Kind, Server};
 use crate::connection::{Endpoints, http};
-use crate::error::{CliError, CliResult, Context};
+use crate::error::{CliResult, Context};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use hyper::StatusCode;
@@ -27,7 +27,7 @@ pub(super) struct Collected {
 /// Fails only if no PD member responds.
 pub(super) async fn collect(pd: &Endpoints) -> CliResult<Collected> {
     let mut all = servers::members(pd).await?;
-    let cluster = cluster(pd).await.map_err(|error| error.0);
+    let cluster = cluster(pd).await.map_err(|error| error.to_string());
     all.extend(
         cluster
             .iter()
@@ -90,7 +90,7 @@ fn record_failure<T>(
 
 pub(super) async fn fetch(pd: &Endpoints, server: &Server, path: &str) -> CliResult<Bytes> {
     http::fetch(
-        &pd.at(&server.address.clone().map_err(CliError)?),
+        &pd.at(&server.address.clone().map_err(anyhow::Error::msg)?),
         path,
         TIMEOUT,
     )
@@ -111,7 +111,7 @@ async fn fetch_with_status(
     path: &str,
 ) -> CliResult<(StatusCode, Bytes)> {
     http::fetch_with_status(
-        &pd.at(&server.address.clone().map_err(CliError)?),
+        &pd.at(&server.address.clone().map_err(anyhow::Error::msg)?),
         path,
         TIMEOUT,
     )
@@ -137,7 +137,7 @@ async fn ask(pd: &Endpoints, server: &Server) -> ServerFacts {
             Err(unready.insert(http::text(&body)).clone())
         }
         Ok((_, body)) => Err(http::text(&body)),
-        Err(error) => Err(error.0),
+        Err(error) => Err(error.to_string()),
     };
     let wall_ms = system
         .as_ref()

@@ -4,8 +4,9 @@ pub(super) mod bundle;
 mod facts;
 
 use crate::connection::Endpoints;
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::table::Output;
+use anyhow::anyhow;
 use serde_json::json;
 use yadkv_doctor::checks;
 use yadkv_doctor::finding::{Finding, Level};
@@ -27,7 +28,7 @@ pub(super) async fn doctor(pd: &Endpoints, json: bool) -> CliResult {
         .count()
     {
         0 => Ok(()),
-        1 => Err(CliError("one finding is an error".into())),
-        errors => Err(CliError(format!("{errors} findings are errors"))),
+        1 => Err(anyhow!("one finding is an error")),
+        errors => Err(anyhow!("{errors} findings are errors")),
     }
 }
