@@ -149,27 +149,33 @@ async fn the_connections_of_a_removed_ca_end() {
     certificates.write("partner", &other.issue("partner", &[], TIMEOUT).unwrap());
     certificates.trust(&[certificates.authority(), &other]);
     let tls = cluster.tls(Some("partner"));
-    let mut connections = Vec::new();
-    for address in cluster
-        .endpoints
-        .iter()
-        .map(String::as_str)
-        .chain(cluster.stores.iter().map(|store| store.address()))
-    {
-        // A server begins HTTP/2 only on a connection that it has accepted.
-        let connect = async || {
-            let mut connection = tls.connector().dial(address).await.ok()?;
-            connection
-                .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
-                .await
-                .ok()?;
-            connection.flush().await.ok()?;
-            connection.read_u8().await.ok().map(|_| connection)
-        };
-        connections.push(wait_for("the server trusts the partner's CA", connect).await);
-    }
+    let connect_to_all = async || {
+        let mut connections = Vec::new();
+        for address in cluster
+            .endpoints
+            .iter()
+            .map(String::as_str)
+            .chain(cluster.stores.iter().map(|store| store.address()))
+        {
+            // A server begins HTTP/2 only on a connection that it has accepted.
+            let connect = async || {
+                let mut connection = tls.connector().dial(address).await.ok()?;
+                connection
+                    .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
+                    .await
+                    .ok()?;
+                connection.flush().await.ok()?;
+                connection.read_u8().await.ok().map(|_| connection)
+            };
+            connections.push(wait_for("the server trusts the partner's CA", connect).await);
+        }
+        connections
+    };
+    connect_to_all().await;
     let partner = cluster.connect("partner", "DEFAULT").await.raw();
     partner.put("key", "value").await.unwrap();
+    // A server ends its connections from the oldest to the newest, so the end of these shows that the SDK's have ended.
+    let connections = connect_to_all().await;
 
     certificates.trust(&[certificates.authority()]);
     for mut connection in connections {
