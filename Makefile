@@ -48,7 +48,8 @@ check:
 
 # Binaries and tests are built together, so that they share one feature set of each dependency.
 build-tests: setup-test
-	cargo build --workspace --lib --bins --examples --tests --test cluster
+	cargo build --workspace --lib --bins --examples --tests
+	cargo build --workspace --test cluster
 
 test: build-tests
 	YADKV_SEEDS=few cargo test --workspace --no-fail-fast -- $(TEST_FLAGS)

@@ -46,7 +46,9 @@ mod testing;
 mod tso;
 mod txn;
 pub mod watch;
-#[doc(hidden)]
+#[cfg(not(feature = "internal"))]
+mod wrapper;
+#[cfg(feature = "internal")]
 pub mod wrapper;
 
 pub use admin::{AdminClient, Members};

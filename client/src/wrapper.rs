@@ -7,7 +7,8 @@ use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
 
 /// A [`Runtime`] that forwards to [`Self::inner`] whatever it does not override.
-pub trait Wrapper: Send + Sync + 'static {
+#[cfg_attr(feature = "internal", visibility::make(pub))]
+pub(crate) trait Wrapper: Send + Sync + 'static {
     /// Returns the wrapped runtime.
     fn inner(&self) -> &dyn Runtime;
 

@@ -1,6 +1,6 @@
 //! Tells PD how the front is, for the console and `yadkv ctl doctor`, and learns the cluster's revoked certificates.
 //!
-//! A front serves without these reports, as it must while PD is of an earlier release.
+//! A front serves without these reports, so that an outage of PD's leader does not stop it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl Reporter {
                     "cannot report to PD, or learn of revoked certificates"
                 );
             }
-            // The first failure is logged, and a PD of an earlier release would repeat it every few seconds.
+            // The first failure is logged, and an outage of PD would repeat it every few seconds.
             Err(_) => {}
         }
     }
