@@ -155,7 +155,7 @@ scale-etcd: rocksdb
 
 figures: setup-bench
 	@xtask/scripts/test-tools debian
-	cargo build --release --package yadkv --package yadkv-slow-disk --features yadkv/cluster-benchmarks
+	cargo build --release --package yadkv --features cluster-benchmarks
 	./target/release/yadkv-bench cluster
 
 rolling-restart: rocksdb
