@@ -260,8 +260,8 @@ impl<'a> Records<'a> {
             return error.to_string();
         }
         format!(
-            "character {} is not valid {}: specify the file's encoding (--encoding windows-1252, utf-16le, …), \
-             or escape the byte as \\xNN (--encoding bytes stores the data unchanged)",
+            "character {} is not valid {}: specify the file's encoding (--encoding windows-1252, utf-16le, …; \
+             a byte-order mark overrides it), or escape the byte as \\xNN (--encoding bytes stores the data unchanged)",
             String::from_utf8_lossy(&self.lines).chars().count() + 1,
             self.form.charset
         )

@@ -128,13 +128,18 @@ impl Partial {
             let reason = "another export is writing it: wait for it, or choose another file";
             bail!("{name}: {reason}");
         }
+        let range_file = next_to(&path, ".json");
+        // An export writes its range file before any data, so this file is somebody else's.
+        if known.len() > 0 && !range_file.exists() {
+            bail!("{name} is not an interrupted export: move it away, or choose another file");
+        }
         if let Ok(before) = destination.metadata() {
             // Whoever could read the previous export, and no one else, can read the new one.
             file.set_permissions(before.permissions()).context(&name)?;
         }
         let partial = Self {
             file,
-            range: next_to(&path, ".json"),
+            range: range_file,
             path,
             destination: destination.to_owned(),
         };
@@ -291,6 +296,17 @@ mod tests {
         assert_eq!(fs::read_to_string(&destination).unwrap(), "a\t1\n");
         assert_eq!(destination.metadata().unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_foreign_file_with_the_name_of_the_partial_one_is_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let foreign = folder.path().join("out.partial");
+        fs::write(&foreign, "precious").unwrap();
+        let opened = Partial::open(&folder.path().join("out"), &range("a"));
+        assert_eq!(fs::read_to_string(&foreign).unwrap(), "precious");
+        let error = opened.err().unwrap().to_string();
+        assert!(error.contains("is not an interrupted export"), "{error}");
     }
 
     #[test]
