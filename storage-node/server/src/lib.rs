@@ -45,5 +45,6 @@ pub mod service;
 pub mod standby;
 pub mod status;
 pub mod threads;
+pub mod timing;
 pub mod transport;
 pub mod watch;

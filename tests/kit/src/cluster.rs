@@ -42,6 +42,8 @@ pub struct Setup<'a> {
     pub clocks: bool,
     /// Enables mutual TLS on every port.
     pub tls: bool,
+    /// Makes the timers of the stores' background work this many times shorter.
+    pub timer_speed: Option<u32>,
     /// Mounts disks before the servers start.
     pub disks: Option<DiskFactory<'a>>,
     /// The binary that the initial servers run instead of the one under test.
@@ -65,6 +67,7 @@ pub struct Cluster {
     pub certificates: Option<Certificates>,
     /// The setting overrides of every store.
     settings: Vec<String>,
+    timer_speed: Option<u32>,
     /// The binary that new servers run.
     program: PathBuf,
     /// The servers' own disks. Field order ensures that they are dropped after the processes.
@@ -106,6 +109,15 @@ impl Cluster {
         })
     }
 
+    /// Starts a cluster whose stores flush, compact and purge five times as soon.
+    pub fn start_with_short_timers(settings: &[&str]) -> Self {
+        Self::start_with(Setup {
+            settings,
+            timer_speed: Some(5),
+            ..Setup::default()
+        })
+    }
+
     /// Starts a cluster whose network the test can partition.
     pub fn start_with_proxies(settings: &[&str]) -> Self {
         Self::start_with(Setup {
@@ -141,6 +153,7 @@ impl Cluster {
             clocks,
             certificates: None,
             settings: of(STORE_SECTIONS),
+            timer_speed: setup.timer_speed,
             program: setup.program.unwrap_or_else(binary),
             disks,
             folder,
@@ -234,6 +247,9 @@ impl Cluster {
         let at = (listens, address.as_str());
         let mut store = Process::server("store", place, at, &self.pd(), &settings);
         store.environment = self.environment(&store);
+        if let Some(speed) = self.timer_speed {
+            store.set_variable("YADKV_TIMER_SPEED", &speed.to_string());
+        }
         store.program.clone_from(&self.program);
         store.start();
         self.stores.push(store);

@@ -14,6 +14,7 @@ use crate::pd::store_heartbeat::{MachineMonitor, Sources};
 use crate::service::destroy_range::Destroyer;
 use crate::service::tikv::Service;
 use crate::service::{foreign_locks, purge};
+use crate::timing::Timing;
 use crate::transport::raft::receive::RaftReceiver;
 use crate::transport::snapshot::receive::IncomingSnapshots;
 use crate::transport::snapshot::service::SnapshotService;
@@ -254,7 +255,7 @@ impl Node {
         if let Some(blocked) = blocked {
             tokio::join!(
                 foreign_locks::run(&self.handler, clients, blocked),
-                purge::run(&self.handler)
+                purge::run(&self.handler, Timing::from_environment())
             );
         }
     }

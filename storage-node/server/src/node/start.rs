@@ -26,6 +26,7 @@ use crate::threads::reclaim::ReclaimThread;
 use crate::threads::size_check::SizeCheckThread;
 use crate::threads::worker::WorkerThread;
 use crate::threads::{Failure, digests, peer_lifecycle, size_check};
+use crate::timing::Timing;
 use crate::transport::AddressResolver;
 use crate::transport::raft::RaftClient;
 use crate::transport::snapshot::send::{OutgoingSnapshots, SendContext, SnapshotProgress};
@@ -385,6 +386,7 @@ impl Node {
             router: self.router.clone(),
             metrics: self.handler.metrics.clone(),
             failure: self.failure.clone(),
+            timing: Timing::from_environment(),
         };
         self.threads.push(spawn("reclaim", move || thread.run())?);
         Ok(())

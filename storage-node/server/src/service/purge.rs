@@ -4,6 +4,7 @@
 //! no record of progress, so a write that was still in flight, or a failure, is dealt with in the next pass.
 
 use super::RequestHandler;
+use crate::timing::Timing;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use yadkv_engine::{ColumnFamily, Engine};
@@ -15,22 +16,18 @@ use yadkv_proto::space::Space;
 use yadkv_storage_core::region::layout::{RAW2, TRANSACTIONAL};
 use yadkv_storage_core::region::view::RegionView;
 
-const INTERVAL: Duration = Duration::from_secs(3);
-/// The time for which the keys stay after the store has learned of the deletion. A continuous backup reads the
-/// last changes meanwhile, and ends the keyspace's window well before the keys go.
-const DELAY: Duration = Duration::from_secs(10);
 const DELETE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Purges until the future is dropped.
-pub(crate) async fn run(handler: &RequestHandler) {
+pub(crate) async fn run(handler: &RequestHandler, timing: Timing) {
     let mut known_since = BTreeMap::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(timing.purge_interval).await;
         let table = handler.access.gate.table();
         let mut deleted = Vec::new();
         for keyspace in table.keyspaces().filter(|keyspace| keyspace.deleted) {
             let since = known_since.entry(keyspace.id).or_insert_with(Instant::now);
-            if since.elapsed() >= DELAY {
+            if since.elapsed() >= timing.purge_delay {
                 deleted.push(keyspace.id);
             }
         }

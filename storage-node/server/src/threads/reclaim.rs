@@ -9,6 +9,7 @@ use super::Failure;
 use crate::disk::RESERVE_BYTES;
 use crate::metrics::Metrics;
 use crate::router::Router;
+use crate::timing::Timing;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,9 +22,6 @@ use yadkv_storage_core::region::layout::RAW_FAMILIES;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::store_state::StoreState;
 
-const INTERVAL: Duration = Duration::from_secs(5);
-/// The interval at which automatic compactions get new region clocks.
-const FILTER_INTERVAL: Duration = Duration::from_secs(60);
 const SNAPSHOT_POLL: Duration = Duration::from_millis(100);
 /// The time after which a pass leaves the remaining regions to the next one.
 const SCAN_TIME_MAX: Duration = Duration::from_secs(10);
@@ -33,10 +31,6 @@ const REST_FACTOR: u32 = 9;
 const BYTES_MIN: u64 = 1 << 20;
 /// The smallest number of deletions that is worth a flush.
 const DELETIONS_MIN: u64 = 64;
-/// A store that has logged less than [`BYTES_MIN`] for this long flushes its memtables.
-const FLUSH_AFTER: Duration = Duration::from_secs(20);
-/// After this long, it also compacts level 0 and shrinks its Raft log files.
-const COMPACT_AFTER: Duration = Duration::from_secs(150);
 
 pub struct ReclaimThread {
     pub data_dir: PathBuf,
@@ -46,6 +40,7 @@ pub struct ReclaimThread {
     pub router: Router,
     pub metrics: Metrics,
     pub failure: Failure,
+    pub timing: Timing,
 }
 
 /// The state that the thread keeps between passes.
@@ -71,7 +66,7 @@ impl ReclaimThread {
             rests_until: now,
             next_region: 0,
         };
-        while self.failure.sleep(INTERVAL) {
+        while self.failure.sleep(self.timing.reclaim_interval) {
             if let Err(error) = self.pass(&mut schedule) {
                 tracing::warn!(%error, "cannot reclaim disk space");
             }
@@ -87,25 +82,29 @@ impl ReclaimThread {
         let idle = began - schedule.busy.0;
         // A disk that cannot be queried counts as full.
         let free = fs4::available_space(&self.data_dir).unwrap_or(0);
-        self.rocks
-            .adapt_compaction(idle >= COMPACT_AFTER, free.saturating_sub(RESERVE_BYTES))?;
+        self.rocks.adapt_compaction(
+            idle >= self.timing.compact_after,
+            free.saturating_sub(RESERVE_BYTES),
+        )?;
         // A flush lets compaction see the deletions, and the Raft logs be truncated.
-        if idle >= FLUSH_AFTER
-            && began - schedule.flushed >= FLUSH_AFTER
+        if idle >= self.timing.flush_after
+            && began - schedule.flushed >= self.timing.flush_after
             && (schedule.flushed < schedule.busy.0
                 || self.rocks.unflushed_deletions() >= DELETIONS_MIN)
         {
             schedule.flushed = began;
             self.rocks.flush()?;
         }
-        if idle >= COMPACT_AFTER {
+        if idle >= self.timing.compact_after {
             self.shrink_log()?;
         }
-        if began - schedule.filter_loaded >= FILTER_INTERVAL {
+        if began - schedule.filter_loaded >= self.timing.filter_interval {
             schedule.filter_loaded = began;
             self.load_filter()?;
         }
-        if (idle >= FLUSH_AFTER || began >= schedule.rests_until) && self.may_compact()? {
+        if (idle >= self.timing.flush_after || began >= schedule.rests_until)
+            && self.may_compact()?
+        {
             let began = Instant::now();
             self.compact(&mut schedule.next_region)?;
             schedule.rests_until = Instant::now() + began.elapsed() * REST_FACTOR;

@@ -47,7 +47,7 @@ fn file_bytes(cluster: &Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_keyspace_refuses_open_clients_and_a_deleted_one_gives_its_space_back() {
-    let cluster = Cluster::start(&["store.memory=256MiB"]);
+    let cluster = Cluster::start_with_short_timers(&["store.memory=256MiB"]);
     let (shop, blog) = (
         create(&cluster, "shop").await,
         create(&cluster, "blog").await,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use yadkv_test_kit::{Cluster, eventually, presplit_setting};
 
 fn start() -> Cluster {
-    Cluster::start(&[
+    Cluster::start_with_short_timers(&[
         &presplit_setting(2),
         "store.memory=64MiB",
         "region.heartbeat_interval=1s",

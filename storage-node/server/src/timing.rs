@@ -1,0 +1,48 @@
+//! The timers of the store's background work, which tests of real processes would otherwise wait for.
+//!
+//! No lease, election or request timeout is among them, because those must agree between servers.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+/// In a development build, this variable makes all of these timers that many times shorter. A release ignores it.
+const SPEED_VARIABLE: &str = "YADKV_TIMER_SPEED";
+
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// The time between the passes that reclaim disk space.
+    pub reclaim_interval: Duration,
+    /// The interval at which automatic compactions get new region clocks.
+    pub filter_interval: Duration,
+    /// A store that has logged next to nothing for this long flushes its memtables.
+    pub flush_after: Duration,
+    /// After this long, it also compacts level 0 and shrinks its Raft log files.
+    pub compact_after: Duration,
+    /// The time between the searches for the keys of deleted keyspaces.
+    pub purge_interval: Duration,
+    /// The time for which those keys stay after the store has learned of the deletion. A continuous backup reads the
+    /// last changes meanwhile, and ends the keyspace's window well before the keys go.
+    pub purge_delay: Duration,
+}
+
+impl Timing {
+    /// Returns the timers of this process.
+    pub fn from_environment() -> Self {
+        let speed = match std::env::var(SPEED_VARIABLE) {
+            Ok(text) if cfg!(debug_assertions) => text.parse().unwrap_or_else(|error| {
+                tracing::warn!(%error, "ignoring {SPEED_VARIABLE}, which must be a positive integer");
+                NonZeroU32::MIN
+            }),
+            _ => NonZeroU32::MIN,
+        };
+        let seconds = |count| Duration::from_secs(count) / speed.get();
+        Self {
+            reclaim_interval: seconds(5),
+            filter_interval: seconds(60),
+            flush_after: seconds(20),
+            compact_after: seconds(150),
+            purge_interval: seconds(3),
+            purge_delay: seconds(10),
+        }
+    }
+}
