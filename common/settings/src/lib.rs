@@ -9,5 +9,6 @@ pub mod http;
 pub mod live;
 pub mod parse;
 pub mod removed;
+pub mod timers;
 
 pub use yadkv_admin_api::size;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::time::Duration;
 use yadkv_proto::codec;
 use yadkv_proto::id::PeerId;
@@ -81,6 +82,33 @@ pub struct Config {
     pub bootstrap: BootstrapConfig,
     pub log: LogConfig,
     pub gc: GcConfig,
+    pub timing: Timing,
+}
+
+/// The scheduler's timers that are not settings. No lease or election timeout is among them, because those must agree
+/// between servers.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// The time after a reconnect or restart during which a store gets no leaders. It has to catch up and may fail again.
+    pub stable_after: Duration,
+    /// The backoff for a region that could not be split by load, for example because of a single hot key.
+    pub split_retry_after: Duration,
+}
+
+impl Timing {
+    /// Returns the timers, which tests can make `speed` times shorter.
+    pub fn at_speed(speed: NonZeroU32) -> Self {
+        Self {
+            stable_after: Duration::from_secs(30) / speed.get(),
+            split_retry_after: Duration::from_secs(600) / speed.get(),
+        }
+    }
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self::at_speed(NonZeroU32::MIN)
+    }
 }
 
 /// The `gc.*` settings for MVCC garbage collection.
@@ -292,6 +320,7 @@ impl Config {
             bootstrap: BootstrapConfig::default(),
             log: LogConfig::default(),
             gc: GcConfig::default(),
+            timing: Timing::default(),
         }
     }
 

@@ -56,7 +56,7 @@ pub mod service;
 pub use cluster::record::FAMILIES;
 pub use config::{
     BootstrapConfig, CHUNK_BYTES_MAX, Config, ConfigError, GcConfig, LogConfig, MemberAddress,
-    OnlineConfig, ScheduleConfig,
+    OnlineConfig, ScheduleConfig, Timing,
 };
 pub use error::{Fatal, KEYSPACE_NOT_SPLIT, OpenError, RequestError};
 pub use member::{Input, Leadership, Member};

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use yadkv_access_server::cross_site::Guard;
 use yadkv_placement_core::{
     BootstrapConfig, Config as CoreConfig, ConfigError, GcConfig, LogConfig, MemberAddress,
-    OnlineConfig, ScheduleConfig, key_text,
+    OnlineConfig, ScheduleConfig, Timing, key_text,
 };
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, InvalidAddress};
@@ -230,6 +230,7 @@ impl Config {
         config.schedule = changeable.schedule;
         config.log = changeable.log;
         config.gc = changeable.gc;
+        config.timing = Timing::at_speed(yadkv_settings::timers::speed());
         config.bootstrap.stores = self.bootstrap.stores;
         for text in &self.bootstrap.borders {
             let boundary = key_text::parse(text).map_err(|reason| {

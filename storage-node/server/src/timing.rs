@@ -2,11 +2,7 @@
 //!
 //! No lease, election or request timeout is among them, because those must agree between servers.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
-
-/// In a development build, this variable makes all of these timers that many times shorter. A release ignores it.
-const SPEED_VARIABLE: &str = "YADKV_TIMER_SPEED";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
@@ -28,13 +24,7 @@ pub struct Timing {
 impl Timing {
     /// Returns the timers of this process.
     pub fn from_environment() -> Self {
-        let speed = match std::env::var(SPEED_VARIABLE) {
-            Ok(text) if cfg!(debug_assertions) => text.parse().unwrap_or_else(|error| {
-                tracing::warn!(%error, "ignoring {SPEED_VARIABLE}, which must be a positive integer");
-                NonZeroU32::MIN
-            }),
-            _ => NonZeroU32::MIN,
-        };
+        let speed = yadkv_settings::timers::speed();
         let seconds = |count| Duration::from_secs(count) / speed.get();
         Self {
             reclaim_interval: seconds(5),

@@ -7,6 +7,7 @@ use yadkv_client::{
     Api, Client, Isolation, Options, Pair, ScanOptions, Transaction, TransactionClient,
     TransactionError,
 };
+use yadkv_test_kit::shared_cluster::OwnKeyspace;
 use yadkv_test_kit::{Cluster, assert_has, binary, outcome, txn_split_key};
 
 async fn connect(cluster: &Cluster, api: Api) -> TransactionClient {
@@ -181,8 +182,8 @@ async fn a_commit_fails_exactly_if_something_that_it_has_read_has_changed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_that_exceed_one_response_are_validated() {
     const VALUES: usize = 18;
-    let cluster = Cluster::start(&[]);
-    let client = connect(&cluster, Api::default()).await;
+    let keyspace = OwnKeyspace::create("large-reads");
+    let client = keyspace.connect().await.transactions();
     for number in 0..VALUES {
         let transaction = client.begin().await.unwrap();
         transaction.put(key(number), vec![7; 4 << 20]).unwrap();

@@ -5,26 +5,48 @@ use futures::TryStreamExt;
 use std::io::{Seek, Write};
 use std::process::{Command, Output};
 use yadkv_client::raw::ScanOptions;
-use yadkv_client::{Client, Options, TransactionClient};
+use yadkv_client::{DEFAULT_KEYSPACE, TransactionClient};
+use yadkv_test_kit::shared_cluster::OwnKeyspace;
 use yadkv_test_kit::{Cluster, binary, txn_split_key};
 
-fn shell(cluster: &Cluster, script: &str) -> Output {
+fn shell(cluster: &Cluster, keyspace: &str, script: &str) -> Output {
     let mut input = tempfile::tempfile().unwrap();
     input.write_all(script.as_bytes()).unwrap();
     input.rewind().unwrap();
     let mut command = Command::new(binary());
-    command.args(["txn", "--pd", &cluster.pd(), "shell"]);
+    command.args([
+        "txn",
+        "--pd",
+        &cluster.pd(),
+        "--keyspace",
+        keyspace,
+        "shell",
+    ]);
     command.stdin(input).output().unwrap()
 }
 
-fn succeeds(cluster: &Cluster, script: &str) {
-    let output = shell(cluster, script);
+fn succeeds(keyspace: &OwnKeyspace, script: &str) {
+    let output = shell(&keyspace.cluster, keyspace.name, script);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && errors.is_empty(), "{errors}");
 }
 
-fn scan(cluster: &Cluster, flags: &[&str]) -> String {
-    cluster.run(&[&["txn", "--pd", &cluster.pd(), "scan"], flags].concat())
+fn scan(keyspace: &OwnKeyspace, flags: &[&str]) -> String {
+    let cluster = &keyspace.cluster;
+    cluster.run(
+        &[
+            &[
+                "txn",
+                "--pd",
+                &cluster.pd(),
+                "--keyspace",
+                keyspace.name,
+                "scan",
+            ],
+            flags,
+        ]
+        .concat(),
+    )
 }
 
 /// Turns every line into a statement, and all of them into one transaction.
@@ -45,9 +67,8 @@ async fn stored(client: &TransactionClient) -> Vec<(Bytes, Bytes)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_output_of_scan_restores_the_same_pairs() {
-    let cluster = Cluster::start(&[]);
-    let client = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = client.await.unwrap().transactions();
+    let keyspace = OwnKeyspace::create("shell-scan");
+    let client = keyspace.connect().await.transactions();
     let awkward = [
         "", " ", "a b", " a ", "\"a\"", "\"a b\"", "'", "a\tb", "\\", "é\u{a0}", "\r\n",
     ];
@@ -61,30 +82,34 @@ async fn the_output_of_scan_restores_the_same_pairs() {
     let before = stored(&client).await;
     assert_eq!(before.len(), texts.len());
 
-    let pairs = scan(&cluster, &[]);
+    let pairs = scan(&keyspace, &[]);
     succeeds(
-        &cluster,
-        &transaction("delete", &scan(&cluster, &["--keys-only"])),
+        &keyspace,
+        &transaction("delete", &scan(&keyspace, &["--keys-only"])),
     );
     assert_eq!(stored(&client).await, []);
-    succeeds(&cluster, &transaction("put", &pairs));
+    succeeds(&keyspace, &transaction("put", &pairs));
     assert_eq!(stored(&client).await, before);
 }
 
 #[test]
 fn tabs_and_quotes_separate_keys_and_an_ambiguous_line_changes_nothing() {
-    let cluster = Cluster::start(&[]);
-    succeeds(&cluster, "put ada\t10\r\nput \"a b\" c\r\n");
+    let keyspace = OwnKeyspace::create("shell-quotes");
+    succeeds(&keyspace, "put ada\t10\r\nput \"a b\" c\r\n");
     let expected = "a\\x20b\tc\nada\t10\n";
-    assert_eq!(scan(&cluster, &[]), expected);
-    let refused = shell(&cluster, "begin\nput ada 11\nput New York\t12\ncommit\n");
+    assert_eq!(scan(&keyspace, &[]), expected);
+    let refused = shell(
+        &keyspace.cluster,
+        keyspace.name,
+        "begin\nput ada 11\nput New York\t12\ncommit\n",
+    );
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1));
     assert!(
         errors.contains("line 3: it is unclear whether the tab"),
         "{errors}"
     );
-    assert_eq!(scan(&cluster, &[]), expected);
+    assert_eq!(scan(&keyspace, &[]), expected);
 }
 
 #[test]
@@ -95,7 +120,11 @@ fn no_lock_is_left_when_the_command_exits() {
     // 2,000 keys use two-phase commit and 2 keys use async commit. The last script fails after its commit.
     for (keys, after) in [(2000, ""), (2, ""), (2000, "nonsense\n")] {
         let lines: Vec<_> = (0..keys).map(|key| format!("key{key:04} {keys}")).collect();
-        let output = shell(&cluster, &(transaction("put", &lines.join("\n")) + after));
+        let output = shell(
+            &cluster,
+            DEFAULT_KEYSPACE,
+            &(transaction("put", &lines.join("\n")) + after),
+        );
         assert!(output.stdout.starts_with(b"committed at "), "{output:?}");
         assert_eq!(output.status.success(), after.is_empty(), "{output:?}");
         let locks = cluster.ctl(&["locks", "--limit", "5000"]);

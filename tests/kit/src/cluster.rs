@@ -42,7 +42,7 @@ pub struct Setup<'a> {
     pub clocks: bool,
     /// Enables mutual TLS on every port.
     pub tls: bool,
-    /// Makes the timers of the stores' background work this many times shorter.
+    /// Makes the servers' background timers this many times shorter.
     pub timer_speed: Option<u32>,
     /// Mounts disks before the servers start.
     pub disks: Option<DiskFactory<'a>>,
@@ -109,7 +109,7 @@ impl Cluster {
         })
     }
 
-    /// Starts a cluster whose stores flush, compact and purge five times as soon.
+    /// Starts a cluster whose servers have background timers of a fifth of their usual length.
     pub fn start_with_short_timers(settings: &[&str]) -> Self {
         Self::start_with(Setup {
             settings,
@@ -247,9 +247,6 @@ impl Cluster {
         let at = (listens, address.as_str());
         let mut store = Process::server("store", place, at, &self.pd(), &settings);
         store.environment = self.environment(&store);
-        if let Some(speed) = self.timer_speed {
-            store.set_variable("YADKV_TIMER_SPEED", &speed.to_string());
-        }
         store.program.clone_from(&self.program);
         store.start();
         self.stores.push(store);
@@ -258,7 +255,11 @@ impl Cluster {
 
     fn environment(&self, process: &Process) -> Vec<(&'static str, String)> {
         let clocks = self.clocks.as_ref();
-        clocks.map_or(Vec::new(), |clocks| clocks.environment(&process.name))
+        let mut variables = clocks.map_or(Vec::new(), |clocks| clocks.environment(&process.name));
+        if let Some(speed) = self.timer_speed {
+            variables.push(("YADKV_TIMER_SPEED", speed.to_string()));
+        }
+        variables
     }
 
     /// Returns all servers, PD members first.

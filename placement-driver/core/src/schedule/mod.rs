@@ -29,7 +29,7 @@ pub mod topology;
 use crate::cluster::region_map::RegionMap;
 use crate::cluster::reports::{Reports, StoreReport, StoreStatus};
 use crate::cluster::tuning::Tuning;
-use crate::config::ScheduleConfig;
+use crate::config::{ScheduleConfig, Timing};
 use operator::rates::{PeerChange, peer_changes};
 use operator::{Operator, Operators};
 use projected_load::ProjectedLoad;
@@ -38,7 +38,6 @@ use score::{Distribution, Score};
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 use store_limit::InFlight;
 use topology::Topology;
 use yadkv_proto::id::{PeerId, RegionId, StoreId};
@@ -47,10 +46,6 @@ use yadkv_proto::pdpb::StoreStats;
 use yadkv_proto::placementpb::Scheduler;
 use yadkv_proto::storagepb::Rule;
 use yadkv_proto::time::Moment;
-
-/// The time after a reconnect or restart during which a store gets no leaders. It has to catch up
-/// and may fail again.
-const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The leader weight of a slow store, low enough to evict even its last leader.
 const SLOW_WEIGHT: f64 = 0.01;
@@ -93,7 +88,13 @@ pub struct StoreView {
 }
 
 impl StoreView {
-    pub fn of(store: &Store, reports: &Reports, config: &ScheduleConfig, now: Moment) -> Self {
+    pub fn of(
+        store: &Store,
+        reports: &Reports,
+        config: &ScheduleConfig,
+        timing: Timing,
+        now: Moment,
+    ) -> Self {
         let report = reports.store(StoreId(store.id));
         Self {
             status: reports.status(store, config, now),
@@ -107,7 +108,7 @@ impl StoreView {
             is_stable: report.is_none_or(|report| {
                 report
                     .reconnected_at
-                    .is_none_or(|back| now.since(back) >= STABLE_AFTER)
+                    .is_none_or(|back| now.since(back) >= timing.stable_after)
             }),
             capacity: report.map_or(0.0, |report| report.capacity.bytes()),
             is_evicted: false,
@@ -206,10 +207,12 @@ impl Stores {
         rules: impl Iterator<Item = &'a Rule>,
         reports: &Reports,
         config: &ScheduleConfig,
+        timing: Timing,
         now: Moment,
     ) -> Self {
-        let view =
-            |(id, store): (&StoreId, &Store)| (*id, StoreView::of(store, reports, config, now));
+        let view = |(id, store): (&StoreId, &Store)| {
+            (*id, StoreView::of(store, reports, config, timing, now))
+        };
         Self {
             by_id: stores.iter().map(view).collect(),
             topology: Topology::new(stores.values(), &config.levels),

@@ -211,6 +211,7 @@ impl TestCluster {
             self.rules.iter(),
             &self.reports,
             &self.config,
+            crate::config::Timing::default(),
             now,
         )
         .tuned(&self.tuning, 0);

@@ -102,6 +102,13 @@ fn unsatisfiable_reason(ctx: &Context<'_>, rule: &Rule) -> Option<String> {
     let stores = ctx.cluster.stores();
     let config = &ctx.config.schedule;
     let none = std::iter::empty();
-    let seen = Stores::of(stores, none, ctx.reports, config, ctx.now.moment);
+    let seen = Stores::of(
+        stores,
+        none,
+        ctx.reports,
+        config,
+        ctx.config.timing,
+        ctx.now.moment,
+    );
     rules::unsatisfiable_reason(rule, stores, &seen.by_id, config)
 }

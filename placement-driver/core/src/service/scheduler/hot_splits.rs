@@ -2,9 +2,10 @@
 //!
 //! The region's leader samples requests to choose the split keys. If the region's version is
 //! unchanged after [`SAMPLING_TIME`], no key divides its load, and it is not tried again for
-//! [`RETRY_AFTER`].
+//! [`Timing::split_retry_after`].
 
 use crate::cluster::region_map::{RegionMap, epoch_of};
+use crate::config::Timing;
 use crate::schedule::View;
 use crate::schedule::balance::hot_split;
 use std::collections::BTreeMap;
@@ -13,9 +14,6 @@ use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::Moment;
-
-/// The backoff for a region that could not be split, for example because of a single hot key.
-const RETRY_AFTER: Duration = Duration::from_secs(600);
 
 /// A generous bound on the time that a leader spends sampling.
 const SAMPLING_TIME: Duration = Duration::from_secs(30);
@@ -43,9 +41,10 @@ impl HotSplits {
     }
 
     /// Forgets expired requests and regions that no longer exist.
-    pub(super) fn prune(&mut self, map: &RegionMap, now: Moment) {
-        self.0
-            .retain(|id, (_, at)| now.since(*at) < RETRY_AFTER && map.by_id(*id).is_some());
+    pub(super) fn prune(&mut self, map: &RegionMap, timing: Timing, now: Moment) {
+        self.0.retain(|id, (_, at)| {
+            now.since(*at) < timing.split_retry_after && map.by_id(*id).is_some()
+        });
     }
 
     /// Selects a region that overloads its store, and records that its split was requested.

@@ -197,6 +197,7 @@ fn current_stores(ctx: &Context<'_>) -> Stores {
         rules,
         ctx.reports,
         &ctx.config.schedule,
+        ctx.config.timing,
         ctx.now.moment,
     )
     .tuned(ctx.cluster.tuning(), ctx.now.wall_ms)

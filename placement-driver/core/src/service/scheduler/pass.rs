@@ -295,7 +295,8 @@ impl Scheduler {
     }
 
     fn split_hot_region(&mut self, ctx: &Context<'_>, stores: &Stores) {
-        self.hot_splits.prune(ctx.cluster.regions(), ctx.now.moment);
+        self.hot_splits
+            .prune(ctx.cluster.regions(), ctx.config.timing, ctx.now.moment);
         if !is_running(ctx, Kind::BalanceLoad) {
             return;
         }
