@@ -32,6 +32,7 @@ pub struct Client {
     pub(crate) admin: AdminClient,
     transactions: TransactionClient,
     /// The raw keys of [`Options::api`].
+    #[cfg_attr(not(feature = "internal"), expect(dead_code))]
     pub(crate) keyspace: Keyspace,
     pub(crate) tso: Arc<Tso>,
     cluster_id: u64,

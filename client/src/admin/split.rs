@@ -16,8 +16,10 @@ use bytes::Bytes;
 use std::sync::Arc;
 use yadkv_proto::api::{CUTS_MAX, StoreResponse};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb;
 use yadkv_proto::metapb::Region;
-use yadkv_proto::{kvrpcpb, pdpb};
+#[cfg(feature = "internal")]
+use yadkv_proto::pdpb;
 
 const CALL: &str = "split regions";
 

@@ -76,7 +76,7 @@ impl SpaceClient {
 
 impl Export {
     /// Returns the next page, or `None` at the end of the range.
-    pub fn next(&mut self) -> BoxFuture<'_, Result<Option<Page>>> {
+    pub fn next_page(&mut self) -> BoxFuture<'_, Result<Option<Page>>> {
         Box::pin(async move {
             let Some(rest) = self.rest.clone() else {
                 return Ok(None);

@@ -48,7 +48,8 @@ struct State {
 pub(crate) type PdResult<T> = Result<T, pdpb::Error>;
 
 /// A PD response, which usually has a header.
-pub trait WithHeader: TryFrom<PdResponse> {
+#[cfg_attr(feature = "internal", visibility::make(pub))]
+pub(crate) trait WithHeader: TryFrom<PdResponse> {
     /// Returns the header, if the message has one.
     fn header(&self) -> Option<&pdpb::ResponseHeader> {
         None

@@ -179,7 +179,7 @@ impl Export<'_> {
         };
         let export = client.space(client.own_space(false)).export(range, options);
         let pages = stream::try_unfold(export, move |mut export| async move {
-            let Some(page) = export.next().await? else {
+            let Some(page) = export.next_page().await? else {
                 return Ok::<_, TransactionError>(None);
             };
             let now_ms = client.timestamp().await?.physical_ms;

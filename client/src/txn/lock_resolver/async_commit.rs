@@ -17,10 +17,14 @@
 //! | locked with 18 | nothing | It is rolled back. Its client cannot have reported a success. |
 //! | locked with 18 | locked without async commit | The primary decides, as in 2PC. |
 
-use super::{Caller, Resolution, resolve_request};
+use super::resolve_request;
+#[cfg(feature = "internal")]
+use super::{Caller, Resolution};
 use crate::error::{Error, Result};
 use crate::routing::retry::{Effect, RetryBudget};
-use crate::txn::{Shared, TransactionClient, without_effect};
+#[cfg(feature = "internal")]
+use crate::txn::TransactionClient;
+use crate::txn::{Shared, without_effect};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::sync::Arc;

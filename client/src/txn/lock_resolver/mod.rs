@@ -55,6 +55,7 @@ pub(super) enum Caller {
     Transaction(u64),
     /// A store, which wants all of the transaction's locks in the region resolved. A TTL of 0 in its lock means that a client has
     /// declared the transaction expired.
+    #[cfg_attr(not(feature = "internal"), expect(dead_code))]
     Store,
 }
 

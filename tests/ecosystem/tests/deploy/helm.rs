@@ -221,7 +221,7 @@ fn a_secret_turns_certificates_on_everywhere() {
 }
 
 /// Sets of values that reach the optional parts of the templates.
-pub(crate) const OTHER_VALUES: [&[&str]; 10] = [
+pub(crate) const OTHER_VALUES: [&[&str]; 9] = [
     &["--set", "etcd.replicas=2,etcd.keyspace=shop"],
     &[
         "--set",

@@ -194,7 +194,7 @@ async fn check_copy(actor: &Actor, model: &SharedModel, ts: u64) -> Result<(), S
     let export = || async {
         let mut export = space.export(KeyRange::default(), ExportOptions::default());
         let mut rows = Vec::new();
-        while let Some(page) = export.next().await? {
+        while let Some(page) = export.next_page().await? {
             rows.extend(page.rows);
         }
         yadkv_client::Result::Ok(super::windows::state_of(rows))

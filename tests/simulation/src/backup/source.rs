@@ -117,7 +117,7 @@ async fn set_up(actor: Actor) -> Result<Taken, String> {
     let space = client.space(client.own_space(false));
     let page = space
         .export(KeyRange::new(EXPIRING_KEY, ""), ExportOptions::default())
-        .next()
+        .next_page()
         .await;
     let row = page
         .map_err(|error| error.to_string())?

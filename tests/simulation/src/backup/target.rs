@@ -269,7 +269,7 @@ async fn check_raw(actor: &Actor, backup: &TakenBackup, taken: &Taken) -> Result
     let export = || async {
         space
             .export(KeyRange::new(EXPIRING_KEY, ""), ExportOptions::default())
-            .next()
+            .next_page()
             .await
     };
     let found = actor

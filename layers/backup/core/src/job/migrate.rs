@@ -299,7 +299,7 @@ impl Pass<'_> {
         let mut is_present = vec![false; rows.len()];
         let mut differences = 0;
         let mut overwrites = false;
-        while let Some(page) = export.next().await? {
+        while let Some(page) = export.next_page().await? {
             let mut deletes = Vec::new();
             for found in page.rows {
                 match rows.binary_search_by(|row| row.key.cmp(&found.key)) {

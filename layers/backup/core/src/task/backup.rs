@@ -96,7 +96,7 @@ async fn export_raw(
     let mut region_start = range.start;
     let mut restarts = 0;
     let mut writer = new_writer(region_start.clone());
-    while let Some(page) = export.next().await? {
+    while let Some(page) = export.next_page().await? {
         if page.restarts_region {
             restarts += 1;
             if restarts > RESTARTS_MAX {

@@ -55,7 +55,7 @@ impl Expected {
         };
         let mut export = space.export(range.clone(), options);
         let mut found = RowChecksum::default();
-        while let Some(page) = export.next().await? {
+        while let Some(page) = export.next_page().await? {
             found.merge(page.checksum);
         }
         if found == self.checksum {

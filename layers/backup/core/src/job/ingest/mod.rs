@@ -307,7 +307,7 @@ async fn first_key(client: &Client, target: &Target, token: u64) -> Result<Optio
         // A page without rows does not end the range.
         let mut export = space.export(range, options);
         while found.is_none()
-            && let Some(page) = export.next().await?
+            && let Some(page) = export.next_page().await?
         {
             found = page.rows.into_iter().next().map(|row| row.key);
         }
