@@ -161,7 +161,12 @@ impl World {
                 self.stores[number].step(&self.scheduler, boot_id, event, &mut self.invariants)
             }
             Event::Pd(number, boot_id, event) => {
-                self.pds[number].step(&self.scheduler, boot_id, event, &mut self.invariants)
+                self.pds[number].step(&self.scheduler, boot_id, event, &mut self.invariants);
+                // Faults or one lock can stop all commits, while GC goes on.
+                if let Some(pd) = &self.pds[number].process {
+                    let known = &mut self.invariants.atomicity.safe_point;
+                    *known = pd.member.cluster().safe_point().0.max(*known);
+                }
             }
             Event::Arrive(machine, message) => self.arrive(machine, *message),
             Event::Response(call, answer) => self.scheduler.lock().calls.end(call, answer),

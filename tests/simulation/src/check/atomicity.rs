@@ -21,8 +21,7 @@ pub struct AtomicityCheck {
     ended: BTreeMap<u64, u64>,
     /// The highest `commit_ts`.
     latest: u64,
-    /// PD's GC safe point, if the scenario reports it. Otherwise `latest` shows how far GC may have come, which holds only
-    /// while some transactions commit.
+    /// The highest GC safe point that a PD member has applied.
     pub safe_point: u64,
     /// The key prefixes of a client that breaks the protocol, and may do so with its own keys.
     pub exempt: Vec<&'static [u8]>,

@@ -88,11 +88,6 @@ impl Cluster {
 
     fn step(&mut self) -> Result<(), String> {
         unless_violated(&mut self.world, World::step)?;
-        // One locked batch stops all commits here, while GC goes on.
-        let safe_point = &mut self.world.invariants.atomicity.safe_point;
-        for pd in self.world.pds.iter().filter_map(|pd| pd.process.as_ref()) {
-            *safe_point = pd.member.cluster().safe_point().0.max(*safe_point);
-        }
         if self.expects_rollback {
             return Ok(());
         }
