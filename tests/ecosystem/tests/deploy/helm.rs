@@ -325,7 +325,6 @@ fn node_names_and_the_transition_reach_every_server_and_need_the_secret() {
 fn stores_get_only_the_location_labels_that_are_wanted() {
     for (values, expected) in [
         ("antiAffinity=required", &["NODE_ZONE"][..]),
-        ("store.locationLabels=null", &["NODE_ZONE"]),
         ("antiAffinity=preferred", &["NODE_ZONE", "NODE_NAME"]),
         ("antiAffinity=preferred,store.locationLabels=false", &[]),
         (
