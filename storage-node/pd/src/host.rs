@@ -1,6 +1,6 @@
 //! The store as its PD tasks see it.
 
-use crate::client::{Pd, check};
+use crate::client::{Pd, check, unavailable};
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -8,8 +8,9 @@ use yadkv_client::runtime::CallError;
 use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::{GetMinTsRequest, GetMinTsResponse, RequestHeader};
+use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::ts::Ts;
-use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse};
+use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response, SweepRequest, SweepResponse};
 use yadkv_storage_core::dispatch::{Dispatcher, PendingLookup};
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::split::measure::SplitLimits;
@@ -79,6 +80,25 @@ impl LocalStore {
         let now = Ts::from(now);
         self.dispatcher.tso.update(now, asked);
         Ok(now)
+    }
+
+    /// Claims the V1 key space unless it has an owner, and persists the owner that PD reports. A claim for
+    /// [`V1Owner::Nobody`] only asks.
+    pub(crate) async fn settle_v1_owner(&self, claim: V1Owner) -> Result<(), CallError> {
+        let ownership = &self.dispatcher.v1_owner;
+        if ownership.is_known() {
+            return Ok(());
+        }
+        let request = ClaimV1Request {
+            header: self.header(),
+            owner: claim as i32,
+        };
+        let response: ClaimV1Response = self.pd.call(request).await?;
+        if !response.refused.is_empty() {
+            return Err(CallError::Refused(response.refused));
+        }
+        let persisted = ownership.persist(&*self.kv, response.owner());
+        persisted.map_err(|error| unavailable(&error.to_string()))
     }
 
     /// Runs work that waits for the disk. Returns `None` if the process stops before it is done.

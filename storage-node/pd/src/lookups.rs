@@ -15,7 +15,7 @@ use yadkv_proto::errorpb;
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::ts::Ts;
-use yadkv_proto::yadkvpb::{ClaimV1Request, ClaimV1Response, GetJobsRequest, GetJobsResponse};
+use yadkv_proto::yadkvpb::{GetJobsRequest, GetJobsResponse};
 use yadkv_storage_core::dispatch::{Next, PdLookup, PendingLookup};
 use yadkv_storage_core::request::region_error;
 
@@ -126,29 +126,11 @@ impl Lookups<'_> {
     }
 
     async fn claim(&self, owner: V1Owner) -> Result<(), LookupError> {
-        let dispatcher = &self.store.dispatcher;
-        if dispatcher.v1_owner.is_known() {
-            return Ok(());
+        match self.store.settle_v1_owner(owner).await {
+            Ok(()) => Ok(()),
+            Err(CallError::Refused(reason)) => Err(LookupError::Invalid(reason)),
+            Err(error) => Err(unavailable(error)),
         }
-        let request = ClaimV1Request {
-            header: self.store.header(),
-            owner: owner as i32,
-        };
-        let response = match self.store.pd.call(request).await {
-            // This PD release has no transactions.
-            Err(CallError::NotServed(_)) => ClaimV1Response {
-                owner: V1Owner::Raw as i32,
-                ..Default::default()
-            },
-            response => response.map_err(unavailable)?,
-        };
-        if !response.refused.is_empty() {
-            return Err(LookupError::Invalid(response.refused));
-        }
-        let persisted = dispatcher
-            .v1_owner
-            .persist(&*self.store.kv, response.owner());
-        persisted.map_err(|error| LookupError::Unavailable(error.to_string()))
     }
 
     /// Rejects a timestamp that PD has not issued yet.

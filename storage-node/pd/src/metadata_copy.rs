@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::accesspb::{Demand, Usage};
 use yadkv_proto::recoverypb::{MetadataCopy, SyncMetadataRequest, SyncMetadataResponse};
+use yadkv_proto::storagepb::V1Owner;
 
 /// A rebuilt PD may lack the changes of this last interval.
 pub const INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +76,7 @@ pub async fn run(store: &LocalStore, holder: &impl Holder) {
                     holder.replace(next);
                 }
                 holder.update_quotas(&usage);
+                learn_v1_owner(store, &holder.copy()).await;
             }
             select(pd.sleep(interval), pd.sync_requested()).await;
         }
@@ -86,4 +88,17 @@ pub async fn run(store: &LocalStore, holder: &impl Holder) {
         }
     };
     futures::future::join(follow, announce).await;
+}
+
+/// Learns the owner of the V1 key space on a store that has served no V1 write. Otherwise that store would answer
+/// the other kind of client with empty results instead of a refusal.
+async fn learn_v1_owner(store: &LocalStore, copy: &MetadataCopy) {
+    let cluster = copy.metadata.as_ref().and_then(|all| all.cluster.as_ref());
+    if cluster.is_none_or(|cluster| cluster.v1_owner() == V1Owner::Nobody) {
+        return;
+    }
+    // The copy is only a hint, because its owner means nothing before the bootstrap.
+    if let Err(error) = store.settle_v1_owner(V1Owner::Nobody).await {
+        tracing::debug!(%error, "cannot learn the owner of the V1 key space; retrying");
+    }
 }

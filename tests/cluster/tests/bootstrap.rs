@@ -1,7 +1,8 @@
 //! The regions with which a cluster starts.
 
 use yadkv_proto::codec::encode;
-use yadkv_test_kit::{Cluster, http};
+use yadkv_test_kit::poll::TIMEOUT;
+use yadkv_test_kit::{Cluster, eventually, http};
 
 fn hex(key: &[u8]) -> String {
     key.iter().map(|byte| format!("{byte:02X}")).collect()
@@ -30,5 +31,20 @@ fn every_configured_split_key_becomes_a_boundary_at_that_key() {
             "no region starts at {}",
             boundary.escape_ascii()
         );
+    }
+}
+
+#[test]
+fn every_store_refuses_the_kind_of_client_that_does_not_own_the_v1_key_space() {
+    let cluster = Cluster::start(&[]);
+    cluster.command("txn --api v1 put a 1").unwrap();
+    let region = cluster.ctl(&["region", "--key", "a", "--api", "v1"])[0]["id"].to_string();
+    for place in 0..cluster.stores.len() {
+        let store = cluster.store_id(place).to_string();
+        eventually("the leader refuses a raw read", TIMEOUT, || {
+            cluster.transfer_leader(&region, &store);
+            let refusal = cluster.command("raw --api v1 get a").err()?;
+            refusal.contains("belongs to transactions").then_some(())
+        });
     }
 }

@@ -3,9 +3,9 @@
 //! Raw keys are stored as they are and transactional keys are encoded. The two kinds of client
 //! decode region boundaries differently, so no split key suits both.
 //!
-//! The first write of a V1 key asks PD, which assigns the key space permanently. The store persists the
-//! owner, so that it can serve after a restart without PD. See `proto/README.md` for the key
-//! encodings.
+//! The first write of a V1 key asks PD, which assigns the key space permanently. The other stores learn the owner
+//! with their next copy of PD's metadata. Each store persists it, so that it can serve after a restart without PD. See
+//! `proto/README.md` for the key encodings.
 
 use crate::region::layout::{self, FORMAT, LoadError, META};
 use crate::request::responder::Kind;
