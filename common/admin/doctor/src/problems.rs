@@ -51,7 +51,7 @@ pub(crate) fn network(facts: &Facts, report: &mut Report) -> String {
         for id in problems.silent_stores.iter().filter(responds) {
             report.warn(
                 format!("{name} does not hear from store {id}"),
-                "Check the network between the two, and the disk of the second.",
+                "Check the network between the two, and the disk of the second. With TLS, their logs say if one refuses the other's certificate.",
             );
         }
     }
