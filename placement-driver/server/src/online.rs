@@ -2,8 +2,7 @@
 //!
 //! A change is validated as at startup and delivered to the core as an input. Cluster-wide settings
 //! ([`is_shared`]) are first replicated through the leader, and every member applies them
-//! ([`follow`]), including one that was down. While any member may run a release without that
-//! feature, they stay local.
+//! ([`follow`]), including one that was down.
 //!
 //! A change fails with status 503 if the inbox is full, or if it is cluster-wide and there is no
 //! leader.

@@ -1,50 +1,12 @@
 //! A member survives malformed and huge messages, and rejects wrong data directories.
 
 use crate::support::{Cluster, Server, bind, config, header, until};
-use bytes::{Buf, BufMut, Bytes};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::{Code, Request, Status};
+use bytes::Bytes;
+use tonic::{Code, Request};
 use yadkv_placement_driver::NodeError;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::pdpb::*;
-
-/// A codec that passes bytes through unchanged.
-#[derive(Clone, Copy, Default)]
-struct Raw;
-
-impl Codec for Raw {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, item: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put(item);
-        Ok(())
-    }
-}
-
-impl Decoder for Raw {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
-}
+use yadkv_test_kit::codec::Verbatim;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_requests_are_rejected() {
@@ -70,7 +32,7 @@ async fn malformed_requests_are_rejected() {
             grpc.ready().await.unwrap();
             let request = Request::new(tokio_stream::iter([Bytes::copy_from_slice(garbage)]));
             let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-            let response = grpc.streaming(request, path, Raw).await;
+            let response = grpc.streaming(request, path, Verbatim).await;
             if let Ok(response) = response {
                 assert!(response.into_inner().message().await.is_err());
             }

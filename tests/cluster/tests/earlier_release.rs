@@ -26,7 +26,11 @@ use yadkv_etcd_core::proto::etcdserverpb::{
     RangeRequest, RangeResponse,
 };
 use yadkv_proto::pdpb::pd_client::PdClient;
-use yadkv_proto::pdpb::{RequestHeader, SetGcBarrierRequest};
+use yadkv_proto::pdpb::{
+    GetAllStoresRequest, GetMembersRequest, RequestHeader, SetGcBarrierRequest,
+    StoreHeartbeatRequest, StoreStats,
+};
+use yadkv_proto::release;
 use yadkv_proto::ts::Ts;
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::TIMEOUT;
@@ -238,6 +242,37 @@ fn an_old_cluster_has_every_feature_although_a_store_and_a_member_never_return()
         }
     }
     assert_eq!(raw_checksums(&cluster.pd()), FORMAT_1);
+    let refusal = tokio::runtime::Runtime::new()
+        .unwrap()
+        .block_on(heartbeat_of_the_old_store(&cluster));
+    assert!(refusal.ends_with(release::UPGRADE_STEP), "{refusal}");
+}
+
+/// Returns PD's refusal of a heartbeat from the store that has not been upgraded, as if it had kept running.
+async fn heartbeat_of_the_old_store(cluster: &Cluster) -> String {
+    let url = format!("http://{}", cluster.endpoints[0]);
+    let mut pd = PdClient::connect(url).await.unwrap();
+    let members = pd.get_members(GetMembersRequest::default()).await.unwrap();
+    let header = Some(RequestHeader {
+        cluster_id: members.into_inner().header.unwrap().cluster_id,
+        ..Default::default()
+    });
+    let all = GetAllStoresRequest {
+        header: header.clone(),
+        ..Default::default()
+    };
+    let stores = pd.get_all_stores(all).await.unwrap().into_inner().stores;
+    let old = stores.iter().find(|store| release::own(store) == "0.1.0");
+    let heartbeat = StoreHeartbeatRequest {
+        header,
+        stats: Some(StoreStats {
+            store_id: old.unwrap().id,
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    let refusal = pd.store_heartbeat(heartbeat).await.unwrap_err();
+    refusal.message().to_owned()
 }
 
 /// The [`raw_checksums`] of `format-1.tar.gz`.

@@ -31,7 +31,7 @@ fn collect(dispatcher: &Dispatcher, kv: &dyn Engine) -> yadkv_engine::Result<Pro
     let views = store_state.regions.all();
     let peers = views.iter().flat_map(|view| &view.region().peers);
     let mut silent_stores = BTreeSet::from_iter(peers.map(|peer| peer.store_id));
-    // A store that has never been heard from may run a release without heartbeats.
+    // A store that has never been heard from may only just have started.
     silent_stores.retain(|id| {
         let heartbeat = store_state.liveness.get(StoreId(*id), now);
         *id != dispatcher.store.0 && heartbeat.is_some_and(|last| last.age >= TIMEOUT)
