@@ -116,6 +116,12 @@ impl RangeSet {
         &rest[..rest.partition_point(|one| one.overlaps(range))]
     }
 
+    /// Returns whether the set has a key.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        let starting_below = &self.0[..self.0.partition_point(|one| one.start <= key)];
+        starting_below.last().is_some_and(|one| one.contains(key))
+    }
+
     /// Returns whether the set has a key of `range`.
     pub fn overlaps(&self, range: &KeyRange) -> bool {
         !self.overlapping(range).is_empty()

@@ -57,7 +57,10 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 /// | level | release | adds |
 /// |---|---|---|
 /// | 7 | 0.4.0 | all entries up to that release |
-pub const ENTRIES: u32 = 7;
+/// | 8 | 0.5.0 | the ids of raw writes |
+pub const ENTRIES: u32 = 8;
+/// The entry level from which PD tells clients to send ids with their raw writes.
+pub const WRITE_IDS: u32 = 8;
 
 /// The feature level of the commands that PD can apply, which members exchange. The leader persists
 /// it with a `RaiseLevel` once all members have it, and proposes no command above the persisted level.

@@ -95,6 +95,12 @@ bugs! {
     LeaseRenewedDuringSplit = "lease-renewed-during-split",
     /// Apply does not recheck a command's epoch, and writes do not wait for a split.
     EpochUncheckedAtApply = "epoch-unchecked-at-apply",
+    /// A leader proposes every copy of a raw write.
+    CopyExecuted = "copy-executed",
+    /// A store takes a write for new although a restart or a snapshot has cost it the receipt.
+    ReceiptGapIgnored = "receipt-gap-ignored",
+    /// A new leader proposes a raw write before it has applied the entries of earlier terms.
+    CopyOvertakesApply = "copy-overtakes-apply",
     /// A split that a crash has undone is not replayed at startup, and the consensus crate overwrites
     /// the Raft state of its new regions.
     SplitNotSynced = "split-not-synced",
@@ -336,7 +342,11 @@ bugs! {
     ValidatesFoundKeysOnly = "validates-found-keys-only",
     /// A validation ignores the locks of the transactions that the snapshot's reads have pushed.
     ValidationKeepsPushed = "validation-keeps-pushed",
-    /// A key that was read and then locked is not validated, although it had changed in between.
+    /// A locked key is read from the snapshot, and that causes no conflict.
+    LockedKeyReadsSnapshot = "locked-key-reads-snapshot",
+    /// A transaction counts as aborted if it has not committed yet, and is not rolled back.
+    OutcomeOnlyRead = "outcome-only-read",
+    /// A key that was read and then locked causes no conflict, although it had changed in between.
     LateLockValidates = "late-lock-validates",
     /// A key whose prewrite got no response is not rolled back.
     LostPrewriteNotRolledBack = "lost-prewrite-not-rolled-back",

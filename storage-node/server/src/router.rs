@@ -368,6 +368,7 @@ mod tests {
                 restored_ts: Ts::ZERO,
                 garbage: 0,
                 fence: Default::default(),
+                latest_issued_ms: 0,
             },
             written: Default::default(),
             expirations: Default::default(),

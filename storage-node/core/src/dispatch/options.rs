@@ -5,6 +5,7 @@
 
 use crate::request::read_result::Invalid;
 use yadkv_proto::api::StoreRequest;
+use yadkv_proto::extensionpb::WriteId;
 use yadkv_proto::id::ClusterId;
 use yadkv_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use yadkv_proto::kvrpcpb::{
@@ -27,6 +28,9 @@ pub(crate) fn check(
     }
     known::<ApiVersion>("api_version", context.api_version)?;
     known::<IsolationLevel>("isolation_level", context.isolation_level)?;
+    if let Some(id) = &context.write_id {
+        check_write_id(request, id)?;
+    }
     match request {
         StoreRequest::KvPrewrite(prewrite) => {
             known::<AssertionLevel>("assertion_level", prewrite.assertion_level)?;
@@ -51,6 +55,24 @@ pub(crate) fn check(
             no_file(resolve.is_txn_file || resolve.txn_infos.iter().any(|txn| txn.is_txn_file))
         }
         _ => Ok(()),
+    }
+}
+
+fn check_write_id(request: &StoreRequest, id: &WriteId) -> Result<(), Invalid> {
+    match request {
+        StoreRequest::RawBatchPut(_)
+        | StoreRequest::RawBatchDelete(_)
+        | StoreRequest::RawDeleteRange(_) => Ok(()),
+        StoreRequest::RawPut(_)
+        | StoreRequest::RawDelete(_)
+        | StoreRequest::RawCompareAndSwap(_)
+            if !id.is_part =>
+        {
+            Ok(())
+        }
+        _ => Err(Invalid(
+            "write_id needs a raw write, and is_part a batch or a range deletion".into(),
+        )),
     }
 }
 

@@ -8,6 +8,7 @@ use crate::request::read_result::Invalid;
 use bytes::Bytes;
 use prost::Message;
 use yadkv_proto::api::StoreRequest;
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{Context, RawBatchPutRequest, RawCasRequest};
 use yadkv_proto::limits::TTL_S_MAX;
 use yadkv_proto::yadkvpb::command::Operation;
@@ -155,6 +156,16 @@ pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
     let keys = mutations.iter().map(|mutation| &mutation.key);
     let keys = keys.chain(rows.iter().map(|row| &row.key));
     keys.chain(ingested.iter().map(|row| &row.key)).chain(key)
+}
+
+/// Returns the smallest range that has all stored keys of a batch or a range deletion. It shares no memory with them.
+pub(crate) fn span(operation: &Operation) -> Option<KeyRange> {
+    if let Operation::DeleteRange(delete) = operation {
+        return Some(KeyRange::new(delete.start.to_vec(), delete.end.to_vec()));
+    }
+    let first = point_keys(operation).min()?;
+    let last = point_keys(operation).max()?;
+    Some(KeyRange::new(first.to_vec(), [&last[..], &[0]].concat()))
 }
 
 /// The encoded size of a row or mutation apart from its key and value.

@@ -11,7 +11,8 @@
 //!   [`concurrency_manager`] and the [`resolver_queue`].
 //!
 //! The [`store_state`] has the registry, the store's [`clearance`] to serve, its [`log_sequence`], its
-//! [`catch_up`] after a start, the [`store_liveness`] of the others, and its [`contended_keys`].
+//! [`catch_up`] after a start, the [`store_liveness`] of the others, its [`contended_keys`], and the [`receipts`] of
+//! raw writes.
 
 pub mod applied;
 pub mod catch_up;
@@ -33,6 +34,7 @@ pub mod load;
 pub mod lock_wait;
 pub mod log_sequence;
 pub mod raft_status;
+pub mod receipts;
 pub mod records;
 pub mod registry;
 pub mod resolver_queue;

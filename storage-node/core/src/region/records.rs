@@ -59,6 +59,8 @@ pub struct ApplyState {
     pub garbage: u64,
     pub fence: Fence,
     pub history: HistoryState,
+    /// The highest `issued_ms` of the applied writes, for [`super::receipts`].
+    pub latest_issued_ms: u64,
 }
 
 impl ApplyState {
@@ -79,6 +81,7 @@ impl ApplyState {
             changed_ts: self.history.changed_ts.0,
             history_from: self.history.from.0,
             recording: self.history.recording,
+            latest_issued_ms: self.latest_issued_ms,
         }
         .encode_to_vec()
         .into()
@@ -149,6 +152,7 @@ pub fn load_apply_state(
             kinds: record.fenced_kinds,
         },
         history: HistoryState::of(&record),
+        latest_issued_ms: record.latest_issued_ms,
     }))
 }
 

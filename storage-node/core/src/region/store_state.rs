@@ -5,6 +5,7 @@ use super::changes::ChangeQueue;
 use super::clearance::Clearance;
 use super::differences::Differences;
 use super::log_sequence::LogSequences;
+use super::receipts::Receipts;
 use super::registry::RegionRegistry;
 use super::store_liveness::StoreLiveness;
 use crate::closed_ts::demand::WatchDemand;
@@ -34,6 +35,7 @@ pub struct StoreState {
     pub stamps: Arc<StampClock>,
     pub changes: Arc<ChangeQueue>,
     pub demand: WatchDemand,
+    pub receipts: Arc<Receipts>,
     lock_floor: AtomicTs,
     safe_ts: Mutex<SafeTsCache>,
     /// The regions that still count on a peer which a recovery has retired here.

@@ -10,6 +10,7 @@ use yadkv_proto::errorpb::{
     RecoveryInProgress, RegionNotFound, ServerIsBusy, StaleCommand, StoreNotMatch,
     UndeterminedResult,
 };
+use yadkv_proto::extensionpb::WriteIdExpired;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::ts::Ts;
@@ -147,6 +148,19 @@ pub fn outcome_unknown() -> Error {
     }
 }
 
+/// The write was not executed, because the store cannot tell whether its id is new.
+pub fn write_id_expired(issue_at_ms: u64, is_void: bool) -> Error {
+    Error {
+        message: "the store no longer knows whether an earlier copy of the write was executed"
+            .into(),
+        write_id_expired: Some(WriteIdExpired {
+            issue_at_ms,
+            is_void,
+        }),
+        ..Default::default()
+    }
+}
+
 /// The store's lock resolver has not finished within the command's wait. Every client retries this
 /// error, whereas the Rust client would hand `server_is_busy` to its caller.
 pub fn lock_being_resolved(start_ts: Ts) -> Error {
@@ -160,8 +174,7 @@ pub fn lock_being_resolved(start_ts: Ts) -> Error {
 /// the result as undetermined.
 pub fn txn_status_collected(start_ts: Ts, safe_point: Ts) -> Error {
     let message = format!(
-        "the outcome of transaction {start_ts} is unknown because the GC safe point is \
-         {safe_point}; read its keys to find out whether it committed"
+        "the outcome of transaction {start_ts} is unknown because the GC safe point is {safe_point}"
     );
     Error {
         message: message.clone(),

@@ -143,6 +143,8 @@ pub(super) fn commit(
     *clock_ms = source.applied.clock_ms.max(*clock_ms);
     let expiry_ms = &mut replica.applied.latest_expiry_ms;
     *expiry_ms = source.applied.latest_expiry_ms.max(*expiry_ms);
+    let issued_ms = &mut replica.applied.latest_issued_ms;
+    *issued_ms = source.applied.latest_issued_ms.max(*issued_ms);
     // GC has deleted versions up to either safe point, so reads below the later one must fail.
     let safe_point = &mut replica.applied.safe_point;
     *safe_point = source.applied.safe_point.max(*safe_point);

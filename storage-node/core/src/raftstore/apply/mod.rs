@@ -36,6 +36,7 @@ pub(crate) mod merge;
 pub(crate) mod offline;
 mod parked;
 pub mod queue;
+mod receipt;
 pub mod replay;
 mod replica;
 mod rows;
@@ -50,6 +51,7 @@ use super::shard::Shard;
 use crate::planted::{self, Planted};
 use crate::region::changes::{Collector, KeyChange};
 use crate::region::layout::{self, FORMAT};
+use crate::region::receipts::{AppliedWrite, Receipts};
 use crate::region::store_state::StoreState;
 use crate::region::view::RegionView;
 use crate::request::region_error;
@@ -103,6 +105,9 @@ pub struct ApplyBatch {
     engine: Arc<dyn Engine>,
     responses: Vec<Response>,
     collector: Collector,
+    /// The writes that have an id.
+    writes: Vec<AppliedWrite>,
+    receipts: Arc<Receipts>,
 }
 
 /// One region's part in a batch.
@@ -127,6 +132,8 @@ struct Work<'a> {
     /// May contain duplicates.
     touched: Vec<RegionId>,
     responses: Vec<Response>,
+    /// The writes that have an id.
+    writes: Vec<AppliedWrite>,
     entries: u64,
     /// The total size of the applied entries.
     bytes: usize,
@@ -143,6 +150,7 @@ impl<'a> Work<'a> {
             staged,
             touched: Vec::new(),
             responses: Vec::new(),
+            writes: Vec::new(),
             entries: 0,
             bytes: 0,
             remaining: Vec::new(),
@@ -320,6 +328,8 @@ impl Applier {
             regions,
             engine: self.engine.clone(),
             responses: work.responses,
+            writes: work.writes,
+            receipts: self.store_state.receipts.clone(),
         }
     }
 
@@ -422,6 +432,7 @@ impl Applier {
         let applied = replica.applied;
         let savepoint = work.staged.savepoint();
         let responses = work.responses.len();
+        let writes = work.writes.len();
         let region = applied.region;
         match self.step(replica, entry, waiting, work) {
             Err(
@@ -433,6 +444,7 @@ impl Applier {
                 replica.applied = applied;
                 work.staged.rollback_to(savepoint);
                 work.responses.truncate(responses);
+                work.writes.truncate(writes);
                 // Any reaction to the halt is written after this batch, so it cannot be durable
                 // without the flag.
                 replica.halted = true;
@@ -482,6 +494,7 @@ impl Applier {
             Command {
                 version,
                 operation: Some(Operation::CommitMerge(merge)),
+                ..
             },
         ] = &packed.commands[..]
         {
@@ -503,7 +516,11 @@ impl Applier {
                     });
                 }
                 history::stamp(replica, Ts(packed.ts));
+                let draft = receipt::draft(replica, &command);
                 let outcome = command::apply(&mut work.staged, replica, command)?;
+                if let (Some(draft), Ok(outcome)) = (draft, &outcome) {
+                    work.writes.push(receipt::complete(replica, draft, outcome));
+                }
                 if let Some(responder) = responders.next() {
                     work.responses.push(Response { responder, outcome });
                 }
@@ -586,6 +603,10 @@ impl ApplyBatch {
         }
         // The progress lets the closed timestamp pass these changes, so the feed must have them first.
         self.collector.publish();
+        // The progress also ends a write's time in flight, after which only its receipt stops a copy.
+        for write in self.writes {
+            self.receipts.record(write);
+        }
         for Response { responder, outcome } in self.responses {
             match outcome {
                 Ok(outcome) => responder.done(outcome),

@@ -33,6 +33,7 @@ pub(super) fn propose_conf_change(
             conf_ver: epoch.conf_ver,
             changes: changes.to_vec(),
         })),
+        ..Command::default()
     };
     let entry = core.entry(vec![command], now);
     let context = entry.encode_to_vec().into();

@@ -21,6 +21,7 @@ mod compact_log;
 mod conf_change;
 mod consistency_check;
 mod contacts;
+mod copies;
 mod evict_leader;
 pub(super) mod hibernate;
 mod inspect;
@@ -157,7 +158,9 @@ impl Peer {
     /// Returns whether the peer has work for the next round.
     pub fn wants_round(&self, config: &Config) -> bool {
         self.core.node.has_ready()
-            || (self.is_leader() && !self.writes.queue.is_empty() && self.may_propose(config))
+            || (self.is_leader()
+                && self.writes.has_proposal(&self.core)
+                && self.may_propose(config))
             || self.reads.wants_round()
             || self.reads.can_release_read_index(&self.core)
             || self.compaction.may_truncate(&self.core)

@@ -3,6 +3,7 @@
 use crate::closed_ts::stamp_clock::StampClock;
 use crate::raftstore::stats::RaftStats;
 use crate::region::layout::FORMAT;
+use crate::region::receipts::Receipts;
 use crate::region::records::ApplyState;
 use crate::region::store_liveness::{StoreLiveness, TIMEOUT};
 use crate::region::store_state::StoreState;
@@ -43,6 +44,7 @@ pub(crate) struct PeerCore {
     pub(super) last_tick: Now,
     pub(super) liveness: Arc<StoreLiveness>,
     pub(super) stamps: Arc<StampClock>,
+    pub(super) receipts: Arc<Receipts>,
     pub(super) stats: RaftStats,
 }
 
@@ -69,6 +71,7 @@ impl PeerCore {
             },
             liveness: store_state.liveness.clone(),
             stamps: store_state.stamps.clone(),
+            receipts: store_state.receipts.clone(),
             stats: RaftStats::default(),
         }
     }
@@ -141,6 +144,7 @@ impl PeerCore {
         let command = Command {
             version: self.view.version(),
             operation: Some(operation),
+            ..Command::default()
         };
         let entry = self.entry(vec![command], now);
         self.node.propose(entry.encode_to_vec().into(), now.moment)

@@ -12,8 +12,9 @@
 //! The queue holds at most `queued_bytes_max`. Commands wait in it while too many bytes are
 //! uncommitted or unapplied.
 //!
-//! See section 5.3 of the Raft paper, and section 6.3 of the thesis for retried writes.
+//! See section 5.3 of the Raft paper, and [`super::copies`] for the writes that a client sends again.
 
+use super::copies::{self, Answer, InFlight};
 use super::load::Load;
 use super::peer_core::PeerCore;
 use crate::config::Config;
@@ -74,21 +75,33 @@ impl Queue {
         self.bytes
     }
 
-    /// Takes the commands for one entry of `term`. Rejects those evaluated in another term.
-    fn pack(&mut self, pack_bytes: usize, term: Term) -> Packed {
+    /// Takes the commands for one entry of `term`. Rejects those evaluated in another term, and answers those that
+    /// `admit` keeps out.
+    fn pack(
+        &mut self,
+        pack_bytes: usize,
+        term: Term,
+        must_wait: impl Fn(&Command) -> bool,
+        mut admit: impl FnMut(&mut Command) -> Result<(), Answer>,
+    ) -> Packed {
         let mut packed = Packed::default();
         let mut bytes = 0;
         while let Some(next) = self.commands.front() {
-            if !packed.commands.is_empty() && bytes + next.bytes > pack_bytes {
+            let is_full = !packed.commands.is_empty() && bytes + next.bytes > pack_bytes;
+            if is_full || must_wait(&next.command) {
                 break;
             }
-            let Some(next) = self.commands.pop_front() else {
+            let Some(mut next) = self.commands.pop_front() else {
                 break;
             };
             self.bytes -= next.bytes;
             let kept = planted::is(Planted::EvaluationKeptOverTerms);
             if next.term.is_some_and(|evaluated| evaluated != term) && !kept {
                 next.responder.reject(region_error::stale_command());
+                continue;
+            }
+            if let Err(answer) = admit(&mut next.command) {
+                answer.send(next.responder);
                 continue;
             }
             bytes += next.bytes;
@@ -221,6 +234,7 @@ impl Proposed {
 pub(super) struct Writes {
     pub(super) queue: Queue,
     pub(super) proposals: Proposals,
+    pub(super) in_flight: InFlight,
     /// The time of the last entry that only advances the region clock.
     clock_proposed: Moment,
 }
@@ -253,9 +267,12 @@ impl Writes {
                 .reject(region_error::busy("the region's write queue is full"));
         }
         load.record_write(&task, &core.view);
+        let write_id = task.context.write_id;
         let command = Command {
             version: core.view.version(),
             operation: Some(task.operation),
+            write_id,
+            principal: write_id.map_or(0, |_| copies::principal(task.responder.tenant())),
         };
         self.queue.bytes += task.bytes;
         self.queue.commands.push_back(Queued {
@@ -266,16 +283,32 @@ impl Writes {
         });
     }
 
+    /// Returns whether the first queued command can be proposed.
+    pub(super) fn has_proposal(&self, core: &PeerCore) -> bool {
+        let first = self.queue.commands.front();
+        first.is_some_and(|first| !InFlight::must_wait(core, &first.command))
+    }
+
     /// Proposes queued commands until Raft pushes back.
     pub(super) fn propose(&mut self, core: &mut PeerCore, now: Now, config: &Config) {
-        while !self.queue.is_empty() {
-            let mut packed = self.queue.pack(config.pack_bytes, core.node.term());
+        self.in_flight.prune(core);
+        while self.has_proposal(core) {
+            let mut packed = self.queue.pack(
+                config.pack_bytes,
+                core.node.term(),
+                |command| InFlight::must_wait(core, command),
+                |command| self.in_flight.admit(core, command, now.wall_ms),
+            );
             if packed.commands.is_empty() {
                 continue;
             }
             let entry = core.entry(std::mem::take(&mut packed.commands), now);
             let data = entry.encode_to_vec().into();
-            match core.node.propose(data, now.moment) {
+            let proposed = core.node.propose(data, now.moment);
+            if proposed.is_err() {
+                self.in_flight.withdraw(core);
+            }
+            match proposed {
                 Ok(proposal) => {
                     core.stats.proposals += 1;
                     core.stats.commands += packed.responders.len() as u64;
@@ -377,7 +410,7 @@ mod tests {
                 term,
             });
         }
-        let packed = queue.pack(1000, Term(6));
+        let packed = queue.pack(1000, Term(6), |_| false, |_| Ok(()));
         assert_eq!(packed.terms, [None, Some(Term(6))]);
         assert_eq!(
             *rejected.lock().expect("no test panics"),
@@ -385,7 +418,10 @@ mod tests {
         );
         queue.put_back(packed);
         assert_eq!(
-            (queue.len(), queue.pack(1000, Term(7)).terms),
+            (
+                queue.len(),
+                queue.pack(1000, Term(7), |_| false, |_| Ok(())).terms
+            ),
             (2, vec![None])
         );
     }

@@ -31,6 +31,7 @@ impl Peer {
         // Other workers confirm closing rounds by the published term, so it must rise before a vote leaves.
         self.core.publish_term();
         self.merge.prepare(&mut self.core, now);
+        self.writes.in_flight.prune(&self.core);
         if !self.writes.queue.is_empty() {
             self.propose_queued(now, config);
         }

@@ -98,6 +98,12 @@ pub(super) fn reopen(worker: &mut WorkerCore, id: RegionId, now: Now) -> Result<
             .changes
             .interrupt(&KeyRange::of(region));
     }
+    if let Some(region) = &record.region
+        && !planted::is(Planted::ReceiptGapIgnored)
+    {
+        let receipts = &worker.shared.store_state.receipts;
+        receipts.add_gap(KeyRange::of(region), applied.latest_issued_ms);
+    }
     start(worker, &record, applied, Start::Restart, now)
 }
 
@@ -132,6 +138,7 @@ pub(super) fn bootstrap(
             garbage: 0,
             fence: Fence::default(),
             history: HistoryState::default(),
+            latest_issued_ms: 0,
         };
         let record = RegionRecord {
             format: FORMAT,

@@ -95,7 +95,7 @@ pub(super) fn evaluate(
         Some(mut lock) => {
             let caller = Ts(request.caller_start_ts);
             let is_below_caller = caller != Ts::MAX && caller >= Ts(lock.min_commit_ts);
-            if is_below_caller && lock.min_commit_ts != 0 {
+            if is_below_caller && lock.min_commit_ts != 0 && !lock.is_unpushable {
                 // The transaction is alive. Moving its commit above the reader lets that read on without
                 // waiting.
                 lock.min_commit_ts = caller.next().max(Ts(request.current_ts)).0;
@@ -158,7 +158,7 @@ fn is_stale(
     Ok(is_superseded || reader.txn_status(Ts(lock.start_ts))? != TxnStatus::Unknown)
 }
 
-/// Evaluates `TxnHeartBeat`, which extends the primary lock's TTL.
+/// Evaluates `TxnHeartBeat`, which extends the primary lock's TTL, and can end the pushes of readers.
 pub(super) fn heartbeat(
     request: &TxnHeartBeatRequest,
     snapshot: &dyn Snapshot,
@@ -171,8 +171,10 @@ pub(super) fn heartbeat(
     let lock = KeyReader::new(snapshot, &key).lock()?;
     match lock.filter(|lock| Ts(lock.start_ts) == start_ts) {
         Some(mut lock) => {
-            if request.advise_lock_ttl > lock.ttl_ms {
-                lock.ttl_ms = request.advise_lock_ttl;
+            if request.advise_lock_ttl > lock.ttl_ms || request.stops_pushes {
+                lock.ttl_ms = lock.ttl_ms.max(request.advise_lock_ttl);
+                // The earlier pushes stay in force, because their readers have passed the locks.
+                lock.is_unpushable |= request.stops_pushes;
                 rows.lock(&key, &lock);
             }
             response.lock_ttl = lock.ttl_ms;

@@ -19,10 +19,12 @@ use super::QueryContext;
 use std::sync::Arc;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, GetRegionById};
 use yadkv_proto::codec;
+use yadkv_proto::extensionpb::WriteIdSupport;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, ResponseHeader};
+use yadkv_proto::release;
 
 pub fn by_key(ctx: &QueryContext<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
     let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
@@ -155,6 +157,12 @@ fn one(ctx: &QueryContext<'_>, region: Option<Arc<Region>>) -> pdpb::GetRegionRe
         header: header(ctx),
         ..Default::default()
     };
+    // The level never falls, because a store below it cannot register. A client may therefore rely on this for ever.
+    if ctx.cluster.entry_level() >= release::WRITE_IDS {
+        response.write_ids = Some(WriteIdSupport {
+            now_ms: ctx.wall_ms,
+        });
+    }
     if let Some(region) = &region {
         response.region = Some(codec::shown(Region::clone(region)));
         response.leader = ctx.leader(region);
