@@ -17,7 +17,7 @@ THREADS := $(shell echo $$(($$(nproc) + 1)))
 TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 
 # Parts of the names of the tests of real processes that `make test` runs. They cover every main job.
-MAIN_JOBS := manual:: command_line:: crash:: import:: txn_shell:: serializable:: tls:: \
+MAIN_JOBS := manual:: command_line:: crash:: import:: txn_shell:: serializable:: defaults:: tls:: \
 	transactions::bank_total access::grants::a_revocation earlier_release::data_of backup::golden:: \
 	backup::local::a_whole_cluster watch::events:: etcd::takeover:: split::manual_splits members::dead_store \
 	balance::replicas_move recovery::lost_pd::one_machine operations::verify::the_guarantees

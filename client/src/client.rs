@@ -7,7 +7,7 @@ use crate::observer::Observed;
 use crate::options::{Api, DEFAULT_KEYSPACE, Options};
 use crate::raw::RawClient;
 use crate::routing::Router;
-use crate::routing::pd::{PdClient, PdResult};
+use crate::routing::pd::{self, PdClient, PdResult};
 use crate::routing::retry::{Effect, RetryBudget};
 use crate::runtime::Runtime;
 use crate::tso::{Timestamp, Tso};
@@ -39,9 +39,11 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects over gRPC, given the `host:port` addresses of one or more PD members.
+    /// Connects over gRPC, given the `host:port` addresses of one or more PD members. Each may also be a list with
+    /// commas. A malformed address is refused at once, and so are the members of different clusters.
     ///
-    /// It must be called within a tokio runtime, which runs the client's background tasks. With
+    /// It must be called within a tokio runtime, which runs the client's background tasks. If that runtime shuts down,
+    /// the client continues on the one that calls it next. With
     /// [`Options::tls`], every connection is encrypted and verifies the server's certificate.
     ///
     /// ```no_run
@@ -60,6 +62,10 @@ impl Client {
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
     ) -> Result<Self> {
+        let endpoints = addresses(endpoints)?;
+        endpoints
+            .iter()
+            .try_for_each(|address| crate::grpc::check_address(address))?;
         let tls = match &options.tls {
             Some(files) => crate::grpc::Tls::load(files)?,
             None => crate::grpc::Tls::off(),
@@ -91,8 +97,7 @@ impl Client {
             Some(observer) => Arc::new(Observed::new(runtime, observer.clone())),
             None => runtime,
         };
-        let endpoints: Vec<String> = endpoints.into_iter().map(Into::into).collect();
-        let pd = Arc::new(PdClient::new(runtime.clone(), &endpoints));
+        let pd = Arc::new(PdClient::new(runtime.clone(), addresses(endpoints)?));
         let mut budget = RetryBudget::new(&runtime, &options, "connect", Effect::Read);
         pd.connect(&mut budget).await?;
         let keyspace = match &options.api {
@@ -190,6 +195,34 @@ impl Client {
     pub fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
+}
+
+#[cfg(feature = "internal")]
+impl Client {
+    /// Makes the check of [`Client::connect`] that the addresses belong to one cluster, for a caller that uses PD's HTTP
+    /// API. Unreachable members pass it.
+    pub async fn check_one_cluster(runtime: &dyn Runtime, endpoints: &str) -> Result<()> {
+        let addresses = addresses([endpoints])?;
+        if addresses.len() > 1 {
+            crate::routing::one_cluster::ask_members(runtime, &addresses).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the `host:port` of each address or URL in some lists.
+fn addresses(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Result<Vec<String>> {
+    let mut addresses = Vec::new();
+    for list in endpoints {
+        addresses.extend(list.into().split(',').map(pd::address));
+    }
+    addresses.retain(|address| !address.is_empty());
+    if addresses.is_empty() {
+        return Err(Error::Options(
+            "no PD address is given: name a member as host:port".into(),
+        ));
+    }
+    Ok(addresses)
 }
 
 async fn load_keyspace(pd: &PdClient, budget: &mut RetryBudget, name: &str) -> Result<Keyspace> {

@@ -44,7 +44,7 @@ fn after(waited: Duration) -> String {
 /// match raw.put("greeting", "hello").await {
 ///     Ok(()) => println!("done"),
 ///     Err(Error::Unavailable { .. }) => println!("not done: try again later"),
-///     Err(Error::OutcomeUnknown { .. }) => println!("outcome unknown; the value is now {:?}", raw.get("greeting").await?),
+///     Err(Error::OutcomeUnknown { .. }) => println!("it may have happened, or may still happen"),
 ///     Err(error) => println!("failed: {error}"),
 /// }
 /// # Ok(())
@@ -68,10 +68,10 @@ pub enum Error {
         /// The error of the last attempt.
         last: String,
     },
-    /// A write may have been applied, or may still be applied shortly. Read the key to find out, or
-    /// retry if the write is idempotent.
+    /// A raw write may have been applied, or may still be applied, but at most once. Repeat the call only if a second
+    /// effect does no harm.
     #[error(
-        "{call}: the outcome is unknown ({attempts} attempts); last error: {last}. Read the key before retrying"
+        "{call}: the outcome is unknown ({attempts} attempts); last error: {last}. The write may still take effect, so repeat it only if a second effect does no harm"
     )]
     OutcomeUnknown {
         /// The name of the call.
@@ -105,7 +105,7 @@ pub enum Error {
         /// The server's error message.
         reason: String,
     },
-    /// A file in [`crate::Options::tls`] is unusable. Correct the options or the file.
+    /// An address or a file in [`crate::Options::tls`] is unusable, or the addresses belong to several clusters. Correct them.
     #[error("options: {0}")]
     Options(String),
     /// The keyspace does not exist. Create it or correct the name.

@@ -3,7 +3,7 @@
 //! Start with [`Client::connect`]. A [`Client`] provides:
 //!
 //! - [`RawClient`] for linearizable single-key operations, batches, scans and TTLs.
-//! - [`TransactionClient`] for multi-key transactions with snapshot isolation.
+//! - [`TransactionClient`] for serializable transactions on many keys.
 //! - A [`watch`] on either of them, which follows the changes of a key range.
 //! - [`AdminClient`] for inspecting stores, regions and locks, and for backups.
 //!
@@ -58,6 +58,6 @@ pub use options::{Api, DEFAULT_KEYSPACE, Options, TlsFiles};
 pub use raw::{Checksum, Pair, RawClient, ScanOptions, Swap, Ttl};
 pub use tso::Timestamp;
 pub use txn::{
-    BackgroundError, Isolation, Savepoint, Snapshot, Transaction, TransactionClient,
-    TransactionError, TransactionResult,
+    BackgroundError, CommitOutcome, CommitToken, Isolation, Savepoint, Snapshot, Transaction,
+    TransactionClient, TransactionError, TransactionResult,
 };

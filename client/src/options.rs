@@ -79,11 +79,10 @@ pub struct Options {
     pub regions_max: usize,
     /// The maximum number of in-flight requests of one batch call. The default is 16.
     pub concurrency: usize,
-    /// Enables retrying a raw put or delete that got no response. The default is `true`.
+    /// Enables sending a raw write again if it got no response. The default is `true`.
     ///
-    /// The first copy may still arrive late and overwrite a newer write to the same key. With
-    /// `false`, the call returns [`crate::Error::OutcomeUnknown`] instead. A compare-and-swap is
-    /// never retried in this situation.
+    /// The store recognises the copy, so the write takes effect once, and the call gets the first result. With `false`,
+    /// or on a cluster that cannot recognise copies, such as TiKV, the call returns [`crate::Error::OutcomeUnknown`].
     pub repeat_lost_writes: bool,
     /// An optional observer of calls and requests.
     pub observer: Option<Arc<dyn Observer>>,

@@ -24,7 +24,11 @@ pub enum Planted {
     ValidatesFoundKeysOnly,
     /// A validation ignores the locks of the transactions that the snapshot's reads have pushed.
     ValidationKeepsPushed,
-    /// A key that was read and then locked is not validated, although it had changed in between.
+    /// A locked key is read from the snapshot, and that causes no conflict.
+    LockedKeyReadsSnapshot,
+    /// A transaction counts as aborted if it has not committed yet, and is not rolled back.
+    OutcomeOnlyRead,
+    /// A key that was read and then locked causes no conflict, although it had changed in between.
     LateLockValidates,
     /// A key whose prewrite got no response is not rolled back.
     LostPrewriteNotRolledBack,

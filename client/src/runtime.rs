@@ -21,7 +21,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Runs a task to its end, independently of the caller.
     fn spawn(&self, task: BoxFuture<'static, ()>);
 
-    /// Returns a random number for backoff jitter.
+    /// Returns a random number for backoff jitter and the ids of writes.
     fn random(&self) -> u64;
 
     /// Calls a placement driver at `address` (`host:port`).

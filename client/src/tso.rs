@@ -11,6 +11,7 @@ use crate::routing::retry::{Effect, RetryBudget};
 use crate::runtime::Runtime;
 use futures::FutureExt;
 use futures::channel::oneshot;
+use futures::future::{Either, select};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,7 +26,13 @@ const WAITING_MAX: usize = 65_536;
 /// Far below the 2^18 timestamps of one millisecond, so that one client cannot starve the others.
 const BLOCK_MAX: usize = 10_000;
 
+/// The time beyond the timeout for which a caller waits for the drain task's own error.
+const GRACE: Duration = Duration::from_millis(100);
+/// The number of drain tasks whose loss a caller survives.
+const DRAINS_MAX: usize = 3;
+
 const CALL: &str = "timestamp";
+const STALLED: &str = "the client's background task does not run: keep the runtime in which the client has connected running, or shut it down";
 
 /// A unique, strictly increasing timestamp from PD's timestamp oracle.
 ///
@@ -88,6 +95,35 @@ struct State {
     last: u64,
     /// The time at which it arrived.
     last_at: Option<Moment>,
+    /// The error of the last block, if that has failed.
+    last_error: Option<Error>,
+}
+
+/// The task that serves the queue. If its runtime drops it, the callers must not wait for it.
+struct DrainTask {
+    tso: Arc<Tso>,
+    has_finished: bool,
+}
+
+impl DrainTask {
+    async fn run(mut self) {
+        self.tso.drain().await;
+        self.has_finished = true;
+    }
+}
+
+impl Drop for DrainTask {
+    fn drop(&mut self) {
+        if self.has_finished {
+            return;
+        }
+        let mut state = self.tso.state.lock();
+        state.is_draining = false;
+        let waiting = std::mem::take(&mut state.waiting);
+        // Dropping a reply wakes its caller, which takes the lock.
+        drop(state);
+        drop(waiting);
+    }
 }
 
 impl Tso {
@@ -101,6 +137,27 @@ impl Tso {
     }
 
     pub(crate) async fn timestamp(self: &Arc<Self>) -> Result<Timestamp> {
+        // The drain task usually replies in time, with the cause. It does not if the caller has queued behind a block
+        // that fails, or if nobody runs the task.
+        let mut overdue = self
+            .runtime
+            .sleep(self.options.timeout.saturating_add(GRACE));
+        for _ in 0..DRAINS_MAX {
+            match select(self.enqueue()?, &mut overdue).await {
+                Either::Left((Ok(result), _)) => return result,
+                // The task's runtime has shut down, and another one can take over.
+                Either::Left((Err(oneshot::Canceled), _)) => {}
+                Either::Right(_) => {
+                    let last = self.state.lock().last_error.clone();
+                    return Err(last.unwrap_or_else(|| self.unavailable(STALLED)));
+                }
+            }
+        }
+        Err(self.unavailable("the client is shutting down"))
+    }
+
+    /// Joins the queue, and starts a task for it unless there is one.
+    fn enqueue(self: &Arc<Self>) -> Result<oneshot::Receiver<Result<Timestamp>>> {
         let (reply, answer) = oneshot::channel();
         let start = {
             let mut state = self.state.lock();
@@ -111,15 +168,13 @@ impl Tso {
             !std::mem::replace(&mut state.is_draining, true)
         };
         if start {
-            let this = self.clone();
-            self.runtime
-                .spawn(async move { this.drain().await }.boxed());
+            let task = DrainTask {
+                tso: self.clone(),
+                has_finished: false,
+            };
+            self.runtime.spawn(task.run().boxed());
         }
-        // The drain task has a deadline and replies to every caller, so this wait is bounded.
-        match answer.await {
-            Ok(result) => result,
-            Err(oneshot::Canceled) => Err(self.unavailable("the client is shutting down")),
-        }
+        Ok(answer)
     }
 
     /// Returns a timestamp of about `age` ago. It is never above one that PD has issued.
@@ -168,6 +223,7 @@ impl Tso {
                     }
                 }
                 Err(error) => {
+                    self.state.lock().last_error = Some(error.clone());
                     for reply in waiting {
                         let _ = reply.send(Err(error.clone()));
                     }
@@ -212,6 +268,7 @@ impl Tso {
             });
         }
         state.last = last;
+        state.last_error = None;
         state.last_at = Some(self.runtime.now());
         Ok(first)
     }

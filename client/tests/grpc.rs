@@ -6,6 +6,7 @@
     clippy::disallowed_methods
 )]
 
+use futures::FutureExt;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -341,4 +342,54 @@ async fn a_connect_error_names_the_address() {
         .err()
         .unwrap();
     assert!(error.to_string().contains("127.0.0.1:1"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_of_addresses_is_accepted_and_a_malformed_one_is_refused_at_once() {
+    let pd = serve_pd("127.0.0.1:1").await;
+    let list = format!("127.0.0.1:1, http://{}/,", pd.address);
+    let client = Client::connect([list], Options::default()).await.unwrap();
+    assert_eq!(client.cluster_id(), 9);
+    let malformed = [
+        "",
+        "localhost",
+        ":2379",
+        "127.0.0.1:",
+        "127.0.0.1:0",
+        "127.0.0.1:65536",
+        "127.0.0.1:1;127.0.0.1:2",
+        "127.0.0.1:1 127.0.0.1:2",
+        "127.0.0.1:1/pd",
+        "me@127.0.0.1:1",
+        "tcp://127.0.0.1:1",
+    ];
+    for address in malformed {
+        let error = Client::connect([address], Options::default()).await.err();
+        assert!(
+            matches!(error, Some(Error::Options(_))),
+            "{address}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn a_client_outlives_the_runtime_in_which_it_has_connected() {
+    let runtime = || {
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+    };
+    let servers = tokio::runtime::Runtime::new().unwrap();
+    let (address, _store) = servers.block_on(serve_store(Store::default()));
+    let pd = servers.block_on(serve_pd(&address));
+    let client = runtime().block_on(connect(&pd));
+    for value in ["first", "second"] {
+        runtime().block_on(async {
+            client.timestamp().await.unwrap();
+            client.raw().put("key", value).await.unwrap();
+            // This leaves the task that fetches timestamps unfinished.
+            assert!(client.timestamp().now_or_never().is_none());
+        });
+    }
 }

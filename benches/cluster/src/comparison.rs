@@ -77,9 +77,9 @@ pub(super) const fn case(target: &'static str, load: &'static str, clients: u32)
 }
 
 impl Case {
-    pub(super) const fn serializable(self) -> Self {
+    pub(super) const fn snapshot(self) -> Self {
         Self {
-            isolation: Some("serializable"),
+            isolation: Some("snapshot"),
             ..self
         }
     }

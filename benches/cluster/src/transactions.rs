@@ -43,7 +43,7 @@ const COMPARISONS: [Comparison; 5] = [
 ];
 
 /// YCSB A has Zipfian keys, of which the hottest gets about 4 % of the operations. The transfers are uniform.
-const CONTENTION: [Comparison; 4] = [
+const CONTENTION: [Comparison; 5] = [
     comparison(
         Quantity::Rate,
         case("yadkv-txn", "a", 256),
@@ -64,9 +64,15 @@ const CONTENTION: [Comparison; 4] = [
     ),
     comparison(
         Quantity::Rate,
-        case("yadkv-txn", "transfer", 64).serializable(),
         case("yadkv-txn", "transfer", 64),
+        case("yadkv-txn", "transfer", 64).snapshot(),
         0.9,
+    ),
+    comparison(
+        Quantity::Rate,
+        case("yadkv-txn", "derive", 64),
+        case("yadkv-txn", "derive", 64).snapshot(),
+        0.7,
     ),
 ];
 

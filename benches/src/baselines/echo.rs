@@ -107,7 +107,7 @@ fn message(id: u64, request: Request, value_bytes: u32) -> Message {
         Request::Scan { .. }
         | Request::BatchPut(_)
         | Request::BatchGet(_)
-        | Request::Transfer(_) => (Bytes::new(), 0),
+        | Request::Atomic { .. } => (Bytes::new(), 0),
     };
     Message {
         id,

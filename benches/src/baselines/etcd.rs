@@ -188,7 +188,7 @@ async fn call(mut kv: KvClient<Channel>, request: Request) -> CallResult {
                 });
             return Ok(Found::values(pairs.map(|pair| pair.value)));
         }
-        Request::Transfer(_) => {}
+        Request::Atomic { .. } => {}
         Request::Modify(key, value) => {
             let range = kv.range(get(key.clone())).await.map_err(kind)?;
             kv.put(PutRequest { key, value }).await.map_err(kind)?;

@@ -87,7 +87,7 @@ async fn execute(mut redis: MultiplexedConnection, request: Request) -> RedisRes
             redis.set::<_, _, ()>(&key[..], &value[..]).await?;
             return Ok(Found::values(old));
         }
-        Request::Scan { .. } | Request::Transfer(_) => {}
+        Request::Scan { .. } | Request::Atomic { .. } => {}
     }
     Ok(Found::NOTHING)
 }
@@ -98,7 +98,7 @@ impl Target for Redis {
     }
 
     fn supports(&self, workload: Workload) -> bool {
-        !workload.scans() && workload != Workload::Transfer
+        !workload.scans() && !workload.is_atomic()
     }
 
     fn call(&self, session: usize, request: Request) -> BoxFuture<'_, CallResult> {

@@ -86,7 +86,7 @@ impl Tikv {
                 let pairs = self.raw.scan(owned(start)..owned(end), count).await?;
                 return Ok(values(pairs));
             }
-            Request::Transfer(_) => {}
+            Request::Atomic { .. } => {}
             Request::Modify(key, value) => {
                 let found = Found::values(self.raw.get(owned(key.clone())).await?);
                 self.raw.put(owned(key), owned(value)).await?;

@@ -67,8 +67,11 @@ pub enum Request {
     },
     /// Reads a record, then writes it.
     Modify(Bytes, Bytes),
-    /// Reads and writes several records atomically, like a bank transfer.
-    Transfer(Vec<(Bytes, Bytes)>),
+    /// Reads some records and then writes some, in one transaction.
+    Atomic {
+        reads: Vec<Bytes>,
+        writes: Vec<(Bytes, Bytes)>,
+    },
 }
 
 /// The values of `--workload`.
@@ -98,6 +101,8 @@ pub enum Workload {
     F,
     /// Each operation reads and writes two records atomically.
     Transfer,
+    /// Each operation reads five records and writes another one atomically.
+    Derive,
 }
 
 /// The percentage of each kind of operation.
@@ -123,7 +128,7 @@ pub struct Shape {
 }
 
 impl Workload {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Put,
         Self::Get,
         Self::BatchPut,
@@ -136,7 +141,13 @@ impl Workload {
         Self::E,
         Self::F,
         Self::Transfer,
+        Self::Derive,
     ];
+
+    /// Returns whether the operations are transactions.
+    pub fn is_atomic(self) -> bool {
+        matches!(self, Self::Transfer | Self::Derive)
+    }
 
     /// Returns the value for `--workload`.
     pub fn name(self) -> &'static str {
@@ -153,6 +164,7 @@ impl Workload {
             Self::E => "e",
             Self::F => "f",
             Self::Transfer => "transfer",
+            Self::Derive => "derive",
         }
     }
 
@@ -177,7 +189,7 @@ impl Workload {
             Self::D => (mix.gets, mix.inserts) = (95, 5),
             Self::E => (mix.scans, mix.inserts) = (95, 5),
             Self::F => (mix.gets, mix.modifies) = (50, 50),
-            Self::Transfer => mix.modifies = 100,
+            Self::Transfer | Self::Derive => mix.modifies = 100,
         }
         mix
     }
@@ -269,7 +281,14 @@ impl RequestGenerator {
         } else if is(self.mix.scans) {
             return self.scan(random);
         } else if self.workload == Workload::Transfer {
-            Request::Transfer(self.records(self.picks(2, random), random))
+            let keys = self.picks(2, random);
+            let reads = keys.iter().cloned().collect();
+            let writes = self.records(keys, random);
+            Request::Atomic { reads, writes }
+        } else if self.workload == Workload::Derive {
+            let reads = self.picks(5, random).into_iter().collect();
+            let writes = self.records(self.picks(1, random), random);
+            Request::Atomic { reads, writes }
         } else {
             Request::Modify(self.pick(random), self.values.pick(random))
         };
@@ -287,7 +306,7 @@ impl RequestGenerator {
             Request::Put(..) => (0, 1),
             Request::BatchPut(records) => (0, records.len()),
             Request::Modify(..) => (1, 1),
-            Request::Transfer(records) => (records.len(), records.len()),
+            Request::Atomic { reads, writes } => (reads.len(), writes.len()),
             Request::BatchGet(keys) => (keys.len(), 0),
             Request::Get(_) | Request::Scan { .. } => (1, 0),
         };
@@ -416,8 +435,7 @@ mod tests {
         assert_eq!(count(Workload::BatchGet, batch), 10_000);
         let scan = |request: &Request| matches!(request, Request::Scan { count: 7, .. });
         assert_eq!(count(Workload::Scan, scan), 10_000);
-        let transfer =
-            |request: &Request| matches!(request, Request::Transfer(all) if all.len() == 2);
+        let transfer = |request: &Request| matches!(request, Request::Atomic { reads, writes } if reads.len() == 2 && writes.len() == 2);
         assert_eq!(count(Workload::Transfer, transfer), 10_000);
     }
 

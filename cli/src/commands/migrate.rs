@@ -1,8 +1,8 @@
 //! `yadkv migrate`: copies a running cluster that speaks TiKV's protocol.
 
 use super::{ApiVersion, KeyspaceArgs, job};
+use crate::connection::Endpoints;
 use crate::connection::args::ClusterArgs;
-use crate::connection::{Endpoints, one_cluster};
 use crate::error::CliResult;
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
@@ -85,10 +85,10 @@ pub(crate) async fn run(args: MigrateArgs) -> CliResult {
         identity: args.from_tls_cert.zip(args.from_tls_key),
     });
     let from_pd = Endpoints::new(&args.from_pd, from_tls)?;
-    one_cluster::check(&from_pd).await?;
+    from_pd.check_one_cluster().await?;
     let target = args
         .cluster
-        .endpoints()
+        .checked_endpoints()
         .await?
         .connect(args.space.api()?)
         .await?;

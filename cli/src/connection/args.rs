@@ -1,6 +1,6 @@
 //! The flags with which a client command finds its cluster.
 
-use super::{Endpoints, one_cluster};
+use super::Endpoints;
 use crate::error::CliResult;
 use crate::tls::TlsArgs;
 use clap::Args;
@@ -22,13 +22,18 @@ pub(crate) fn pd_from_environment() -> Option<String> {
 }
 
 impl ClusterArgs {
-    pub(crate) async fn endpoints(&self) -> CliResult<Endpoints> {
+    pub(crate) fn endpoints(&self) -> CliResult<Endpoints> {
         let addresses = self.pd.clone().or_else(pd_from_environment);
-        let endpoints = Endpoints::new(
+        Endpoints::new(
             addresses.as_deref().unwrap_or(DEFAULT_PD),
             self.tls.files()?,
-        )?;
-        one_cluster::check(&endpoints).await?;
+        )
+    }
+
+    /// Returns the endpoints for a command that may use PD's HTTP API.
+    pub(crate) async fn checked_endpoints(&self) -> CliResult<Endpoints> {
+        let endpoints = self.endpoints()?;
+        endpoints.check_one_cluster().await?;
         Ok(endpoints)
     }
 }

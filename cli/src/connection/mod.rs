@@ -3,12 +3,12 @@
 pub(crate) mod args;
 pub(crate) mod http;
 pub(crate) mod new_keyspace;
-pub(crate) mod one_cluster;
 pub(crate) mod wait_notice;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use yadkv_client::grpc::GrpcRuntime;
 use yadkv_client::{Api, Client, Options, TlsFiles};
 use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
 use yadkv_tls::Tls;
@@ -59,6 +59,12 @@ impl Endpoints {
         self.addresses.split(',').map(str::trim)
     }
 
+    /// Refuses addresses of different clusters. A command that begins by connecting the SDK need not call this.
+    pub(crate) async fn check_one_cluster(&self) -> CliResult {
+        let runtime = GrpcRuntime::new(self.tls.clone());
+        Ok(Client::check_one_cluster(&runtime, &self.addresses).await?)
+    }
+
     /// Connects the SDK to PD.
     pub(crate) async fn connect(&self, api: Api) -> CliResult<Client> {
         let options = Options {
@@ -98,7 +104,7 @@ impl Endpoints {
             tls: self.files.clone(),
             ..options
         };
-        let connected = Client::connect(self.list(), options).await;
+        let connected = Client::connect([&self.addresses], options).await;
         connected.context(self.named())
     }
 

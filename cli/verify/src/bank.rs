@@ -273,6 +273,9 @@ mod tests {
     fn a_counter_may_show_only_what_its_commits_allow() {
         let unknown = Err(TransactionError::Undetermined {
             last: String::new(),
+            token: "1-2a-7-10000000000-616461-7bb69d63"
+                .parse()
+                .expect("it is valid"),
         });
         let failed = Err(TransactionError::Conflict { key: Bytes::new() });
         for (results, reads, is_allowed) in [

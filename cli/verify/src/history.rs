@@ -1,8 +1,7 @@
 //! The record of raw operations that the linearizability checker reads.
 //!
 //! An operation with an unknown outcome has no end: it may take effect once at any later time, or
-//! never. An operation that certainly had no effect is ignored. A resent write may take effect once
-//! more for each unanswered copy.
+//! never. An operation that certainly had no effect is ignored.
 
 use bytes::Bytes;
 use std::fmt;
@@ -46,8 +45,6 @@ pub struct Operation {
     /// The response time in nanoseconds, or `u64::MAX` if the outcome is unknown.
     pub ended: u64,
     pub outcome: Outcome,
-    /// The send times of attempts with an unknown outcome.
-    pub copies: Vec<u64>,
 }
 
 impl fmt::Display for Operation {

@@ -9,8 +9,6 @@
 //! # Model
 //!
 //! - An operation with an unknown outcome may take effect at any time after its start, or never.
-//! - A write that was resent takes effect once between its start and end, and possibly once more,
-//!   at any later time, for each unanswered copy.
 //! - TTLs expire by the region's clock, which is subject to the stores' clock skew. A value may
 //!   therefore disappear permanently from `start + ttl − 2 × skew` onwards.
 //!
@@ -117,8 +115,6 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
             (Kind::Get | Kind::Exists, Outcome::Unknown)
         )
     });
-    let copies: Vec<Operation> = operations.iter().flat_map(|one| copies(one)).collect();
-    operations.extend(&copies);
     operations.sort_by_key(|operation| operation.started);
     let mut search = Search {
         placed: vec![0; operations.len().div_ceil(64)],
@@ -139,19 +135,6 @@ fn check_key(all: Vec<&Operation>) -> Result<bool, Vec<(bool, Operation)>> {
     } else {
         Err(search.longest())
     }
-}
-
-/// Returns an extra write with unknown outcome for each unanswered copy. If the write's own outcome
-/// is unknown, it already stands for the first copy.
-fn copies(operation: &Operation) -> impl Iterator<Item = Operation> {
-    let own = usize::from(operation.outcome == Outcome::Unknown);
-    operation.copies.iter().skip(own).map(|sent| Operation {
-        started: *sent,
-        ended: u64::MAX,
-        outcome: Outcome::Unknown,
-        copies: Vec::new(),
-        ..operation.clone()
-    })
 }
 
 /// See [`Search::unread`].
@@ -339,7 +322,6 @@ mod tests {
             started,
             ended,
             outcome,
-            copies: Vec::new(),
         }
     }
 
@@ -485,49 +467,16 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_may_undo_a_newer_write_once() {
-        let mut repeated = put(1, 20, "a");
-        repeated.copies = vec![2];
-        let text = |repeated: Operation, last| {
-            [
-                repeated,
-                put(21, 22, "b"),
-                get(23, 24, Some("b")),
-                get(25, 26, Some("a")),
-                put(27, 28, "c"),
-                get(29, 30, Some(last)),
-            ]
-        };
-        assert_eq!(check(&text(repeated.clone(), "c")), Verdict::Linearizable);
-        // A further effect needs a further copy.
-        assert!(matches!(
-            check(&text(repeated.clone(), "a")),
-            Verdict::Violated(_)
-        ));
-        repeated.copies.push(10);
-        assert_eq!(check(&text(repeated.clone(), "a")), Verdict::Linearizable);
-        repeated.copies.clear();
-        assert!(matches!(check(&text(repeated, "c")), Verdict::Violated(_)));
-    }
-
-    #[test]
-    fn a_repeated_write_without_outcome_has_as_many_effects_as_copies() {
-        let mut repeated = unknown(put(1, 2, "a"));
-        let text = |repeated: Operation| {
-            [
-                repeated,
+    fn a_write_takes_effect_only_once() {
+        for first in [put(1, 20, "a"), unknown(put(1, 2, "a"))] {
+            let history = [
+                first,
                 get(3, 4, Some("a")),
                 put(5, 6, "b"),
                 get(7, 8, Some("a")),
-            ]
-        };
-        repeated.copies = vec![1];
-        assert!(matches!(
-            check(&text(repeated.clone())),
-            Verdict::Violated(_)
-        ));
-        repeated.copies = vec![1, 2];
-        assert_eq!(check(&text(repeated)), Verdict::Linearizable);
+            ];
+            assert!(matches!(check(&history), Verdict::Violated(_)));
+        }
     }
 
     /// Compares the checker with a brute-force search on small random histories.

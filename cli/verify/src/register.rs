@@ -1,6 +1,4 @@
 //! The register workload: random raw operations on single keys, recorded for the linearizability checker.
-//!
-//! The SDK must not resend writes (`Options::repeat_lost_writes`), because a second copy could take effect later.
 
 use crate::history::{Key, Kind, Operation, Outcome};
 use bytes::Bytes;
@@ -62,7 +60,6 @@ impl Worker {
             started,
             ended,
             outcome,
-            copies: Vec::new(),
         });
         result.map(drop)
     }

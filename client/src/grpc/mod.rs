@@ -18,6 +18,7 @@ mod stream;
 mod tls;
 
 use crate::runtime::{CallError, Runtime};
+use arc_swap::{ArcSwap, Guard};
 use connection::Connection;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -28,6 +29,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use stream::BatchSender;
 pub use tls::Tls;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tonic::transport::Uri;
 use tonic::{Code, Status};
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
@@ -51,10 +55,46 @@ use yadkv_tls::ConnectError;
 pub struct GrpcRuntime {
     started: Instant,
     random: AtomicU64,
-    handle: tokio::runtime::Handle,
     tls: yadkv_tls::Tls,
+    home: ArcSwap<Home>,
+}
+
+/// A tokio runtime, and the connections whose tasks run on it.
+struct Home {
+    handle: Handle,
+    /// Closed when the runtime shuts down, which drops the task that holds the receiver.
+    is_running: oneshot::Sender<()>,
     stores: Pool<StoreConnection>,
     pds: Pool<pd::PdConnection>,
+}
+
+impl Home {
+    fn new(handle: Handle) -> Self {
+        let (is_running, receiver) = oneshot::channel();
+        handle.spawn(receiver);
+        Self {
+            handle,
+            is_running,
+            stores: Pool::new(),
+            pds: Pool::new(),
+        }
+    }
+}
+
+/// Refuses an address that no connection attempt could use.
+pub(crate) fn check_address(address: &str) -> crate::Result<()> {
+    let uri = format!("http://{address}").parse::<Uri>().ok();
+    let authority = uri.as_ref().and_then(Uri::authority);
+    let is_valid = authority.is_some_and(|authority| {
+        let (host, port) = (authority.host(), authority.port_u16().unwrap_or(0));
+        !host.is_empty() && port != 0 && authority.as_str() == address && address.starts_with(host)
+    });
+    if is_valid {
+        return Ok(());
+    }
+    Err(crate::Error::Options(format!(
+        "{address:?} is not the address of a PD member: write host:port, and separate several with commas"
+    )))
 }
 
 struct StoreConnection {
@@ -73,21 +113,32 @@ impl GrpcRuntime {
             started: Instant::now(),
             // The hasher's keys are the standard library's only stable source of randomness.
             random: AtomicU64::new(RandomState::new().build_hasher().finish()),
-            handle: tokio::runtime::Handle::current(),
             tls: tls.into().0,
-            stores: Pool::new(),
-            pds: Pool::new(),
+            home: ArcSwap::from_pointee(Home::new(Handle::current())),
         }
+    }
+
+    /// Returns the home of the tasks. If its runtime has shut down, they move to the caller's and connect again.
+    fn home(&self) -> Guard<Arc<Home>> {
+        let home = self.home.load();
+        if home.is_running.is_closed()
+            && let Ok(current) = Handle::try_current()
+        {
+            self.home
+                .compare_and_swap(&home, Arc::new(Home::new(current)));
+            return self.home.load();
+        }
+        home
     }
 
     fn connection(&self, address: &str) -> Arc<Connection> {
         Arc::new(Connection::new(address, &self.tls))
     }
 
-    fn store_connection(&self, address: &str) -> StoreConnection {
+    fn store_connection(&self, handle: &Handle, address: &str) -> StoreConnection {
         let connection = self.connection(address);
         StoreConnection {
-            frames: BatchSender::new(&self.handle, connection.clone()),
+            frames: BatchSender::new(handle, connection.clone()),
             connection,
         }
     }
@@ -103,11 +154,11 @@ impl Runtime for GrpcRuntime {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.handle.spawn(task);
+        self.home().handle.spawn(task);
     }
 
     fn random(&self) -> u64 {
-        // SplitMix64 is good enough for jitter.
+        // SplitMix64, from a random seed, is good enough for jitter and ids.
         let mut next = self
             .random
             .fetch_add(0x9E37_79B9_7F4A_7C15, Ordering::Relaxed);
@@ -123,7 +174,7 @@ impl Runtime for GrpcRuntime {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
         let make = || pd::PdConnection::new(self.connection(address));
-        let connection = self.pds.with(address, make, Arc::clone);
+        let connection = self.home().pds.with(address, make, Arc::clone);
         async move { within(timeout, connection.call(request)).await }.boxed()
     }
 
@@ -133,8 +184,9 @@ impl Runtime for GrpcRuntime {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        let make = || self.store_connection(address);
-        self.stores.with(address, make, |connection| {
+        let home = self.home();
+        let make = || self.store_connection(&home.handle, address);
+        home.stores.with(address, make, |connection| {
             call_store(connection, request, timeout)
         })
     }

@@ -110,7 +110,7 @@ impl RawClient {
             .router
             .send_sharded(
                 call,
-                Effect::Idempotent,
+                Effect::OncePerKey,
                 pairs,
                 |context, pairs: Vec<kvrpcpb::KvPair>| {
                     let ttl = |pair: &kvrpcpb::KvPair| ttls.get(&pair.key).copied().unwrap_or(0);
@@ -157,7 +157,7 @@ impl RawClient {
             .collect();
         let responses = self
             .router
-            .send_sharded(call, Effect::Idempotent, keys, |context, keys| {
+            .send_sharded(call, Effect::OncePerKey, keys, |context, keys| {
                 kvrpcpb::RawBatchDeleteRequest {
                     context: Some(context),
                     keys,

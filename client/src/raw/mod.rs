@@ -3,6 +3,8 @@
 //! Single-key operations are linearizable. Batch and range operations are split into requests to
 //! single regions, and only each request is atomic. A key may have 8 KiB, and a write must fit a
 //! Raft entry of 8 MiB.
+//!
+//! A write changes each key at most once, however often it is sent. See [`crate::Options::repeat_lost_writes`].
 
 mod batch;
 mod range;
@@ -223,7 +225,7 @@ impl RawClient {
 
     async fn put_for(&self, call: &'static str, key: Bytes, value: Bytes, ttl: u64) -> Result<()> {
         let response: kvrpcpb::RawPutResponse = self
-            .point(call, Effect::Idempotent, &key, |context, key| {
+            .point(call, Effect::Once, &key, |context, key| {
                 kvrpcpb::RawPutRequest {
                     context: Some(context),
                     key,
@@ -248,19 +250,14 @@ impl RawClient {
     /// ```
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<()> {
         let response: kvrpcpb::RawDeleteResponse = self
-            .point(
-                "raw delete",
-                Effect::Idempotent,
-                &key.into(),
-                |context, key| {
-                    kvrpcpb::RawDeleteRequest {
-                        context: Some(context),
-                        key,
-                        ..Default::default()
-                    }
-                    .into()
-                },
-            )
+            .point("raw delete", Effect::Once, &key.into(), |context, key| {
+                kvrpcpb::RawDeleteRequest {
+                    context: Some(context),
+                    key,
+                    ..Default::default()
+                }
+                .into()
+            })
             .await?;
         no_error("raw delete", &response.error)
     }
@@ -299,19 +296,13 @@ impl RawClient {
     /// Atomically sets a key to `value` if its value equals `expected`. `None` expects a missing
     /// key.
     ///
-    /// A request that may have been executed is never retried. The call returns
-    /// [`Error::OutcomeUnknown`] instead, and the application should read the key.
-    ///
     /// ```no_run
     /// # async fn example(raw: yadkv_client::RawClient) -> Result<(), yadkv_client::Error> {
-    /// use yadkv_client::Error;
-    ///
-    /// match raw.compare_and_swap("seat/12", None, "ada").await {
-    ///     Ok(swap) if swap.swapped => println!("reserved"),
-    ///     Ok(swap) => println!("taken by {:?}", swap.previous),
-    ///     // The reservation may have succeeded, so read the key.
-    ///     Err(Error::OutcomeUnknown { .. }) => println!("{:?}", raw.get("seat/12").await?),
-    ///     Err(error) => return Err(error),
+    /// let swap = raw.compare_and_swap("seat/12", None, "ada").await?;
+    /// if swap.swapped {
+    ///     println!("reserved");
+    /// } else {
+    ///     println!("taken by {:?}", swap.previous);
     /// }
     /// # Ok(())
     /// # }

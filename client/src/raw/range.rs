@@ -56,7 +56,7 @@ impl RawClient {
             .into()
         };
         let range = range(call, start, end)?;
-        let mut budget = self.router.budget(call, Effect::Idempotent);
+        let mut budget = self.router.budget(call, Effect::OncePerKey);
         let done = |budget: &RetryBudget, response| {
             let response: kvrpcpb::RawDeleteRangeResponse = expect(budget, response)?;
             no_error(call, &response.error)

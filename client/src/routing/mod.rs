@@ -7,11 +7,13 @@
 pub(crate) mod cache;
 #[cfg(test)]
 mod merge_tests;
+pub(crate) mod one_cluster;
 pub(crate) mod pd;
 pub(crate) mod region_error;
 pub(crate) mod retry;
 pub(crate) mod shard;
 mod stale;
+mod writers;
 
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
@@ -19,12 +21,14 @@ use crate::options::Options;
 use crate::runtime::{CallError, Runtime};
 use bytes::Bytes;
 use cache::{RegionCache, Route};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pd::PdClient;
 use retry::{Backoff, Effect, Failure, Retry, RetryBudget};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use writers::Writers;
 use yadkv_proto::access::MAINTENANCE;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
@@ -70,6 +74,7 @@ pub(crate) struct Router {
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
     lookup_locks: Vec<futures::lock::Mutex<()>>,
     latencies: Mutex<stale::Latencies>,
+    writers: Arc<Writers>,
     /// The last one that a watch has asked for. It is locked during the request.
     pub(crate) safe_point: futures::lock::Mutex<SafePoint>,
 }
@@ -90,6 +95,11 @@ pub(crate) fn expect<T: TryFrom<StoreResponse, Error = StoreResponse>>(
         .map_err(|other| budget.refused(format!("unexpected response type {}", other.name())))
 }
 
+fn note_write_ids(writers: &Writers, runtime: &dyn Runtime, response: &pdpb::GetRegionResponse) {
+    let pd_ms = response.write_ids.map(|support| support.now_ms);
+    writers.on_checked(pd_ms, runtime.now(), || runtime.random());
+}
+
 impl Router {
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
@@ -106,6 +116,7 @@ impl Router {
             is_maintenance: false,
             stores: Mutex::new(BTreeMap::new()),
             latencies: Mutex::default(),
+            writers: Arc::default(),
             safe_point: futures::lock::Mutex::default(),
             lookup_locks: (0..LOOKUP_LOCKS)
                 .map(|_| futures::lock::Mutex::new(()))
@@ -127,6 +138,7 @@ impl Router {
     ) -> Result<(Arc<Route>, StoreResponse)> {
         loop {
             let route = self.route(budget, target).await?;
+            self.identify_write(budget, &route);
             match self
                 .attempt_any(budget, &route, |context| make(context, &route))
                 .await
@@ -138,6 +150,40 @@ impl Router {
         }
     }
     // ANCHOR_END: send
+
+    /// Gives a raw write its id, if it needs one and the cluster understands it. The route's lookup has shown that.
+    fn identify_write(&self, budget: &mut RetryBudget, route: &Route) {
+        let Some(is_part) = budget
+            .wants_ticket()
+            .filter(|_| self.options.repeat_lost_writes)
+        else {
+            return;
+        };
+        let now = self.runtime.now();
+        budget.ticket = self.writers.ticket(now, is_part);
+        if budget.ticket.is_none() && self.writers.take_recheck(now) {
+            self.recheck_write_ids(route.region.start_key.clone());
+        }
+    }
+
+    /// Repeats a lookup in the background, so that writes do not depend on PD.
+    fn recheck_write_ids(&self, key: Bytes) {
+        let (runtime, pd, writers) = (self.runtime.clone(), self.pd.clone(), self.writers.clone());
+        let mut budget = self.budget("region lookup", Effect::Read);
+        let recheck = async move {
+            let request = |header| pdpb::GetRegionRequest {
+                header,
+                region_key: key.clone(),
+                ..Default::default()
+            };
+            let asked = pd.call(&mut budget, |header| request(header).into());
+            // After a failure, a later write starts another check.
+            if let Ok(Ok(response)) = asked.await {
+                note_write_ids(&writers, &*runtime, &response);
+            }
+        };
+        self.runtime.spawn(recheck.boxed());
+    }
 
     pub(crate) fn context(&self, route: &Route) -> Box<kvrpcpb::Context> {
         Box::new(kvrpcpb::Context {
@@ -235,6 +281,7 @@ impl Router {
                     return Ok(route);
                 }
                 let response = self.look_up(budget, target).await?;
+                note_write_ids(&self.writers, &*self.runtime, &response);
                 if let Some(region) = response.region {
                     self.learn(
                         target,

@@ -6,6 +6,7 @@
 //!
 //! Concurrent failures share one discovery, and members of another cluster are ignored.
 
+use super::one_cluster::{self, MEMBERS_TIMEOUT};
 use super::retry::{Backoff, Retry, RetryBudget};
 use crate::error::Error;
 use crate::runtime::{CallError, Runtime};
@@ -20,8 +21,6 @@ use yadkv_proto::api::{GetPrevRegionResponse, GetRegionById, PdRequest, PdRespon
 use yadkv_proto::time::Moment;
 use yadkv_proto::{accesspb, keyspacepb, pdpb, recoverypb, yadkvpb};
 
-/// The timeout of `GetMembers`, which members serve from memory.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The member list is refreshed at this age, so that the client survives the replacement of all
 /// members.
 const MEMBERS_TTL: Duration = Duration::from_secs(60);
@@ -101,9 +100,8 @@ with_header!(
 );
 
 impl PdClient {
-    /// Creates a client from `host:port` addresses or URLs, without connecting.
-    pub(crate) fn new(runtime: Arc<dyn Runtime>, endpoints: &[String]) -> Self {
-        let endpoints: Vec<String> = endpoints.iter().map(|url| address(url)).collect();
+    /// Creates a client from `host:port` addresses, without connecting.
+    pub(crate) fn new(runtime: Arc<dyn Runtime>, endpoints: Vec<String>) -> Self {
         let asked = runtime.now();
         Self {
             runtime,
@@ -132,14 +130,28 @@ impl PdClient {
         Box::pin(async move {
             loop {
                 budget.attempt()?;
-                let generation = self.state.lock().generation;
-                let failures = budget.wait_for(self.refresh(generation, None)).await?;
+                let asked = one_cluster::ask_members(&*self.runtime, &self.endpoints);
+                let mut failures = BTreeMap::new();
+                for (member, response) in budget.wait_for(asked).await?? {
+                    match response {
+                        Ok(response) => {
+                            // If it knows no leader, it may still forward requests later.
+                            self.state.lock().current = member;
+                            if self.learn(response, None) {
+                                return Ok(());
+                            }
+                        }
+                        Err(error) => {
+                            failures.insert(member, error.to_string());
+                        }
+                    }
+                }
                 if self.cluster_id() != 0 {
                     return Ok(());
                 }
                 let mut text = format!("no placement driver responds at {:?}", self.endpoints);
-                if let Some(reason) = failures {
-                    text = format!("{text}: {reason}");
+                if !failures.is_empty() {
+                    text = format!("{text}: {}", describe(&failures));
                 }
                 budget
                     .backoff(Retry::not_executed(Backoff::Exponential, text))
@@ -232,14 +244,13 @@ impl PdClient {
         Some(state.current.clone())
     }
 
-    /// Selects another member, unless another task has done so since `generation`. If no leader is
-    /// found, returns the errors of the unreachable members.
-    async fn refresh(&self, generation: u64, silent: Option<&str>) -> Option<String> {
+    /// Selects another member, unless another task has done so since `generation`.
+    async fn refresh(&self, generation: u64, silent: Option<&str>) {
         let _guard = self.refreshing.lock().await;
         let members = {
             let state = self.state.lock();
             if state.generation != generation {
-                return None;
+                return;
             }
             let mut members = state.members.clone();
             members.extend(self.endpoints.iter().cloned());
@@ -251,22 +262,15 @@ impl PdClient {
             .iter()
             .map(|member| {
                 let request = pdpb::GetMembersRequest::default().into();
-                let asked = self.runtime.pd(member, request, MEMBERS_TIMEOUT);
-                async move { (member, asked.await) }
+                self.runtime.pd(member, request, MEMBERS_TIMEOUT)
             })
             .collect();
-        let mut failures = BTreeMap::new();
-        while let Some((member, result)) = requests.next().await {
-            match result {
-                Ok(PdResponse::GetMembers(response)) => {
-                    if self.learn(response, silent) {
-                        return None;
-                    }
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    failures.insert(member.clone(), error.to_string());
-                }
+        // The next request to a member that fails here reports the cause.
+        while let Some(result) = requests.next().await {
+            if let Ok(PdResponse::GetMembers(response)) = result
+                && self.learn(response, silent)
+            {
+                return;
             }
         }
         // No other leader is known. The next member may forward the request or win the election.
@@ -276,7 +280,6 @@ impl PdClient {
             state.current.clone_from(next);
         }
         state.generation += 1;
-        (!failures.is_empty()).then(|| describe(&failures))
     }
 
     /// Updates the member list. Returns true if the response names a leader other than `silent`.

@@ -30,6 +30,12 @@ pub(crate) fn handle(
             reason: text,
         });
     }
+    if error.write_id_expired.is_some() {
+        return Failure::Retryable(Retry {
+            expired: error.write_id_expired,
+            ..Retry::not_executed(Backoff::None, text)
+        });
+    }
     if error.stale_command.is_some() || error.undetermined_result.is_some() {
         router.regions.lock().next_peer(route);
         return Retry::unknown(text).into();

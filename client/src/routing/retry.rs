@@ -1,10 +1,11 @@
 //! The deadline, exponential backoff and retry safety of one call.
 //!
 //! A [`RetryBudget`] records whether any failed attempt may have been executed. It returns
-//! [`Error::Unavailable`] only if none can have changed data, and it never retries an
-//! [`Effect::Once`] request that may have been executed.
+//! [`Error::Unavailable`] only if none can have changed data, and it repeats a raw write that may have been executed
+//! only under the same [id](super::writers).
 
-use crate::error::Error;
+use super::writers::Ticket;
+use crate::error::{Error, LOCKED};
 use crate::observer::{CallTimer, Observer};
 use crate::options::Options;
 use crate::runtime::Runtime;
@@ -12,6 +13,7 @@ use futures::future::{Either, select};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use yadkv_proto::extensionpb::{WriteId, WriteIdExpired};
 use yadkv_proto::time::Moment;
 
 /// The number of consecutive leader hints that are followed without backoff. Two replicas may point
@@ -30,10 +32,10 @@ pub(crate) enum Effect {
     Read,
     /// The same, and any replica that is recent enough may serve it.
     StaleRead,
-    /// The request is idempotent, like a put or delete.
-    Idempotent,
-    /// The request must not be executed twice, like a compare-and-swap.
+    /// The request must not be executed twice, like a put or a compare-and-swap.
     Once,
+    /// The same, for one of the requests of a batch or a range deletion.
+    OncePerKey,
     /// The caller or the store detects a repetition, so a retry is safe.
     Checked,
 }
@@ -54,6 +56,8 @@ pub(crate) struct Retry {
     pub(crate) wait: Backoff,
     /// True if the request may have been executed despite the failure.
     pub(crate) maybe_executed: bool,
+    /// Set if the store has refused the id of a write.
+    pub(crate) expired: Option<WriteIdExpired>,
     pub(crate) text: String,
 }
 
@@ -63,6 +67,7 @@ impl Retry {
         Self {
             wait,
             maybe_executed: false,
+            expired: None,
             text: text.into(),
         }
     }
@@ -72,6 +77,7 @@ impl Retry {
         Self {
             wait: Backoff::Exponential,
             maybe_executed: true,
+            expired: None,
             text: text.into(),
         }
     }
@@ -99,6 +105,14 @@ pub(crate) struct RetryBudget {
     effect: Effect,
     started: Moment,
     deadline: Moment,
+    /// The time before the deadline that is kept free once an attempt may have been executed.
+    settling_time: Duration,
+    /// The call waits for no lock after this time.
+    lock_deadline: Option<Moment>,
+    /// The id of a raw write.
+    pub(super) ticket: Option<Ticket>,
+    /// A refusal of that id since the last backoff.
+    expired: Option<WriteIdExpired>,
     attempt_timeout: Duration,
     /// The time that must be left after a backoff, a tenth of the timeout. A write that the deadline cuts short turns a
     /// certain failure into an unknown outcome.
@@ -125,16 +139,16 @@ impl RetryBudget {
         effect: Effect,
     ) -> Self {
         let started = runtime.now();
-        let effect = match effect {
-            Effect::Idempotent if !options.repeat_lost_writes => Effect::Once,
-            effect => effect,
-        };
         Self {
             runtime: runtime.clone(),
             call,
             effect,
             started,
             deadline: started.after(options.timeout),
+            settling_time: Duration::ZERO,
+            lock_deadline: None,
+            ticket: None,
+            expired: None,
             attempt_timeout: options.attempt_timeout,
             reserve: (options.timeout / 10).clamp(ATTEMPT_MIN, RESERVE_MAX),
             timeout_grows: false,
@@ -161,8 +175,60 @@ impl RetryBudget {
         self.runtime.now().since(self.started)
     }
 
+    /// Ends the attempts early once one may have been executed, so that the last quarter of the timeout is left for
+    /// finding out the outcome.
+    pub(crate) fn with_settling_time(mut self) -> Self {
+        self.settling_time = self.deadline.since(self.started) / 4;
+        self
+    }
+
+    pub(crate) fn with_lock_deadline(mut self, deadline: Option<Moment>) -> Self {
+        self.lock_deadline = deadline;
+        self
+    }
+
+    /// Makes this call a step of another one, with the same deadlines.
+    pub(crate) fn within(mut self, whole: &Self) -> Self {
+        self.deadline = whole.deadline;
+        self.lock_deadline = whole.lock_deadline;
+        self
+    }
+
+    pub(crate) fn deadline(&self) -> Moment {
+        self.deadline
+    }
+
     fn left(&self) -> Duration {
-        self.deadline.since(self.runtime.now())
+        let left = self.deadline.since(self.runtime.now());
+        if self.maybe_executed {
+            left.saturating_sub(self.settling_time)
+        } else {
+            left
+        }
+    }
+
+    /// Returns how long a store may let the next attempt wait for a lock. It must report the lock before the attempt
+    /// times out, or the lock of a dead client is never resolved, and the error blames the store.
+    pub(crate) fn lock_wait_max(&self) -> Duration {
+        let wait = self.left().min(self.attempt_timeout) / 2;
+        match self.lock_deadline {
+            Some(deadline) => wait.min(deadline.since(self.runtime.now())),
+            None => wait,
+        }
+    }
+
+    /// Returns whether the write can get an id now, and whether that is for parts.
+    pub(super) fn wants_ticket(&self) -> Option<bool> {
+        let is_new = self.ticket.is_none() && !self.maybe_executed;
+        (is_new && self.is_raw_write()).then_some(self.effect == Effect::OncePerKey)
+    }
+
+    pub(super) fn write_id(&self) -> Option<WriteId> {
+        self.ticket.as_ref().map(|ticket| ticket.id)
+    }
+
+    fn is_raw_write(&self) -> bool {
+        matches!(self.effect, Effect::Once | Effect::OncePerKey)
     }
 
     /// Starts an attempt and returns its timeout.
@@ -187,9 +253,7 @@ impl RetryBudget {
     /// Records a failed attempt and sleeps until the next one, or returns the call's final error.
     pub(crate) async fn backoff(&mut self, retry: Retry) -> Result<(), Error> {
         self.note(&retry);
-        if self.maybe_executed && self.effect == Effect::Once {
-            return Err(self.give_up());
-        }
+        self.prepare_write()?;
         if retry.wait == Backoff::None && self.quick < QUICK_RETRIES_MAX {
             self.quick += 1;
             return Ok(());
@@ -213,22 +277,69 @@ impl RetryBudget {
         Ok(())
     }
 
+    /// Makes sure that the next attempt of a raw write cannot give it a second effect.
+    fn prepare_write(&mut self) -> Result<(), Error> {
+        let Some(ticket) = &mut self.ticket else {
+            if self.maybe_executed && self.is_raw_write() {
+                return Err(self.give_up());
+            }
+            return Ok(());
+        };
+        let Some(expired) = self.expired.take() else {
+            return Ok(());
+        };
+        if ticket.has_lost_copy && !expired.is_void {
+            self.maybe_executed = true;
+            return Err(self.give_up());
+        }
+        // No request with the old id can still write the remaining keys.
+        ticket.reissue(expired.issue_at_ms, self.runtime.now());
+        self.maybe_executed = false;
+        Ok(())
+    }
+
+    /// Backs off because of a live lock, which `reason` describes, or returns the call's final error.
+    pub(crate) async fn wait_for_lock(&mut self, reason: String) -> Result<(), Error> {
+        if let Some(observer) = &self.observer {
+            observer.blocked(self.call, self.elapsed(), &reason);
+        }
+        let retry = Retry::not_executed(Backoff::Exponential, reason);
+        if self
+            .lock_deadline
+            .is_some_and(|deadline| deadline <= self.runtime.now())
+        {
+            self.note(&retry);
+            return Err(self.give_up());
+        }
+        self.backoff(retry).await
+    }
+
+    /// Takes over the last failure of a step, such as the lock for which it has waited.
+    pub(crate) fn adopt_cause(&mut self, step: &Self) {
+        if !step.last.is_empty() {
+            self.last.clone_from(&step.last);
+        }
+    }
+
     /// Records a failed attempt without sleeping.
     pub(crate) fn note(&mut self, retry: &Retry) {
         if let Some(observer) = &self.observer {
             observer.attempt_failed(self.call);
         }
+        // The deadline has ended an attempt that the store was holding back because of the lock.
+        let is_cut_short = self.last.starts_with(LOCKED) && self.left() < ATTEMPT_MIN;
+        if !is_cut_short {
+            self.last.clone_from(&retry.text);
+        }
         self.maybe_executed |= retry.maybe_executed;
         if self.timeout_grows && retry.maybe_executed {
             self.attempt_timeout = self.attempt_timeout.saturating_mul(2);
         }
-        self.last.clone_from(&retry.text);
-    }
-
-    /// Tells the observer that the call is about to wait for a lock.
-    pub(crate) fn report_lock(&self, reason: &str) {
-        if let Some(observer) = &self.observer {
-            observer.blocked(self.call, self.elapsed(), reason);
+        if let Some(ticket) = &mut self.ticket {
+            ticket.has_lost_copy |= retry.maybe_executed;
+            // Several parts can be refused in one round, and the new id must suit them all.
+            let refusals = self.expired.into_iter().chain(retry.expired);
+            self.expired = refusals.max_by_key(|expired| expired.issue_at_ms);
         }
     }
 
@@ -248,6 +359,9 @@ impl RetryBudget {
     pub(crate) fn renew(&mut self, options: &Options) {
         self.progress(options);
         self.maybe_executed = false;
+        // A lost request may have covered the next step's keys too, before a split. Otherwise a new id keeps a long
+        // call from outliving its receipt.
+        self.ticket.take_if(|ticket| !ticket.has_lost_copy);
         self.started = self.runtime.now();
         self.deadline = self.started.after(options.timeout);
     }
@@ -310,6 +424,17 @@ impl RetryBudget {
             unknown @ Error::OutcomeUnknown { .. } => unknown,
             _ => self.refused(reason),
         }
+    }
+
+    /// Returns the error for an attempt that has failed for good. An earlier copy of a raw write may have succeeded.
+    pub(super) fn after_earlier_copies(&self, error: Error) -> Error {
+        if self.maybe_executed
+            && self.is_raw_write()
+            && !matches!(error, Error::OutcomeUnknown { .. })
+        {
+            return self.unfinished(error.to_string());
+        }
+        error
     }
 
     pub(crate) fn refused(&self, reason: impl Into<String>) -> Error {

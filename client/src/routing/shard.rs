@@ -123,12 +123,15 @@ impl Router {
             .map(|item| (self.keyspace.routing_key(item.key()), item))
             .collect();
         placed.sort_by(|(left, _), (right, _)| left.cmp(right));
+        // The pending items stay in key order, so a shard has all of them between its first key and its last. A store
+        // relies on that to tell which keys an earlier copy has written.
         let mut pending: Vec<T> = placed.into_iter().map(|(_, item)| item).collect();
         let mut responses = Vec::new();
         while !pending.is_empty() {
             let shards = self
                 .shards(budget, std::mem::take(&mut pending), limits)
                 .await?;
+            self.identify_write(budget, &shards[0].route);
             let mut sent = stream::iter(by_region(shards))
                 .map(async |shards| {
                     let mut tried = Vec::with_capacity(shards.len());

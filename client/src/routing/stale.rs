@@ -80,7 +80,12 @@ impl Router {
         {
             return Ok(response);
         }
-        self.attempt(budget, route, make(self.context(route))).await
+        let mut context = self.context(route);
+        context.write_id = budget.write_id();
+        match self.attempt(budget, route, make(context)).await {
+            Err(Failure::Final(error)) => Err(Failure::Final(budget.after_earlier_copies(error))),
+            result => result,
+        }
     }
 
     /// Tries each replica once. If none serves the read, the leader's response corrects the route.

@@ -21,6 +21,7 @@ use std::time::Duration;
 use yadkv_proto::api::{
     GetPrevRegionResponse, GetRegionById, PdRequest, PdResponse, StoreRequest, StoreResponse,
 };
+use yadkv_proto::extensionpb::WriteIdSupport;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store};
 use yadkv_proto::ts::Ts;
@@ -70,6 +71,8 @@ pub(crate) struct Cluster {
     pub(crate) watch_start_ts: u64,
     /// The error of a get with API version V1TTL. yadkv has none, and TiKV always has one.
     pub(crate) v1ttl_error: String,
+    /// Makes PD say nothing about the ids of writes, like that of TiKV.
+    pub(crate) lacks_write_ids: bool,
     pub(crate) trace: Vec<String>,
     next_id: u64,
 }
@@ -425,9 +428,10 @@ impl Cluster {
         }
         let view = self.stale.as_ref().unwrap_or(&self.regions);
         Ok(match request {
-            PdRequest::GetRegion(request) => {
-                PdResponse::GetRegion(region_response(header, find(view, &request.region_key)))
-            }
+            PdRequest::GetRegion(request) => PdResponse::GetRegion(pdpb::GetRegionResponse {
+                write_ids: (!self.lacks_write_ids).then_some(WriteIdSupport { now_ms }),
+                ..region_response(header, find(view, &request.region_key))
+            }),
             PdRequest::GetPrevRegion(request) => {
                 let around = find(view, &request.0.region_key).unwrap();
                 let before = view

@@ -1,6 +1,7 @@
 //! Tests of the raw, admin and timestamp calls on the fake cluster, with and without faults.
 
 use super::{CLUSTER, Fake, Fault, ok};
+use crate::runtime::Runtime;
 use crate::{Api, Client, Error, Options, Pair, RawClient, ScanOptions, Ttl};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -463,8 +464,9 @@ fn scans_end_at_the_empty_key() {
 }
 
 #[test]
-fn a_lost_compare_and_swap_is_never_sent_twice() {
+fn a_lost_write_is_sent_again_only_after_all_stores_recognise_copies() {
     let fake = Fake::new(&[], 1);
+    fake.with(|cluster| cluster.lacks_write_ids = true);
     let raw = fake.client(v1()).raw();
     ok(fake.run(raw.put("a", "0")));
     fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
@@ -481,6 +483,19 @@ fn a_lost_compare_and_swap_is_never_sent_twice() {
         cluster.lead(Some(2));
     });
     assert!(ok(fake.run(raw.compare_and_swap("a", Some("1".into()), "2"))).swapped);
+
+    // The last store is upgraded. The client's routes are cached, so it learns of that during a later write.
+    fake.with(|cluster| cluster.lacks_write_ids = false);
+    fake.run(fake.sleep(Duration::from_secs(10)));
+    fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
+    let result = fake.run(raw.put("a", "3"));
+    assert!(
+        matches!(result, Err(Error::OutcomeUnknown { .. })),
+        "{result:?}"
+    );
+    fake.run(fake.sleep(Duration::from_secs(1)));
+    fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
+    ok(fake.run(raw.put("a", "4")));
 }
 
 #[test]

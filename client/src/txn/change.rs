@@ -3,23 +3,38 @@
 use bytes::Bytes;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) struct Change {
+    pub(super) write: Write,
+    /// What the commit checks of the stored key. A later write keeps it, because the application has relied on it.
+    pub(super) check: Option<Check>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Write {
     Put(Bytes),
-    /// A put that fails if the key exists.
-    Insert(Bytes),
     Delete,
-    /// A delete that fails unless the key exists.
-    DeleteExisting,
     /// Leaves the value unchanged, but conflicts with concurrent writers.
     Lock,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Check {
+    Absent,
+    Exists,
+}
+
 impl Change {
-    /// Returns the value that the mutation writes, if any.
-    pub(super) fn value(&self) -> Option<&Bytes> {
-        match self {
-            Self::Put(value) | Self::Insert(value) => Some(value),
-            Self::Delete | Self::DeleteExisting | Self::Lock => None,
+    pub(super) const LOCK: Self = Self {
+        write: Write::Lock,
+        check: None,
+    };
+
+    /// Returns what the transaction reads at the key, or `None` if that is the stored value.
+    pub(super) fn own_value(&self) -> Option<Option<Bytes>> {
+        match &self.write {
+            Write::Put(value) => Some(Some(value.clone())),
+            Write::Delete => Some(None),
+            Write::Lock => None,
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Transaction errors, classified by what the application should do next.
 
+use super::outcome::CommitToken;
 use crate::error::{CONFLICT, Error, quote};
 use bytes::Bytes;
-use yadkv_proto::kvrpcpb::KeyError;
+use yadkv_proto::kvrpcpb::{Assertion, KeyError};
 
 /// An error of a transactional call.
 ///
@@ -16,7 +17,7 @@ use yadkv_proto::kvrpcpb::KeyError;
 ///     Ok(_) => println!("reserved"),
 ///     Err(TransactionError::AlreadyExists { .. }) => println!("taken"),
 ///     Err(TransactionError::Conflict { .. }) => println!("write conflict: retry"),
-///     Err(TransactionError::Undetermined { .. }) => println!("outcome unknown: read the key"),
+///     Err(TransactionError::Undetermined { token, .. }) => println!("{:?}", client.transactions().outcome(&token).await?),
 ///     Err(error) => return Err(error),
 /// }
 /// # Ok(())
@@ -58,14 +59,16 @@ pub enum TransactionError {
         /// The key.
         key: Bytes,
     },
-    /// The commit's response was lost. The transaction is still atomic, but it may have been
-    /// committed or may commit shortly. Read one of its keys to find out.
+    /// The commit got no response within its timeout. The transaction is still atomic, but it may have been committed
+    /// or may still commit. Pass the token to [`TransactionClient::outcome`](super::TransactionClient::outcome).
     #[error(
-        "it is not known whether the transaction was committed; last error: {last}. Read one of its keys before retrying"
+        "it is not known whether the transaction was committed; last error: {last}. Before retrying, find out with `yadkv txn outcome {token}`"
     )]
     Undetermined {
         /// The error of the last attempt.
         last: String,
+        /// Identifies the commit, also in another process.
+        token: CommitToken,
     },
     /// The cluster was unavailable or rejected a request. Nothing was committed.
     #[error(transparent)]
@@ -102,7 +105,7 @@ impl TransactionError {
                 key: user_key(key.clone()),
             };
         }
-        if error.abort.starts_with("GC life time") {
+        if is_below_safe_point(&error) {
             // TiKV's clients need the first words, but after a restore they name the wrong cause.
             let restore = error.abort.find("a restore or import");
             let reason = error.abort[restore.unwrap_or(0)..].to_owned();
@@ -119,8 +122,12 @@ impl TransactionError {
             };
         }
         if let Some(failed) = error.assertion_failed {
-            return Self::NotFound {
-                key: user_key(failed.key),
+            let must_be_absent = failed.assertion() == Assertion::NotExist;
+            let key = user_key(failed.key);
+            return if must_be_absent {
+                Self::AlreadyExists { key }
+            } else {
+                Self::NotFound { key }
             };
         }
         if let Some(deadlock) = error.deadlock {
@@ -140,6 +147,10 @@ impl TransactionError {
         };
         Self::Client(Error::Refused { call, reason })
     }
+}
+
+pub(super) fn is_below_safe_point(error: &KeyError) -> bool {
+    error.abort.starts_with("GC life time")
 }
 
 /// Result of a call of a transaction.

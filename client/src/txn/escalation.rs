@@ -15,7 +15,7 @@
 use super::pessimistic::LockValue;
 use super::snapshot::Snapshot;
 use super::transaction::Origin;
-use super::{Shared, Transaction, TransactionError, TransactionResult};
+use super::{Isolation, Shared, Transaction, TransactionError, TransactionResult};
 use crate::error::Error;
 use crate::planted::{self, Planted};
 use bytes::Bytes;
@@ -75,10 +75,12 @@ impl Escalation {
 
     /// Remembers the keys of an attempt that is about to commit.
     pub(super) fn on_commit(&mut self, transaction: &Transaction) {
-        let inner = &*transaction.0;
+        let inner = &*transaction.inner;
         if self.is_due() {
             self.written = inner.writes.lock().keys_up_to(KEYS_MAX);
-            self.read = inner.reads.keys_up_to(KEYS_MAX);
+            if inner.mode.isolation == Isolation::Serializable {
+                self.read = inner.reads.lock().keys_up_to(KEYS_MAX);
+            }
         } else if self.yields() {
             self.written = inner.writes.lock().keys_up_to(SECOND_ATTEMPT_KEYS_MAX);
         }
@@ -97,7 +99,7 @@ impl Escalation {
     /// Locks the keys in a new transaction, and then takes its snapshot. Returns false if a lock is refused,
     /// which ends the transaction and narrows the escalation.
     pub(super) async fn prepare(&mut self, transaction: &Transaction) -> TransactionResult<bool> {
-        let inner = &*transaction.0;
+        let inner = &*transaction.inner;
         let fetched = Origin::fetch(&inner.shared).await?;
         let origin = *inner.origin.get_or_init(|| fetched);
         let mut keys = BTreeSet::from_iter(self.written.iter().cloned());
@@ -123,9 +125,9 @@ impl Escalation {
         } else {
             inner.shared.tso.timestamp().await?
         };
-        inner
-            .snapshot
-            .get_or_init(|| Snapshot::new(inner.shared.clone(), timestamp));
+        inner.snapshot.get_or_init(|| {
+            Snapshot::new(inner.shared.clone(), timestamp, inner.mode.lock_deadline)
+        });
         Ok(true)
     }
 }

@@ -6,15 +6,14 @@
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
 /// use yadkv_client::Isolation;
 ///
-/// // One of the two stays on call, even if both try to leave concurrently.
-/// let rota = client.transactions().with_isolation(Isolation::Serializable);
-/// rota.retry(|transaction| async move {
-///     if transaction.get("on-call/bob").await?.is_some() {
-///         transaction.delete("on-call/ada")?;
-///     }
-///     Ok(())
-/// })
-/// .await?;
+/// // The report is saved even if the orders change meanwhile.
+/// let reports = client.transactions().with_isolation(Isolation::Snapshot);
+/// reports
+///     .retry(|transaction| async move {
+///         let orders = transaction.get("orders").await?;
+///         transaction.put("report", orders.unwrap_or_default())
+///     })
+///     .await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -23,12 +22,12 @@
 pub enum Isolation {
     /// The commit fails if a concurrent transaction has written a key that this one writes or locks. Write skew
     /// is possible.
-    #[default]
     Snapshot,
     /// The commit also fails if a concurrent transaction has changed a key or a range that this one has read,
-    /// unless this one only reads.
+    /// unless this one only reads. This is the default.
     ///
     /// A transaction with snapshot isolation can still cause write skew, so every writer of a constraint must be
     /// serializable.
+    #[default]
     Serializable,
 }

@@ -1,4 +1,4 @@
-//! Percolator-style transactions, with snapshot isolation or serializable.
+//! Percolator-style transactions, serializable or with snapshot isolation.
 //!
 //! A transaction gets its start timestamp at its first read, buffers its writes in memory, and
 //! commits them with one of the protocols in [`commit`]. The commit is atomic even if the client or
@@ -8,6 +8,7 @@
 //! notifications", 2010.
 
 mod background;
+mod buffer;
 mod change;
 mod commit;
 mod error;
@@ -16,6 +17,8 @@ mod isolation;
 mod latest;
 mod lock_resolver;
 mod lock_wait;
+mod locks;
+mod outcome;
 mod pages;
 mod pessimistic;
 mod read_set;
@@ -25,12 +28,15 @@ mod transaction;
 mod validation;
 
 pub use background::BackgroundError;
+pub use buffer::Savepoint;
 pub use error::{TransactionError, TransactionResult};
 pub use isolation::Isolation;
+pub use outcome::{CommitOutcome, CommitToken};
 pub use snapshot::Snapshot;
-pub use transaction::{Savepoint, Transaction};
+pub use transaction::Transaction;
 
 use crate::error::{Error, Result};
+use crate::keyspace::Keyspace;
 use crate::routing::expect;
 use crate::routing::retry::{Backoff, Effect, Retry, RetryBudget};
 use crate::routing::{Router, Target};
@@ -98,8 +104,8 @@ impl TransactionClient {
     ///
     /// ```no_run
     /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
-    /// let serializable = client.transactions().with_isolation(yadkv_client::Isolation::Serializable);
-    /// let transaction = serializable.begin().await?;
+    /// let relaxed = client.transactions().with_isolation(yadkv_client::Isolation::Snapshot);
+    /// let transaction = relaxed.begin().await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -173,7 +179,7 @@ impl TransactionClient {
     /// # }
     /// ```
     pub fn snapshot(&self, timestamp: Timestamp) -> Snapshot {
-        Snapshot::new(self.shared.clone(), timestamp)
+        Snapshot::new(self.shared.clone(), timestamp, None)
     }
 
     /// Returns a [stale](Snapshot::stale) snapshot of the data as it was about `age` ago. Followers are
@@ -219,9 +225,57 @@ impl TransactionClient {
         self.watch(start, end)
     }
 
+    /// Decides a commit that has ended as [`Undetermined`](TransactionError::Undetermined), in any keyspace of the
+    /// cluster. Unless the transaction has committed, this rolls it back, so that no delayed request can commit it.
+    ///
+    /// The call may be repeated. Make it within `gc.life` of the transaction's start, after which the outcome may be
+    /// [too old to know](CommitOutcome::TooOldToKnow).
+    ///
+    /// ```no_run
+    /// # async fn example(client: yadkv_client::Client, token: yadkv_client::CommitToken) -> Result<(), yadkv_client::Error> {
+    /// use yadkv_client::CommitOutcome;
+    ///
+    /// match client.transactions().outcome(&token).await? {
+    ///     CommitOutcome::Committed(at) => println!("paid at {}", at.version()),
+    ///     CommitOutcome::Aborted => println!("not paid, so it is safe to pay again"),
+    ///     CommitOutcome::TooOldToKnow => println!("look for the payment's keys"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn outcome(&self, token: &CommitToken) -> Result<CommitOutcome> {
+        let router = &self.shared.router;
+        let budget = router.budget("transaction outcome", Effect::Checked);
+        let cluster_id = router.pd.cluster_id();
+        if token.cluster_id != cluster_id {
+            return Err(budget.refused(format!(
+                "the token belongs to cluster {}, but this is cluster {cluster_id}: connect to that one",
+                token.cluster_id
+            )));
+        }
+        let keyspace = token
+            .keyspace
+            .map_or(Keyspace::V1, Keyspace::v2)
+            .transactional();
+        let primary = keyspace.wire_key(&token.primary);
+        let shared = if keyspace == router.keyspace {
+            self.shared.clone()
+        } else {
+            let router = Router::new(
+                router.runtime.clone(),
+                router.pd.clone(),
+                keyspace,
+                router.options.clone(),
+            );
+            Self::new(router, self.shared.tso.clone()).shared
+        };
+        shared.decide(budget, &primary, token.start).await
+    }
+
     /// Runs `work` in a transaction and commits it. After a
     /// [retryable](TransactionError::is_retryable) error it starts again, until
-    /// [`crate::Options::timeout`].
+    /// [`crate::Options::timeout`]. After that time it starts no attempt and waits for no lock, but it cancels neither
+    /// `work` nor a commit.
     ///
     /// `work` may run several times, so it should have no side effects outside the transaction.
     ///
@@ -249,9 +303,13 @@ impl TransactionClient {
     ) -> TransactionResult<T> {
         let mut budget = self.shared.router.budget("transaction", Effect::Read);
         let mut escalation = Escalation::new(self.escalates);
+        let mode = Mode {
+            lock_deadline: Some(budget.deadline()),
+            ..self.mode
+        };
         loop {
             budget.attempt()?;
-            let error = match self.attempt(&mut escalation, &mut work).await {
+            let error = match self.attempt(mode, &mut escalation, &mut work).await {
                 Err(error) if error.is_retryable() => error,
                 done => return done,
             };
@@ -272,18 +330,19 @@ impl TransactionClient {
 
     async fn attempt<T, F: Future<Output = TransactionResult<T>>>(
         &self,
+        mode: Mode,
         escalation: &mut Escalation,
         work: &mut impl FnMut(Transaction) -> F,
     ) -> TransactionResult<T> {
         let transaction = loop {
-            let transaction = Transaction::new(self.shared.clone(), self.mode, escalation.yields());
+            let transaction = Transaction::new(self.shared.clone(), mode, escalation.yields());
             if !escalation.is_due() || escalation.prepare(&transaction).await? {
                 break transaction;
             }
         };
         let done = work(transaction.clone()).await?;
         // The work has committed by itself. An error would make the application repeat it.
-        if transaction.0.has_committed.load(Ordering::Relaxed) {
+        if transaction.inner.has_committed.load(Ordering::Relaxed) {
             return Ok(done);
         }
         escalation.on_commit(&transaction);

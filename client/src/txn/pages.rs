@@ -38,11 +38,7 @@ impl Pages {
         if self.cursor.is_done() || wanted == 0 {
             return Ok(None);
         }
-        let mut budget = self
-            .snapshot
-            .shared
-            .router
-            .budget(CALL, self.snapshot.reads);
+        let mut budget = self.snapshot.budget(CALL, self.snapshot.reads);
         loop {
             let mut limit = self.cursor.limit(wanted);
             let shared = &self.snapshot.shared;

@@ -15,10 +15,13 @@
 //! A's prewrite would now overwrite B's increment. It therefore names the `for_update_ts` under which it has read each
 //! key, and the store refuses any other lock.
 
-use super::commit::{HEARTBEAT_INTERVAL, heartbeat, ttl_ms};
+use super::change::Change;
+use super::commit::{HEARTBEAT_INTERVAL, Pushes, heartbeat, ttl_ms};
+use super::locks::Locks;
 use super::transaction::{Inner, ended};
-use super::{Transaction, TransactionError, TransactionResult, without_effect};
+use super::{Isolation, Transaction, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
+use crate::planted::{self, Planted};
 use crate::routing::retry::Effect;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -33,10 +36,13 @@ use yadkv_proto::kvrpcpb::{
 const CALL: &str = "transaction lock";
 /// The longest time for which a store lets a lock request wait.
 const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A store ends a wait only at its next tick, so a shorter one could outlast the attempt.
+const STORE_WAIT_MIN: Duration = Duration::from_millis(150);
+const NO_WAIT: i64 = -1;
 
 impl Transaction {
-    /// Acquires a pessimistic lock on a key and returns its latest value, which may be newer than
-    /// the snapshot that [`Transaction::get`] reads.
+    /// Acquires a pessimistic lock on a key and returns its latest value, which all later reads of the key return too.
+    /// If the transaction has already read an older value, the call fails with [`TransactionError::Conflict`].
     ///
     /// The call waits while another transaction holds the lock. If it fails or is cancelled, the
     /// transaction is aborted.
@@ -52,20 +58,13 @@ impl Transaction {
     /// # }
     /// ```
     pub async fn get_for_update(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
-        let key = key.into();
+        let key = self.wire_key(&key.into());
         let found = self.acquire_lock(&key).await?;
-        Ok(match self.buffered(&key) {
-            Some(change) => change.value().cloned(),
-            None => found,
-        })
+        Ok(self.own_value(&key)?.unwrap_or(found))
     }
 
-    /// Acquires pessimistic locks without returning the values. Transactions that lock overlapping
-    /// keys can fail with [`TransactionError::Deadlock`] unless they lock them one by one in the
-    /// same order.
-    ///
-    /// Read the keys with [`Transaction::get_for_update`], because [`Transaction::get`] still returns the snapshot's
-    /// values, which may be outdated.
+    /// Locks several keys like [`Transaction::get_for_update`], without returning the values. Transactions that lock
+    /// overlapping keys can fail with [`TransactionError::Deadlock`] unless they lock them one by one in the same order.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -77,7 +76,7 @@ impl Transaction {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> TransactionResult<()> {
-        let keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
+        let keys = Vec::from_iter(keys.into_iter().map(|key| self.wire_key(&key.into())));
         // The primary is locked before the keys that refer to it.
         if let Some((first, others)) = keys.split_first() {
             self.acquire_lock(first).await?;
@@ -87,9 +86,8 @@ impl Transaction {
     }
 
     async fn acquire_lock(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
-        let key = self.0.shared.router.keyspace.wire_key(key);
-        self.0.locks.lock().unrequested.remove(&key);
-        self.lock_wire_key(&key, LockValue::Returned).await
+        self.inner.locks.lock().unrequested.remove(key);
+        self.lock_wire_key(key, LockValue::Returned).await
     }
 
     pub(super) async fn lock_wire_key(
@@ -97,30 +95,33 @@ impl Transaction {
         key: &Bytes,
         value: LockValue,
     ) -> TransactionResult<Option<Bytes>> {
-        if self.0.writes.lock().has_ended() {
+        if self.inner.writes.lock().has_ended() {
             return Err(ended(CALL));
         }
         let start = self.start_version().await?;
         let (is_first, primary) = {
-            let mut locks = self.0.locks.lock();
+            let mut locks = self.inner.locks.lock();
             let is_first = locks.primary.is_none();
             (is_first, locks.primary.get_or_insert(key.clone()).clone())
         };
         let mut guard = AbortGuard {
-            inner: &self.0,
+            inner: &self.inner,
             key: Some(key),
             start,
         };
-        let found = self.0.lock(start, key, &primary, value).await;
+        let found = self.inner.lock(start, key, &primary, value).await;
         // Access control would refuse the key's release too, and with it that of the other locks.
         if matches!(found, Err(TransactionError::Client(Error::Refused { .. }))) {
             guard.key = None;
         }
         let found = found?;
+        if value == LockValue::Returned {
+            self.inner.keep_locked_value(key, found.clone())?;
+        }
         // The lock is acquired and recorded, so the guard must not abort the transaction.
         std::mem::forget(guard);
         if is_first {
-            keep_alive(&self.0, start, primary);
+            keep_alive(&self.inner, start, primary);
         }
         Ok(found)
     }
@@ -154,6 +155,33 @@ impl Drop for AbortGuard<'_> {
 }
 
 impl Inner {
+    /// Makes later reads return a locked key's value, unless the transaction has relied on an older one.
+    fn keep_locked_value(&self, key: &Bytes, value: Option<Bytes>) -> TransactionResult<()> {
+        let is_guarded = self.writes.lock().changes().get(key) == Some(&Change::LOCK);
+        let mut locks = self.locks.lock();
+        let is_first = !locks.values.contains_key(key);
+        locks.values.entry(key.clone()).or_insert(value);
+        if is_first
+            && self.is_outdated(&locks, key)
+            && (is_guarded || self.reads.lock().has_read(key))
+        {
+            let key = self.shared.user_key(key.clone());
+            return Err(TransactionError::Conflict { key });
+        }
+        Ok(())
+    }
+
+    /// Returns whether the snapshot's value of a locked key has been replaced. A pessimistic lock is granted in spite of
+    /// that, and its prewrite checks only the lock, so nothing else would stop a write that rests on the old value.
+    pub(super) fn is_outdated(&self, locks: &Locks, key: &Bytes) -> bool {
+        if planted::is(Planted::LateLockValidates) || planted::is(Planted::LockedKeyReadsSnapshot) {
+            return false;
+        }
+        self.snapshot
+            .get()
+            .is_some_and(|snapshot| locks.is_newer(key, snapshot.timestamp().version()))
+    }
+
     async fn lock(
         &self,
         start: u64,
@@ -163,17 +191,17 @@ impl Inner {
     ) -> TransactionResult<Option<Bytes>> {
         let shared = &self.shared;
         let options = &shared.router.options;
-        // The store must report a lock before the attempt times out, or a dead client's lock is never resolved.
-        let wait = STORE_WAIT_MAX.min(options.attempt_timeout / 2);
         // A prewrite keeps this bound, with which readers can push the commit. A serializable transaction
         // decides only then whether they may.
-        let min_commit_ts = if self.reads.is_enabled() {
+        let min_commit_ts = if self.mode.isolation == Isolation::Serializable {
             0
         } else {
             start + 1
         };
-        let mut budget = shared.router.budget(CALL, Effect::Checked);
+        let budget = shared.router.budget(CALL, Effect::Checked);
+        let mut budget = budget.with_lock_deadline(self.mode.lock_deadline);
         loop {
+            let wait = budget.lock_wait_max().min(STORE_WAIT_MAX);
             let mutation = Mutation {
                 op: Op::PessimisticLock as i32,
                 key: key.clone(),
@@ -191,7 +219,11 @@ impl Inner {
                 is_first_lock: key == primary,
                 return_values: value == LockValue::Returned,
                 check_existence: true,
-                wait_timeout: wait.as_millis().max(1) as i64,
+                wait_timeout: if wait < STORE_WAIT_MIN {
+                    NO_WAIT
+                } else {
+                    wait.as_millis() as i64
+                },
                 min_commit_ts,
                 wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
                 ..Default::default()
@@ -200,7 +232,7 @@ impl Inner {
             let sent = shared.point(&mut budget, key, |context| request(context).into());
             let response: PessimisticLockResponse = sent.await.map_err(without_effect)?;
             // The store has done the waiting. A long backoff would only let younger transactions pass.
-            if shared.router.runtime.now().since(sent_at) >= wait {
+            if wait >= STORE_WAIT_MIN && shared.router.runtime.now().since(sent_at) >= wait {
                 budget.reset_backoff(options);
             }
             let is_granted = response.errors.is_empty();
@@ -286,7 +318,7 @@ fn keep_alive(inner: &Arc<Inner>, start: u64, primary: Bytes) {
             let Some(ttl_ms) = open.map(|inner| inner.ttl_ms()) else {
                 return;
             };
-            heartbeat(&shared, &primary, start, ttl_ms).await;
+            heartbeat(&shared, &primary, start, ttl_ms, Pushes::Unchanged).await;
         }
     };
     runtime.spawn(heartbeats.boxed());

@@ -1,12 +1,15 @@
-//! The keys and ranges that a serializable transaction has read from its snapshot.
+//! The keys and ranges that a transaction has read from its snapshot.
 //!
-//! The set records what the stores returned, without the transaction's own writes. Like the write buffer, it
-//! is limited only by the client's memory. A scan takes one entry however many keys it has found.
+//! A serializable commit validates them. At every isolation level, a pessimistic lock conflicts if the transaction has
+//! read an older value of its key.
+//!
+//! The set records what the stores returned, without the transaction's own values. Like the write buffer, it is limited
+//! only by the client's memory. A scan takes one entry however many keys it has found.
 
 use crate::planted::{self, Planted};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_proto::key::KeyRange;
 
@@ -19,10 +22,11 @@ pub(super) struct ReadSet {
 }
 
 /// A range of which every key was read.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ScannedRange {
     pub(super) range: KeyRange,
-    /// The number of keys that had a value.
+    /// The keys for which the transaction had its own values, so that the stored ones did not matter.
+    pub(super) skipped: Arc<BTreeSet<Bytes>>,
+    /// The number of other keys that had a value.
     pub(super) found: usize,
 }
 
@@ -30,110 +34,127 @@ impl ReadSet {
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.ranges.is_empty()
     }
+}
 
-    /// Adds a page of a scan, and joins it to the page before if the two are adjacent.
-    fn add_page(&mut self, page: ScannedRange) {
-        // An empty end is infinity, and an empty start is the first key, so those two are not adjacent.
-        let precedes =
-            |left: &KeyRange, right: &KeyRange| !left.end.is_empty() && left.end == right.start;
-        match self.ranges.last_mut() {
-            Some(last) if precedes(&last.range, &page.range) => {
-                last.range.end = page.range.end;
-                last.found += page.found;
-            }
-            Some(last) if precedes(&page.range, &last.range) => {
-                last.range.start = page.range.start;
-                last.found += page.found;
-            }
-            _ => self.ranges.push(page),
-        }
+/// How far the caller has consumed a scan.
+enum Consumed {
+    Nothing,
+    /// Up to and including this key.
+    Through(Bytes),
+    /// The scan has run out of keys, which shows that the rest of its range is empty.
+    All,
+}
+
+struct ScanProgress {
+    range: KeyRange,
+    is_reverse: bool,
+    skipped: Arc<BTreeSet<Bytes>>,
+    consumed: Consumed,
+    found: usize,
+}
+
+impl ScanProgress {
+    fn read(&self) -> Option<ScannedRange> {
+        let KeyRange { start, end } = self.range.clone();
+        let range = match &self.consumed {
+            Consumed::Nothing => return None,
+            Consumed::Through(last) if self.is_reverse => KeyRange::new(last.clone(), end),
+            Consumed::Through(last) => KeyRange::new(start, [&last[..], &[0]].concat()),
+            Consumed::All => KeyRange::new(start, end),
+        };
+        let is_kept =
+            !range.is_empty() && (self.found > 0 || !planted::is(Planted::ValidatesFoundKeysOnly));
+        is_kept.then(|| ScannedRange {
+            range,
+            skipped: self.skipped.clone(),
+            found: self.found,
+        })
     }
 }
 
-/// Collects the reads of a transaction and its scans. The default records nothing, for snapshot isolation.
-#[derive(Clone, Default)]
-pub(super) struct ReadRecorder(Option<Arc<Mutex<ReadSet>>>);
+/// Records what the caller of one scan consumes.
+pub(super) struct ScanRecorder(Arc<Mutex<ScanProgress>>);
+
+impl ScanRecorder {
+    /// Records a key immediately before the caller gets it.
+    pub(super) fn on_key(&self, key: &Bytes) {
+        let mut progress = self.0.lock();
+        progress.found += usize::from(!progress.skipped.contains(key));
+        progress.consumed = Consumed::Through(key.clone());
+    }
+
+    pub(super) fn on_exhausted(&self) {
+        self.0.lock().consumed = Consumed::All;
+    }
+}
+
+impl Drop for ScanRecorder {
+    fn drop(&mut self) {
+        let mut progress = self.0.lock();
+        // The key is a slice, which would keep its whole response in memory.
+        if let Consumed::Through(last) = &mut progress.consumed {
+            *last = Bytes::copy_from_slice(last);
+        }
+        // Otherwise many short scans beside many writes would each keep all written keys.
+        let read = progress.read().map(|read| read.range);
+        Arc::make_mut(&mut progress.skipped)
+            .retain(|key| read.as_ref().is_some_and(|read| read.contains(key)));
+    }
+}
+
+/// Collects the reads of a transaction and its scans.
+#[derive(Default)]
+pub(super) struct ReadRecorder {
+    keys: BTreeMap<Bytes, bool>,
+    scans: Vec<Arc<Mutex<ScanProgress>>>,
+}
 
 impl ReadRecorder {
-    pub(super) fn enabled() -> Self {
-        Self(Some(Arc::default()))
-    }
-
-    pub(super) fn is_enabled(&self) -> bool {
-        self.0.is_some()
-    }
-
-    pub(super) fn record_key(&self, key: &Bytes, is_found: bool) {
-        if let Some(reads) = &self.0
-            && (is_found || !planted::is(Planted::ValidatesFoundKeysOnly))
-        {
-            reads.lock().keys.insert(key.clone(), is_found);
+    pub(super) fn record_key(&mut self, key: &Bytes, is_found: bool) {
+        if is_found || !planted::is(Planted::ValidatesFoundKeysOnly) {
+            self.keys.insert(key.clone(), is_found);
         }
     }
 
-    pub(super) fn record_page(&self, covered: &KeyRange, found: usize) {
-        if let Some(reads) = &self.0
-            && (found > 0 || !planted::is(Planted::ValidatesFoundKeysOnly))
-        {
-            // A bound may be a slice, which would keep the whole response in memory.
-            let start = Bytes::copy_from_slice(&covered.start);
-            let end = Bytes::copy_from_slice(&covered.end);
-            let range = KeyRange::new(start, end);
-            reads.lock().add_page(ScannedRange { range, found });
-        }
+    pub(super) fn begin_scan(
+        &mut self,
+        range: KeyRange,
+        is_reverse: bool,
+        skipped: BTreeSet<Bytes>,
+    ) -> ScanRecorder {
+        let progress = Arc::new(Mutex::new(ScanProgress {
+            range,
+            is_reverse,
+            skipped: Arc::new(skipped),
+            consumed: Consumed::Nothing,
+            found: 0,
+        }));
+        self.scans.push(progress.clone());
+        ScanRecorder(progress)
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = ScannedRange> {
+        self.scans.iter().filter_map(|scan| scan.lock().read())
+    }
+
+    /// Returns whether the application has seen the snapshot's state of a key.
+    pub(super) fn has_read(&self, key: &Bytes) -> bool {
+        let has_key = |read: ScannedRange| read.range.contains(key) && !read.skipped.contains(key);
+        self.keys.contains_key(key) || self.ranges().any(has_key)
     }
 
     /// Returns the keys that were read one by one, unless there are more than `count_max`.
     pub(super) fn keys_up_to(&self, count_max: usize) -> Vec<Bytes> {
-        match self.0.as_ref().map(|reads| reads.lock()) {
-            Some(reads) if reads.keys.len() <= count_max => reads.keys.keys().cloned().collect(),
-            _ => Vec::new(),
+        if self.keys.len() > count_max {
+            return Vec::new();
         }
+        self.keys.keys().cloned().collect()
     }
 
-    /// Returns the reads so far, and forgets them.
-    pub(super) fn take(&self) -> ReadSet {
-        match &self.0 {
-            Some(reads) => std::mem::take(&mut *reads.lock()),
-            None => ReadSet::default(),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn page(start: &'static str, end: &'static str, found: usize) -> ScannedRange {
-        let range = KeyRange::new(start, end);
-        ScannedRange { range, found }
-    }
-
-    fn recorded(pages: &[ScannedRange]) -> Vec<ScannedRange> {
-        let recorder = ReadRecorder::enabled();
-        for page in pages {
-            recorder.record_page(&page.range, page.found);
-        }
-        recorder.take().ranges
-    }
-
-    #[test]
-    fn the_pages_of_a_scan_become_one_range_in_either_direction() {
-        let mut pages = [page("", "c", 2), page("c", "m", 0), page("m", "", 3)];
-        assert_eq!(recorded(&pages), [page("", "", 5)]);
-        pages.reverse();
-        assert_eq!(recorded(&pages), [page("", "", 5)]);
-    }
-
-    #[test]
-    fn ranges_with_a_gap_or_an_overlap_stay_apart() {
-        for pages in [
-            [page("a", "c", 1), page("d", "e", 1)],
-            [page("a", "c", 1), page("b", "e", 1)],
-            [page("m", "", 1), page("", "c", 1)],
-            [page("", "c", 1), page("m", "", 1)],
-        ] {
-            assert_eq!(recorded(&pages), pages);
+    pub(super) fn finish(self) -> ReadSet {
+        ReadSet {
+            ranges: self.ranges().collect(),
+            keys: self.keys,
         }
     }
 }

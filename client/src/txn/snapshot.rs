@@ -18,6 +18,7 @@ use yadkv_proto::extensionpb::Transaction;
 use yadkv_proto::kvrpcpb::{
     BatchGetRequest, BatchGetResponse, Context, GetRequest, GetResponse, KeyError, KvPair, LockInfo,
 };
+use yadkv_proto::time::Moment;
 use yadkv_proto::transaction;
 
 /// The number of pushed transactions that every request names. An older one is pushed again when a read
@@ -44,17 +45,29 @@ pub struct Snapshot {
     pub(super) reads: Effect,
     /// The transaction whose reads this snapshot validates, if any.
     validates: Option<LockWaiter>,
+    /// The reads wait for no lock after this time.
+    lock_deadline: Option<Moment>,
 }
 
 impl Snapshot {
-    pub(super) fn new(shared: Arc<Shared>, timestamp: Timestamp) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        timestamp: Timestamp,
+        lock_deadline: Option<Moment>,
+    ) -> Self {
         Self {
             shared,
             timestamp,
             pushed: Arc::default(),
             reads: Effect::Read,
             validates: None,
+            lock_deadline,
         }
+    }
+
+    pub(super) fn budget(&self, call: &'static str, effect: Effect) -> RetryBudget {
+        let budget = self.shared.router.budget(call, effect);
+        budget.with_lock_deadline(self.lock_deadline)
     }
 
     /// Returns the snapshot in which a prewritten transaction repeats its reads. It ignores that transaction's locks.
@@ -74,7 +87,7 @@ impl Snapshot {
         Self {
             pushed: Arc::new(Mutex::new(ignored)),
             validates: Some(waiter),
-            ..Self::new(self.shared.clone(), commit)
+            ..Self::new(self.shared.clone(), commit, self.lock_deadline)
         }
     }
 
@@ -128,7 +141,7 @@ impl Snapshot {
 
     pub(super) async fn get_wire_key(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
         let call = "transaction get";
-        let mut budget = self.shared.router.budget(call, self.reads);
+        let mut budget = self.budget(call, self.reads);
         loop {
             let request = |context| GetRequest {
                 context: self.context(context),
@@ -176,7 +189,7 @@ impl Snapshot {
         mut keys: Vec<Bytes>,
     ) -> TransactionResult<BTreeMap<Bytes, KvPair>> {
         let call = "transaction batch get";
-        let mut budget = self.shared.router.budget(call, Effect::Read);
+        let mut budget = self.budget(call, Effect::Read);
         let mut found = BTreeMap::new();
         keys.sort();
         keys.dedup();

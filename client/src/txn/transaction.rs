@@ -1,29 +1,32 @@
-//! A transaction's snapshot, write buffer and savepoints.
+//! A transaction's reads and buffered writes.
 
-use super::change::Change;
+use super::buffer::{Savepoint, Writes};
+use super::change::{Change, Check, Write};
 use super::isolation::Isolation;
+use super::locks::Locks;
 use super::read_set::ReadRecorder;
+use super::scan::{self, OwnValues};
 use super::snapshot::Snapshot;
 use super::{Shared, TransactionError, TransactionResult};
 use crate::error::Error;
+use crate::planted::{self, Planted};
 use crate::raw::{Pair, ScanOptions};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use yadkv_proto::key::KEY_BYTES_MAX;
+use yadkv_proto::key::{KEY_BYTES_MAX, KeyRange};
 use yadkv_proto::time::Moment;
 
-/// A transaction, with snapshot isolation unless its client has another [`Isolation`].
+const READ: &str = "transaction read";
+
+/// A transaction, which is serializable unless its client has another [`Isolation`].
 ///
-/// It reads from one snapshot and sees its own writes, which stay in memory until
-/// [`Transaction::commit`]. Of two concurrent transactions that write the same key, at most one
-/// commits. Snapshot isolation allows write skew: use [`Isolation::Serializable`], or call
-/// [`lock`](Self::lock) or [`get_for_update`](Self::get_for_update) on the keys that a decision depends on.
+/// It reads from one snapshot and sees its own writes, which stay in memory until [`Transaction::commit`]. The commit
+/// fails if a concurrent transaction has changed what this one has read or writes.
 ///
 /// Clones refer to the same transaction and may be used concurrently. Dropping the last clone
 /// without committing rolls the transaction back.
@@ -40,7 +43,11 @@ use yadkv_proto::time::Moment;
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct Transaction(pub(super) Arc<Inner>);
+pub struct Transaction {
+    pub(super) inner: Arc<Inner>,
+    /// False for the handle that [`Transaction::unvalidated`] returns.
+    records_reads: bool,
+}
 
 /// The state that all clones of a transaction share.
 pub(super) struct Inner {
@@ -51,10 +58,9 @@ pub(super) struct Inner {
     pub(super) snapshot: OnceLock<Snapshot>,
     /// True in an attempt of `retry` that has a next one which can escalate.
     pub(super) yields: bool,
-    /// See [`super::TransactionClient::with_large_one_phase_commits`].
-    pub(super) allows_large_one_phase: bool,
+    pub(super) mode: Mode,
     pub(super) has_committed: AtomicBool,
-    pub(super) reads: ReadRecorder,
+    pub(super) reads: Mutex<ReadRecorder>,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
 }
@@ -63,7 +69,10 @@ pub(super) struct Inner {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Mode {
     pub(super) isolation: Isolation,
+    /// See [`super::TransactionClient::with_large_one_phase_commits`].
     pub(super) allows_large_one_phase: bool,
+    /// The deadline of `retry`, after which the transaction waits for no lock.
+    pub(super) lock_deadline: Option<Moment>,
 }
 
 /// The start of a transaction.
@@ -83,86 +92,6 @@ impl Origin {
     }
 }
 
-/// The write buffer.
-#[derive(Default)]
-pub(super) struct Writes {
-    /// The mutations by wire key.
-    changes: BTreeMap<Bytes, Change>,
-    /// The undo log for savepoints.
-    history: Vec<(Bytes, Option<Change>)>,
-    has_ended: bool,
-}
-
-impl Writes {
-    pub(super) fn has_ended(&self) -> bool {
-        self.has_ended
-    }
-
-    /// Returns the keys of the mutations, unless there are more than `count_max`.
-    pub(super) fn keys_up_to(&self, count_max: usize) -> Vec<Bytes> {
-        if self.changes.len() > count_max {
-            return Vec::new();
-        }
-        self.changes.keys().cloned().collect()
-    }
-
-    /// Takes the mutations and rejects further ones.
-    pub(super) fn end(&mut self) -> BTreeMap<Bytes, Change> {
-        self.has_ended = true;
-        self.history.clear();
-        std::mem::take(&mut self.changes)
-    }
-}
-
-/// The transaction's pessimistic locks.
-#[derive(Clone, Default)]
-pub(super) struct Locks {
-    /// The first key that was locked.
-    pub(super) primary: Option<Bytes>,
-    /// The `for_update_ts` with which each key was first locked.
-    pub(super) keys: BTreeMap<Bytes, u64>,
-    /// The keys that an escalation has locked, and the application has not.
-    pub(super) unrequested: BTreeSet<Bytes>,
-    /// The keys that had a value when they were locked.
-    pub(super) existing: BTreeSet<Bytes>,
-}
-
-impl Locks {
-    /// Returns a locked key that has a value and is to be inserted. TiKV's prewrite does not check such a key.
-    pub(super) fn find_duplicate(&self, changes: &BTreeMap<Bytes, Change>) -> Option<&Bytes> {
-        let is_inserted = |key: &&Bytes| matches!(changes.get(*key), Some(Change::Insert(_)));
-        self.existing.iter().find(is_inserted)
-    }
-
-    /// Removes and returns the unrequested keys that the commit does not need.
-    pub(super) fn take_unused(&mut self, changes: &BTreeMap<Bytes, Change>) -> Vec<Bytes> {
-        let has_commit = !changes.is_empty() || self.keys.len() > self.unrequested.len();
-        // The other locks name the primary, so it takes part in any commit.
-        let is_used = |key: &Bytes| {
-            changes.contains_key(key) || (has_commit && self.primary.as_ref() == Some(key))
-        };
-        let unused = Vec::from_iter(self.unrequested.iter().filter(|key| !is_used(key)).cloned());
-        for key in &unused {
-            self.keys.remove(key);
-        }
-        unused
-    }
-}
-
-/// A position in a transaction's writes, for [`Transaction::roll_back_to`].
-///
-/// ```no_run
-/// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
-/// let before = transaction.savepoint();
-/// transaction.put("a", "1")?;
-/// transaction.roll_back_to(before);
-/// assert_eq!(transaction.get("a").await?, None);
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Savepoint(usize);
-
 pub(super) fn ended(call: &'static str) -> TransactionError {
     let reason = "the transaction has ended: begin another one".to_owned();
     Error::Refused { call, reason }.into()
@@ -170,21 +99,40 @@ pub(super) fn ended(call: &'static str) -> TransactionError {
 
 impl Transaction {
     pub(super) fn new(shared: Arc<Shared>, mode: Mode, yields: bool) -> Self {
-        let reads = match mode.isolation {
-            Isolation::Snapshot => ReadRecorder::default(),
-            Isolation::Serializable => ReadRecorder::enabled(),
-        };
-        Self(Arc::new(Inner {
+        let inner = Inner {
             shared,
             origin: OnceLock::new(),
             snapshot: OnceLock::new(),
             yields,
-            allows_large_one_phase: mode.allows_large_one_phase,
+            mode,
             has_committed: AtomicBool::new(false),
-            reads,
+            reads: Mutex::default(),
             writes: Mutex::default(),
             locks: Mutex::default(),
-        }))
+        };
+        Self {
+            inner: Arc::new(inner),
+            records_reads: true,
+        }
+    }
+
+    /// Returns a handle of the same transaction whose reads cause no conflict. Use it for a read on which no write
+    /// depends.
+    ///
+    /// ```no_run
+    /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
+    /// // The commit succeeds although the counter changes all the time.
+    /// let visits = transaction.unvalidated().get("visits").await?;
+    /// transaction.put("visits/about", visits.unwrap_or_default())?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn unvalidated(&self) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            records_reads: false,
+        }
     }
 
     /// Returns the timestamp at which the transaction reads, and takes the snapshot now if the transaction has not read yet.
@@ -200,20 +148,26 @@ impl Transaction {
     }
 
     async fn snapshot(&self) -> TransactionResult<&Snapshot> {
-        let inner = &*self.0;
+        let inner = &*self.inner;
         if let Some(snapshot) = inner.snapshot.get() {
             return Ok(snapshot);
         }
         let fetched = Origin::fetch(&inner.shared).await?;
         // Concurrent first reads must agree on one timestamp.
         let origin = inner.origin.get_or_init(|| fetched);
-        let snapshot = || Snapshot::new(inner.shared.clone(), origin.timestamp);
+        let snapshot = || {
+            Snapshot::new(
+                inner.shared.clone(),
+                origin.timestamp,
+                inner.mode.lock_deadline,
+            )
+        };
         Ok(inner.snapshot.get_or_init(snapshot))
     }
 
     /// Returns the timestamp that the transaction's locks carry.
     pub(super) async fn start_version(&self) -> TransactionResult<u64> {
-        match self.0.origin.get() {
+        match self.inner.origin.get() {
             Some(origin) => Ok(origin.timestamp.version()),
             None => {
                 let snapshot = self.snapshot().await?;
@@ -222,7 +176,8 @@ impl Transaction {
         }
     }
 
-    /// Returns a key's value, including this transaction's own writes.
+    /// Returns a key's value, including this transaction's own writes. A key that it has
+    /// [locked](Self::lock_for_update) has the value that it had then.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -232,13 +187,14 @@ impl Transaction {
     /// # }
     /// ```
     pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
-        let key = key.into();
-        if let Some(change) = self.buffered(&key) {
-            return Ok(change.value().cloned());
+        let key = self.wire_key(&key.into());
+        if let Some(value) = self.own_value(&key)? {
+            return Ok(value);
         }
-        let key = self.0.shared.router.keyspace.wire_key(&key);
         let value = self.snapshot().await?.get_wire_key(&key).await?;
-        self.0.reads.record_key(&key, value.is_some());
+        if self.records_reads {
+            self.inner.reads.lock().record_key(&key, value.is_some());
+        }
         Ok(value)
     }
 
@@ -255,23 +211,36 @@ impl Transaction {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> TransactionResult<Vec<Option<Bytes>>> {
-        let keys: Vec<Bytes> = keys.into_iter().map(Into::into).collect();
-        let keyspace = &self.0.shared.router.keyspace;
-        let others = keys.iter().filter(|key| self.buffered(key).is_none());
-        let others: Vec<Bytes> = others.map(|key| keyspace.wire_key(key)).collect();
-        let found = self.snapshot().await?.get_wire_keys(others.clone()).await?;
-        for key in &others {
-            self.0.reads.record_key(key, found.contains_key(key));
+        let keys = Vec::from_iter(keys.into_iter().map(|key| self.wire_key(&key.into())));
+        let mut own = Vec::with_capacity(keys.len());
+        let mut others = Vec::new();
+        for key in &keys {
+            let value = self.own_value(key)?;
+            if value.is_none() {
+                others.push(key.clone());
+            }
+            own.push(value);
         }
-        let value = |key: &Bytes| match self.buffered(key) {
-            Some(change) => change.value().cloned(),
-            None => Some(found.get(&keyspace.wire_key(key))?.value.clone()),
-        };
-        Ok(keys.iter().map(value).collect())
+        let found = self.snapshot().await?.get_wire_keys(others.clone()).await?;
+        if self.records_reads {
+            let mut reads = self.inner.reads.lock();
+            for key in &others {
+                reads.record_key(key, found.contains_key(key));
+            }
+        }
+        let stored = |key| found.get(key).map(|pair| pair.value.clone());
+        let values = keys
+            .iter()
+            .zip(own)
+            .map(|(key, own)| own.unwrap_or_else(|| stored(key)));
+        Ok(values.collect())
     }
 
-    /// Streams the pairs with `start <= key < end`, including this transaction's earlier writes. An
-    /// empty `end` is unbounded.
+    /// Streams the pairs with `start <= key < end`, including this transaction's earlier writes and locked values.
+    /// An empty `end` is unbounded.
+    ///
+    /// The transaction has read the range up to the last key that it takes from the stream. Once the stream has run out
+    /// of keys, it has read the whole range.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -288,28 +257,65 @@ impl Transaction {
         end: impl Into<Bytes>,
         options: ScanOptions,
     ) -> BoxStream<'static, TransactionResult<Pair>> {
-        let writes = self.0.writes.lock();
-        let buffered = writes.changes.iter();
-        let buffered = buffered.filter(|(_, change)| **change != Change::Lock);
-        let buffered = buffered
-            .map(|(key, change)| (key.clone(), change.clone()))
-            .collect();
+        let prepared = scan::wire_range(&self.inner.shared, start.into(), end.into())
+            .and_then(|range| Ok((self.own_values(&range)?, range)));
         let this = self.clone();
-        let start = start.into();
-        let end = end.into();
         let pairs = async move {
+            let (own, range) = prepared?;
             let snapshot = this.snapshot().await?.clone();
-            let reads = this.0.reads.clone();
-            let pairs = super::scan::scan(snapshot, buffered, reads, start, end, options);
-            Ok::<_, TransactionError>(pairs)
+            let recorder = this.records_reads.then(|| {
+                let skipped = own.keys().cloned().collect();
+                this.inner
+                    .reads
+                    .lock()
+                    .begin_scan(range.clone(), options.reverse, skipped)
+            });
+            Ok::<_, TransactionError>(scan::scan(snapshot, range, options, own, recorder))
         };
         stream::once(pairs).try_flatten().boxed()
     }
 
-    pub(super) fn buffered(&self, key: &[u8]) -> Option<Change> {
-        let key = self.0.shared.router.keyspace.wire_key(key);
-        let change = self.0.writes.lock().changes.get(&key).cloned();
-        change.filter(|change| *change != Change::Lock)
+    pub(super) fn wire_key(&self, key: &[u8]) -> Bytes {
+        self.inner.shared.router.keyspace.wire_key(key)
+    }
+
+    /// Returns what the transaction has written to a wire key, or else what it has found when it locked the key.
+    pub(super) fn own_value(&self, key: &Bytes) -> TransactionResult<Option<Option<Bytes>>> {
+        let written = self
+            .open_writes(READ)?
+            .changes()
+            .get(key)
+            .and_then(Change::own_value);
+        if written.is_some() || planted::is(Planted::LockedKeyReadsSnapshot) {
+            return Ok(written);
+        }
+        Ok(self.inner.locks.lock().values.get(key).cloned())
+    }
+
+    /// Returns the [own values](Self::own_value) in a range of wire keys.
+    fn own_values(&self, range: &KeyRange) -> TransactionResult<OwnValues> {
+        let mut own = OwnValues::new();
+        let locks = self.inner.locks.lock();
+        let locked = locks.values.range(range.start.clone()..);
+        for (key, value) in locked.take_while(|(key, _)| range.contains(key)) {
+            own.insert(key.clone(), value.clone());
+        }
+        drop(locks);
+        let writes = self.open_writes(READ)?;
+        let written = writes.changes().range(range.start.clone()..);
+        for (key, change) in written.take_while(|(key, _)| range.contains(key)) {
+            own.extend(change.own_value().map(|value| (key.clone(), value)));
+        }
+        Ok(own)
+    }
+
+    /// Returns the write buffer. After the transaction's end it is gone, and a read would miss its own writes.
+    fn open_writes(&self, call: &'static str) -> TransactionResult<MutexGuard<'_, Writes>> {
+        let writes = self.inner.writes.lock();
+        if writes.has_ended() {
+            return Err(ended(call));
+        }
+        Ok(writes)
     }
 
     /// Sets a key.
@@ -321,11 +327,11 @@ impl Transaction {
     /// # }
     /// ```
     pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(&key.into(), Change::Put(value.into()))
+        self.change(key.into(), Write::Put(value.into()), None)
     }
 
     /// Sets a key that must not exist. If it does, [`Transaction::commit`] fails with
-    /// [`TransactionError::AlreadyExists`]. A later `put` or `delete` of the key replaces the insert, and its check.
+    /// [`TransactionError::AlreadyExists`]. The check stays, whatever the transaction writes to the key later.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -334,16 +340,7 @@ impl Transaction {
     /// # }
     /// ```
     pub fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
-        let key = key.into();
-        let value = value.into();
-        match self.buffered(&key) {
-            // This transaction has deleted the key, so a stored value does not matter.
-            Some(Change::Delete | Change::DeleteExisting) => self.change(&key, Change::Put(value)),
-            Some(Change::Put(_) | Change::Insert(_)) => {
-                Err(TransactionError::AlreadyExists { key })
-            }
-            _ => self.change(&key, Change::Insert(value)),
-        }
+        self.change(key.into(), Write::Put(value.into()), Some(Check::Absent))
     }
 
     /// Deletes a key. Deleting a missing key succeeds.
@@ -355,12 +352,12 @@ impl Transaction {
     /// # }
     /// ```
     pub fn delete(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(&key.into(), Change::Delete)
+        self.change(key.into(), Write::Delete, None)
     }
 
     /// Deletes a key that must exist. If it does not, [`Transaction::commit`] fails with
-    /// [`TransactionError::NotFound`]. The check needs no read. A later write of the key replaces the delete, and its
-    /// check.
+    /// [`TransactionError::NotFound`]. The check needs no read. It stays, whatever the transaction writes to the
+    /// key later.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -371,19 +368,11 @@ impl Transaction {
     /// # }
     /// ```
     pub fn delete_existing(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
-        let key = key.into();
-        match self.buffered(&key) {
-            // This transaction has written the key, so a stored value does not matter.
-            Some(Change::Put(_) | Change::Insert(_)) => self.change(&key, Change::Delete),
-            Some(Change::Delete | Change::DeleteExisting) => {
-                Err(TransactionError::NotFound { key })
-            }
-            Some(Change::Lock) | None => self.change(&key, Change::DeleteExisting),
-        }
+        self.change(key.into(), Write::Delete, Some(Check::Exists))
     }
 
     /// Makes the commit fail if a concurrent transaction writes the key, without changing its
-    /// value. This prevents write skew.
+    /// value. With snapshot isolation, this prevents write skew.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
@@ -396,14 +385,10 @@ impl Transaction {
     /// # }
     /// ```
     pub fn lock(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
-        let key = key.into();
-        match self.buffered(&key) {
-            Some(_) => Ok(()),
-            None => self.change(&key, Change::Lock),
-        }
+        self.change(key.into(), Write::Lock, None)
     }
 
-    fn change(&self, key: &Bytes, change: Change) -> TransactionResult<()> {
+    fn change(&self, key: Bytes, write: Write, mut check: Option<Check>) -> TransactionResult<()> {
         let call = "transaction";
         if key.len() > KEY_BYTES_MAX {
             let reason = format!(
@@ -412,13 +397,24 @@ impl Transaction {
             );
             return Err(Error::Refused { call, reason }.into());
         }
-        let key = self.0.shared.router.keyspace.wire_key(key);
-        let mut writes = self.0.writes.lock();
-        if writes.has_ended {
-            return Err(ended(call));
+        let wire_key = self.wire_key(&key);
+        let mut writes = self.open_writes(call)?;
+        if let Some(earlier) = writes.changes().get(&wire_key) {
+            if write == Write::Lock {
+                return Ok(());
+            }
+            // The transaction's own write answers a new check. The stored key must still pass the earlier one.
+            if let Some(value) = earlier.own_value() {
+                match (check, value) {
+                    (Some(Check::Absent), Some(_)) => {
+                        return Err(TransactionError::AlreadyExists { key });
+                    }
+                    (Some(Check::Exists), None) => return Err(TransactionError::NotFound { key }),
+                    _ => check = earlier.check,
+                }
+            }
         }
-        let before = writes.changes.insert(key.clone(), change);
-        writes.history.push((key, before));
+        writes.set(wire_key, Change { write, check });
         Ok(())
     }
 
@@ -431,10 +427,10 @@ impl Transaction {
     /// # }
     /// ```
     pub fn savepoint(&self) -> Savepoint {
-        Savepoint(self.0.writes.lock().history.len())
+        self.inner.writes.lock().savepoint()
     }
 
-    /// Discards the writes made since a savepoint. Pessimistic locks remain held, and a serializable
+    /// Discards the writes made since a savepoint, with their checks. Pessimistic locks remain held, and a serializable
     /// transaction still validates all of its reads.
     ///
     /// ```no_run
@@ -443,15 +439,7 @@ impl Transaction {
     /// transaction.roll_back_to(before);
     /// # }
     /// ```
-    pub fn roll_back_to(&self, Savepoint(place): Savepoint) {
-        let mut writes = self.0.writes.lock();
-        while writes.history.len() > place
-            && let Some((key, before)) = writes.history.pop()
-        {
-            match before {
-                Some(before) => writes.changes.insert(key, before),
-                None => writes.changes.remove(&key),
-            };
-        }
+    pub fn roll_back_to(&self, savepoint: Savepoint) {
+        self.inner.writes.lock().roll_back_to(savepoint);
     }
 }

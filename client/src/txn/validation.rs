@@ -89,10 +89,14 @@ impl Validation {
         let mut pages = Pages::new(self.at_commit.clone(), scanned.range.clone(), options);
         let mut found = 0;
         while let Some(page) = pages.next(usize::MAX).await? {
-            for pair in &page.pairs {
+            for pair in page
+                .pairs
+                .iter()
+                .filter(|pair| !scanned.skipped.contains(&pair.key))
+            {
                 self.check_version(pair)?;
+                found += 1;
             }
-            found += page.pairs.len();
         }
         if found != scanned.found {
             // A key has been deleted, but the read set cannot say which.
@@ -104,7 +108,7 @@ impl Validation {
     fn check_version(&self, pair: &KvPair) -> TransactionResult<()> {
         if pair.commit_ts == 0 {
             let reason = "the store reports no commit timestamps, which serializable isolation needs: \
-                          use snapshot isolation with this cluster";
+                          use `Isolation::Snapshot` or `begin snapshot` with this cluster";
             return Err(TransactionError::Client(Error::Refused {
                 call: "transaction validation",
                 reason: reason.into(),

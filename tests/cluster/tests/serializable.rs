@@ -136,12 +136,12 @@ async fn reset(client: &TransactionClient) {
 }
 
 async fn check_cases(client: TransactionClient) {
-    let serializable = client.with_isolation(Isolation::Serializable);
+    let relaxed = client.with_isolation(Isolation::Snapshot);
     for (reads, concurrent, must_fail) in CASES {
         reset(&client).await;
-        let writer = serializable.begin().await.unwrap();
-        let reader = serializable.begin().await.unwrap();
-        let unchecked = client.begin().await.unwrap();
+        let writer = client.begin().await.unwrap();
+        let reader = client.begin().await.unwrap();
+        let unchecked = relaxed.begin().await.unwrap();
         // The transaction's own writes must not count as changes, also where a scan has returned them.
         writer.put(key(301), "own").unwrap();
         writer.delete(key(302)).unwrap();
@@ -149,13 +149,16 @@ async fn check_cases(client: TransactionClient) {
             read(transaction, reads).await;
         }
         change(&client, concurrent).await;
-        if let Read::GetAndLockLate(number) = reads {
-            writer.lock_for_update([key(number)]).await.unwrap();
-        }
         writer.put("result", "written").unwrap();
 
         let case = format!("{reads:?} beside {concurrent:?}");
-        let result = writer.commit().await;
+        let result = async {
+            if let Read::GetAndLockLate(number) = reads {
+                writer.lock_for_update([key(number)]).await?;
+            }
+            writer.commit().await
+        };
+        let result = result.await;
         if must_fail {
             let is_conflict = matches!(result, Err(TransactionError::Conflict { .. }));
             assert!(is_conflict, "{case}: {result:?}");
@@ -166,7 +169,10 @@ async fn check_cases(client: TransactionClient) {
         assert_eq!(stored.is_none(), must_fail, "{case}");
         assert!(reader.commit().await.is_ok(), "{case}: it only reads");
         unchecked.put("unchecked", "written").unwrap();
-        assert!(unchecked.commit().await.is_ok(), "{case}: the default");
+        assert!(
+            unchecked.commit().await.is_ok(),
+            "{case}: snapshot isolation"
+        );
     }
 }
 
@@ -189,7 +195,6 @@ async fn reads_that_exceed_one_response_are_validated() {
         transaction.put(key(number), vec![7; 4 << 20]).unwrap();
         transaction.commit().await.unwrap();
     }
-    let client = client.with_isolation(Isolation::Serializable);
     let transaction = client.begin().await.unwrap();
     for number in 0..VALUES {
         assert!(transaction.get(key(number)).await.unwrap().is_some());
@@ -221,12 +226,15 @@ fn both_leave(cluster: &Cluster, begin: &str) -> Result<String, String> {
 }
 
 #[test]
-fn the_shell_prevents_write_skew_only_on_request() {
+fn the_shell_allows_write_skew_only_on_request() {
     let cluster = Cluster::start(&[]);
-    assert_has(&both_leave(&cluster, "begin").unwrap(), &["committed at"]);
+    assert_has(
+        &both_leave(&cluster, "begin snapshot").unwrap(),
+        &["committed at"],
+    );
     assert_eq!(cluster.command("txn scan").unwrap(), "");
 
-    let error = both_leave(&cluster, "begin serializable").unwrap_err();
+    let error = both_leave(&cluster, "begin").unwrap_err();
     assert_has(&error, &["line 4", "conflicts", "on-call/bob"]);
     assert_eq!(cluster.command("txn scan").unwrap(), "on-call/ada\tyes\n");
     assert_eq!(cluster.ctl(&["locks"]).len(), 0);

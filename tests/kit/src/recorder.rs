@@ -75,11 +75,7 @@ impl Recorder {
         });
         let mut running = Workers::new(TIMEOUT);
         for client in 0..workers {
-            let options = Options {
-                repeat_lost_writes: false,
-                ..Options::default()
-            };
-            let connected = Client::connect(endpoints.iter().cloned(), options).await;
+            let connected = Client::connect(endpoints.iter().cloned(), Options::default()).await;
             let worker = Worker {
                 shared: shared.clone(),
                 seed,

@@ -3,7 +3,7 @@
 //!
 //! A message's fate is decided when it is sent, so one that left before a partition still arrives.
 //! Only Raft messages are duplicated, because RPCs travel on connections. A lost RPC ends in the
-//! caller's timeout, and a transaction command may be delayed by up to a minute.
+//! caller's timeout, and a transaction command or a raw write may be delayed by up to a minute.
 
 use crate::machine::Machine;
 use crate::random::Random;
@@ -93,7 +93,7 @@ impl Network {
         Some(self.latency(random, from, to) + held)
     }
 
-    /// Returns an extra delay for a transaction command, during which its client may retry or give
+    /// Returns an extra delay for a transaction command or a raw write, during which its client may retry or give
     /// up.
     pub fn late(&self, random: &mut Random) -> Duration {
         if self.straggle == 0 || !random.chance(self.straggle) {

@@ -20,6 +20,8 @@ pub fn set(bug: Option<Planted>) {
             Some(Planted::PushedWithoutValidation) => Some(Sdk::PushedWithoutValidation),
             Some(Planted::ValidatesFoundKeysOnly) => Some(Sdk::ValidatesFoundKeysOnly),
             Some(Planted::ValidationKeepsPushed) => Some(Sdk::ValidationKeepsPushed),
+            Some(Planted::LockedKeyReadsSnapshot) => Some(Sdk::LockedKeyReadsSnapshot),
+            Some(Planted::OutcomeOnlyRead) => Some(Sdk::OutcomeOnlyRead),
             Some(Planted::LateLockValidates) => Some(Sdk::LateLockValidates),
             Some(Planted::LostPrewriteNotRolledBack) => Some(Sdk::LostPrewriteNotRolledBack),
             Some(Planted::LockedReadsMixSnapshots) => Some(Sdk::LockedReadsMixSnapshots),

@@ -218,7 +218,9 @@ impl Scheduler {
                     return;
                 };
                 if let Message::StoreCall(_, _, request) = &other
-                    && describe(request).is_some_and(|(kind, _)| kind.is_txn_command())
+                    && describe(request).is_some_and(|(kind, context)| {
+                        kind.is_txn_command() || context.write_id.is_some()
+                    })
                 {
                     delay += self.network.late(link);
                 }

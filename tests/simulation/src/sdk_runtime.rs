@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::runtime::{CallError, Runtime};
@@ -87,7 +88,6 @@ impl Runtime for SimulatedRuntime {
         };
         let keys = written(&request);
         let (copies, scheduler) = (self.copies.clone(), self.scheduler.clone());
-        let sent = scheduler.lock().now;
         let rpc_request = RpcRequest::Store(request);
         let asked = call(&self.scheduler, self.machine, to, rpc_request, timeout);
         async move {
@@ -97,9 +97,9 @@ impl Runtime for SimulatedRuntime {
                 RpcResult::Pd(_) => Err(CallError::Lost("a placement driver answered".into())),
             };
             if let Some(copies) = copies {
-                let (attempt_result, times) = (classify(&answer), (sent, scheduler.lock().now));
+                let (attempt_result, now) = (classify(&answer), scheduler.lock().now);
                 keys.iter()
-                    .for_each(|key| copies.answered(key, times, attempt_result));
+                    .for_each(|key| copies.answered(key, now, attempt_result));
             }
             answer
         }
@@ -125,7 +125,7 @@ fn without_min_commit_ts(request: StoreRequest) -> StoreRequest {
     }
 }
 
-/// Returns the keys of a write that the SDK may resend.
+/// Returns the keys of a write whose only result is that it is done.
 fn written(request: &StoreRequest) -> Vec<Bytes> {
     match request {
         StoreRequest::RawPut(put) => vec![put.key.clone()],
@@ -173,8 +173,8 @@ pub enum AttemptResult {
 #[derive(Clone)]
 pub struct WriteAttempts {
     history: Arc<Mutex<History>>,
-    /// The history indexes of the in-flight operations.
-    pub(crate) open: Arc<Mutex<Vec<usize>>>,
+    /// The history indexes of the in-flight operations, and whether each has an attempt with an unknown outcome.
+    pub(crate) open: Arc<Mutex<BTreeMap<usize, bool>>>,
 }
 
 impl WriteAttempts {
@@ -187,9 +187,9 @@ impl WriteAttempts {
 
     /// Records the result of an attempt for the key `command`, which has its wire prefix. One key
     /// of a batch may be done even if the whole call later ends as unknown.
-    pub fn answered(&self, command: &[u8], (sent, now): (u64, u64), attempt_result: AttemptResult) {
+    pub fn answered(&self, command: &[u8], now: u64, attempt_result: AttemptResult) {
         let mut history = self.history.lock();
-        for number in self.open.lock().iter() {
+        for (number, has_lost_copy) in self.open.lock().iter_mut() {
             let operation = &mut history.operations[*number];
             if !command.ends_with(&operation.key.1) {
                 continue;
@@ -197,7 +197,10 @@ impl WriteAttempts {
             match attempt_result {
                 AttemptResult::Done => (operation.ended, operation.outcome) = (now, Outcome::Done),
                 AttemptResult::NotDone => {}
-                AttemptResult::Unknown => operation.copies.push(sent),
+                AttemptResult::Unknown => {
+                    *has_lost_copy = true;
+                    history.copies += 1;
+                }
             }
         }
     }

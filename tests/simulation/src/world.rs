@@ -317,7 +317,6 @@ impl World {
             client,
             v2: client % 2 == 1,
             reads_only: false,
-            repeats: client == 1 || client == 2,
             random: Random::new(choices),
         }
     }

@@ -21,7 +21,7 @@ pub trait Target: Send + Sync {
 
     /// Returns whether the target supports a workload.
     fn supports(&self, workload: Workload) -> bool {
-        workload != Workload::Transfer
+        !workload.is_atomic()
     }
 
     /// Executes a request and returns what it read. `session` is the client's index, for targets

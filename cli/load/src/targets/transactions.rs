@@ -49,7 +49,7 @@ impl Transactions {
             tls,
             ..Options::default()
         };
-        let connected = Client::connect(pd.split(',').map(str::trim), options).await;
+        let connected = Client::connect([pd], options).await;
         let client = connected.map_err(|error| failed(NAME, error))?;
         Ok(Self {
             client: client.transactions(),
@@ -115,16 +115,15 @@ impl Transactions {
                 let pairs: Vec<_> = pairs.try_collect().await?;
                 Ok(Found::values(pairs.into_iter().map(|pair| pair.value)))
             }
-            Request::Modify(key, value) => self.modify(&[(key, value)]).await,
-            Request::Transfer(records) => self.modify(&records).await,
+            Request::Modify(key, value) => self.modify(&[key.clone()], &[(key, value)]).await,
+            Request::Atomic { reads, writes } => self.modify(&reads, &writes).await,
         }
     }
 
-    /// Reads and overwrites the records in one transaction.
-    async fn modify(&self, records: &[(Bytes, Bytes)]) -> TransactionResult<Found> {
+    /// Reads the keys and writes the records in one transaction.
+    async fn modify(&self, keys: &[Bytes], records: &[(Bytes, Bytes)]) -> TransactionResult<Found> {
         let modified = self.client.retry(|transaction| async move {
-            let keys = records.iter().map(|(key, _)| key.clone());
-            let found = transaction.batch_get(keys).await?;
+            let found = transaction.batch_get(keys.iter().cloned()).await?;
             for (key, value) in records {
                 transaction.put(key.clone(), value.clone())?;
             }

@@ -27,7 +27,7 @@ impl Yadkv {
             tls,
             ..Options::default()
         };
-        let connected = Client::connect(pd.split(',').map(str::trim), options).await;
+        let connected = Client::connect([pd], options).await;
         let client = connected.map_err(|error| failed(NAME, error))?;
         Ok(Self {
             raw: client.raw(),
@@ -52,7 +52,7 @@ impl Yadkv {
                 let pairs = self.raw.scan_all(start, end, options).await?;
                 return Ok(Found::values(pairs.into_iter().map(|pair| pair.value)));
             }
-            Request::Transfer(_) => {}
+            Request::Atomic { .. } => {}
             Request::Modify(key, value) => {
                 let found = Found::values(self.raw.get(key.clone()).await?);
                 self.raw.put(key, value).await?;

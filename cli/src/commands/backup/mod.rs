@@ -46,7 +46,7 @@ struct CommonArgs {
 impl CommonArgs {
     async fn connect(&self) -> CliResult<Client> {
         self.cluster
-            .endpoints()
+            .checked_endpoints()
             .await?
             .connect(Api::default())
             .await

@@ -79,7 +79,8 @@ pub struct BenchArgs {
     /// Select the workload; a to f are the YCSB core workloads.
     #[arg(long, default_value = "put", value_parser = workload())]
     workload: Workload,
-    /// Select the isolation level of `--target yadkv-txn`; the default is snapshot.
+    /// Select the isolation level of `--target yadkv-txn`; the default is serializable. Use snapshot for a
+    /// comparison with TiKV.
     #[arg(long, value_enum, conflicts_with = "compare")]
     isolation: Option<IsolationName>,
     /// Select the key distribution; YCSB workloads use their own.

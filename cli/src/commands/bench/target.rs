@@ -2,7 +2,7 @@
 //!
 //! Dropping a target without stopping it kills its processes and removes their temporary directory.
 
-use crate::connection::{Endpoints, http, one_cluster};
+use crate::connection::{Endpoints, http};
 use crate::error::{CliResult, Context};
 use crate::server::playground::{Playground, PlaygroundArgs, store_config};
 use clap::ValueEnum;
@@ -146,7 +146,7 @@ impl Running {
     ) -> CliResult<Self> {
         let (pd, playground) = match &cluster.running {
             Some(pd) => {
-                one_cluster::check(pd).await?;
+                pd.check_one_cluster().await?;
                 (pd.clone(), None)
             }
             None => {

@@ -324,7 +324,7 @@ impl RegionAction {
 }
 
 pub(crate) async fn run(args: CtlArgs) -> CliResult {
-    let pd = args.cluster.endpoints().await?;
+    let pd = args.cluster.checked_endpoints().await?;
     if let CtlCommand::Region {
         action: Some(RegionAction::Check { region }),
         ..

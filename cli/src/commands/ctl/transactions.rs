@@ -11,7 +11,8 @@ use crate::table::{Output, columns, date_time, duration, text, truncated};
 use crate::text::{escape, show};
 use bytes::Bytes;
 use serde_json::{Value, json};
-use yadkv_client::Api;
+use std::collections::BTreeMap;
+use yadkv_client::{AdminClient, Api};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{LockInfo, MvccInfo, MvccLock, MvccWrite, Op};
 use yadkv_proto::ts::Ts;
@@ -47,11 +48,12 @@ pub(super) async fn locks(
     };
     let client = pd.connect(Api::V1).await?;
     let now = client.timestamp().await.context("timestamp")?.version();
-    let found = client
+    let mut found = client
         .admin()
         .list_locks(range, limit)
         .await
         .context("locks")?;
+    extend_to_primaries(&client.admin(), &mut found.locks, now).await;
     let keyspaces = KeyspaceNames::load(pd).await;
     if found.is_incomplete {
         notice!(
@@ -80,14 +82,43 @@ pub(super) async fn locks(
     Ok(Output::both(rows, human_lines))
 }
 
+/// Gives the locks whose own TTL is over that of their primary lock, which is the only one that heartbeats extend.
+async fn extend_to_primaries(admin: &AdminClient, locks: &mut [LockInfo], now: u64) {
+    let mut primary_ttls = BTreeMap::new();
+    for lock in locks {
+        if lock.key == lock.primary_lock || ends_ms(lock) > Ts(now).physical_ms() {
+            continue;
+        }
+        let transaction = (lock.lock_version, lock.primary_lock.clone());
+        if !primary_ttls.contains_key(&transaction) {
+            let primary = match admin.versions(lock.primary_lock.clone()).await {
+                Ok(versions) => versions.lock,
+                Err(error) => {
+                    notice!(
+                        "yadkv: transaction {} may be alive although its locks show as expired: {error}",
+                        lock.lock_version
+                    );
+                    None
+                }
+            };
+            let own = primary.filter(|primary| primary.start_ts == lock.lock_version);
+            primary_ttls.insert(transaction.clone(), own.map_or(0, |primary| primary.ttl));
+        }
+        lock.lock_ttl = lock.lock_ttl.max(primary_ttls[&transaction]);
+    }
+}
+
+fn ends_ms(lock: &LockInfo) -> u64 {
+    Ts(lock.lock_version)
+        .physical_ms()
+        .saturating_add(lock.lock_ttl)
+}
+
 fn lock_row(lock: &LockInfo, now: u64, keyspaces: &KeyspaceNames) -> Value {
     let ((keyspace, key), (_, primary)) = (
         keyspaces.split(&lock.key),
         keyspaces.split(&lock.primary_lock),
     );
-    let ends = Ts(lock.lock_version)
-        .physical_ms()
-        .saturating_add(lock.lock_ttl);
     json!({
         "key": show(key),
         "api": if keyspace.is_some() { "v2" } else { "v1" },
@@ -96,7 +127,7 @@ fn lock_row(lock: &LockInfo, now: u64, keyspaces: &KeyspaceNames) -> Value {
         "start_ts": lock.lock_version,
         "began": seconds(lock.lock_version),
         "ttl_ms": lock.lock_ttl,
-        "seconds_left": ends.saturating_sub(Ts(now).physical_ms()) as f64 / 1000.0,
+        "seconds_left": ends_ms(lock).saturating_sub(Ts(now).physical_ms()) as f64 / 1000.0,
         "primary": show(primary),
         "keys": lock.txn_size,
     })

@@ -158,7 +158,7 @@ enum RawCommand {
 }
 
 pub(crate) async fn run(args: RawArgs) -> CliResult {
-    let pd = args.cluster.endpoints().await?;
+    let pd = args.cluster.endpoints()?;
     let client = pd.connect(args.space.api()?).await?;
     let raw = client.raw();
     let reader = |stale| if stale { raw.stale() } else { raw.clone() };

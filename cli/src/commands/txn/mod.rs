@@ -14,9 +14,9 @@ use super::watch::{self, WatchArgs};
 use crate::connection::args::ClusterArgs;
 use crate::connection::wait_notice;
 use crate::error::{CliResult, Context};
-use crate::output::{ignore_broken_pipe, notice};
+use crate::output::{ignore_broken_pipe, notice, print_line};
 use crate::text::{show, unescape};
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use futures::StreamExt;
 use statement::show_key;
@@ -26,7 +26,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
-use yadkv_client::{Options, Pair, TransactionClient, TransactionResult};
+use yadkv_client::{CommitOutcome, Options, Pair, TransactionClient, TransactionResult};
 
 /// The longest wait for background commits and rollbacks. The SDK gives up on each of them after 20
 /// s.
@@ -118,10 +118,16 @@ enum TxnCommand {
     /// Run statements from standard input, one per line: begin, get, put, delete, scan, commit, rollback.
     #[command(after_help = shell::HELP)]
     Shell,
+    /// Decide a commit whose outcome was unknown, and print "committed at TIMESTAMP" or "aborted". An aborted
+    /// transaction can never commit, so it is safe to run it again.
+    Outcome {
+        /// Specify the token from the error of the commit.
+        token: String,
+    },
 }
 
 pub(crate) async fn run(args: TxnArgs) -> CliResult {
-    let pd = args.cluster.endpoints().await?;
+    let pd = args.cluster.endpoints()?;
     let options = Options {
         api: args.space.api()?,
         observer: Some(Arc::new(wait_notice::LockNotice::default())),
@@ -202,6 +208,15 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
         TxnCommand::Import(args) => transfer::import(keys, args).await?,
         TxnCommand::Export(args) => transfer::export(keys, args).await?,
         TxnCommand::Shell => shell::run(client).await?,
+        TxnCommand::Outcome { token } => match client.outcome(&token.parse()?).await? {
+            CommitOutcome::Committed(at) => {
+                print_line(format_args!("committed at {}", at.version()))?
+            }
+            CommitOutcome::Aborted => print_line("aborted")?,
+            CommitOutcome::TooOldToKnow => bail!(
+                "the transaction is too old to know, because GC or a restore has passed it. It can no longer commit, so read the keys that it would have written"
+            ),
+        },
     }
     Ok(())
 }

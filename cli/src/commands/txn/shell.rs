@@ -17,8 +17,8 @@ use yadkv_client::{Transaction, TransactionClient};
 /// The shell refuses a longer line. The largest value that a store can accept fits even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 257 << 20;
 
-pub(super) const HELP: &str = r#"begin                      Start a transaction; without one, each statement commits by itself.
-begin serializable         Start one whose commit also fails if what it has read has changed.
+pub(super) const HELP: &str = r#"begin                      Start a serializable transaction; without one, each statement commits by itself.
+begin snapshot             Start one whose commit succeeds even if what it has only read has changed.
 get KEY                    Print the value of a key.
 put KEY VALUE              Set a key to the rest of the line after one space or tab.
 delete KEY                 Delete a key.

@@ -78,8 +78,8 @@ pub(super) fn parse(line: &[u8]) -> CliResult<Statement> {
 
 fn isolation(text: &str) -> CliResult<Isolation> {
     match text.trim() {
-        "" | "snapshot" => Ok(Isolation::Snapshot),
-        "serializable" => Ok(Isolation::Serializable),
+        "snapshot" => Ok(Isolation::Snapshot),
+        "" | "serializable" => Ok(Isolation::Serializable),
         other => refuse(format!(
             "{other:?} is not an isolation level: write begin, begin snapshot or begin serializable"
         )),
@@ -283,7 +283,7 @@ mod tests {
         }
         assert_eq!(parse(b" \t\r\n").unwrap(), Statement::Blank);
         for (line, isolation) in [
-            ("begin\n", Isolation::Snapshot),
+            ("begin\n", Isolation::Serializable),
             ("begin snapshot", Isolation::Snapshot),
             (" begin\tserializable \r\n", Isolation::Serializable),
         ] {

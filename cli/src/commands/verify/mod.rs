@@ -24,9 +24,6 @@ use yadkv_verify::bank::Bank;
 use yadkv_verify::rota::Rota;
 use yadkv_verify::{PARTITIONS, prefix};
 
-/// The deadline of a call. It covers an election, so that only a longer outage shows as failed calls.
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-
 #[derive(Args, Debug)]
 #[command(
     after_help = "Kill servers or cut the network while it runs. Failed calls are allowed, and wrong results are not."
@@ -50,7 +47,7 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) async fn run(args: VerifyArgs) -> CliResult {
-    let client = connect(&args.cluster.endpoints().await?, &args.keyspace).await?;
+    let client = connect(&args.cluster.checked_endpoints().await?, &args.keyspace).await?;
     if let Err(error) = partition(&client).await {
         notice!("yadkv: the keys may be in fewer regions than planned: {error}");
     }
@@ -108,8 +105,6 @@ async fn connect(pd: &Endpoints, keyspace: &str) -> CliResult<Client> {
         api: Api::V2 {
             keyspace: keyspace.to_owned(),
         },
-        timeout: CALL_TIMEOUT,
-        repeat_lost_writes: false,
         ..Options::default()
     };
     let first = match pd.connect_with(options.clone()).await {
@@ -165,7 +160,7 @@ async fn clean_up(client: &Client, bank: &Bank, rota: Option<&Rota>, run: u64) -
     }
     client
         .transactions()
-        .wait_for_background(CALL_TIMEOUT)
+        .wait_for_background(Options::default().timeout)
         .await
         .context("accounts")
 }

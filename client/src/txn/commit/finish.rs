@@ -65,7 +65,7 @@ impl Committer {
         Ok(())
     }
 
-    pub(super) fn rollback_request(&self, context: Box<Context>, keys: Vec<Bytes>) -> StoreRequest {
+    fn rollback_request(&self, context: Box<Context>, keys: Vec<Bytes>) -> StoreRequest {
         BatchRollbackRequest {
             context: Some(context),
             start_version: self.start,

@@ -3,9 +3,8 @@
 //! The request asks for 1PC alone. If the keys span regions, or the store declines, the transaction continues with 2PC.
 
 use super::prewrite::Locking;
-use super::{COMMIT, Committed, Committer, OnePhase, after_lost_prewrites};
+use super::{Committed, Committer, OnePhase};
 use crate::error::Error;
-use crate::routing::retry::Effect;
 use crate::routing::shard::ShardLimits;
 use crate::txn::{TransactionError, TransactionResult};
 use yadkv_proto::kvrpcpb::Mutation;
@@ -24,7 +23,7 @@ impl Committer {
     ) -> TransactionResult<Committed> {
         let min_commit_ts = self.min_commit_ts(has_read).await?;
         let locking = Locking::OnePhase { min_commit_ts };
-        let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
+        let mut budget = self.commit_budget();
         let attempt = self
             .try_one_phase(&mut budget, &mutations, locking, LIMITS)
             .await;
@@ -35,17 +34,17 @@ impl Committer {
             // outdated epoch and never will.
             Ok(OnePhase::DoesNotFit) => self.commit_two_phase(mutations).await,
             // The operator has lowered `region.entry_size`. An earlier attempt may have been sent before that.
-            Err(TransactionError::Client(Error::TooLarge { reason, .. })) => {
-                if budget.may_have_executed() {
-                    return Err(TransactionError::Undetermined { last: reason });
-                }
+            Err(TransactionError::Client(Error::TooLarge { .. }))
+                if !budget.may_have_executed() =>
+            {
                 self.commit_two_phase(mutations).await
             }
             Err(error) => Err(error),
         };
         match ended {
             Ok(commit) => Ok(Committed::TwoPhase(commit)),
-            Err(error) => Err(after_lost_prewrites(&budget, error)),
+            Err(error @ TransactionError::Undetermined { .. }) => Err(error),
+            Err(error) => self.settle_prewrites(&budget, error).await,
         }
     }
 }

@@ -9,10 +9,7 @@
 //! Heartbeats extend the primary lock's TTL until the outcome is decided. A background task then
 //! commits or rolls back the remaining locks.
 //!
-//! If the response to a request that can commit the transaction is lost, the result is
-//! [`TransactionError::Undetermined`] and nothing is rolled back. A write conflict is final even if
-//! an earlier attempt is still in flight, because that attempt will encounter the same conflict. Only a
-//! [blind write](blind) needs more care.
+//! If a request that can commit the transaction gets no response, the client [settles](settle) the outcome.
 //!
 //! [`super::lock_wait`] says how long a commit waits for other transactions.
 //!
@@ -36,12 +33,14 @@ mod finish;
 mod large;
 mod prewrite;
 mod reached;
+mod settle;
 mod validated;
 
-use super::change::Change;
-use super::transaction::{Inner, Locks, Origin, Transaction, ended};
-use super::{Shared, TransactionError, TransactionResult, without_effect};
-use crate::error::Error;
+use super::change::{Change, Check, Write};
+use super::locks::Locks;
+use super::read_set::ReadSet;
+use super::transaction::{Inner, Origin, Transaction, ended};
+use super::{Isolation, Shared, TransactionError, TransactionResult, without_effect};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
@@ -90,6 +89,7 @@ struct Committer {
     is_blind: bool,
     /// True if a live lock ends the commit, because the next attempt will queue for the key.
     yields: bool,
+    lock_deadline: Option<Moment>,
 }
 
 impl Transaction {
@@ -109,7 +109,7 @@ impl Transaction {
     /// # }
     /// ```
     pub async fn commit(self) -> TransactionResult<Timestamp> {
-        let inner = &*self.0;
+        let inner = &*self.inner;
         let mut changes = {
             let mut writes = inner.writes.lock();
             if writes.has_ended() {
@@ -118,22 +118,43 @@ impl Transaction {
             writes.end()
         };
         let mut locks = inner.locks.lock().clone();
-        if let Some(key) = locks.find_duplicate(&changes) {
+        // The writes have ended, so a read that is recorded later cannot have influenced them.
+        let reads = std::mem::take(&mut *inner.reads.lock());
+        // A read that has run beside the lock request was not known when the lock was granted.
+        let is_stale = |key: &&Bytes| inner.is_outdated(&locks, key) && reads.has_read(key);
+        let user_key = |key: &Bytes| inner.shared.user_key(key.clone());
+        let failure = match (
+            locks.values.keys().find(is_stale),
+            locks.find_failed_check(&changes),
+        ) {
+            (Some(key), _) => Some(TransactionError::Conflict { key: user_key(key) }),
+            (None, Some((key, Check::Absent))) => {
+                Some(TransactionError::AlreadyExists { key: user_key(key) })
+            }
+            (None, Some((key, Check::Exists))) => {
+                Some(TransactionError::NotFound { key: user_key(key) })
+            }
+            (None, None) => None,
+        };
+        if let Some(error) = failure {
             inner.release_locks();
-            let key = inner.shared.user_key(key.clone());
-            return Err(TransactionError::AlreadyExists { key });
+            return Err(error);
         }
         let unused = locks.take_unused(&changes);
         // A key that was only locked is prewritten too. That checks that its lock has lasted, and
         // lets the commit remove it.
         for key in locks.keys.keys() {
-            changes.entry(key.clone()).or_insert(Change::Lock);
+            changes.entry(key.clone()).or_insert(Change::LOCK);
         }
         let committed = if changes.is_empty() {
             // A transaction that only reads is serializable at its snapshot.
             self.start().await
         } else {
-            inner.commit(changes, locks).await
+            let reads = match inner.mode.isolation {
+                Isolation::Serializable => reads.finish(),
+                Isolation::Snapshot => ReadSet::default(),
+            };
+            inner.commit(changes, locks, reads).await
         };
         // These locks have kept writers away from keys that the commit has validated.
         inner.release(unused);
@@ -149,6 +170,7 @@ impl Inner {
         &self,
         changes: BTreeMap<Bytes, Change>,
         locks: Locks,
+        mut reads: ReadSet,
     ) -> TransactionResult<Timestamp> {
         let shared = &self.shared;
         let reached = ReachedKeys::new(changes.keys().cloned().collect());
@@ -181,20 +203,20 @@ impl Inner {
             reached: Arc::new(reached),
             is_blind,
             yields: self.yields,
+            lock_deadline: self.mode.lock_deadline,
         };
-        // The writes have ended, so a read that is recorded later cannot have influenced them.
-        let mut reads = self.reads.take();
-        let snapshot = self.snapshot.get();
-        if let Some(snapshot) = snapshot {
-            committer.forget_checked_reads(&mut reads, &mutations, snapshot);
+        // The prewrite checks these keys for commits above the snapshot, and keeps them locked.
+        for mutation in &mutations {
+            reads.keys.remove(&mutation.key);
         }
+        let snapshot = self.snapshot.get();
         let protocol = async {
             match snapshot {
                 Some(snapshot) if !reads.is_empty() => {
                     let commit = committer.commit_validated(mutations, snapshot, &reads);
                     commit.await.map(Committed::TwoPhase)
                 }
-                _ if self.allows_large_one_phase && !is_small(&mutations) => {
+                _ if self.mode.allows_large_one_phase && !is_small(&mutations) => {
                     committer.commit_large(mutations, has_read).await
                 }
                 _ => committer.run(mutations, has_read).await,
@@ -222,23 +244,25 @@ impl Inner {
     }
 }
 
+/// A key that is only checked is locked like any other. `CheckNotExists` leaves no lock, so a resolver could commit an
+/// async commit whose check has failed.
 fn mutation(key: Bytes, change: Change) -> Mutation {
-    let op = match change {
-        Change::Put(_) => Op::Put,
-        Change::Insert(_) => Op::Insert,
-        Change::Delete | Change::DeleteExisting => Op::Del,
-        Change::Lock => Op::Lock,
+    let assertion = match change.check {
+        Some(Check::Exists) => Assertion::Exist,
+        Some(Check::Absent) if change.write == Write::Delete => Assertion::NotExist,
+        Some(Check::Absent) | None => Assertion::None,
     };
-    let assertion = if change == Change::DeleteExisting {
-        Assertion::Exist
-    } else {
-        Assertion::None
+    let (op, value) = match change.write {
+        Write::Put(value) if change.check == Some(Check::Absent) => (Op::Insert, value),
+        Write::Put(value) => (Op::Put, value),
+        Write::Delete => (Op::Del, Bytes::new()),
+        Write::Lock => (Op::Lock, Bytes::new()),
     };
     Mutation {
         op: op as i32,
         assertion: assertion as i32,
         key,
-        value: change.value().cloned().unwrap_or_default(),
+        value,
     }
 }
 
@@ -265,23 +289,17 @@ fn is_small(mutations: &[Mutation]) -> bool {
     mutations.len() <= KEYS_MAX && keys_bytes <= KEYS_BYTES_MAX
 }
 
-/// Returns the error to report, given the prewrites that were able to commit the transaction.
-fn after_lost_prewrites(prewrites: &RetryBudget, error: TransactionError) -> TransactionError {
-    if !prewrites.may_have_executed() {
-        return error;
-    }
-    match error {
-        // A prewrite whose response was lost may still commit the transaction.
-        TransactionError::Client(Error::Unavailable { last, .. }) => {
-            TransactionError::Undetermined { last }
-        }
-        // An earlier prewrite may have committed, and GC may have removed the evidence.
-        TransactionError::TooOld { reason } => TransactionError::Undetermined { last: reason },
-        error => error,
-    }
-}
-
 impl Committer {
+    fn budget(&self, call: &'static str) -> RetryBudget {
+        let budget = self.shared.router.budget(call, Effect::Checked);
+        budget.with_lock_deadline(self.lock_deadline)
+    }
+
+    /// Returns the budget of the requests that can commit the transaction.
+    fn commit_budget(&self) -> RetryBudget {
+        self.budget(COMMIT).with_settling_time()
+    }
+
     /// Returns the lower bound for a commit timestamp that does not come from PD.
     async fn min_commit_ts(&self, has_read: bool) -> TransactionResult<u64> {
         // The bound must be above every commit that has returned before. Without a read, the start timestamp is that
@@ -307,7 +325,7 @@ impl Committer {
             min_commit_ts,
             secondaries,
         };
-        let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
+        let mut budget = self.commit_budget();
         let locking = Locking::AsyncCommit(&async_commit);
         let ended = match self
             .try_one_phase(&mut budget, &mutations, locking, ShardLimits::USUAL)
@@ -321,17 +339,11 @@ impl Committer {
             Ok(OnePhase::Prewritten) => Ok(None),
             Err(error) => Err(error),
         };
-        let ended = match ended {
+        match ended {
             Ok(Some(ended)) => Ok(ended),
             // All keys are locked, but a store has fallen back to 2PC, so nothing is committed yet.
             Ok(None) => self.commit_primary().await.map(Committed::TwoPhase),
-            Err(error) => Err(after_lost_prewrites(&budget, error)),
-        };
-        match ended {
-            Err(error) if self.is_blind && budget.may_have_executed() => {
-                Err(self.settle_blind(error).await)
-            }
-            ended => ended,
+            Err(error) => self.settle_prewrites(&budget, error).await,
         }
     }
 
@@ -344,7 +356,7 @@ impl Committer {
         limits: ShardLimits,
     ) -> TransactionResult<OnePhase> {
         let router = &self.shared.router;
-        let mut others = router.budget(PREWRITE, Effect::Checked);
+        let mut others = self.budget(PREWRITE).within(budget);
         loop {
             let make = |context, mutations| {
                 PrewriteRequest {
@@ -407,7 +419,7 @@ impl Committer {
     }
 
     async fn prewrite_primary_first(&self, mut mutations: Vec<Mutation>) -> TransactionResult<()> {
-        let mut budget = self.shared.router.budget(PREWRITE, Effect::Checked);
+        let mut budget = self.budget(PREWRITE);
         // The primary goes first, because a lock resolver that finds an expired secondary lock and
         // no primary lock rolls the transaction back.
         let secondaries = mutations.split_off(1);
@@ -421,7 +433,7 @@ impl Committer {
 
     /// Commits the primary key, which is the commit point of 2PC.
     async fn commit_primary(&self) -> TransactionResult<Timestamp> {
-        let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
+        let mut budget = self.commit_budget();
         loop {
             // All keys are locked before PD issues this timestamp, so a reader above it meets
             // either a lock or the committed version.
@@ -450,10 +462,8 @@ impl Committer {
             .shared
             .point(budget, &self.primary, |context| request(context).into());
         let response: CommitResponse = match sent.await {
-            Err(Error::OutcomeUnknown { last, .. }) => {
-                return Err(TransactionError::Undetermined { last });
-            }
-            sent => sent?,
+            Ok(response) => response,
+            Err(error) => return self.settle(budget, error.into()).await.map(Some),
         };
         match response.error {
             // A prewrite whose response was lost may have committed at another timestamp.
@@ -464,12 +474,8 @@ impl Committer {
             Some(error) if error.commit_ts_expired.is_some() => Ok(None),
             Some(error) => {
                 let user_key = |key| self.shared.user_key(key);
-                Err(TransactionError::of(
-                    COMMIT,
-                    *error,
-                    &self.primary,
-                    user_key,
-                ))
+                let error = TransactionError::of(COMMIT, *error, &self.primary, user_key);
+                self.settle(budget, error).await.map(Some)
             }
         }
     }
@@ -485,7 +491,14 @@ impl Committer {
             loop {
                 self.shared.router.runtime.sleep(HEARTBEAT_INTERVAL).await;
                 let ttl_ms = ttl_ms(&self.shared, self.began);
-                heartbeat(&self.shared, &self.primary, self.start, ttl_ms).await;
+                heartbeat(
+                    &self.shared,
+                    &self.primary,
+                    self.start,
+                    ttl_ms,
+                    Pushes::Unchanged,
+                )
+                .await;
             }
         };
         match select(pin!(work), pin!(heartbeats)).await {
@@ -501,13 +514,27 @@ pub(super) fn ttl_ms(shared: &Shared, began: Moment) -> u64 {
     (open + LOCK_TTL).as_millis() as u64
 }
 
+/// What a heartbeat does about readers that push the commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pushes {
+    Unchanged,
+    Stopped,
+}
+
 /// Extends the TTL of the primary lock.
-pub(super) async fn heartbeat(shared: &Shared, primary: &Bytes, start: u64, ttl_ms: u64) {
+pub(super) async fn heartbeat(
+    shared: &Shared,
+    primary: &Bytes,
+    start: u64,
+    ttl_ms: u64,
+    pushes: Pushes,
+) {
     let request = |context| TxnHeartBeatRequest {
         context: Some(context),
         primary_lock: primary.clone(),
         start_version: start,
         advise_lock_ttl: ttl_ms,
+        stops_pushes: pushes == Pushes::Stopped,
         ..Default::default()
     };
     let router = &shared.router;

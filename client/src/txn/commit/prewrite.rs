@@ -3,7 +3,7 @@
 use super::{Committer, PREWRITE, blind, ttl_ms};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
-use crate::routing::retry::{Effect, RetryBudget};
+use crate::routing::retry::RetryBudget;
 use crate::txn::lock_resolver::{Resolution, SMALL_TXN_KEYS, has_expired};
 use crate::txn::lock_wait::LockWaiter;
 use crate::txn::{TransactionError, TransactionResult, without_effect};
@@ -47,7 +47,7 @@ impl Committer {
         locking: Locking<'_>,
     ) -> TransactionResult<Vec<u64>> {
         let router = &self.shared.router;
-        let mut others = router.budget(PREWRITE, Effect::Checked);
+        let mut others = self.budget(PREWRITE).within(budget);
         let mut times = Vec::new();
         while !mutations.is_empty() {
             let make =
@@ -108,7 +108,7 @@ impl Committer {
     /// Resolves or waits for the locks that blocked a prewrite, and returns any other key error.
     pub(super) async fn handle_key_errors(
         &self,
-        prewrites: &RetryBudget,
+        prewrites: &mut RetryBudget,
         budget: &mut RetryBudget,
         errors: Vec<KeyError>,
         is_one_phase: bool,
@@ -140,6 +140,7 @@ impl Committer {
                 .resolve_or_wait(budget, lock, 0)
                 .await
                 .map_err(without_effect)?;
+            prewrites.adopt_cause(budget);
             if resolution == Resolution::Alive
                 && may_give_up
                 && budget.elapsed() >= self.wait_limit(lock, is_one_phase)

@@ -1,9 +1,8 @@
 //! The commit of a serializable transaction whose reads need [validation](crate::txn::validation).
 
 use super::prewrite::Locking;
-use super::{COMMIT, Committer, PREWRITE, is_small};
+use super::{Committer, PREWRITE, Pushes, heartbeat, is_small, ttl_ms};
 use crate::planted::{self, Planted};
-use crate::routing::retry::Effect;
 use crate::tso::Timestamp;
 use crate::txn::read_set::ReadSet;
 use crate::txn::snapshot::Snapshot;
@@ -12,7 +11,8 @@ use crate::txn::{TransactionError, TransactionResult};
 use yadkv_proto::extensionpb;
 use yadkv_proto::kvrpcpb::Mutation;
 
-/// The number of commit timestamps that a serializable transaction tries while readers push it. It then reports a conflict.
+/// The number of commit timestamps that a serializable transaction tries on a store that cannot stop the pushes of
+/// readers. It then reports a conflict.
 const VALIDATIONS_MAX: usize = 16;
 
 impl Committer {
@@ -29,7 +29,7 @@ impl Committer {
         if is_small(&mutations) {
             // Readers wait for these locks, as for those of an async commit. If they could push, those of a
             // hot key would do so during every validation.
-            let mut budget = self.shared.router.budget(PREWRITE, Effect::Checked);
+            let mut budget = self.budget(PREWRITE);
             self.prewrite(&mut budget, mutations, Locking::Unpushable)
                 .await?;
         } else {
@@ -54,30 +54,22 @@ impl Committer {
             if round == 0 || !planted::is(Planted::PushedWithoutValidation) {
                 validation.check(reads).await?;
             }
-            let mut budget = self.shared.router.budget(COMMIT, Effect::Checked);
+            let mut budget = self.commit_budget();
             if let Some(commit) = self.commit_primary_at(&mut budget, commit).await? {
                 return Ok(commit);
             }
+            // The readers of a hot key would push the commit during every validation, so they wait for the next one.
+            let ttl_ms = ttl_ms(&self.shared, self.began);
+            heartbeat(
+                &self.shared,
+                &self.primary,
+                self.start,
+                ttl_ms,
+                Pushes::Stopped,
+            )
+            .await;
         }
         let key = self.shared.user_key(self.primary.clone());
         Err(TransactionError::Conflict { key })
-    }
-
-    /// Removes the keys from `reads` that the prewrite checks for commits above the snapshot, and keeps locked.
-    pub(super) fn forget_checked_reads(
-        &self,
-        reads: &mut ReadSet,
-        mutations: &[Mutation],
-        snapshot: &Snapshot,
-    ) {
-        for mutation in mutations {
-            // A pessimistic lock is granted in spite of a newer commit, and its prewrite checks only the lock.
-            let held_since = self.held.get(&mutation.key);
-            let has_newer_commit =
-                held_since.is_some_and(|since| *since > snapshot.timestamp().version());
-            if !has_newer_commit || planted::is(Planted::LateLockValidates) {
-                reads.keys.remove(&mutation.key);
-            }
-        }
     }
 }

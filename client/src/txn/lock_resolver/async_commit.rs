@@ -61,7 +61,7 @@ impl Shared {
         );
         // The check rolls back a key that is not locked yet, which would abort a live transaction.
         let status = if is_expired {
-            self.check_secondaries(primary).await?
+            self.check_secondaries(budget, primary).await?
         } else if !budget.has_waited() {
             // A live client usually finishes within the first backoff.
             AsyncStatus::Open
@@ -168,9 +168,13 @@ impl Shared {
     }
 
     /// Decides by `CheckSecondaryLocks`, after which a key that is not locked can never be.
-    async fn check_secondaries(&self, primary: &LockInfo) -> Result<AsyncStatus> {
+    async fn check_secondaries(
+        &self,
+        whole: &RetryBudget,
+        primary: &LockInfo,
+    ) -> Result<AsyncStatus> {
         let all = primary.secondaries.clone();
-        let error = match self.check_keys(primary, all).await {
+        let error = match self.check_keys(whole, primary, all).await {
             Err(error @ Error::Refused { .. }) => error,
             result => return result,
         };
@@ -182,7 +186,12 @@ impl Shared {
         Ok(AsyncStatus::Ended(0))
     }
 
-    async fn check_keys(&self, primary: &LockInfo, keys: Vec<Bytes>) -> Result<AsyncStatus> {
+    async fn check_keys(
+        &self,
+        whole: &RetryBudget,
+        primary: &LockInfo,
+        keys: Vec<Bytes>,
+    ) -> Result<AsyncStatus> {
         let make = |context, keys| {
             CheckSecondaryLocksRequest {
                 context: Some(context),
@@ -191,7 +200,7 @@ impl Shared {
             }
             .into()
         };
-        let mut budget = self.router.budget(CALL, Effect::Checked);
+        let mut budget = self.router.budget(CALL, Effect::Checked).within(whole);
         let sent = self
             .router
             .send_all(&mut budget, keys, make, &|_, _| {})

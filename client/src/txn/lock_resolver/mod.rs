@@ -21,6 +21,7 @@
 //! | nothing, beyond that TTL | `a` gets a rollback record, which stops a late prewrite. Then `z` is rolled back. |
 
 mod async_commit;
+mod decide;
 mod status_cache;
 
 pub(super) use status_cache::StatusCache;
@@ -28,7 +29,7 @@ pub(super) use status_cache::StatusCache;
 use super::Shared;
 use crate::error::{LOCKED, Result, quote};
 use crate::planted::{self, Planted};
-use crate::routing::retry::{Backoff, Retry, RetryBudget};
+use crate::routing::retry::RetryBudget;
 use async_commit::AsyncStatus;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -343,10 +344,7 @@ impl Shared {
                     lock.lock_version,
                     quote(&self.user_key(lock.primary_lock.clone()))
                 );
-                budget.report_lock(&text);
-                budget
-                    .backoff(Retry::not_executed(Backoff::Exponential, text))
-                    .await?;
+                budget.wait_for_lock(text).await?;
             }
             Ok(resolution)
         })

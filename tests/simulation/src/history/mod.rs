@@ -21,6 +21,8 @@ pub struct History {
     pub operations: Vec<Operation>,
     /// The number of operations that certainly had no effect.
     pub failed: u64,
+    /// The attempts of raw writes that had an unknown outcome.
+    pub copies: usize,
     /// The number of timestamps issued.
     pub timestamps: u64,
     /// Set to stop the workloads.

@@ -11,12 +11,15 @@
 
 pub mod caches;
 pub mod convergence;
+pub mod copies;
 pub mod hibernation;
 pub mod hot_key_races;
 pub mod hot_keys;
 pub mod late_commit;
+pub mod outcomes;
 pub mod races;
 pub mod serializable;
+pub mod transaction_model;
 pub mod watches;
 
 use crate::check::cycles::Forbidden;
@@ -193,7 +196,7 @@ impl FinishedRun {
             rolled_back: scheduler.rolled_back.len(),
             compared: scheduler.compared,
             pd_snapshots: scheduler.pd_snapshots,
-            copies: history.operations.iter().map(|one| one.copies.len()).sum(),
+            copies: history.copies,
             transactions: history.bank.committed(),
             watched: world
                 .invariants

@@ -176,9 +176,9 @@ pub fn pushed_writer_commits(seed: u64) -> Result<(), String> {
     })
 }
 
-/// A new reader meets a small transaction's lock before each of its commit requests, which must not starve
-/// it. With an even seed, the lock was pessimistic at first.
-pub fn readers_before_every_commit(seed: u64) -> Result<(), String> {
+/// A new reader meets a transaction's lock before each of its commit requests, which must not starve it. With an even
+/// seed, the lock was pessimistic at first.
+pub fn readers_before_every_commit(seed: u64, is_large: bool) -> Result<(), String> {
     races::run(seed, |task| async move {
         let readers = task.intercepted(StoreCall::send).await;
         let hooked = task.clone();
@@ -205,6 +205,9 @@ pub fn readers_before_every_commit(seed: u64) -> Result<(), String> {
             transaction.lock_for_update(["b"]).await?;
         }
         transaction.put("b", "depends on q")?;
+        if is_large {
+            make_large(&transaction, 0)?;
+        }
         transaction.commit().await?;
         Ok(())
     })

@@ -13,7 +13,8 @@ use futures::{StreamExt, TryStreamExt};
 use std::pin::pin;
 use std::time::Duration;
 use yadkv_client::{
-    Error, Timestamp, Transaction, TransactionClient, TransactionError, TransactionResult,
+    CommitOutcome, Error, Timestamp, Transaction, TransactionClient, TransactionError,
+    TransactionResult,
 };
 
 /// Encodes a balance together with its writer and write count.
@@ -84,7 +85,7 @@ impl ClientTask {
             let transaction = client.begin().await.expect("begin sends no request");
             if let Ok(start) = transaction.start().await {
                 let number = self.note(start, acknowledged_ts);
-                let end = self.execute(number, transaction).await;
+                let end = self.execute(&client, number, transaction).await;
                 let mut history = self.history.lock();
                 if let TxnOutcome::Committed(commit) = end {
                     history.bank.acknowledged_ts = history.bank.acknowledged_ts.max(commit);
@@ -140,7 +141,12 @@ impl ClientTask {
         history.bank.transactions.len() - 1
     }
 
-    async fn execute(&mut self, number: usize, transaction: Transaction) -> TxnOutcome {
+    async fn execute(
+        &mut self,
+        client: &TransactionClient,
+        number: usize,
+        transaction: Transaction,
+    ) -> TxnOutcome {
         let prepared = match self.random.below(100) {
             0..=29 => self.read_accounts(number, &transaction).await,
             _ => self.transfer(number, &transaction).await,
@@ -148,11 +154,12 @@ impl ClientTask {
         if let Err(error) = prepared {
             return self.ended(&error);
         }
-        self.commit_or_crash(transaction, 120).await
+        self.commit_or_crash(client, transaction, 120).await
     }
 
     pub(super) async fn commit_or_crash(
         &mut self,
+        client: &TransactionClient,
         transaction: Transaction,
         crash_permille: u64,
     ) -> TxnOutcome {
@@ -170,6 +177,15 @@ impl ClientTask {
         };
         match done {
             Ok(commit) => TxnOutcome::Committed(commit.version()),
+            Err(TransactionError::Undetermined { token, .. }) => match client.outcome(&token).await
+            {
+                Ok(CommitOutcome::Committed(commit)) => TxnOutcome::Committed(commit.version()),
+                Ok(CommitOutcome::Aborted) => TxnOutcome::Aborted,
+                Ok(CommitOutcome::TooOldToKnow) | Err(Error::Unavailable { .. }) => {
+                    TxnOutcome::Unknown
+                }
+                Err(error) => self.ended(&error.into()),
+            },
             Err(error) => self.ended(&error),
         }
     }

@@ -1,15 +1,15 @@
 //! Clients whose store calls pass through a hook, which can delay, drop or repeat a chosen request, or
 //! rewrite its response. Scripts use them for races that random faults rarely produce.
 
-use super::{ClientTask, TIMEOUT};
+use super::ClientTask;
 use crate::sdk_runtime::SimulatedRuntime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_client::TransactionClient;
 use yadkv_client::runtime::{CallError, Runtime};
 use yadkv_client::wrapper::Wrapper;
+use yadkv_client::{Client, Options, TransactionClient};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 
 pub(crate) type Answer = Result<StoreResponse, CallError>;
@@ -85,7 +85,8 @@ impl ClientTask {
     where
         F: Future<Output = Answer> + Send + 'static,
     {
-        self.intercepted_with_timeout(hook, TIMEOUT).await
+        self.intercepted_with_timeout(hook, self.options().timeout)
+            .await
     }
 
     pub(crate) async fn intercepted_with_timeout<F>(
@@ -96,13 +97,29 @@ impl ClientTask {
     where
         F: Future<Output = Answer> + Send + 'static,
     {
+        self.intercepted_client(hook, timeout).await.transactions()
+    }
+
+    pub(crate) async fn intercepted_client<F>(
+        &self,
+        hook: impl Fn(StoreCall) -> F + Send + Sync + 'static,
+        timeout: Duration,
+    ) -> Client
+    where
+        F: Future<Output = Answer> + Send + 'static,
+    {
         let hook: Hook = Arc::new(move |call| hook(call).boxed());
         let runtime = || Intercepted {
             runtime: Arc::new(self.runtime()),
             hook: hook.clone(),
         };
-        self.connect_with_timeout(runtime, timeout)
-            .await
-            .transactions()
+        self.connect_with(
+            runtime,
+            Options {
+                timeout,
+                ..self.options()
+            },
+        )
+        .await
     }
 }

@@ -1,8 +1,8 @@
 //! The workloads of simulated clients. Each runs as a method of [`ClientTask`], through the real SDK or
 //! with handcrafted RPCs.
 //!
-//! Clients differ by their number in API version, attempt timeout, and whether they resend lost
-//! writes.
+//! Clients differ by their number in API version. They have the default options, except that the first two give up
+//! sooner.
 
 pub mod bank;
 pub mod caches;
@@ -41,8 +41,8 @@ use yadkv_client::{Api, Client, Options};
 /// The keys of each key space. There are few, so that clients contend.
 pub const KEYS: [&str; 6] = ["b", "q", "a", "h", "i", "p"];
 
-/// The timeout of a client's calls.
-const TIMEOUT: Duration = Duration::from_secs(6);
+/// The clients below this number have short timeouts.
+const HASTY_CLIENTS: usize = 2;
 
 /// One concurrent task of a simulated client.
 #[derive(Clone)]
@@ -55,8 +55,6 @@ pub struct ClientTask {
     pub v2: bool,
     /// True if the task only reads, so that only a failed read can redirect it to another store.
     pub reads_only: bool,
-    /// True if the client resends a put or delete that got no response.
-    pub repeats: bool,
     pub random: Random,
 }
 
@@ -74,23 +72,23 @@ impl ClientTask {
     }
 
     pub(crate) async fn connect<R: Runtime>(&self, runtime: impl Fn() -> R) -> Client {
-        self.connect_with_timeout(runtime, TIMEOUT).await
+        self.connect_with(runtime, self.options()).await
     }
 
-    async fn connect_with_timeout<R: Runtime>(
-        &self,
-        runtime: impl Fn() -> R,
-        timeout: Duration,
-    ) -> Client {
-        let options = Options {
-            api: if self.v2 { Api::default() } else { Api::V1 },
-            timeout,
-            // Some clients wait for a slow response, while others have already moved on to the next
-            // leader.
-            attempt_timeout: Duration::from_millis(if self.client < 2 { 500 } else { 3000 }),
-            repeat_lost_writes: self.repeats,
-            ..Options::default()
-        };
+    fn options(&self) -> Options {
+        let mut options = Options::default();
+        if !self.v2 {
+            options.api = Api::V1;
+        }
+        // Some clients wait for a slow response, while others have already moved on to the next leader.
+        if self.client < HASTY_CLIENTS {
+            options.timeout = Duration::from_secs(6);
+            options.attempt_timeout = Duration::from_millis(500);
+        }
+        options
+    }
+
+    async fn connect_with<R: Runtime>(&self, runtime: impl Fn() -> R, options: Options) -> Client {
         loop {
             let endpoints = (0..PD_MEMBERS).map(|number| Machine::Pd(number).address());
             let connected =

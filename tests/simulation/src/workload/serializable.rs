@@ -43,7 +43,10 @@ impl ClientTask {
             if let Ok(start) = transaction.start().await {
                 let number = self.note(start, 0);
                 let end = match self.read_and_write(number, &transaction, isolation).await {
-                    Ok(()) => self.commit_or_crash(transaction, CRASH_PERMILLE).await,
+                    Ok(()) => {
+                        self.commit_or_crash(&client, transaction, CRASH_PERMILLE)
+                            .await
+                    }
                     Err(TransactionError::Deadlock { .. }) => TxnOutcome::Aborted,
                     Err(error) => self.ended(&error),
                 };
@@ -68,9 +71,8 @@ impl ClientTask {
             let position = self.random.below(reads.len() as u64) as usize;
             let (mut account, mut found) = reads[position];
             match self.random.below(8) {
-                // This lock comes after the reads, and may be granted on a newer version. Snapshot isolation
-                // does not promise to notice that.
-                0 | 1 if is_serializable => {
+                // This lock comes after the reads, and must conflict if it is granted on a newer version.
+                0 | 1 => {
                     let (locked, _) = self.random.pick(&reads);
                     transaction.lock_for_update([KEYS[locked]]).await?;
                 }

@@ -7,8 +7,8 @@
 //! each spanning the whole call. A key that a scan does not return counts as absent, up to where
 //! the limit ended the scan.
 //!
-//! A client that resends lost writes may have several copies in flight, and [`WriteAttempts`] records
-//! those that may take effect. The network itself never duplicates a request, because an HTTP/2
+//! A client may have several copies of a write in flight, and the checker allows one effect for all of them.
+//! [`WriteAttempts`] follows them. The network itself never duplicates a request, because an HTTP/2
 //! stream over TCP delivers it once or breaks.
 
 use super::{ClientTask, KEYS};
@@ -171,17 +171,16 @@ impl Session {
                 started: scheduler.now,
                 ended: u64::MAX,
                 outcome: Outcome::Unknown,
-                copies: Vec::new(),
             });
         }
-        self.copies.open.lock().clone_from(&numbers);
+        *self.copies.open.lock() = numbers.iter().map(|number| (*number, false)).collect();
         numbers
     }
 
     fn end(&self, numbers: &[usize], outcomes: Result<Vec<Outcome>, Error>) {
         let mut scheduler = self.work.scheduler.lock();
         let mut history = self.work.history.lock();
-        self.copies.open.lock().clear();
+        let has_lost_copy = std::mem::take(&mut *self.copies.open.lock());
         for (position, number) in numbers.iter().enumerate() {
             let operation = &mut history.operations[*number];
             crate::note!(
@@ -202,7 +201,7 @@ impl Session {
                 }
                 Err(Error::OutcomeUnknown { .. }) => {}
                 Err(error @ Error::Unavailable { .. }) => {
-                    if !operation.copies.is_empty() || operation.outcome == Outcome::Done {
+                    if has_lost_copy[number] || operation.outcome == Outcome::Done {
                         let violation =
                             format!("{error}, but a copy of the write may have taken effect");
                         scheduler.violated(violation);

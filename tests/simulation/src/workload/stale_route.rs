@@ -49,7 +49,6 @@ pub async fn act(
             started: scheduler.now,
             ended: u64::MAX,
             outcome: Outcome::Unknown,
-            copies: Vec::new(),
         });
         history.operations.len() - 1
     };

@@ -12,7 +12,8 @@ use yadkv_client::Isolation::Serializable;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::serializable::{self, Workload};
 use yadkv_simulation::run::{
-    caches, hot_key_races, hot_keys, late_commit, races, run_untraced, watches,
+    caches, hot_key_races, hot_keys, late_commit, outcomes, races, run_untraced, transaction_model,
+    watches,
 };
 use yadkv_simulation::{backup, etcd, recovery, seed, tenants};
 
@@ -37,6 +38,8 @@ pub(crate) const CACHES: Seeds = Seeds {
 };
 pub(crate) const LATE_COMMIT: Seeds = Seeds::of(Scenario::LateCommit);
 pub(crate) const RELOCK: Seeds = Seeds::of(Scenario::Relock);
+pub(crate) const UNDETERMINED: Seeds = Seeds::of(Scenario::Undetermined);
+pub(crate) const MODEL: Seeds = Seeds::of(Scenario::Model);
 pub(crate) const SKEWED_WRITES: Seeds = Seeds::of(Scenario::SkewedWrites);
 pub(crate) const ROTA: Seeds = Seeds::of(Scenario::Rota);
 pub(crate) const PUSHED_AFTER_VALIDATION: Seeds = Seeds::of(Scenario::PushedAfterValidation);
@@ -66,6 +69,8 @@ enum Scenario {
     Caches,
     LateCommit,
     Relock,
+    Undetermined,
+    Model,
     SkewedWrites,
     Rota,
     PushedAfterValidation,
@@ -98,6 +103,8 @@ impl Scenario {
             Self::Caches => caches::run(seed).err(),
             Self::LateCommit => late_commit::run(seed).err(),
             Self::Relock => races::relock(seed).err(),
+            Self::Undetermined => outcomes::undetermined(seed).err(),
+            Self::Model => transaction_model::run(seed).err(),
             Self::SkewedWrites => serializable::run(seed, Workload::Accounts, Serializable).err(),
             Self::Rota => serializable::run(seed, Workload::Rota, Serializable).err(),
             Self::PushedAfterValidation => serializable::pushed_after_validation(seed).err(),

@@ -156,6 +156,11 @@ table! {
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
+    copy_executed: 0, ANY, ["not linearizable"];
+    receipt_gap_ignored: 0, ANY, ["not linearizable"];
+    copy_overtakes_apply: 0, ANY, ["not linearizable"];
+    outcome_only_read: 0, UNDETERMINED, ["the outcome of"];
+    locked_key_reads_snapshot: 0, MODEL, ["the model has"];
     late_lock_validates: 1, SKEWED_WRITES, ["no order", "lost update"];
     validates_found_keys_only: 0, ROTA, ["doctors are on call"];
     pushed_without_validation: 0, PUSHED_AFTER_VALIDATION, ["that it has read has changed"];

@@ -1,7 +1,9 @@
-//! Runs the scripted races between transactions.
+//! Runs the scripted races between transactions and between raw writes.
 
 use crate::seeds;
-use yadkv_simulation::run::{hot_key_races, races, serializable};
+use yadkv_simulation::run::{
+    copies, hot_key_races, outcomes, races, serializable, transaction_model,
+};
 
 fn passes(race: fn(u64) -> Result<(), String>) {
     for seed in seeds::limited(0..4) {
@@ -31,7 +33,8 @@ fn a_validation_resolves_the_lock_that_the_read_has_passed() {
 
 #[test]
 fn readers_do_not_starve_a_small_serializable_transaction() {
-    passes(serializable::readers_before_every_commit);
+    passes(|seed| serializable::readers_before_every_commit(seed, false));
+    passes(|seed| serializable::readers_before_every_commit(seed, true));
 }
 
 #[test]
@@ -82,4 +85,54 @@ fn a_third_attempt_locks_all_keys_of_a_large_transaction() {
 #[test]
 fn retry_reports_success_if_the_work_has_committed_by_itself() {
     passes(hot_key_races::work_commits);
+}
+
+#[test]
+fn a_write_whose_response_is_lost_changes_each_key_once() {
+    passes(copies::lost_response);
+}
+
+#[test]
+fn a_swap_whose_response_is_lost_gets_its_first_result() {
+    passes(copies::lost_swap);
+}
+
+#[test]
+fn a_first_copy_that_arrives_last_has_no_effect() {
+    passes(copies::first_copy_arrives_last);
+}
+
+#[test]
+fn a_copy_of_a_write_in_flight_is_not_proposed() {
+    passes(copies::copies_in_flight);
+}
+
+#[test]
+fn a_forgotten_id_is_replaced_only_if_no_copy_was_lost() {
+    passes(copies::forgotten_id);
+}
+
+#[test]
+fn the_outcome_of_an_undetermined_commit_is_final() {
+    passes(outcomes::undetermined);
+}
+
+#[test]
+fn a_commit_finds_out_its_own_outcome() {
+    passes(outcomes::settles_by_itself);
+}
+
+#[test]
+fn retry_waits_for_no_lock_after_its_timeout() {
+    passes(outcomes::retry_behind_locks);
+}
+
+#[test]
+fn a_lock_wait_that_times_out_names_the_key_and_its_holder() {
+    passes(outcomes::lock_wait_names_the_holder);
+}
+
+#[test]
+fn random_calls_of_a_transaction_agree_with_a_model() {
+    passes(transaction_model::run);
 }

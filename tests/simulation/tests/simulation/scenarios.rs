@@ -15,7 +15,7 @@
 //! | `leader [region=N]`, `pd_leader` | Compares the leader with the one that was killed or isolated. |
 //! | `progress` | Reports whether clients complete 60 operations within 3 s. |
 //! | `timestamps` | Reports whether clients get 20 timestamps within 1 s. |
-//! | `put KEY VALUE [repeats=true]` | Reports whether a write, optionally resent, is acknowledged within 5 s. |
+//! | `put KEY VALUE` | Reports whether a write is acknowledged within 5 s. |
 //! | `end` | Heals all faults, stops the clients, waits for convergence and checks the history. |
 //!
 //! `leader` refers to the first region, unless `region=N` gives another zero-based index.
@@ -103,7 +103,6 @@ impl Scene {
 
     fn run(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Shown {
         let region = args.take_key("region").unwrap_or("0").parse()?;
-        let repeats = args.take_key("repeats").is_some();
         let mut next = || args.next_pos().ok_or("an argument is missing");
         match name {
             "steady" => {
@@ -156,7 +155,7 @@ impl Scene {
             }
             "put" => {
                 let (key, value) = (next()?.to_owned(), next()?.to_owned());
-                self.put(key, value, repeats)
+                self.put(key, value)
             }
             "end" => self.well(),
             other => Err(format!("unknown command {other}").into()),
@@ -217,13 +216,12 @@ impl Scene {
         }
     }
 
-    fn put(&mut self, key: String, value: String, repeats: bool) -> Shown {
+    fn put(&mut self, key: String, value: String) -> Shown {
         let key = yadkv_simulation::workload::KEYS
             .into_iter()
             .find(|known| *known == key)
             .ok_or("the key must be one of the workload's keys")?;
-        let mut work = self.world.client_task(PATIENT);
-        work.repeats = repeats;
+        let work = self.world.client_task(PATIENT);
         let value = Bytes::from(value);
         let kind = Kind::Put(value.clone(), 0);
         let put = async move { work.session().await.perform(key, kind).await };

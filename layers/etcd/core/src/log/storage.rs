@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::watch::{Cursor, Watch, WatchError};
 use yadkv_client::{
-    Client, ScanOptions, Timestamp, Transaction, TransactionClient, TransactionError,
+    Client, Isolation, ScanOptions, Timestamp, Transaction, TransactionClient, TransactionError,
 };
 use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
 
@@ -161,7 +161,11 @@ impl Log {
     pub(crate) fn new(client: Client, keyspace: &str) -> Self {
         Self {
             home: xxh3_64_with_seed(keyspace.as_bytes(), client.cluster_id()),
-            transactions: client.transactions().with_large_one_phase_commits(),
+            // Every transaction that depends on the log writes its head, so none needs its reads validated.
+            transactions: client
+                .transactions()
+                .with_isolation(Isolation::Snapshot)
+                .with_large_one_phase_commits(),
             keyspace: keyspace.to_owned(),
             client,
         }
