@@ -202,6 +202,8 @@ impl Inner {
         let mut budget = budget.with_lock_deadline(self.mode.lock_deadline);
         loop {
             let wait = budget.lock_wait_max().min(STORE_WAIT_MAX);
+            // A client whose attempts are always short must still queue, or PD would not see its deadlocks.
+            let waits = wait >= STORE_WAIT_MIN.min(options.attempt_timeout / 2);
             let mutation = Mutation {
                 op: Op::PessimisticLock as i32,
                 key: key.clone(),
@@ -219,10 +221,10 @@ impl Inner {
                 is_first_lock: key == primary,
                 return_values: value == LockValue::Returned,
                 check_existence: true,
-                wait_timeout: if wait < STORE_WAIT_MIN {
-                    NO_WAIT
+                wait_timeout: if waits {
+                    wait.as_millis().max(1) as i64
                 } else {
-                    wait.as_millis() as i64
+                    NO_WAIT
                 },
                 min_commit_ts,
                 wake_up_mode: PessimisticLockWakeUpMode::WakeUpModeForceLock as i32,
@@ -232,7 +234,7 @@ impl Inner {
             let sent = shared.point(&mut budget, key, |context| request(context).into());
             let response: PessimisticLockResponse = sent.await.map_err(without_effect)?;
             // The store has done the waiting. A long backoff would only let younger transactions pass.
-            if wait >= STORE_WAIT_MIN && shared.router.runtime.now().since(sent_at) >= wait {
+            if waits && shared.router.runtime.now().since(sent_at) >= wait {
                 budget.reset_backoff(options);
             }
             let is_granted = response.errors.is_empty();
