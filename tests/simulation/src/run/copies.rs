@@ -1,9 +1,16 @@
 //! Scripted races between the copies of a raw write, which must change each key once.
 
 use super::races::{self, Outcome};
+use super::{finish, pause, start};
+use crate::fault::Action;
+use crate::machine::Machine;
 use crate::workload::ClientTask;
 use crate::workload::intercept::StoreCall;
+use crate::world::World;
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::{Either, select};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -244,4 +251,77 @@ pub fn forgotten_id(seed: u64) -> Result<(), String> {
         }
         expect_values(&raw, [Some("fresh"), None, None]).await
     })
+}
+
+/// Runs `faults` between a put whose response is lost and its second copy. Another client has overwritten the key by then.
+///
+/// Returns the result of the put.
+fn copy_after(
+    world: &mut World,
+    faults: impl FnOnce(&mut World) -> Result<(), String>,
+) -> Result<Result<(), Error>, String> {
+    let task = world.client_task(3);
+    let (overwritten, is_overwritten) = oneshot::channel();
+    let (resume, is_resumed) = oneshot::channel();
+    let (put, others) = finish(world, "the first copy", async move {
+        let others = direct(&task).await.raw();
+        let writer = others.clone();
+        let meanwhile = async move {
+            writer.put(KEYS[0], "second").await?;
+            overwritten.send(()).map_err(|()| "the script has ended")?;
+            Ok(is_resumed.await?)
+        };
+        let raw = losing(&task, meanwhile).await;
+        let put = async move { raw.put(KEYS[0], "first").await };
+        match select(put.boxed(), is_overwritten).await {
+            Either::Left((result, _)) => Err(format!("the put ends early with {result:?}")),
+            Either::Right((_, put)) => Ok((put, others)),
+        }
+    })?;
+    faults(world)?;
+    resume.send(()).map_err(|()| "the put has ended")?;
+    finish(world, "the second copy", async move {
+        let result = put.await;
+        let checked = expect_values(&others, [Some("second"), None, None]).await;
+        checked.map_err(|error| error.to_string())?;
+        Ok(result)
+    })
+}
+
+/// The second copy reaches a new leader that has the first one in its log, but has not applied it.
+pub fn copy_before_apply(seed: u64) -> Result<(), String> {
+    let world = &mut World::new(seed, 3);
+    start(world)?;
+    for region in world.regions() {
+        world.act(Action::Transfer(region, 0));
+    }
+    pause(world, 1)?;
+    for store in [1, 2] {
+        let stall = Duration::from_secs(8);
+        world.act(Action::StallApply(Machine::Store(store), stall));
+    }
+    let result = copy_after(world, |world| {
+        world.kill(Machine::Store(0), false);
+        Ok(())
+    })?;
+    result.map_err(|error| format!("the put does not get its first result: {error}"))
+}
+
+/// All stores restart before the second copy, so only the entries that they apply again have receipts.
+pub fn copy_after_restart(seed: u64) -> Result<(), String> {
+    let world = &mut World::new(seed, 3);
+    start(world)?;
+    let result = copy_after(world, |world| {
+        // The longer the pause, the more likely it is that the stores have made their applied state durable.
+        pause(world, 1 + 3 * (seed % 4))?;
+        for store in 0..3 {
+            world.kill(Machine::Store(store), false);
+            world.boot(Machine::Store(store));
+        }
+        Ok(())
+    })?;
+    match result {
+        Ok(()) | Err(Error::OutcomeUnknown { .. }) => Ok(()),
+        Err(error) => Err(format!("the put has had an effect, but gets: {error}")),
+    }
 }

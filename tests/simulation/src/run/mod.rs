@@ -340,6 +340,10 @@ pub(crate) fn unless_violated(
     }
 }
 
+fn pause(world: &mut World, seconds: u64) -> Result<bool, String> {
+    unless_violated(world, |world| world.run_for(Duration::from_secs(seconds)))
+}
+
 /// Runs a task to its end, and returns its result or the first violation.
 pub(crate) fn finish<T: Send + 'static>(
     world: &mut World,

@@ -1,7 +1,7 @@
 //! The parts of a run that concern closed timestamps, watches and stale reads.
 
 use super::hibernation::wait_for_hibernation;
-use super::{finish, start, unless_violated};
+use super::{finish, pause, start};
 use crate::check::changes::SharedModel;
 use crate::fault::{Action, DirectOperation};
 use crate::machine::Machine;
@@ -157,8 +157,4 @@ pub fn merge_on_one_store(seed: u64) -> Result<(), String> {
         Some(_) => Err("a merge source lacks a write below its closed timestamp".into()),
         None => Ok(()),
     }
-}
-
-fn pause(world: &mut World, seconds: u64) -> Result<bool, String> {
-    unless_violated(world, |world| world.run_for(Duration::from_secs(seconds)))
 }

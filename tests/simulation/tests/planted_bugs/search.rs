@@ -12,8 +12,8 @@ use yadkv_client::Isolation::Serializable;
 use yadkv_simulation::planted::{Planted, set};
 use yadkv_simulation::run::serializable::{self, Workload};
 use yadkv_simulation::run::{
-    caches, hot_key_races, hot_keys, late_commit, outcomes, races, run_untraced, transaction_model,
-    watches,
+    caches, copies, hot_key_races, hot_keys, late_commit, outcomes, races, run_untraced,
+    transaction_model, watches,
 };
 use yadkv_simulation::{backup, etcd, recovery, seed, tenants};
 
@@ -38,6 +38,8 @@ pub(crate) const CACHES: Seeds = Seeds {
 };
 pub(crate) const LATE_COMMIT: Seeds = Seeds::of(Scenario::LateCommit);
 pub(crate) const RELOCK: Seeds = Seeds::of(Scenario::Relock);
+pub(crate) const COPY_BEFORE_APPLY: Seeds = Seeds::of(Scenario::CopyBeforeApply);
+pub(crate) const COPY_AFTER_RESTART: Seeds = Seeds::of(Scenario::CopyAfterRestart);
 pub(crate) const UNDETERMINED: Seeds = Seeds::of(Scenario::Undetermined);
 pub(crate) const MODEL: Seeds = Seeds::of(Scenario::Model);
 pub(crate) const SKEWED_WRITES: Seeds = Seeds::of(Scenario::SkewedWrites);
@@ -69,6 +71,8 @@ enum Scenario {
     Caches,
     LateCommit,
     Relock,
+    CopyBeforeApply,
+    CopyAfterRestart,
     Undetermined,
     Model,
     SkewedWrites,
@@ -103,6 +107,8 @@ impl Scenario {
             Self::Caches => caches::run(seed).err(),
             Self::LateCommit => late_commit::run(seed).err(),
             Self::Relock => races::relock(seed).err(),
+            Self::CopyBeforeApply => copies::copy_before_apply(seed).err(),
+            Self::CopyAfterRestart => copies::copy_after_restart(seed).err(),
             Self::Undetermined => outcomes::undetermined(seed).err(),
             Self::Model => transaction_model::run(seed).err(),
             Self::SkewedWrites => serializable::run(seed, Workload::Accounts, Serializable).err(),

@@ -157,8 +157,8 @@ table! {
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
     copy_executed: 0, ANY, ["not linearizable"];
-    receipt_gap_ignored: 0, ANY, ["not linearizable"];
-    copy_overtakes_apply: 0, ANY, ["not linearizable"];
+    receipt_gap_ignored: 0, COPY_AFTER_RESTART, ["a second effect"];
+    copy_overtakes_apply: 0, COPY_BEFORE_APPLY, ["a second effect"];
     outcome_only_read: 0, UNDETERMINED, ["the outcome of"];
     locked_key_reads_snapshot: 0, MODEL, ["the model has"];
     late_lock_validates: 1, SKEWED_WRITES, ["no order", "lost update"];

@@ -103,6 +103,16 @@ fn a_first_copy_that_arrives_last_has_no_effect() {
 }
 
 #[test]
+fn a_new_leader_applies_its_log_before_it_judges_a_copy() {
+    passes(copies::copy_before_apply);
+}
+
+#[test]
+fn a_copy_has_no_effect_after_all_stores_have_restarted() {
+    passes(copies::copy_after_restart);
+}
+
+#[test]
 fn a_copy_of_a_write_in_flight_is_not_proposed() {
     passes(copies::copies_in_flight);
 }
