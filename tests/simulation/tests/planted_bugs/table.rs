@@ -80,12 +80,12 @@ table! {
     sync_counts_for_later: 0, FIRST_SEEDS, ["before it is durable"];
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
-    clock_before_engine: 27, ANY, STALE_READ;
-    engine_before_delegate: 33, ANY, STALE_READ;
-    restarted_voter_votes: 13, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    clock_before_engine: 10, ANY, STALE_READ;
+    engine_before_delegate: 2, ANY, STALE_READ;
+    restarted_voter_votes: 24, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
-    vote_before_hard_state: 75, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
-    unknown_size_reported: 15, ANY, ["it has"];
+    vote_before_hard_state: 31, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
+    unknown_size_reported: 7, ANY, ["it has"];
     hibernates_with_pending_ttl: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     liveness_renews_lease: 3, BUSY, ["two lease holders", "not linearizable"];
@@ -97,18 +97,18 @@ table! {
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
     rules_forget_voters: 173, RULES, ["violates its rule on"];
     // A read at a timestamp that has gone back misses the client's own last write.
-    tso_bound_read_too_early: 35, ANY, ["timestamp", "was written last"];
+    tso_bound_read_too_early: 20, ANY, ["timestamp", "was written last"];
     lease_renewed_during_split: 5, ANY, ["two lease holders", "not linearizable"];
     epoch_unchecked_at_apply: 5, ANY, [
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 44, ANY, [
+    split_not_synced: 0, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 29, ANY, ["cannot open"];
+    log_kept_on_resume: 56, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
     snapshot_ahead_of_data: 1, ANY, [
         "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
@@ -121,7 +121,7 @@ table! {
         "not open for apply",
     ];
     lease_kept_by_merge: 3, ANY, ["two lease holders", "not linearizable"];
-    merge_not_synced: 2, ANY, [
+    merge_not_synced: 8, ANY, [
         "cannot open", "do not converge", "finds a difference", "not linearizable",
     ];
     rollback_without_proof: 3, ANY, [
@@ -129,12 +129,12 @@ table! {
         "apply fails",
     ];
     check_not_paused: 0, ANY, ["finds a difference"];
-    corrupt_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
-    corruption_read_as_missing: 1, ANY, ["not linearizable"];
+    corrupt_file_discarded_early: 0, ANY, ["not linearizable", "do not converge", "finds a difference"];
+    corruption_read_as_missing: 6, ANY, ["not linearizable"];
     row_cache_bypassed: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
-    pd_old_state_kept: 11, ANY, ["has a different state", "cannot open", "do not converge"];
-    pd_log_kept_on_resume: 1, ANY, ["cannot open"];
+    pd_old_state_kept: 17, ANY, ["has a different state", "cannot open", "do not converge"];
+    pd_log_kept_on_resume: 0, ANY, ["cannot open"];
     pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
         "not linearizable", "panic", "map",
@@ -146,22 +146,22 @@ table! {
     max_ts_raised_late: 0, ANY, TORN_READ;
     memory_locks_ignored: 0, ANY, TORN_READ;
     memory_locks_dropped_early: 0, ANY, TORN_READ;
-    max_ts_not_synced: 22, ANY, TORN_READ;
+    max_ts_not_synced: 11, ANY, TORN_READ;
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
-    evaluation_kept_over_terms: 267, REPLICA_READS, PARTIAL_COMMIT;
+    evaluation_kept_over_terms: 187, REPLICA_READS, PARTIAL_COMMIT;
     version_before_lock: 4, ANY, TORN_READ;
-    secondary_not_rolled_back: 10, ANY, PARTIAL_COMMIT;
+    secondary_not_rolled_back: 6, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    max_ts_kept_over_merge: 235, REPLICA_READS, ["although it was read"];
+    max_ts_kept_over_merge: 43, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
     copy_executed: 0, ANY, ["not linearizable"];
     receipt_gap_ignored: 0, COPY_AFTER_RESTART, ["a second effect"];
-    copy_overtakes_apply: 0, COPY_BEFORE_APPLY, ["a second effect"];
+    copy_overtakes_apply: 31, COPY_BEFORE_APPLY, ["a second effect"];
     outcome_only_read: 0, UNDETERMINED, ["the outcome of"];
     locked_key_reads_snapshot: 0, MODEL, ["the model has"];
-    late_lock_validates: 1, SKEWED_WRITES, ["no order", "lost update"];
+    late_lock_validates: 0, SKEWED_WRITES, ["no order", "lost update"];
     validates_found_keys_only: 0, ROTA, ["doctors are on call"];
     pushed_without_validation: 0, PUSHED_AFTER_VALIDATION, ["that it has read has changed"];
     validation_keeps_pushed: 0, PUSHED_WRITER_COMMITS, ["that it has read has changed"];
@@ -178,29 +178,29 @@ table! {
     blind_skips_status: 1, HOT_KEYS, ["although it was", "wrong version"];
     blind_conflict_trusted: 0, BLIND_CONFLICT, ["after it has reported a conflict"];
     blind_waiver_unbounded: 0, BLIND_UNDETERMINED, ["overwrites one that began after"];
-    read_below_safe_point: 2, ANY, TORN_READ;
-    read_only_result_unconfirmed: 795, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
+    read_below_safe_point: 4, ANY, TORN_READ;
+    read_only_result_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
-    gc_without_latch: 1, ANY, PARTIAL_COMMIT;
+    gc_without_latch: 24, ANY, PARTIAL_COMMIT;
     cleanup_of_async_primary: 2, ANY, PARTIAL_COMMIT;
     resolver_trusted: 5, ANY, PARTIAL_COMMIT;
     pessimistic_lock_decides: 1, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
     status_keeps_max_ts: 5, CLIENT_GO, ["had passed its lock"];
-    wait_outlives_hibernation: 6, FIRST_IDLE, ["unanswered"];
-    upload_unconfirmed: 12, BACKUP, ["is missing"];
-    manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
+    wait_outlives_hibernation: 42, FIRST_IDLE, ["unanswered"];
+    upload_unconfirmed: 3, BACKUP, ["is missing"];
+    manifest_overwritten: 1, BACKUP, ["is not in the catalog"];
     pins_ignored: 0, BACKUP, ["the restore fails"];
     ingest_ignores_fence: 0, BACKUP, ["overwrites a later write"];
     ttl_extended: 0, BACKUP, ["expiry"];
-    ingest_stops_clock: 8, BACKUP, ["has not expired"];
-    timestamp_before_fence: 8, BACKUP, ["snapshot has changed"];
+    ingest_stops_clock: 3, BACKUP, ["has not expired"];
+    timestamp_before_fence: 6, BACKUP, ["snapshot has changed"];
     cluster_unchecked: 0, BACKUP, ["another cluster"];
     barrier_omitted: 2, BACKUP, ["too old"];
     reads_ignore_fence: 0, BACKUP, ["during the restore"];
     export_rereads_engine: 1, BACKUP, ["at the backup's timestamp"];
     recovery_drops_log_tail: 1, RECOVERY, ["which a survivor held"];
-    survivor_not_clipped: 6, RECOVERY, ["overlap"];
+    survivor_not_clipped: 0, RECOVERY, ["overlap"];
     lost_store_accepted: 0, RECOVERY, ["lost stores have returned"];
     old_generation_serves: 2, RECOVERY, ["old PD"];
     ceiling_ignored: 8, RECOVERY, ["does not follow"];
@@ -224,9 +224,9 @@ table! {
     scan_misses_live_changes: 1000000, WATCHES, SKIPPED_CHANGE;
     moved_version_is_change: 1000000, WATCHES, ["out of order", "previous value"];
     failed_swap_is_change: 1000000, WATCHES, ["apply publishes", "same timestamp"];
-    merge_drops_changes: 1000007, WATCHES, ["apply publishes", "misses the change"];
+    merge_drops_changes: 1000005, WATCHES, ["apply publishes", "misses the change"];
     history_loss_unchecked: 1000003, WATCHES, ["misses the change", "wrong previous value"];
-    history_not_sent: 1000001, WATCHES, SKIPPED_CHANGE;
+    history_not_sent: 1000000, WATCHES, SKIPPED_CHANGE;
     snapshot_keeps_spans: 1000009, WATCHES, SKIPPED_CHANGE;
     new_leader_stops_recording: 1000002, WATCHES, ["history must exist"];
     stamp_per_entry: 1000000, WATCHES, ["same timestamp"];
@@ -243,7 +243,7 @@ table! {
     range_delete_skipped: 0, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 2, POINT_IN_TIME, WRONG_RESTORE;
     parent_pruned: 8, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 5, POINT_IN_TIME, ["the restore fails"];
+    garbage_ignores_pins: 7, POINT_IN_TIME, ["the restore fails"];
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 3, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
