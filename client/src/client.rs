@@ -62,7 +62,17 @@ impl Client {
         endpoints: impl IntoIterator<Item = impl Into<String>>,
         options: Options,
     ) -> Result<Self> {
-        let endpoints = addresses(endpoints)?;
+        let lists = Vec::from_iter(endpoints.into_iter().map(Into::<String>::into));
+        let mut urls = lists.iter().flat_map(|list| list.split(',')).map(str::trim);
+        // Only the options turn TLS on, and data must not travel in plain text against the word of a URL.
+        if options.tls.is_none()
+            && let Some(url) = urls.find(|url| url.starts_with("https://"))
+        {
+            return Err(Error::Options(format!(
+                "{url} needs TLS: set `Options::tls`, or omit https://"
+            )));
+        }
+        let endpoints = addresses(lists)?;
         endpoints
             .iter()
             .try_for_each(|address| crate::grpc::check_address(address))?;

@@ -170,7 +170,7 @@ impl ImportArgs {
         }
         for url in &urls {
             // The flags decide, and a password must not travel in plain text against the URL's word.
-            if url.starts_with("https://") && self.from_tls_ca.is_none() {
+            if yadkv_util::needs_tls(url) && self.from_tls_ca.is_none() {
                 bail!("{url} needs TLS: add --from-tls-ca");
             }
             if url.starts_with("http://") && self.from_tls_ca.is_some() {

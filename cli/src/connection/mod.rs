@@ -8,10 +8,12 @@ pub(crate) mod wait_notice;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::bail;
 use yadkv_client::grpc::GrpcRuntime;
 use yadkv_client::{Api, Client, Options, TlsFiles};
 use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
 use yadkv_tls::Tls;
+use yadkv_util::needs_tls;
 
 use crate::error::{CliResult, Context};
 use crate::tls;
@@ -37,6 +39,11 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     /// Loads the TLS files, and fails with the file's name if one is unusable.
     pub(crate) fn new(addresses: &str, files: Option<TlsFiles>) -> CliResult<Self> {
+        if files.is_none()
+            && let Some(url) = addresses.split(',').find(|url| needs_tls(url))
+        {
+            bail!("{url} needs TLS: name the CA's certificate, as with --tls-ca, or omit https://");
+        }
         let tls = Tls::client(&tls::settings(files.as_ref())).context("TLS")?;
         Ok(Self {
             addresses: addresses.to_owned(),

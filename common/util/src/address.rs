@@ -9,6 +9,11 @@ pub fn host_and_port(address: &str) -> &str {
     stripped.unwrap_or(address).trim_end_matches('/')
 }
 
+/// Returns whether an address is a URL that promises TLS. Whoever has no TLS must refuse it.
+pub fn needs_tls(address: &str) -> bool {
+    address.trim().starts_with("https://")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

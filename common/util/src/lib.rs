@@ -7,5 +7,5 @@ mod address;
 pub mod frame;
 mod log_throttle;
 
-pub use address::host_and_port;
+pub use address::{host_and_port, needs_tls};
 pub use log_throttle::LogThrottle;

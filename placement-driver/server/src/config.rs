@@ -21,7 +21,7 @@ use yadkv_placement_core::{
 use yadkv_proto::id::PeerId;
 use yadkv_settings::address::{self, InvalidAddress};
 use yadkv_tls::Settings as TlsSection;
-use yadkv_util::host_and_port;
+use yadkv_util::{host_and_port, needs_tls};
 
 /// All settings of a PD member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -135,6 +135,14 @@ impl Config {
             let allowed = "a file path; tls.ca, tls.cert and tls.key must be set together";
             return Err(ConfigError::value(field, "\"\"", allowed));
         }
+        for (field, listed) in [("pd.members", &self.pd.members), ("pd.join", &self.pd.join)] {
+            if !self.tls.dials_tls()
+                && let Some(url) = listed.iter().find(|text| needs_tls(without_id(text)))
+            {
+                let allowed = "addresses without https://, unless the member connects with TLS";
+                return Err(ConfigError::value(field, url, allowed));
+            }
+        }
         if !self.tls.has_valid_interval() {
             let interval = format!("{:?}", self.tls.reload_interval);
             return Err(ConfigError::value(
@@ -208,9 +216,7 @@ impl Config {
     pub fn configured_addresses(&self) -> Vec<String> {
         let listed = self.pd.members.iter().chain(&self.pd.join);
         listed
-            .map(|text| {
-                host_and_port(text.split_once('=').map_or(text, |(_, address)| address)).to_owned()
-            })
+            .map(|text| host_and_port(without_id(text)).to_owned())
             .collect()
     }
 
@@ -356,6 +362,13 @@ fn checked_address(address: Result<String, InvalidAddress>) -> Result<String, Co
     address.map_err(|error| ConfigError::value(&error.field, error.value, &error.allowed))
 }
 
+/// Returns the address of `host:port` or `ID=host:port`.
+fn without_id(member: &str) -> &str {
+    member
+        .split_once('=')
+        .map_or(member, |(_, address)| address)
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -429,6 +442,8 @@ mod tests {
             core.members[0].client_url.clone()
         };
         assert_eq!(url(&config), "http://127.0.0.1:2379");
+        let refused = config.validate().unwrap_err().to_string();
+        assert!(refused.contains("without https://"), "{refused}");
         config.tls.ca = "ca.pem".into();
         config.tls.cert = "pd.pem".into();
         let refused = config.validate().unwrap_err().to_string();

@@ -450,6 +450,12 @@ impl Config {
             "\"\"".into(),
             "a file; set all of tls.ca, tls.cert and tls.key, or none",
         )?;
+        check(
+            self.tls.dials_tls() || !self.store.pd.iter().any(|url| yadkv_util::needs_tls(url)),
+            "store.pd",
+            format!("{:?}", self.store.pd),
+            "addresses without https://, unless the store connects with TLS",
+        )?;
         let interval = self.tls.reload_interval;
         check(
             self.tls.has_valid_interval(),
@@ -537,6 +543,14 @@ impl StoreSection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_https_address_needs_tls() {
+        let mut config = Config::default();
+        config.store.pd = vec!["https://pd:2379".into()];
+        let refused = config.validate().unwrap_err().to_string();
+        assert!(refused.contains("without https://"), "{refused}");
+    }
 
     #[test]
     fn defaults_follow_the_machine() {
