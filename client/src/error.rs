@@ -8,11 +8,16 @@ pub(crate) const LOCKED: &str = "another transaction holds a lock";
 /// The start of the text of [`crate::TransactionError::Conflict`].
 pub(crate) const CONFLICT: &str = "the transaction conflicts with another one";
 
+/// An attempt's error if nobody drives the runtime that has the client's tasks.
+pub(crate) const STALLED: &str = "the client's background tasks do not run";
+
 fn advice(last: &str) -> &'static str {
     if last.starts_with(LOCKED) {
         "Try again once that transaction has ended"
     } else if last.starts_with(CONFLICT) {
         "Look for hot keys with `yadkv ctl contention`, and write fewer of them in one transaction"
+    } else if last.contains(STALLED) {
+        "Keep the runtime in which the client has connected running, or shut it down"
     } else {
         "Check the cluster, then try again"
     }

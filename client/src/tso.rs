@@ -4,7 +4,7 @@
 //! in arrival order. Only one request is in flight, so blocks cannot be reordered. A block that is
 //! not above the previous one is reported as an error and never used.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, STALLED};
 use crate::options::Options;
 use crate::routing::pd::PdClient;
 use crate::routing::retry::{Effect, RetryBudget};
@@ -32,7 +32,6 @@ const GRACE: Duration = Duration::from_millis(100);
 const DRAINS_MAX: usize = 3;
 
 const CALL: &str = "timestamp";
-const STALLED: &str = "the client's background task does not run: keep the runtime in which the client has connected running, or shut it down";
 
 /// A unique, strictly increasing timestamp from PD's timestamp oracle.
 ///

@@ -393,3 +393,23 @@ fn a_client_outlives_the_runtime_in_which_it_has_connected() {
         });
     }
 }
+
+#[test]
+fn a_runtime_that_nobody_drives_is_named_instead_of_a_server() {
+    let servers = tokio::runtime::Runtime::new().unwrap();
+    let (address, _store) = servers.block_on(serve_store(Store::default()));
+    let pd = servers.block_on(serve_pd(&address));
+    let idle = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let client = idle.block_on(connect(&pd));
+    idle.block_on(client.raw().put("key", "first")).unwrap();
+    let (raw, timestamp) = (client.raw(), client.timestamp());
+    let (put, timestamp) =
+        servers.block_on(async { tokio::join!(raw.put("key", "second"), timestamp) });
+    for error in [put.unwrap_err(), timestamp.unwrap_err()] {
+        let text = error.to_string();
+        assert!(text.contains("background tasks do not run"), "{text}");
+    }
+}

@@ -17,11 +17,12 @@ mod pool;
 mod stream;
 mod tls;
 
+use crate::error::STALLED;
 use crate::runtime::{CallError, Runtime};
 use arc_swap::{ArcSwap, Guard};
 use connection::Connection;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use pool::Pool;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use stream::BatchSender;
 pub use tls::Tls;
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use tonic::transport::Uri;
 use tonic::{Code, Status};
@@ -78,6 +79,26 @@ impl Home {
             stores: Pool::new(),
             pds: Pool::new(),
         }
+    }
+
+    /// Keeps a call from blaming its server for a timeout if this runtime has run no task meanwhile. A runtime without
+    /// threads of its own runs tasks only inside `block_on`.
+    fn detect_stall<T: 'static>(
+        &self,
+        timeout: Duration,
+        call: BoxFuture<'static, Result<T, CallError>>,
+    ) -> BoxFuture<'static, Result<T, CallError>> {
+        if self.handle.runtime_flavor() != RuntimeFlavor::CurrentThread {
+            return call;
+        }
+        let probe = self.handle.spawn(async {});
+        let explain = move |error| {
+            if !probe.is_finished() && error == timed_out(timeout) {
+                return CallError::Lost(STALLED.into());
+            }
+            error
+        };
+        call.map_err(explain).boxed()
     }
 }
 
@@ -174,8 +195,10 @@ impl Runtime for GrpcRuntime {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
         let make = || pd::PdConnection::new(self.connection(address));
-        let connection = self.home().pds.with(address, make, Arc::clone);
-        async move { within(timeout, connection.call(request)).await }.boxed()
+        let home = self.home();
+        let connection = home.pds.with(address, make, Arc::clone);
+        let call = async move { within(timeout, connection.call(request)).await };
+        home.detect_stall(timeout, call.boxed())
     }
 
     fn store(
@@ -186,9 +209,10 @@ impl Runtime for GrpcRuntime {
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
         let home = self.home();
         let make = || self.store_connection(&home.handle, address);
-        home.stores.with(address, make, |connection| {
+        let call = home.stores.with(address, make, |connection| {
             call_store(connection, request, timeout)
-        })
+        });
+        home.detect_stall(timeout, call)
     }
 }
 
@@ -225,7 +249,7 @@ async fn within<T>(
 }
 
 fn timed_out(timeout: Duration) -> CallError {
-    CallError::Lost(format!("no response within {timeout:?}"))
+    CallError::Lost(format!("timed out after {timeout:.1?}"))
 }
 
 /// Classifies a gRPC status by whether the request may have been executed.

@@ -141,6 +141,11 @@ impl PdClient {
                                 return Ok(());
                             }
                         }
+                        Err(CallError::NotServed(_)) => {
+                            let cause =
+                                "this server is not a PD member, but perhaps a store or a front";
+                            failures.insert(member, cause.to_owned());
+                        }
                         Err(error) => {
                             failures.insert(member, error.to_string());
                         }

@@ -229,7 +229,7 @@ pub async fn assert_fenced(cluster: &Cluster, key: &'static str) {
         // On a loaded machine an attempt may time out, and the error then does not show the store's answer.
         if errors
             .iter()
-            .any(|error| error.to_string().contains("no response within"))
+            .any(|error| error.to_string().contains("no response: timed out"))
         {
             continue;
         }
