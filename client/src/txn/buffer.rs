@@ -3,6 +3,7 @@
 use super::change::Change;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A position in a transaction's writes, for [`Transaction::roll_back_to`](super::Transaction::roll_back_to).
 ///
@@ -16,7 +17,31 @@ use std::collections::BTreeMap;
 /// # }
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Savepoint(u64);
+pub struct Savepoint {
+    buffer: u64,
+    count: u64,
+}
+
+/// The reason for which a transaction has ended.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    Commit,
+    FailedLock,
+    ForeignSavepoint,
+}
+
+impl Ending {
+    /// Returns the words that follow "the transaction has ended".
+    pub(super) fn cause(self) -> &'static str {
+        match self {
+            Self::Commit => "",
+            Self::FailedLock => ", because a lock request has failed or was cancelled",
+            Self::ForeignSavepoint => {
+                ", because `roll_back_to` got a savepoint of another transaction"
+            }
+        }
+    }
+}
 
 /// The state of a key before a write.
 struct Undo {
@@ -27,18 +52,34 @@ struct Undo {
     before: Option<Change>,
 }
 
-#[derive(Default)]
 pub(super) struct Writes {
+    /// Unique in this process.
+    id: u64,
     /// The mutations by wire key.
     changes: BTreeMap<Bytes, Change>,
     undo_log: Vec<Undo>,
     count: u64,
-    has_ended: bool,
+    ending: Option<Ending>,
 }
 
 impl Writes {
+    pub(super) fn new() -> Self {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        Self {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            changes: BTreeMap::new(),
+            undo_log: Vec::new(),
+            count: 0,
+            ending: None,
+        }
+    }
+
     pub(super) fn has_ended(&self) -> bool {
-        self.has_ended
+        self.ending.is_some()
+    }
+
+    pub(super) fn ending(&self) -> Option<Ending> {
+        self.ending
     }
 
     pub(super) fn changes(&self) -> &BTreeMap<Bytes, Change> {
@@ -57,11 +98,18 @@ impl Writes {
     }
 
     pub(super) fn savepoint(&self) -> Savepoint {
-        Savepoint(self.count)
+        Savepoint {
+            buffer: self.id,
+            count: self.count,
+        }
     }
 
-    pub(super) fn roll_back_to(&mut self, Savepoint(count): Savepoint) {
-        while let Some(undo) = self.undo_log.pop_if(|undo| undo.number >= count) {
+    pub(super) fn owns(&self, savepoint: Savepoint) -> bool {
+        savepoint.buffer == self.id
+    }
+
+    pub(super) fn roll_back_to(&mut self, savepoint: Savepoint) {
+        while let Some(undo) = self.undo_log.pop_if(|undo| undo.number >= savepoint.count) {
             match undo.before {
                 Some(before) => self.changes.insert(undo.key, before),
                 None => self.changes.remove(&undo.key),
@@ -78,8 +126,8 @@ impl Writes {
     }
 
     /// Takes the mutations and rejects further ones.
-    pub(super) fn end(&mut self) -> BTreeMap<Bytes, Change> {
-        self.has_ended = true;
+    pub(super) fn end(&mut self, ending: Ending) -> BTreeMap<Bytes, Change> {
+        self.ending.get_or_insert(ending);
         self.undo_log.clear();
         std::mem::take(&mut self.changes)
     }

@@ -15,10 +15,11 @@
 //! A's prewrite would now overwrite B's increment. It therefore names the `for_update_ts` under which it has read each
 //! key, and the store refuses any other lock.
 
+use super::buffer::Ending;
 use super::change::Change;
 use super::commit::{HEARTBEAT_INTERVAL, Pushes, heartbeat, ttl_ms};
 use super::locks::Locks;
-use super::transaction::{Inner, ended};
+use super::transaction::Inner;
 use super::{Isolation, Transaction, TransactionError, TransactionResult, without_effect};
 use crate::error::Error;
 use crate::planted::{self, Planted};
@@ -95,9 +96,7 @@ impl Transaction {
         key: &Bytes,
         value: LockValue,
     ) -> TransactionResult<Option<Bytes>> {
-        if self.inner.writes.lock().has_ended() {
-            return Err(ended(CALL));
-        }
+        drop(self.open_writes(CALL)?);
         let start = self.start_version().await?;
         let (is_first, primary) = {
             let mut locks = self.inner.locks.lock();
@@ -149,7 +148,7 @@ impl Drop for AbortGuard<'_> {
             let mut locks = self.inner.locks.lock();
             locks.keys.entry(key.clone()).or_insert(self.start);
         }
-        self.inner.writes.lock().end();
+        self.inner.writes.lock().end(Ending::FailedLock);
         self.inner.release_locks();
     }
 }

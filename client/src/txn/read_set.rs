@@ -76,11 +76,22 @@ impl ScanProgress {
 pub(super) struct ScanRecorder(Arc<Mutex<ScanProgress>>);
 
 impl ScanRecorder {
-    /// Records a key immediately before the caller gets it.
-    pub(super) fn on_key(&self, key: &Bytes) {
+    /// Records a key of the snapshot immediately before the caller gets it.
+    pub(super) fn on_stored_key(&self, key: &Bytes) {
         let mut progress = self.0.lock();
-        progress.found += usize::from(!progress.skipped.contains(key));
+        progress.found += 1;
         progress.consumed = Consumed::Through(key.clone());
+    }
+
+    /// Records a key for which the transaction has its own value. The caller gets it unless that value hides it.
+    pub(super) fn on_own_key(&self, key: &[u8], is_returned: bool) {
+        // The key may be a slice, which would keep its whole response in memory.
+        let key = Bytes::copy_from_slice(key);
+        let mut progress = self.0.lock();
+        Arc::make_mut(&mut progress.skipped).insert(key.clone());
+        if is_returned {
+            progress.consumed = Consumed::Through(key);
+        }
     }
 
     pub(super) fn on_exhausted(&self) {
@@ -95,10 +106,6 @@ impl Drop for ScanRecorder {
         if let Consumed::Through(last) = &mut progress.consumed {
             *last = Bytes::copy_from_slice(last);
         }
-        // Otherwise many short scans beside many writes would each keep all written keys.
-        let read = progress.read().map(|read| read.range);
-        Arc::make_mut(&mut progress.skipped)
-            .retain(|key| read.as_ref().is_some_and(|read| read.contains(key)));
     }
 }
 
@@ -116,16 +123,11 @@ impl ReadRecorder {
         }
     }
 
-    pub(super) fn begin_scan(
-        &mut self,
-        range: KeyRange,
-        is_reverse: bool,
-        skipped: BTreeSet<Bytes>,
-    ) -> ScanRecorder {
+    pub(super) fn begin_scan(&mut self, range: KeyRange, is_reverse: bool) -> ScanRecorder {
         let progress = Arc::new(Mutex::new(ScanProgress {
             range,
             is_reverse,
-            skipped: Arc::new(skipped),
+            skipped: Arc::default(),
             consumed: Consumed::Nothing,
             found: 0,
         }));

@@ -1,28 +1,33 @@
 //! Transactional scans, which overlay the transaction's own values on its snapshot.
 //!
-//! Each of those values is merged into the one page that covers its key, so none is lost or
-//! repeated.
+//! A scan visits the keys of the snapshot, and those that had an own value when it was opened. Later keys stay out,
+//! or a loop that adds keys ahead of its scan would never end. The value of a key is looked up when the caller takes it,
+//! so a loop cannot overwrite its own change with one that it has computed from the old value.
 
 use super::pages::{CALL, Page, Pages};
 use super::read_set::ScanRecorder;
 use super::snapshot::Snapshot;
-use super::{Shared, TransactionError, TransactionResult};
+use super::{Shared, Transaction, TransactionError, TransactionResult};
 use crate::raw::{Pair, ScanOptions, range};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::key::KeyRange;
 
-/// The values that a transaction reads instead of those of its snapshot, by wire key. `None` hides a key.
-pub(super) type OwnValues = BTreeMap<Bytes, Option<Bytes>>;
+/// The transaction to which a scan belongs.
+pub(super) struct Owner {
+    pub(super) transaction: Transaction,
+    /// The wire keys that had an own value when the scan was opened.
+    pub(super) keys: BTreeSet<Bytes>,
+    pub(super) recorder: Option<ScanRecorder>,
+}
 
 struct Scan {
     pages: Pages,
-    own: OwnValues,
-    recorder: Option<ScanRecorder>,
-    /// The rest of the current page, with wire keys.
-    ready: std::vec::IntoIter<(Bytes, Bytes)>,
+    owner: Option<Owner>,
+    /// The rest of the current page: wire keys, and their values in the snapshot.
+    ready: std::vec::IntoIter<(Bytes, Option<Bytes>)>,
     remaining: usize,
 }
 
@@ -47,7 +52,7 @@ impl Snapshot {
         options: ScanOptions,
     ) -> BoxStream<'static, TransactionResult<Pair>> {
         match wire_range(&self.shared, start.into(), end.into()) {
-            Ok(range) => scan(self.clone(), range, options, OwnValues::new(), None),
+            Ok(range) => scan(self.clone(), range, options, None),
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
     }
@@ -66,13 +71,11 @@ pub(super) fn scan(
     snapshot: Snapshot,
     wire_range: KeyRange,
     options: ScanOptions,
-    own: OwnValues,
-    recorder: Option<ScanRecorder>,
+    owner: Option<Owner>,
 ) -> BoxStream<'static, TransactionResult<Pair>> {
     let scan = Box::new(Scan {
         pages: Pages::new(snapshot, wire_range, options),
-        own,
-        recorder,
+        owner,
         ready: Vec::new().into_iter(),
         remaining: options.limit.unwrap_or(usize::MAX),
     });
@@ -83,13 +86,34 @@ pub(super) fn scan(
     .boxed()
 }
 
+impl Owner {
+    /// Returns the value that the transaction now reads for a key, and records the read.
+    fn read(&self, key: &Bytes, stored: Option<Bytes>) -> TransactionResult<Option<Bytes>> {
+        let own = self.transaction.own_value(key)?;
+        if let Some(recorder) = &self.recorder {
+            match (&own, &stored) {
+                (Some(own), _) => recorder.on_own_key(key, own.is_some()),
+                (None, Some(_)) => recorder.on_stored_key(key),
+                (None, None) => {}
+            }
+        }
+        Ok(own.unwrap_or(stored))
+    }
+}
+
 impl Scan {
     async fn next(&mut self) -> TransactionResult<Option<Pair>> {
         // The limit ends the scan at its last key, whatever follows that.
         while self.remaining > 0 {
-            if let Some((key, value)) = self.ready.next() {
-                if let Some(recorder) = &self.recorder {
-                    recorder.on_key(&key);
+            if let Some((key, mut value)) = self.ready.next() {
+                if let Some(owner) = &self.owner {
+                    value = owner.read(&key, value)?;
+                }
+                let Some(mut value) = value else {
+                    continue;
+                };
+                if self.pages.options.keys_only {
+                    value = Bytes::new();
                 }
                 self.remaining -= 1;
                 let key = self.pages.snapshot.shared.user_key(key);
@@ -97,32 +121,33 @@ impl Scan {
             }
             // Boxed, so that the future of each pair stays small.
             let Some(page) = Box::pin(self.pages.next(self.remaining)).await? else {
-                if let Some(recorder) = &self.recorder {
+                let owner = self.owner.as_ref();
+                if let Some(recorder) = owner.and_then(|owner| owner.recorder.as_ref()) {
                     recorder.on_exhausted();
                 }
                 break;
             };
-            self.ready = self.overlay(page).into_iter();
+            self.ready = self.add_own_keys(page).into_iter();
         }
         Ok(None)
     }
 
-    /// Merges the transaction's own values in a page's range into its pairs, in the order of the scan.
-    fn overlay(&self, page: Page) -> Vec<(Bytes, Bytes)> {
+    /// Merges the transaction's own keys in a page's range into its pairs, in the order of the scan. Each key is in the
+    /// range of exactly one page, so none is lost or repeated.
+    fn add_own_keys(&self, page: Page) -> Vec<(Bytes, Option<Bytes>)> {
         let Page { covered, pairs } = page;
-        let stored = pairs.into_iter().map(|pair| (pair.key, pair.value));
-        let own = self.own.range(covered.start.clone()..);
-        let mut own = own.take_while(|(key, _)| covered.contains(key)).peekable();
+        let stored = pairs.into_iter().map(|pair| (pair.key, Some(pair.value)));
+        let Some(owner) = &self.owner else {
+            return stored.collect();
+        };
+        let own = owner.keys.range(covered.start.clone()..);
+        let mut own = own.take_while(|key| covered.contains(key)).peekable();
         if own.peek().is_none() {
             return stored.collect();
         }
-        let mut all: BTreeMap<Bytes, Bytes> = stored.collect();
-        for (key, value) in own {
-            match value {
-                Some(_) if self.pages.options.keys_only => all.insert(key.clone(), Bytes::new()),
-                Some(value) => all.insert(key.clone(), value.clone()),
-                None => all.remove(key),
-            };
+        let mut all: BTreeMap<Bytes, Option<Bytes>> = stored.collect();
+        for key in own {
+            all.entry(key.clone()).or_default();
         }
         if self.pages.options.reverse {
             all.into_iter().rev().collect()

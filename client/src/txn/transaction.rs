@@ -1,11 +1,11 @@
 //! A transaction's reads and buffered writes.
 
-use super::buffer::{Savepoint, Writes};
+use super::buffer::{Ending, Savepoint, Writes};
 use super::change::{Change, Check, Write};
 use super::isolation::Isolation;
 use super::locks::Locks;
 use super::read_set::ReadRecorder;
-use super::scan::{self, OwnValues};
+use super::scan::{self, Owner};
 use super::snapshot::Snapshot;
 use super::{Shared, TransactionError, TransactionResult};
 use crate::error::Error;
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use yadkv_proto::key::{KEY_BYTES_MAX, KeyRange};
@@ -92,11 +93,6 @@ impl Origin {
     }
 }
 
-pub(super) fn ended(call: &'static str) -> TransactionError {
-    let reason = "the transaction has ended: begin another one".to_owned();
-    Error::Refused { call, reason }.into()
-}
-
 impl Transaction {
     pub(super) fn new(shared: Arc<Shared>, mode: Mode, yields: bool) -> Self {
         let inner = Inner {
@@ -107,7 +103,7 @@ impl Transaction {
             mode,
             has_committed: AtomicBool::new(false),
             reads: Mutex::default(),
-            writes: Mutex::default(),
+            writes: Mutex::new(Writes::new()),
             locks: Mutex::default(),
         };
         Self {
@@ -239,6 +235,10 @@ impl Transaction {
     /// Streams the pairs with `start <= key < end`, including this transaction's earlier writes and locked values.
     /// An empty `end` is unbounded.
     ///
+    /// Each key has the value that [`get`](Self::get) would return when it is taken from the stream, and is left out
+    /// if it has none by then. Keys that the transaction creates after this call do not appear. The stream counts as
+    /// a clone of the transaction.
+    ///
     /// The transaction has read the range up to the last key that it takes from the stream. Once the stream has run out
     /// of keys, it has read the whole range.
     ///
@@ -258,19 +258,21 @@ impl Transaction {
         options: ScanOptions,
     ) -> BoxStream<'static, TransactionResult<Pair>> {
         let prepared = scan::wire_range(&self.inner.shared, start.into(), end.into())
-            .and_then(|range| Ok((self.own_values(&range)?, range)));
+            .and_then(|range| Ok((self.own_keys(&range)?, range)));
         let this = self.clone();
         let pairs = async move {
-            let (own, range) = prepared?;
+            let (keys, range) = prepared?;
             let snapshot = this.snapshot().await?.clone();
             let recorder = this.records_reads.then(|| {
-                let skipped = own.keys().cloned().collect();
-                this.inner
-                    .reads
-                    .lock()
-                    .begin_scan(range.clone(), options.reverse, skipped)
+                let mut reads = this.inner.reads.lock();
+                reads.begin_scan(range.clone(), options.reverse)
             });
-            Ok::<_, TransactionError>(scan::scan(snapshot, range, options, own, recorder))
+            let owner = Owner {
+                transaction: this,
+                keys,
+                recorder,
+            };
+            Ok::<_, TransactionError>(scan::scan(snapshot, range, options, Some(owner)))
         };
         stream::once(pairs).try_flatten().boxed()
     }
@@ -292,28 +294,35 @@ impl Transaction {
         Ok(self.inner.locks.lock().values.get(key).cloned())
     }
 
-    /// Returns the [own values](Self::own_value) in a range of wire keys.
-    fn own_values(&self, range: &KeyRange) -> TransactionResult<OwnValues> {
-        let mut own = OwnValues::new();
+    /// Returns the wire keys in a range that have an [own value](Self::own_value).
+    fn own_keys(&self, range: &KeyRange) -> TransactionResult<BTreeSet<Bytes>> {
         let locks = self.inner.locks.lock();
         let locked = locks.values.range(range.start.clone()..);
-        for (key, value) in locked.take_while(|(key, _)| range.contains(key)) {
-            own.insert(key.clone(), value.clone());
-        }
+        let locked = locked.take_while(|(key, _)| range.contains(key));
+        let mut keys = BTreeSet::from_iter(locked.map(|(key, _)| key.clone()));
         drop(locks);
         let writes = self.open_writes(READ)?;
         let written = writes.changes().range(range.start.clone()..);
         for (key, change) in written.take_while(|(key, _)| range.contains(key)) {
-            own.extend(change.own_value().map(|value| (key.clone(), value)));
+            if change.own_value().is_some() {
+                keys.insert(key.clone());
+            }
         }
-        Ok(own)
+        Ok(keys)
     }
 
     /// Returns the write buffer. After the transaction's end it is gone, and a read would miss its own writes.
-    fn open_writes(&self, call: &'static str) -> TransactionResult<MutexGuard<'_, Writes>> {
+    pub(super) fn open_writes(
+        &self,
+        call: &'static str,
+    ) -> TransactionResult<MutexGuard<'_, Writes>> {
         let writes = self.inner.writes.lock();
-        if writes.has_ended() {
-            return Err(ended(call));
+        if let Some(ending) = writes.ending() {
+            let reason = format!(
+                "the transaction has ended{}: begin another one",
+                ending.cause()
+            );
+            return Err(Error::Refused { call, reason }.into());
         }
         Ok(writes)
     }
@@ -433,6 +442,9 @@ impl Transaction {
     /// Discards the writes made since a savepoint, with their checks. Pessimistic locks remain held, and a serializable
     /// transaction still validates all of its reads.
     ///
+    /// A savepoint of another transaction, or of an earlier attempt of `retry`, rolls back the whole transaction. Every
+    /// later call is then refused.
+    ///
     /// ```no_run
     /// # fn example(transaction: yadkv_client::Transaction) {
     /// let before = transaction.savepoint();
@@ -440,6 +452,16 @@ impl Transaction {
     /// # }
     /// ```
     pub fn roll_back_to(&self, savepoint: Savepoint) {
-        self.inner.writes.lock().roll_back_to(savepoint);
+        let mut writes = self.inner.writes.lock();
+        if writes.has_ended() {
+            return;
+        }
+        if writes.owns(savepoint) {
+            return writes.roll_back_to(savepoint);
+        }
+        // Nobody knows which writes the caller wants to keep, so none may be committed.
+        writes.end(Ending::ForeignSavepoint);
+        drop(writes);
+        self.inner.release_locks();
     }
 }

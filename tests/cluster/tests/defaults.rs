@@ -1,7 +1,7 @@
 //! With default options, the obvious use of the SDK gives the right result.
 
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryStreamExt};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use yadkv_client::grpc::{GrpcRuntime, Tls};
@@ -131,6 +131,57 @@ async fn a_locked_key_reads_as_its_locked_value() {
     assert_eq!(transaction.get("count").await.unwrap(), Some("1".into()));
     transaction.put("count", "2").unwrap();
     transaction.commit().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_scan_follows_its_transaction() {
+    let keyspace = OwnKeyspace::create("open-scan");
+    let client = keyspace.connect().await.transactions();
+    for key in ["a", "c", "e", "g"] {
+        put(&client, key, "old").await;
+    }
+    let transaction = client.begin().await.unwrap();
+    let mut scan = transaction.scan("a", "z", Default::default());
+    assert_eq!(scan.try_next().await.unwrap().unwrap().key, "a");
+    transaction.put("b", "created").unwrap();
+    transaction.delete("c").unwrap();
+    transaction.put("e", "credited").unwrap();
+    let next = scan.try_next().await.unwrap().unwrap();
+    assert_eq!((next.key, next.value), ("e".into(), "credited".into()));
+    transaction.commit().await.unwrap();
+    assert_has(
+        &scan.try_next().await.unwrap_err().to_string(),
+        &["has ended"],
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_savepoint_of_another_transaction_fails_the_commit() {
+    let keyspace = OwnKeyspace::create("savepoint");
+    let client = keyspace.connect().await.transactions();
+    let foreign = client.begin().await.unwrap().savepoint();
+    let transaction = client.begin().await.unwrap();
+    transaction.put("a", "mine").unwrap();
+    transaction.roll_back_to(foreign);
+    let error = transaction.commit().await.unwrap_err().to_string();
+    assert_has(&error, &["a savepoint of another transaction"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_https_address_is_never_used_in_plain_text() {
+    let keyspace = OwnKeyspace::create("https");
+    let url = format!("https://{}", keyspace.cluster.endpoints[0]);
+    let connected = Client::connect([&url], options(&keyspace)).await;
+    assert_has(&connected.err().unwrap().to_string(), &[&url, "needs TLS"]);
+    let output = std::process::Command::new(yadkv_test_kit::binary())
+        .args(["ctl", "cluster", "--pd", &url])
+        .output()
+        .unwrap();
+    assert!(!output.status.success());
+    assert_has(
+        &String::from_utf8_lossy(&output.stderr),
+        &[&url, "--tls-ca"],
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,10 +36,11 @@ mod reached;
 mod settle;
 mod validated;
 
+use super::buffer::Ending;
 use super::change::{Change, Check, Write};
 use super::locks::Locks;
 use super::read_set::ReadSet;
-use super::transaction::{Inner, Origin, Transaction, ended};
+use super::transaction::{Inner, Origin, Transaction};
 use super::{Isolation, Shared, TransactionError, TransactionResult, without_effect};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
@@ -110,13 +111,7 @@ impl Transaction {
     /// ```
     pub async fn commit(self) -> TransactionResult<Timestamp> {
         let inner = &*self.inner;
-        let mut changes = {
-            let mut writes = inner.writes.lock();
-            if writes.has_ended() {
-                return Err(ended(COMMIT));
-            }
-            writes.end()
-        };
+        let mut changes = self.open_writes(COMMIT)?.end(Ending::Commit);
         let mut locks = inner.locks.lock().clone();
         // The writes have ended, so a read that is recorded later cannot have influenced them.
         let reads = std::mem::take(&mut *inner.reads.lock());

@@ -7,7 +7,7 @@ use crate::random::Random;
 use crate::workload::KEYS;
 use crate::workload::intercept::StoreCall;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use yadkv_client::{
@@ -70,6 +70,17 @@ impl Model {
             self.read.insert(key);
         }
         self.snapshot().get(key).cloned()
+    }
+
+    /// Returns the value with which a scan shows a key. A key that is created after the scan has begun is not among them.
+    fn scanned(&mut self, key: Key, was_own: bool, validated: bool) -> Option<Bytes> {
+        if was_own || self.snapshot().contains_key(key) {
+            return self.get(key, validated);
+        }
+        if validated {
+            self.read.insert(key);
+        }
+        None
     }
 
     fn write(
@@ -205,14 +216,6 @@ impl Run<'_> {
             reverse: self.random.chance(400),
             keys_only: self.random.chance(200),
         };
-        let taken = 1 + self.random.below(6) as usize;
-        let found: Vec<Pair> = reader
-            .scan(start, end, options)
-            .take(taken)
-            .try_collect()
-            .await?;
-
-        self.model.snapshot();
         let mut keys = Vec::from_iter(
             KEYS.into_iter()
                 .filter(|key| start <= *key && (end.is_empty() || *key < end)),
@@ -221,28 +224,43 @@ impl Run<'_> {
         if options.reverse {
             keys.reverse();
         }
-        let mut expected = Vec::new();
-        for key in keys {
-            if expected.len() == taken.min(options.limit.unwrap_or(taken)) {
-                break;
+        let mut keys = keys.into_iter();
+        let mut own = self.model.locked.clone();
+        own.extend(self.model.buffer.written.keys());
+        self.calls.push(format!(
+            "scan {start:?} {end:?} {options:?}, validated: {validated}"
+        ));
+        let mut scan = reader.scan(start, end, options);
+        for taken in 0..1 + self.random.below(6) as usize {
+            // The transaction goes on while its scan is open.
+            match self.random.below(8) {
+                0 | 1 => {
+                    let key = self.random.pick(&KEYS);
+                    self.write(key)?;
+                }
+                2 => self.use_savepoint(),
+                _ => {}
             }
-            if let Some(value) = self.model.get(key, validated) {
-                let value = if options.keys_only {
-                    Bytes::new()
-                } else {
-                    value
-                };
-                expected.push(Pair {
-                    key: key.into(),
-                    value,
+            let found = scan.try_next().await?;
+            self.model.snapshot();
+            let mut expected = None;
+            if options.limit != Some(taken) {
+                expected = keys.find_map(|key| {
+                    let mut value = self.model.scanned(key, own.contains(key), validated)?;
+                    if options.keys_only {
+                        value.clear();
+                    }
+                    let key = key.into();
+                    Some(Pair { key, value })
                 });
             }
+            let has_ended = expected.is_none();
+            self.compare("next".into(), found, expected)?;
+            if has_ended {
+                break;
+            }
         }
-        self.compare(
-            format!("scan {start:?} {end:?} {options:?}, {taken} taken, validated: {validated}"),
-            found,
-            expected,
-        )
+        Ok(())
     }
 
     fn write(&mut self, key: Key) -> Outcome {
