@@ -548,7 +548,7 @@ mod tests {
     fn an_https_address_needs_tls() {
         let mut config = Config::default();
         config.store.pd = vec!["https://pd:2379".into()];
-        let refused = config.validate().unwrap_err().to_string();
+        let refused = config.validate().expect_err("TLS is off").to_string();
         assert!(refused.contains("without https://"), "{refused}");
     }
 

@@ -115,7 +115,10 @@ impl Transactions {
                 let pairs: Vec<_> = pairs.try_collect().await?;
                 Ok(Found::values(pairs.into_iter().map(|pair| pair.value)))
             }
-            Request::Modify(key, value) => self.modify(&[key.clone()], &[(key, value)]).await,
+            Request::Modify(key, value) => {
+                let read = [key.clone()];
+                self.modify(&read, &[(key, value)]).await
+            }
             Request::Atomic { reads, writes } => self.modify(&reads, &writes).await,
         }
     }
