@@ -33,6 +33,9 @@ struct Hostile {
     random: Random,
     header: RequestHeader,
     last_id: u64,
+    /// The kinds of calls take turns, because a run of random ones often leaves one out.
+    store_turn: usize,
+    pd_turn: usize,
 }
 
 pub(super) fn start(world: &mut World, gate: &Gate, informant: &Client, shared: &Shared) {
@@ -41,7 +44,7 @@ pub(super) fn start(world: &mut World, gate: &Gate, informant: &Client, shared: 
         .find_map(|process| process.member.cluster_id())
         .unwrap_or_default()
         .0;
-    for _ in 0..TASKS {
+    for task in 0..TASKS {
         let mut hostile = Hostile {
             gate: gate.clone(),
             informant: informant.clone(),
@@ -53,6 +56,8 @@ pub(super) fn start(world: &mut World, gate: &Gate, informant: &Client, shared: 
                 ..RequestHeader::default()
             },
             last_id: 1,
+            store_turn: task * STORE_CALLS.len() / TASKS,
+            pd_turn: task * PD_CALLS.len() / TASKS,
         };
         world.spawn(HOSTILE, async move {
             loop {
@@ -84,7 +89,8 @@ impl Hostile {
     }
 
     async fn call_store(&mut self, mut home: Bytes, timestamps: Vec<u64>) -> Option<()> {
-        let call = &STORE_CALLS[self.random.below(STORE_CALLS.len() as u64) as usize];
+        let call = &STORE_CALLS[self.store_turn % STORE_CALLS.len()];
+        self.store_turn += 1;
         if call.message.contains("Raw") {
             home = concat(b"r", &home[1..]);
         }
@@ -109,7 +115,8 @@ impl Hostile {
     }
 
     async fn call_pd(&mut self, home: Bytes, timestamps: Vec<u64>) -> Option<()> {
-        let call = &PD_CALLS[self.random.below(PD_CALLS.len() as u64) as usize];
+        let call = &PD_CALLS[self.pd_turn % PD_CALLS.len()];
+        self.pd_turn += 1;
         let context = self.context(SECRET_BOUNDARY).await?;
         let request = self.generator(home, context, timestamps).pd_request(call);
         self.ask(request).await.map(drop)
