@@ -94,6 +94,7 @@ fn every_call_works_in_both_key_spaces() {
 }
 
 #[test]
+#[cfg(feature = "internal")]
 fn ttl_support_is_assumed_only_for_known_responses() {
     let keeps_ttls = |options: Options, error: &str| {
         let fake = Fake::new(&[], 1);
