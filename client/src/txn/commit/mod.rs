@@ -480,20 +480,18 @@ impl Committer {
         self.held.values().max().copied().unwrap_or(0)
     }
 
+    /// Extends the life of the primary lock once.
+    async fn heartbeat(&self, pushes: Pushes) {
+        let ttl_ms = ttl_ms(&self.shared, self.began);
+        heartbeat(&self.shared, &self.primary, self.start, ttl_ms, pushes).await;
+    }
+
     /// Sends transaction heartbeats while `work` runs.
     async fn with_heartbeats<T>(&self, work: impl Future<Output = T>) -> T {
         let heartbeats = async {
             loop {
                 self.shared.router.runtime.sleep(HEARTBEAT_INTERVAL).await;
-                let ttl_ms = ttl_ms(&self.shared, self.began);
-                heartbeat(
-                    &self.shared,
-                    &self.primary,
-                    self.start,
-                    ttl_ms,
-                    Pushes::Unchanged,
-                )
-                .await;
+                self.heartbeat(Pushes::Unchanged).await;
             }
         };
         match select(pin!(work), pin!(heartbeats)).await {

@@ -1,7 +1,7 @@
 //! The commit of a serializable transaction whose reads need [validation](crate::txn::validation).
 
 use super::prewrite::Locking;
-use super::{Committer, PREWRITE, Pushes, heartbeat, is_small, ttl_ms};
+use super::{Committer, PREWRITE, Pushes, is_small};
 use crate::planted::{self, Planted};
 use crate::tso::Timestamp;
 use crate::txn::read_set::ReadSet;
@@ -59,15 +59,7 @@ impl Committer {
                 return Ok(commit);
             }
             // The readers of a hot key would push the commit during every validation, so they wait for the next one.
-            let ttl_ms = ttl_ms(&self.shared, self.began);
-            heartbeat(
-                &self.shared,
-                &self.primary,
-                self.start,
-                ttl_ms,
-                Pushes::Stopped,
-            )
-            .await;
+            self.heartbeat(Pushes::Stopped).await;
         }
         let key = self.shared.user_key(self.primary.clone());
         Err(TransactionError::Conflict { key })
