@@ -58,14 +58,10 @@ pub fn main(cluster_benchmarks: Option<ClusterBenchmarks>) -> ExitCode {
     cluster_benchmarks(&names)
 }
 
-async fn run(args: BenchArgs) -> CliResult {
+async fn run(mut args: BenchArgs) -> CliResult {
     if let Some(service) = args.serve {
         return serve::run(service).await.context(serve::name(service));
     }
-    bench::until_interrupted(measure(args)).await
-}
-
-async fn measure(mut args: BenchArgs) -> CliResult {
     // Releases have accepted these combinations, so they cannot be refused.
     for flag in args.ignored_flags() {
         eprintln!(
@@ -73,16 +69,21 @@ async fn measure(mut args: BenchArgs) -> CliResult {
         );
     }
     let options = args.options();
-    let yadkv = args.server_binary.get_or_insert_with(programs::yadkv);
-    if let Some(folder) = &args.suite {
-        return suite::run(options, &args.set, yadkv, folder).await;
-    }
-    let cluster = args.cluster()?;
-    if args.compare {
-        return compare::run(options, &cluster, args.json).await;
-    }
-    let running = target::start(args.target, &cluster, options.shape.value_bytes).await?;
-    bench::run_against(running, &args).await
+    let yadkv = args
+        .server_binary
+        .get_or_insert_with(programs::yadkv)
+        .clone();
+    bench::with_cluster(&args, async |cluster| {
+        if let Some(folder) = &args.suite {
+            return suite::run(options, &args.set, &yadkv, folder).await;
+        }
+        if args.compare {
+            return compare::run(options, cluster, args.json).await;
+        }
+        let running = target::start(args.target, cluster, options.shape.value_bytes).await?;
+        bench::run_against(running, &args).await
+    })
+    .await
 }
 
 #[cfg(test)]

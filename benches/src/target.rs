@@ -22,7 +22,7 @@ pub(crate) async fn start(
         TargetName::YadkvSnapshot => Running::transactions(cluster, ReadMode::Shared).await,
         TargetName::TikvClient => {
             Running::on_cluster(cluster, async |ready| {
-                Tikv::connect(&ready.pd, ready.servers, ready.tls).await
+                Tikv::connect(&ready.pd, ready.servers, ready.tls, &ready.keyspace).await
             })
             .await
         }

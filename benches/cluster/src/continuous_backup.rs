@@ -101,8 +101,13 @@ async fn puts_per_second(cluster: &Cluster, is_raw: bool) -> f64 {
     let target: Arc<dyn Target> = if is_raw {
         puts::target(cluster).await
     } else {
-        let connected =
-            Transactions::connect(&cluster.pd(), Vec::new(), None, ReadMode::PerTransaction).await;
+        let connected = Transactions::connect(
+            &cluster.pd(),
+            Vec::new(),
+            yadkv_client::Options::default(),
+            ReadMode::PerTransaction,
+        )
+        .await;
         Arc::new(connected.expect("the cluster is available"))
     };
     let mut sum = 0.0;

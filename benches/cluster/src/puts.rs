@@ -37,7 +37,7 @@ pub(crate) async fn target(cluster: &Cluster) -> Arc<dyn Target> {
         .filter_map(Process::id)
         .collect();
     Arc::new(
-        Yadkv::connect(&cluster.pd(), servers, None)
+        Yadkv::connect(&cluster.pd(), servers, yadkv_client::Options::default())
             .await
             .expect("the cluster is available"),
     )

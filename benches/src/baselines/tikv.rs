@@ -30,8 +30,9 @@ impl Tikv {
         pd: &str,
         servers: Vec<u32>,
         tls: Option<TlsFiles>,
+        keyspace: &str,
     ) -> Result<Self, Error> {
-        let config = Config::default().with_default_keyspace();
+        let config = Config::default().with_keyspace(keyspace);
         let config = match tls {
             None => config,
             Some(files) => {

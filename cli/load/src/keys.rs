@@ -10,6 +10,7 @@ use rand::distr::Distribution;
 use rand::rngs::StdRng;
 use rand_distr::Zipf;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,6 +23,18 @@ const SCATTERED_ITEMS: f64 = 1e10;
 
 /// A key that sorts after all record keys.
 const AFTER_ALL_KEYS: &[u8] = b"userg";
+
+/// Returns the range in which the workloads read and write.
+pub fn record_range() -> Range<Bytes> {
+    key_at(0)..Bytes::from_static(AFTER_ALL_KEYS)
+}
+
+/// Returns whether a key has the form of a record's.
+pub fn is_record_key(key: &[u8]) -> bool {
+    let is_digit = |digit: &u8| matches!(digit, b'0'..=b'9' | b'a'..=b'f');
+    key.strip_prefix(b"user")
+        .is_some_and(|digits| digits.len() == 16 && digits.iter().all(is_digit))
+}
 
 /// Returns the key at a place in the key order.
 pub(crate) fn key_at(place: u64) -> Bytes {

@@ -23,7 +23,7 @@ mod values;
 pub mod workload;
 pub mod write_timings;
 
-pub use keys::Keys;
+pub use keys::{Keys, is_record_key, record_range};
 
 use std::sync::Arc;
 use std::time::Duration;

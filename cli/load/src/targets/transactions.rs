@@ -11,8 +11,8 @@ use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 use yadkv_client::{
-    Client, Isolation, Options, ScanOptions, Snapshot, TlsFiles, TransactionClient,
-    TransactionError, TransactionResult,
+    Client, Isolation, Options, ScanOptions, Snapshot, TransactionClient, TransactionError,
+    TransactionResult,
 };
 
 const NAME: &str = "yadkv-txn";
@@ -42,13 +42,9 @@ impl Transactions {
     pub async fn connect(
         pd: &str,
         servers: Vec<u32>,
-        tls: Option<TlsFiles>,
+        options: Options,
         reads: ReadMode,
     ) -> Result<Self, Error> {
-        let options = Options {
-            tls,
-            ..Options::default()
-        };
         let connected = Client::connect([pd], options).await;
         let client = connected.map_err(|error| failed(NAME, error))?;
         Ok(Self {

@@ -5,7 +5,7 @@ use crate::Error;
 use crate::workload::{Found, Request};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use yadkv_client::{Client, Options, RawClient, ScanOptions, TlsFiles};
+use yadkv_client::{Client, Options, RawClient, ScanOptions};
 
 const NAME: &str = "yadkv";
 
@@ -18,15 +18,7 @@ pub struct Yadkv {
 impl Yadkv {
     /// Connects to a running cluster. `pd` holds comma-separated PD addresses, and `servers` the
     /// process ids of its local servers.
-    pub async fn connect(
-        pd: &str,
-        servers: Vec<u32>,
-        tls: Option<TlsFiles>,
-    ) -> Result<Self, Error> {
-        let options = Options {
-            tls,
-            ..Options::default()
-        };
+    pub async fn connect(pd: &str, servers: Vec<u32>, options: Options) -> Result<Self, Error> {
         let connected = Client::connect([pd], options).await;
         let client = connected.map_err(|error| failed(NAME, error))?;
         Ok(Self {

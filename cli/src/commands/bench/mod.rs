@@ -4,13 +4,14 @@
 //! program takes the same flags, and measures its targets with the public items of this module.
 //!
 //! The command starts and stops its own targets ([`target`]). For yadkv that is a playground,
-//! unless `--pd` names a running cluster.
+//! unless `--pd` names a running cluster, in which it then needs a [`site`].
 //!
 //! Ctrl-C or SIGTERM aborts a run, kills the processes that it started and removes their temporary
 //! directories. A second signal exits immediately and leaves the directories behind.
 
 mod data_set;
 pub mod programs;
+mod site;
 mod target;
 
 pub use target::{Cluster, ReadyCluster, Running, TargetName, presplit_setting};
@@ -26,8 +27,10 @@ use bytesize::ByteSize;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use data_set::PhaseName;
+use site::Site;
 use std::path::PathBuf;
 use std::time::Duration;
+use yadkv_client::DEFAULT_KEYSPACE;
 use yadkv_load::report::Report;
 use yadkv_load::targets::transactions::ReadMode;
 use yadkv_load::workload::{Shape, Workload};
@@ -109,9 +112,14 @@ pub struct BenchArgs {
     /// Measure for this many seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
-    /// Benchmark the running cluster with these PD addresses instead of starting a playground.
+    /// Benchmark the running cluster with these PD addresses instead of starting a playground. The benchmark
+    /// creates a keyspace there, and deletes it afterwards.
     #[arg(long, conflicts_with_all = ["set", "regions"])]
     pd: Option<String>,
+    /// Use this existing keyspace of --pd instead, and leave the records there for a later run. It must have no
+    /// other keys among them.
+    #[arg(long, value_name = "NAME", requires = "pd")]
+    keyspace: Option<String>,
     #[command(flatten)]
     files: TlsArgs,
     /// Enable TLS in the playground.
@@ -135,7 +143,7 @@ pub struct BenchArgs {
     /// playground needs up to ten times the size in TMPDIR, and its stores get 512 MiB of memory.
     #[arg(long, value_name = "SIZE", value_parser = data_set::size, conflicts_with_all = DATA_SET_CONFLICTS)]
     data_set: Option<ByteSize>,
-    /// Run these phases of --data-set, in this order. They must begin with the load, unless --pd names a cluster that
+    /// Run these phases of --data-set, in this order. They must begin with the load, unless --keyspace names one that
     /// has the data set already.
     #[arg(
         long,
@@ -221,22 +229,26 @@ impl BenchArgs {
         given.map(|(flag, _)| flag).collect()
     }
 
+    fn is_transactional(&self) -> bool {
+        matches!(
+            self.target,
+            TargetName::YadkvTxn | TargetName::YadkvSnapshot
+        )
+    }
+
     /// Returns the cluster that yadkv's targets use.
-    pub fn cluster(&self) -> CliResult<Cluster> {
+    fn cluster(&self) -> CliResult<Cluster> {
         if self.isolation.is_some() && self.target != TargetName::YadkvTxn {
             bail!("--isolation needs --target yadkv-txn");
         }
-        if self.pd.is_none() && self.phases.first() != Some(&PhaseName::Load) {
+        if self.keyspace.is_none() && self.phases.first() != Some(&PhaseName::Load) {
             bail!(
-                "a new cluster is empty: begin --phases with load, or name a loaded cluster with --pd"
+                "a new cluster or keyspace is empty: begin --phases with load, or name a loaded one with --pd and --keyspace"
             );
         }
         let options = self.options();
         let keys = options.workload.keys(&options.shape);
-        let mode = match self.target {
-            TargetName::YadkvTxn | TargetName::YadkvSnapshot => b'x',
-            _ => b'r',
-        };
+        let mode = if self.is_transactional() { b'x' } else { b'r' };
         let default = match self.data_set {
             Some(_) => data_set::STORE_MEMORY.to_owned(),
             None => presplit_setting(mode, self.regions, keys, self.records),
@@ -247,6 +259,7 @@ impl BenchArgs {
         };
         Ok(Cluster {
             running,
+            keyspace: DEFAULT_KEYSPACE.into(),
             // The user's settings come last, so that they override the default.
             set: [vec![default], self.set.clone()].concat(),
             tls: self.tls,
@@ -267,23 +280,42 @@ pub(crate) async fn run(args: BenchArgs) -> CliResult {
         TargetName::YadkvSnapshot => Some(ReadMode::Shared),
         _ => return programs::exec_bench(),
     };
-    until_interrupted(async {
-        let cluster = args.cluster()?;
+    with_cluster(&args, async |cluster| {
         let running = match read_mode {
-            Some(mode) => Running::transactions(&cluster, mode).await?,
-            None => Running::raw(&cluster).await?,
+            Some(mode) => Running::transactions(cluster, mode).await?,
+            None => Running::raw(cluster).await?,
         };
         run_against(running, &args).await
     })
     .await
 }
 
-/// Runs a benchmark until it finishes or a signal interrupts it.
-pub async fn until_interrupted(benchmark: impl Future<Output = CliResult>) -> CliResult {
+/// Runs a benchmark until it finishes or a signal interrupts it, and then removes its records from a running cluster.
+pub async fn with_cluster(
+    args: &BenchArgs,
+    benchmark: impl AsyncFnOnce(&Cluster) -> CliResult,
+) -> CliResult {
+    let mut cluster = args.cluster()?;
     let signal = shutdown(false)?.leave;
-    tokio::select! {
-        ended = benchmark => ended,
+    let mut site = None;
+    if let Some(pd) = &cluster.running
+        && args.ignored_flags().is_empty()
+    {
+        let claimed = Site::claim(pd, args.keyspace.as_deref(), args.is_transactional()).await?;
+        cluster.keyspace = claimed.keyspace().into();
+        site = Some(claimed);
+    }
+    let ended = tokio::select! {
+        ended = benchmark(&cluster) => ended,
         () = signal.cancelled() => Err(anyhow!("interrupted")),
+    };
+    let released = match site {
+        Some(site) => site.release().await,
+        None => Ok(()),
+    };
+    match (ended, released) {
+        (Err(error), Err(left)) => Err(anyhow!("{error}; {left}")),
+        (ended, released) => ended.and(released),
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_admin_api::store::{StoreState, Stores};
-use yadkv_client::{Isolation, TlsFiles};
+use yadkv_client::{Api, DEFAULT_KEYSPACE, Isolation, Options, TlsFiles};
 use yadkv_load::Keys;
 use yadkv_load::data_set::LocalStore;
 use yadkv_load::targets::Target;
@@ -57,6 +57,7 @@ pub enum TargetName {
 pub struct Cluster {
     /// An existing cluster. Without one, a playground is started as the other fields describe.
     pub(super) running: Option<Endpoints>,
+    pub(super) keyspace: String,
     pub(super) set: Vec<String>,
     pub(super) tls: bool,
     /// The servers' binary, if it is not the running one.
@@ -70,6 +71,7 @@ impl Cluster {
     pub fn playground(set: Vec<String>, binary: &Path) -> Self {
         Self {
             running: None,
+            keyspace: DEFAULT_KEYSPACE.into(),
             set,
             tls: false,
             binary: Some(binary.to_path_buf()),
@@ -112,6 +114,19 @@ pub struct ReadyCluster {
     /// The process ids of the servers, if they belong to a playground.
     pub servers: Vec<u32>,
     pub tls: Option<TlsFiles>,
+    pub keyspace: String,
+}
+
+impl ReadyCluster {
+    fn options(&self) -> Options {
+        Options {
+            api: Api::V2 {
+                keyspace: self.keyspace.clone(),
+            },
+            tls: self.tls.clone(),
+            ..Options::default()
+        }
+    }
 }
 
 /// A started target and the processes behind it.
@@ -126,7 +141,8 @@ impl Running {
     /// Starts a target that uses the SDK's raw API.
     pub async fn raw(cluster: &Cluster) -> CliResult<Self> {
         Self::on_cluster(cluster, async |ready| {
-            Yadkv::connect(&ready.pd, ready.servers, ready.tls).await
+            let options = ready.options();
+            Yadkv::connect(&ready.pd, ready.servers, options).await
         })
         .await
     }
@@ -134,7 +150,8 @@ impl Running {
     /// Starts a target that uses the SDK's transactions.
     pub async fn transactions(cluster: &Cluster, mode: ReadMode) -> CliResult<Self> {
         Self::on_cluster(cluster, async |ready| {
-            let target = Transactions::connect(&ready.pd, ready.servers, ready.tls, mode).await?;
+            let options = ready.options();
+            let target = Transactions::connect(&ready.pd, ready.servers, options, mode).await?;
             Ok(target.with_isolation(cluster.isolation))
         })
         .await
@@ -160,6 +177,7 @@ impl Running {
             pd: pd.addresses.clone(),
             servers: servers.unwrap_or_default(),
             tls: pd.files.clone(),
+            keyspace: cluster.keyspace.clone(),
         };
         let target = connect(ready).await.context("benchmark")?;
         Ok(Self {

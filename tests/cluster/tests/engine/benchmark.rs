@@ -4,6 +4,7 @@ use super::scrape;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::process::Command;
+use yadkv_test_kit::backup::{empty_cluster, try_run};
 use yadkv_test_kit::{Cluster, assert_has, binary, outcome};
 
 fn phases(flags: &[&str]) -> Vec<Value> {
@@ -66,11 +67,20 @@ fn a_playground_is_measured_from_outside() {
 fn a_running_cluster_gets_only_calls_of_tikv() {
     let cluster = Cluster::start(&[]);
     for target in ["yadkv", "yadkv-txn"] {
-        let load = &phases(&["--pd", &cluster.pd(), "--target", target])[0];
+        let load = &phases(&[
+            "--pd",
+            &cluster.pd(),
+            "--keyspace",
+            "DEFAULT",
+            "--target",
+            target,
+        ])[0];
         assert!(load.get("peak_memory_bytes").is_none(), "{load}");
         let flags = [
             "--pd",
             &cluster.pd(),
+            "--keyspace",
+            "DEFAULT",
             "--target",
             target,
             "--phases",
@@ -87,6 +97,7 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
     }
     let needed = [
         "RawPut",
+        "RawBatchPut",
         "RawGet",
         "RawBatchGet",
         "RawScan",
@@ -111,18 +122,39 @@ fn a_running_cluster_gets_only_calls_of_tikv() {
 }
 
 #[test]
-fn reading_a_cluster_without_the_data_set_fails() {
-    let cluster = Cluster::start(&[]);
-    let flags = format!(
-        "bench --data-set 2MiB --seconds 1 --phases c --pd {}",
-        cluster.pd()
-    );
-    let output = Command::new(binary())
-        .args(flags.split(' '))
-        .output()
+fn a_running_cluster_keeps_its_own_keys_and_none_of_the_records() {
+    let cluster = empty_cluster(&[]);
+    let bench = |flags: &str| {
+        try_run(
+            &cluster.pd(),
+            &format!("bench --seconds 1 --clients 2 {flags}"),
+        )
+    };
+    let pair = "user0000000000000000\tmine\n";
+    cluster
+        .command("raw put user0000000000000000 mine")
         .unwrap();
+    let keyspaces = || {
+        cluster
+            .ctl(&["keyspace"])
+            .into_iter()
+            .filter(|row| row["state"] != "TOMBSTONE")
+            .count()
+    };
+    let before = keyspaces();
+    bench("--records 10 --keys sequential").unwrap();
     assert_has(
-        &outcome(&output).unwrap_err(),
+        &bench("--keyspace DEFAULT").unwrap_err(),
+        &["has the key \"user0000000000000000\""],
+    );
+    assert_eq!(
+        (&cluster.command("raw scan").unwrap()[..], keyspaces()),
+        (pair, before)
+    );
+
+    cluster.ctl(&["keyspace", "create", "empty"]);
+    assert_has(
+        &bench("--data-set 2MiB --phases c --keyspace empty").unwrap_err(),
         &["a record that was written is missing", "run the load phase"],
     );
 }
