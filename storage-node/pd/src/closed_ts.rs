@@ -8,6 +8,7 @@ use yadkv_consensus::LogStore;
 use yadkv_storage_core::closed_ts::round::{ClosingRound, Schedule, Scope};
 use yadkv_storage_core::closed_ts::stamp_clock::TsoSample;
 use yadkv_storage_core::raftstore::message::Input;
+use yadkv_storage_core::region::wall_clock::Source;
 
 /// The interval at which the floor follows the rounds of other stores, even without PD.
 const FLOOR_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,6 +60,8 @@ impl Rounds<'_> {
             received: self.store.pd.now(),
         };
         stamps.observe(sample, dispatcher.config.stale_max);
+        let wall_clock = &dispatcher.store_state.wall_clock;
+        wall_clock.observe(Source::Pd, ts.physical_ms(), sample.received);
         if !stamps.join_round(ts) {
             self.persist_floor().await?;
         }

@@ -1,7 +1,8 @@
-//! Timestamps and metrics of real PD processes while their wall clocks jump.
+//! Timestamps, metrics and expiry while the wall clocks of real servers jump.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use yadkv_client::{Client, Options};
+use yadkv_client::{Client, Options, Ttl};
+use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::{Cluster, NODES, Setup, eventually, http};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -63,4 +64,37 @@ async fn an_hour_long_jump_is_reported_and_not_followed() {
         offset == 0.0
     });
     await_metric(&cluster, "yadkv_pd_clock_jumps_total", |jumps| jumps >= 2.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_wrong_store_clock_neither_expires_keys_early_nor_stops_expiry() {
+    let cluster = Cluster::start_with(Setup {
+        clocks: true,
+        ..Setup::default()
+    });
+    let client = Client::connect(cluster.endpoints.clone(), Options::default()).await;
+    let raw = client.unwrap().raw();
+    let hour = Duration::from_secs(3600);
+    raw.put_with_ttl("session", "1", hour).await.unwrap();
+    let region = cluster.ctl(&["region", "--key", "session"])[0]["id"].to_string();
+    cluster.transfer_leader(&region, &cluster.store_id(0).to_string());
+    for seconds in [86_400, -86_400, 0] {
+        cluster
+            .clocks
+            .as_ref()
+            .unwrap()
+            .set(cluster.stores[0].name(), seconds);
+        raw.put_with_ttl("brief", "1", Duration::from_secs(1))
+            .await
+            .unwrap();
+        wait_for("the brief key expires", async || {
+            raw.get("brief").await.unwrap().is_none().then_some(())
+        })
+        .await;
+        let left = raw.ttl("session").await.unwrap();
+        assert!(
+            matches!(left, Some(Ttl::Left(left)) if left > hour - TIMEOUT),
+            "{left:?} at an offset of {seconds} s"
+        );
+    }
 }

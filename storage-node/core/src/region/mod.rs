@@ -11,8 +11,8 @@
 //!   [`concurrency_manager`] and the [`resolver_queue`].
 //!
 //! The [`store_state`] has the registry, the store's [`clearance`] to serve, its [`log_sequence`], its
-//! [`catch_up`] after a start, the [`store_liveness`] of the others, its [`contended_keys`], and the [`receipts`] of
-//! raw writes.
+//! [`catch_up`] after a start, the [`store_liveness`] of the others, its [`contended_keys`], its [`wall_clock`], and the
+//! [`receipts`] of raw writes.
 
 pub mod applied;
 pub mod catch_up;
@@ -41,3 +41,4 @@ pub mod resolver_queue;
 pub mod store_liveness;
 pub mod store_state;
 pub mod view;
+pub mod wall_clock;

@@ -8,6 +8,7 @@ use super::log_sequence::LogSequences;
 use super::receipts::Receipts;
 use super::registry::RegionRegistry;
 use super::store_liveness::StoreLiveness;
+use super::wall_clock::WallClock;
 use crate::closed_ts::demand::WatchDemand;
 use crate::closed_ts::stamp_clock::StampClock;
 use arc_swap::ArcSwap;
@@ -33,6 +34,7 @@ pub struct StoreState {
     pub catch_up: CatchUp,
     pub differences: Differences,
     pub stamps: Arc<StampClock>,
+    pub wall_clock: Arc<WallClock>,
     pub changes: Arc<ChangeQueue>,
     pub demand: WatchDemand,
     pub receipts: Arc<Receipts>,

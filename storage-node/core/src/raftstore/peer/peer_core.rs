@@ -8,6 +8,7 @@ use crate::region::records::ApplyState;
 use crate::region::store_liveness::{StoreLiveness, TIMEOUT};
 use crate::region::store_state::StoreState;
 use crate::region::view::RegionView;
+use crate::region::wall_clock::WallClock;
 use crate::request::region_error;
 use prost::Message;
 use std::sync::Arc;
@@ -44,6 +45,7 @@ pub(crate) struct PeerCore {
     pub(super) last_tick: Now,
     pub(super) liveness: Arc<StoreLiveness>,
     pub(super) stamps: Arc<StampClock>,
+    pub(super) wall_clock: Arc<WallClock>,
     pub(super) receipts: Arc<Receipts>,
     pub(super) stats: RaftStats,
 }
@@ -71,6 +73,7 @@ impl PeerCore {
             },
             liveness: store_state.liveness.clone(),
             stamps: store_state.stamps.clone(),
+            wall_clock: store_state.wall_clock.clone(),
             receipts: store_state.receipts.clone(),
             stats: RaftStats::default(),
         }
@@ -127,7 +130,7 @@ impl PeerCore {
     pub(super) fn entry(&self, commands: Vec<Command>, now: Now) -> RegionEntry {
         RegionEntry {
             format: FORMAT,
-            now_ms: now.wall_ms,
+            now_ms: self.wall_clock.now_ms(now),
             // If a closing round came between this stamp and the proposal, it could close a later timestamp at an
             // index that lacks the entry.
             ts: self.stamps.stamp(now.moment).0,

@@ -292,12 +292,13 @@ impl Writes {
     /// Proposes queued commands until Raft pushes back.
     pub(super) fn propose(&mut self, core: &mut PeerCore, now: Now, config: &Config) {
         self.in_flight.prune(core);
+        let wall_ms = core.wall_clock.now_ms(now);
         while self.has_proposal(core) {
             let mut packed = self.queue.pack(
                 config.pack_bytes,
                 core.node.term(),
                 |command| InFlight::must_wait(core, command),
-                |command| self.in_flight.admit(core, command, now.wall_ms),
+                |command| self.in_flight.admit(core, command, wall_ms),
             );
             if packed.commands.is_empty() {
                 continue;
@@ -363,7 +364,7 @@ impl Writes {
     /// writes.
     pub(super) fn propose_clock(&mut self, core: &mut PeerCore, now: Now) {
         let due = core.applied.latest_expiry_ms > core.applied.clock_ms
-            && now.wall_ms
+            && core.wall_clock.now_ms(now)
                 >= core
                     .applied
                     .clock_ms

@@ -1,12 +1,13 @@
 //! Sends and receives the heartbeats of [store liveness](crate::region::store_liveness). They also carry each
-//! store's [log sequence](crate::region::log_sequence) and its contact with PD.
+//! store's [log sequence](crate::region::log_sequence), its contact with PD and its [wall clock](crate::region::wall_clock).
 
 use super::worker_core::WorkerCore;
 use crate::region::store_liveness::{HEARTBEAT_TICKS, PdContact};
+use crate::region::wall_clock::Source;
 use std::collections::BTreeSet;
 use yadkv_proto::id::StoreId;
 use yadkv_proto::metapb;
-use yadkv_proto::time::Moment;
+use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::{Beat, Envelope};
 
 /// Ticks between refreshes of the stores that share a region with this one.
@@ -21,7 +22,7 @@ pub(super) struct Beats {
 
 impl Beats {
     /// Sends liveness heartbeats, except during a disk stall, when other stores should take over.
-    pub(super) fn tick(&mut self, worker: &mut WorkerCore, disk_stalled: bool, now: Moment) {
+    pub(super) fn tick(&mut self, worker: &mut WorkerCore, disk_stalled: bool, now: Now) {
         self.ticks += 1;
         if worker.shard.number != 0 || disk_stalled {
             return;
@@ -49,6 +50,7 @@ impl Beats {
                 own: Some(store_state.sequences.own()),
                 yours: store_state.sequences.of(*store),
                 reaches_pd: store_state.liveness.pd_contact() == PdContact::Steady,
+                wall_ms: now.wall_ms,
             };
             worker.effects.send.push(Envelope {
                 from: Some(at(own)),
@@ -60,7 +62,7 @@ impl Beats {
         // This store counts towards its own regions' quorums.
         store_state
             .liveness
-            .record_heartbeat(own, worker.shared.boot_id, now);
+            .record_heartbeat(own, worker.shared.boot_id, now.moment);
     }
 }
 
@@ -70,6 +72,11 @@ pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Mome
         .liveness
         .record_heartbeat(from, beat.boot_id, now);
     store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
+    if beat.wall_ms != 0 {
+        store_state
+            .wall_clock
+            .observe(Source::Store(from), beat.wall_ms, now);
+    }
     store_state.check_own_sequence(beat.yours);
     if let Some(sequence) = beat.own.filter(|sequence| sequence.store_id == from.0) {
         store_state.sequences.observe(sequence);

@@ -47,7 +47,7 @@ impl Ticker {
 
     /// One tick of Raft time.
     pub(super) fn tick(&mut self, worker: &mut WorkerCore, now: Now) -> Result<(), StoreError> {
-        self.beats.tick(worker, self.disk_stalled, now.moment);
+        self.beats.tick(worker, self.disk_stalled, now);
         let disk_unhealthy = self.disk_stalled || worker.disk_space != DiskSpace::Normal;
         // Leadership is handed over in a tick, which a hibernating leader would never get.
         if disk_unhealthy || self.shutting_down {
