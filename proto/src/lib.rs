@@ -19,6 +19,7 @@ pub mod job;
 pub mod key;
 pub mod key_error;
 pub mod limits;
+pub mod pause;
 pub mod quorum;
 pub mod recovery;
 pub mod region_error;

@@ -26,6 +26,7 @@
 //! | the log of an etcd front | 1 | 0.4.0 and later | `layers/etcd/core/src/log/head.rs` |
 //! | watch cursors | `1-` | 0.3 and later | `client/src/watch/position.rs` |
 //! | | `2-` | 0.4.0 and later | |
+//! | | `3-` | 0.5.0 and later | |
 //!
 //! An old directory has two kinds of levels below those of [`OLDEST`]:
 //!
@@ -57,7 +58,7 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 /// | level | release | adds |
 /// |---|---|---|
 /// | 7 | 0.4.0 | all entries up to that release |
-/// | 8 | 0.5.0 | the ids of raw writes |
+/// | 8 | 0.5.0 | the ids of raw writes, and cursors that begin with `3-` |
 pub const ENTRIES: u32 = 8;
 /// The entry level from which PD tells clients to send ids with their raw writes.
 pub const WRITE_IDS: u32 = 8;

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use writers::Writers;
 use yadkv_proto::access::MAINTENANCE;
 use yadkv_proto::api::{GetPrevRegion, GetPrevRegionResponse, StoreRequest, StoreResponse};
+use yadkv_proto::extensionpb::Pause;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::{kvrpcpb, pdpb};
@@ -74,15 +75,16 @@ pub(crate) struct Router {
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
     lookup_locks: Vec<futures::lock::Mutex<()>>,
     latencies: Mutex<stale::Latencies>,
-    writers: Arc<Writers>,
+    pub(crate) writers: Arc<Writers>,
     /// The last one that a watch has asked for. It is locked during the request.
     pub(crate) safe_point: futures::lock::Mutex<SafePoint>,
 }
 
-/// PD's GC safe point, from a request that began after PD had issued `asked_after`.
-#[derive(Default)]
+/// PD's GC safe point and its pauses, from a request that began after PD had issued `asked_after`.
+#[derive(Clone, Default)]
 pub(crate) struct SafePoint {
     pub(crate) ts: u64,
+    pub(crate) pauses: Vec<Pause>,
     pub(crate) asked_after: u64,
 }
 

@@ -21,7 +21,7 @@ const IDLE_MAX: usize = 65_536;
 
 /// The writers of one client.
 #[derive(Default)]
-pub(super) struct Writers(Mutex<State>);
+pub(crate) struct Writers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -59,6 +59,11 @@ impl Writers {
             let clocks = [ms.to_le_bytes(), now.0.to_le_bytes()];
             state.next_writer = xxh3_64_with_seed(clocks.as_flattened(), random());
         }
+    }
+
+    /// Returns whether PD has said that no store runs 0.4.0.
+    pub(crate) fn are_stores_upgraded(&self) -> bool {
+        self.0.lock().clock.is_some()
     }
 
     /// Returns whether the caller should ask PD now.

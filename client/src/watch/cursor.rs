@@ -1,14 +1,15 @@
 //! The positions from which a watch continues: cursors and resume points.
 
 use super::position::{Position, Stage};
+use super::scope::{Scope, ShortScope};
 use crate::tso::Timestamp;
 use std::fmt;
 use std::str::FromStr;
 
-/// The position of a watch: a timestamp in one cluster. Save it as text, which later releases accept.
+/// The position of a watch at a checkpoint. Save it as text, which later releases accept.
 ///
-/// A cursor does not know the keys of its watch, so it must not be used for other keys. A [`ResumePoint`]
-/// checks that.
+/// It fits the keys of its own watch, or a part of them, and is refused for others. A bound of more than 48 bytes must
+/// stay the same, unless the new one differs from it within those bytes.
 ///
 /// ```
 /// use yadkv_client::watch::Cursor;
@@ -21,6 +22,9 @@ use std::str::FromStr;
 pub struct Cursor {
     cluster_id: u64,
     timestamp: Timestamp,
+    /// As in [`Position`].
+    scope: Option<ShortScope>,
+    issued: u64,
 }
 
 /// A text that is not a cursor or a resume point.
@@ -31,11 +35,24 @@ pub struct Cursor {
 pub struct InvalidCursor;
 
 impl Cursor {
-    /// Creates the position after a [`crate::Snapshot`] of transactional keys, given [`crate::Client::cluster_id`].
+    /// Creates the position after a [`crate::Snapshot`] of transactional keys, given [`crate::Client::cluster_id`]. It fits
+    /// any keys.
     pub fn new(cluster_id: u64, timestamp: Timestamp) -> Self {
         Self {
             cluster_id,
             timestamp,
+            scope: None,
+            issued: 0,
+        }
+    }
+
+    /// Returns the cursor of a checkpoint.
+    pub(super) fn of(checkpoint: &Position) -> Self {
+        Self {
+            cluster_id: checkpoint.cluster_id,
+            timestamp: Timestamp::from_version(checkpoint.latest().unwrap_or(0)),
+            scope: checkpoint.scope.as_ref().map(ShortScope::from),
+            issued: checkpoint.issued,
         }
     }
 
@@ -72,10 +89,7 @@ pub struct ResumePoint(pub(super) Position);
 impl ResumePoint {
     /// Returns the cursor if this is the point of a checkpoint.
     pub fn cursor(&self) -> Option<Cursor> {
-        let timestamp = self
-            .timestamp()
-            .filter(|_| self.0.stage == Stage::Checkpoint)?;
-        Some(Cursor::new(self.0.cluster_id, timestamp))
+        (self.0.stage == Stage::Checkpoint).then(|| Cursor::of(&self.0))
     }
 
     /// Returns the latest timestamp that any key has reached, or `None` at the very start of a snapshot.
@@ -86,11 +100,11 @@ impl ResumePoint {
 
 impl From<Cursor> for ResumePoint {
     fn from(cursor: Cursor) -> Self {
-        Self(Position::checkpoint(
-            cursor.cluster_id,
-            None,
-            cursor.timestamp.version(),
-        ))
+        let scope = cursor.scope.map(Scope::from);
+        Self(Position {
+            issued: cursor.issued,
+            ..Position::checkpoint(cursor.cluster_id, scope, cursor.timestamp.version())
+        })
     }
 }
 

@@ -3,10 +3,14 @@
 //! It sends a store's next poll only while the consumer asks for events, so a stalled consumer holds one
 //! response per store. Calls run as tasks, because an unread response would block the shared connection.
 //! While the sorting buffer is half full, it polls only the stores that are behind the others.
+//!
+//! The cluster may be [returned to a copy](yadkv_proto::pause) while the watch runs. No session outlives that, so the driver
+//! asks PD once for each session whose store has a much later timestamp than the watch has seen.
 
 use super::CALL;
 use super::buffer;
 use super::event::{Update, WatchError};
+use super::history;
 use super::memory::Memory;
 use super::merger::{Merger, Subscriptions};
 use super::sessions::{self, Located, Session};
@@ -17,6 +21,7 @@ use crate::routing::expect;
 use crate::routing::retry::{Effect, Failure, RetryBudget};
 use crate::routing::{Router, region_error};
 use crate::runtime::CallError;
+use crate::tso::Tso;
 use futures::future::RemoteHandle;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -26,7 +31,8 @@ use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::feedpb::{Item, ItemKind, PollRequest, PollResponse, SessionOptions};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::time::Moment;
+use yadkv_proto::pause::PAUSE_MIN;
+use yadkv_proto::time::{Moment, ts_elapsed};
 use yadkv_proto::yadkvpb::DataKind;
 
 const ORDERED_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,11 +47,16 @@ enum Completion {
         store: u64,
         session: u64,
         result: Result<Box<StoreResponse>, CallError>,
+        /// Whether the cluster has lost the history of the watch's earlier sessions.
+        is_history_lost: Result<bool, Error>,
     },
 }
 
 pub(super) struct Driver {
     router: Arc<Router>,
+    tso: Arc<Tso>,
+    /// The newest timestamp that PD has issued in the history which the consumer has seen.
+    issued: u64,
     /// Names the call in errors. A watch has no deadline.
     call: RetryBudget,
     settings: Settings,
@@ -71,12 +82,15 @@ pub(super) struct Driver {
 impl Driver {
     pub(super) fn new(
         router: Arc<Router>,
+        tso: Arc<Tso>,
         start: Start,
         settings: Settings,
         memory: Memory,
     ) -> Self {
         Self {
             call: router.budget(CALL, Effect::Read),
+            tso,
+            issued: start.now,
             settings,
             range: start.range.clone(),
             merger: Merger::new(start, settings, memory),
@@ -129,7 +143,10 @@ impl Driver {
                     store,
                     session,
                     result,
-                }) => self.on_polled(store, session, result).err(),
+                    is_history_lost,
+                }) => self
+                    .on_polled(store, session, result, is_history_lost)
+                    .err(),
                 None => unreachable!("a watch has at least one span"),
             };
         }
@@ -185,16 +202,28 @@ impl Driver {
             }
             let polled = session.poll(request.clone(), self.router.options.attempt_timeout);
             let store = *store;
+            let unchecked = (!session.has_timestamp).then_some(self.issued);
             let session = session.id;
-            tasks.push(
-                polled
-                    .map(move |result| Completion::Polled {
-                        store,
-                        session,
-                        result: result.map(Box::new),
-                    })
-                    .boxed(),
-            );
+            let router = self.router.clone();
+            let tso = self.tso.clone();
+            let task = async move {
+                let result = polled.await.map(Box::new);
+                let is_history_lost = match (result.as_deref(), unchecked) {
+                    (Ok(StoreResponse::PollFeed(response)), Some(earlier))
+                        if ts_elapsed(earlier, response.issued_ts) >= PAUSE_MIN =>
+                    {
+                        history::is_lost(&router, &tso, earlier, response.issued_ts).await
+                    }
+                    _ => Ok(false),
+                };
+                Completion::Polled {
+                    store,
+                    session,
+                    result,
+                    is_history_lost,
+                }
+            };
+            tasks.push(task.boxed());
         }
         for (task, handle) in tasks.into_iter().map(FutureExt::remote_handle) {
             self.attempts = self.attempts.saturating_add(1);
@@ -264,6 +293,7 @@ impl Driver {
         store: u64,
         id: u64,
         result: Result<Box<StoreResponse>, CallError>,
+        is_history_lost: Result<bool, Error>,
     ) -> Result<(), WatchError> {
         // A response of a dropped session is ignored. Its spans have been unsubscribed or replaced, so its items
         // would not fit their new positions.
@@ -284,6 +314,26 @@ impl Driver {
         }
         if response.session_lost {
             return self.abandon(&session, None);
+        }
+        match is_history_lost {
+            Ok(false) => {}
+            Ok(true) => {
+                self.merger.on_history_lost(response.issued_ts)?;
+                self.issued = response.issued_ts;
+                self.sessions.clear();
+                self.must_locate = true;
+                return Ok(());
+            }
+            Err(error) => {
+                self.abandon(&session, None)?;
+                return Err(error.into());
+            }
+        }
+        session.has_timestamp |= response.issued_ts != 0;
+        self.issued = self.issued.max(response.issued_ts);
+        // A store of 0.4.0 would refuse such a position, and a consumer of the gRPC service may turn to one.
+        if self.router.writers.are_stores_upgraded() {
+            self.merger.set_issued(self.issued);
         }
         session.is_polling = false;
         session.delay = response.delay;

@@ -23,6 +23,7 @@
 
 use super::buffer::{Buffer, deleted_range};
 use super::event::{Update, WatchError};
+use super::history::RETURNED_TO_COPY;
 use super::memory::Memory;
 use super::output::Output;
 use super::position::Stage;
@@ -358,12 +359,36 @@ impl Merger {
             self.to_reset.push(range);
             return Ok(Subscriptions::Kept);
         }
+        self.reset_all();
+        Ok(Subscriptions::Ended)
+    }
+
+    /// Handles the loss of the history from which the consumer has got its events. PD has issued `now` since. All
+    /// subscriptions end.
+    pub(super) fn on_history_lost(&mut self, now: u64) -> Result<(), WatchError> {
+        if !self.settings.snapshot {
+            return Err(WatchError::TooOld {
+                range: self.space.user_range(&self.range).unwrap_or_default(),
+                reason: RETURNED_TO_COPY.into(),
+            });
+        }
+        self.phase = Phase::Snapshot;
+        self.not_before = self.not_before.max(now);
+        self.reset_all();
+        Ok(())
+    }
+
+    /// Sets the timestamp that later positions carry as [`Position::issued`](super::position::Position::issued).
+    pub(super) fn set_issued(&mut self, issued: u64) {
+        self.output.issued = issued;
+    }
+
+    fn reset_all(&mut self) {
         let whole = WatchSpan::new(self.range.clone(), Origin::Snapshot, 0);
         self.spans = [whole].into_iter().collect();
         // The buffered changes precede the new snapshot or come again after it, so none is lost.
         self.buffer = Buffer::default();
         self.to_reset = vec![self.range.clone()];
-        Ok(Subscriptions::Ended)
     }
 
     /// Delivers what the frontier has passed, and then a checkpoint or a resume point if there is one.
@@ -490,7 +515,7 @@ impl Merger {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::position::Scope;
+    use super::super::scope::{Bound, Scope};
     use super::*;
 
     /// Holds two of the test's changes.
@@ -514,7 +539,8 @@ mod tests {
             scope: Scope {
                 space: Space::default(),
                 name_hash: 0,
-                range: range.clone(),
+                start: Bound::whole(range.start.clone()),
+                end: Bound::whole(range.end.clone()),
             },
             range: range.clone(),
             spans: vec![WatchSpan::new(range.clone(), Origin::Now, 0)],

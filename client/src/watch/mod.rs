@@ -29,10 +29,12 @@ mod buffer;
 mod cursor;
 mod driver;
 mod event;
+mod history;
 mod memory;
 mod merger;
 mod output;
 mod position;
+mod scope;
 mod sessions;
 mod settings;
 mod spans;
@@ -210,7 +212,13 @@ impl WatchBuilder {
         .await?;
         let memory = Memory::new(self.allowance, self.settings.buffer_bytes);
         let router = self.router.clone();
-        let mut driver = Box::new(Driver::new(router, start, self.settings, memory));
+        let mut driver = Box::new(Driver::new(
+            router,
+            self.tso.clone(),
+            start,
+            self.settings,
+            memory,
+        ));
         let mut first = Vec::new();
         // The first checkpoint is awaited here, because it fixes the start. A write that the caller begins after
         // this function returns must lie above it.

@@ -3,7 +3,8 @@
 use super::buffer::{self, deleted_range};
 use super::cursor::{Cursor, ResumePoint};
 use super::event::{Event, Previous, Update};
-use super::position::{Part, Position, Scope, Stage};
+use super::position::{Part, Position, Stage};
+use super::scope::Scope;
 use super::settings::Settings;
 use super::spans::{Spans, WatchSpan};
 use crate::error::Error;
@@ -23,6 +24,8 @@ pub(super) struct Output {
     cluster_id: u64,
     scope: Scope,
     settings: Settings,
+    /// As in [`Position`].
+    pub(super) issued: u64,
     pub(super) ready: Vec<Update>,
     /// The size of the events since the last resume point that was not a checkpoint.
     unsaved_bytes: usize,
@@ -34,6 +37,7 @@ impl Output {
             cluster_id,
             scope,
             settings,
+            issued: 0,
             ready: Vec::new(),
             unsaved_bytes: 0,
         }
@@ -94,14 +98,13 @@ impl Output {
     }
 
     pub(super) fn checkpoint(&mut self, ts: u64) {
-        let cursor = Cursor::new(self.cluster_id, Timestamp::from_version(ts));
-        self.push(Event::Checkpoint(cursor));
+        let position = Position {
+            issued: self.issued,
+            ..Position::checkpoint(self.cluster_id, Some(self.scope.clone()), ts)
+        };
+        self.push(Event::Checkpoint(Cursor::of(&position)));
         if self.settings.resume_points {
-            self.save(Position::checkpoint(
-                self.cluster_id,
-                Some(self.scope.clone()),
-                ts,
-            ));
+            self.save(position);
         }
     }
 
@@ -121,6 +124,7 @@ impl Output {
                 scope: Some(self.scope.clone()),
                 stage,
                 parts,
+                issued: self.issued,
             });
         }
     }

@@ -1,21 +1,24 @@
 //! The position of a watch in each part of its range, and its text form.
 //!
 //! ```text
-//! 1-CLUSTER-TS                               a checkpoint without a range, as 0.3 has written it
-//! 2-CLUSTER-TS-SPACE-START-END-CHECK         a checkpoint
-//! 2c-CLUSTER-PARTS-SPACE-START-END-CHECK     a position inside a catch-up
-//! 2s-CLUSTER-PARTS-SPACE-START-END-CHECK     a position inside a snapshot
+//! 1-CLUSTER-TS                                      a checkpoint without a range
+//! 2-CLUSTER-TS-SPACE-START-END-CHECK                a checkpoint
+//! 2c-CLUSTER-PARTS-SPACE-START-END-CHECK            a position inside a catch-up
+//! 2s-CLUSTER-PARTS-SPACE-START-END-CHECK            a position inside a snapshot
+//! 3-CLUSTER-TS-SPACE-START-END-ISSUED-CHECK         the same three, with `3c` and `3s`
 //! ```
 //!
 //! Numbers and user keys are hexadecimal. `PARTS` is `TS(.KEY.TS)*`, in which a key begins the next part, and
 //! timestamp 0 stands for keys that still need their snapshot. `SPACE` is `r` or `x` for raw or transactional
 //! keys, followed in API V2 by `ID.HASH` of the keyspace and its name. `CHECK` is the low 32 bits of the XXH3
 //! hash of the text before it. A truncated text is therefore invalid, instead of another position.
+//!
+//! Form 3 adds [`Position::issued`], and its `START` and `END` may be `PREFIX.HASH` ([`Bound`]). A position that needs
+//! neither has form 2, which the stores of 0.4.0 understand.
 
+use super::scope::{Bound, Scope, hash};
 use bytes::Bytes;
 use std::fmt;
-use xxhash_rust::xxh3::xxh3_64;
-use yadkv_proto::key::KeyRange;
 use yadkv_proto::space::Space;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,16 +29,9 @@ pub(super) struct Position {
     pub(super) stage: Stage,
     /// In key order. The first has an empty key, and a checkpoint has no other.
     pub(super) parts: Vec<Part>,
-}
-
-/// The keys of a watch.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Scope {
-    pub(super) space: Space,
-    /// Tells another keyspace from one that was deleted and created again. It is 0 in API V1.
-    pub(super) name_hash: u32,
-    /// User keys.
-    pub(super) range: KeyRange,
+    /// A timestamp that PD had issued when the consumer got here, or 0. It reveals that the cluster has since been
+    /// [returned to a copy](yadkv_proto::pause).
+    pub(super) issued: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,10 +49,6 @@ pub(super) struct Part {
     pub(super) ts: Option<u64>,
 }
 
-pub(super) fn hash(text: &str) -> u32 {
-    xxh3_64(text.as_bytes()) as u32
-}
-
 impl Position {
     pub(super) fn checkpoint(cluster_id: u64, scope: Option<Scope>, ts: u64) -> Self {
         let whole = Part {
@@ -68,6 +60,7 @@ impl Position {
             scope,
             stage: Stage::Checkpoint,
             parts: vec![whole],
+            issued: 0,
         }
     }
 
@@ -78,21 +71,31 @@ impl Position {
 
     /// Accepts only the exact text of a position.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let fields: Vec<&str> = text.splitn(8, '-').collect();
+        let fields: Vec<&str> = text.splitn(9, '-').collect();
         let position = match fields[..] {
             ["1", cluster_id, ts] => Self::checkpoint(number(cluster_id)?, None, number(ts)?),
-            [tag, cluster_id, parts, space, start, end, _check] => {
+            [
+                tag,
+                cluster_id,
+                parts,
+                space,
+                start,
+                end,
+                ref rest @ ..,
+                _check,
+            ] => {
                 let stage = match tag {
-                    "2" => Stage::Checkpoint,
-                    "2c" => Stage::CatchUp,
-                    "2s" => Stage::Snapshot,
+                    "2" | "3" => Stage::Checkpoint,
+                    "2c" | "3c" => Stage::CatchUp,
+                    "2s" | "3s" => Stage::Snapshot,
                     _ => return None,
                 };
                 Self {
                     cluster_id: number(cluster_id)?,
-                    scope: Some(parse_scope(space, KeyRange::new(key(start)?, key(end)?))?),
+                    scope: Some(parse_scope(space, parse_bound(start)?, parse_bound(end)?)?),
                     stage,
                     parts: parse_parts(parts, stage)?,
+                    issued: rest.first().map_or(Some(0), |issued| number(issued))?,
                 }
             }
             _ => return None,
@@ -110,7 +113,24 @@ fn key(digits: &str) -> Option<Bytes> {
     hex::decode(digits).ok().map(Bytes::from)
 }
 
-fn parse_scope(text: &str, range: KeyRange) -> Option<Scope> {
+fn parse_bound(text: &str) -> Option<Bound> {
+    let (digits, hash) = match text.split_once('.') {
+        Some((prefix, hash)) => (prefix, Some(number(hash)?)),
+        None => (text, None),
+    };
+    let key = key(digits)?;
+    Some(Bound { key, hash })
+}
+
+fn format_bound(bound: &Bound) -> String {
+    let digits = hex::encode(&bound.key);
+    match bound.hash {
+        Some(hash) => format!("{digits}.{hash:016x}"),
+        None => digits,
+    }
+}
+
+fn parse_scope(text: &str, start: Bound, end: Bound) -> Option<Scope> {
     let (mode, keyspace) = text.split_at_checked(1)?;
     let mut scope = Scope {
         space: Space {
@@ -118,7 +138,8 @@ fn parse_scope(text: &str, range: KeyRange) -> Option<Scope> {
             txn: mode == "x",
         },
         name_hash: 0,
-        range,
+        start,
+        end,
     };
     if let Some((id, name_hash)) = keyspace.split_once('.') {
         scope.space.keyspace = Some(number(id)?.try_into().ok()?);
@@ -151,12 +172,14 @@ impl fmt::Display for Position {
             let ts = self.latest().unwrap_or(0);
             return write!(formatter, "1-{:016x}-{ts:016x}", self.cluster_id);
         };
-        let tag = match self.stage {
-            Stage::Checkpoint => "2",
-            Stage::CatchUp => "2c",
-            Stage::Snapshot => "2s",
+        let is_form_3 = self.issued != 0 || scope.start.hash.is_some() || scope.end.hash.is_some();
+        let form = if is_form_3 { 3 } else { 2 };
+        let stage = match self.stage {
+            Stage::Checkpoint => "",
+            Stage::CatchUp => "c",
+            Stage::Snapshot => "s",
         };
-        let mut text = format!("{tag}-{:016x}-", self.cluster_id);
+        let mut text = format!("{form}{stage}-{:016x}-", self.cluster_id);
         for part in &self.parts {
             if !part.start.is_empty() {
                 text += &format!(".{}.", hex::encode(&part.start));
@@ -169,9 +192,12 @@ impl fmt::Display for Position {
         }
         text += &format!(
             "-{}-{}-",
-            hex::encode(&scope.range.start),
-            hex::encode(&scope.range.end)
+            format_bound(&scope.start),
+            format_bound(&scope.end)
         );
+        if is_form_3 {
+            text += &format!("{:016x}-", self.issued);
+        }
         write!(formatter, "{text}{:08x}", hash(&text))
     }
 }
@@ -189,7 +215,8 @@ mod tests {
                 txn: true,
             },
             name_hash: hash("team"),
-            range: KeyRange::prefix("a/"),
+            start: Bound::whole("a/".into()),
+            end: Bound::whole("a0".into()),
         };
         let mut position = Position::checkpoint(42, Some(scope), 7);
         assert_eq!(
@@ -205,6 +232,12 @@ mod tests {
             position.to_string(),
             "2s-000000000000002a-0000000000000007.612f6b.0000000000000000-xa.3b25b2d0-612f-6130-f4f264d9"
         );
+        position.issued = 8;
+        position.scope.as_mut().unwrap().end.hash = Some(9);
+        assert_eq!(
+            position.to_string(),
+            "3s-000000000000002a-0000000000000007.612f6b.0000000000000000-xa.3b25b2d0-612f-6130.0000000000000009-0000000000000008-8067ee7e"
+        );
     }
 
     prop_compose! {
@@ -212,8 +245,9 @@ mod tests {
             cluster_id: u64,
             txn: bool,
             keyspace: Option<(u32, u32)>,
-            start: Vec<u8>,
-            end: Vec<u8>,
+            start: (Vec<u8>, Option<u64>),
+            end: (Vec<u8>, Option<u64>),
+            issued in prop::option::of(1..u64::MAX),
             first in 1..u64::MAX,
             others in prop::collection::btree_map(
                 prop::collection::vec(any::<u8>(), 1..5),
@@ -224,9 +258,11 @@ mod tests {
             let scope = Scope {
                 space: Space { keyspace: keyspace.map(|(id, _)| id), txn },
                 name_hash: keyspace.map_or(0, |(_, name_hash)| name_hash),
-                range: KeyRange::new(start, end),
+                start: Bound { key: start.0.into(), hash: start.1 },
+                end: Bound { key: end.0.into(), hash: end.1 },
             };
             let mut position = Position::checkpoint(cluster_id, Some(scope), first);
+            position.issued = issued.unwrap_or(0);
             position.parts.extend(others.into_iter().map(|(start, ts)| Part { start: start.into(), ts }));
             if position.parts.iter().any(|part| part.ts.is_none()) {
                 position.stage = Stage::Snapshot;

@@ -62,6 +62,8 @@ pub(super) struct Session {
     /// The start key and the route of each span.
     pub(super) spans: BTreeMap<u64, (Bytes, Arc<Route>)>,
     pub(super) is_polling: bool,
+    /// True once a response has had a timestamp of PD's.
+    pub(super) has_timestamp: bool,
     /// The store's reason why a span is not advancing, as of its last response.
     pub(super) delay: String,
     runtime: Arc<dyn Runtime>,
@@ -80,6 +82,7 @@ impl Session {
             address,
             spans: BTreeMap::new(),
             is_polling: false,
+            has_timestamp: false,
             delay: String::new(),
             runtime: router.runtime.clone(),
             cluster_id: router.pd.cluster_id(),

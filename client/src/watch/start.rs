@@ -2,19 +2,20 @@
 
 use super::CALL;
 use super::event::WatchError;
-use super::position::{self, Position, Scope, Stage};
+use super::history::{self, RETURNED_TO_COPY};
+use super::position::{Position, Stage};
+use super::scope::{self, Bound, Scope};
 use super::settings::Settings;
 use super::spans::WatchSpan;
 use crate::error::{Error, quote};
 use crate::options::Api;
+use crate::routing::Router;
 use crate::routing::retry::{Backoff, Effect, Retry};
-use crate::routing::{Router, SafePoint};
 use crate::tso::Tso;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::feedpb::Origin;
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::pdpb;
 use yadkv_proto::time::ts_elapsed;
 
 /// A cursor that leads PD's time by more than this is refused. Real ones lead by seconds at most.
@@ -49,7 +50,7 @@ impl Start {
         now: u64,
     ) -> Result<Self, WatchError> {
         let name_hash = match (&router.options.api, router.keyspace.space().keyspace) {
-            (Api::V2 { keyspace }, Some(_)) => position::hash(keyspace),
+            (Api::V2 { keyspace }, Some(_)) => scope::hash(keyspace),
             _ => 0,
         };
         let mut start = Self {
@@ -58,7 +59,8 @@ impl Start {
             scope: Scope {
                 space: router.keyspace.space(),
                 name_hash,
-                range,
+                start: Bound::whole(range.start),
+                end: Bound::whole(range.end),
             },
             spans: Vec::new(),
             is_in_snapshot: false,
@@ -66,11 +68,15 @@ impl Start {
             safe_point: None,
         };
         if let Some(position) = position {
-            match start.check(&position, settings) {
+            let mut checked = start.check(&position, settings);
+            if checked.is_ok() && history::is_lost(router, tso, position.issued, now).await? {
+                checked = Err(start.too_old(RETURNED_TO_COPY.into()));
+            }
+            match checked {
                 Ok(()) => {
                     start.resume(router, &position);
                     if settings.snapshot {
-                        start.safe_point = Some(safe_point(router, tso, now).await?);
+                        start.safe_point = Some(history::safe_point(router, tso, now).await?.ts);
                     }
                     return Ok(start);
                 }
@@ -131,8 +137,8 @@ impl Start {
             "another API version".to_owned()
         } else if theirs.name_hash != ours.name_hash {
             "another keyspace".to_owned()
-        } else if !theirs.range.covers(&ours.range) {
-            let KeyRange { start, end } = &theirs.range;
+        } else if !theirs.covers(&ours.range()) {
+            let KeyRange { start, end } = &theirs.range();
             if end.is_empty() {
                 format!("only the keys from {} on", quote(start))
             } else {
@@ -151,7 +157,7 @@ impl Start {
     }
 
     fn too_old(&self, reason: String) -> WatchError {
-        let range = self.scope.range.clone();
+        let range = self.scope.range();
         WatchError::TooOld { range, reason }
     }
 
@@ -163,7 +169,7 @@ impl Start {
                 .get(number + 1)
                 .map(|next| next.start.clone());
             let range = KeyRange::new(part.start.clone(), end.unwrap_or_default());
-            let range = range.intersect(&self.scope.range);
+            let range = range.intersect(&self.scope.range());
             if range.is_empty() {
                 continue;
             }
@@ -200,24 +206,4 @@ pub(super) async fn wait_for_pd_time(
             .backoff(Retry::not_executed(Backoff::AtLeast(lead), cause))
             .await?;
     }
-}
-
-/// Returns a GC safe point that PD had after it issued `now`. Watches that start together share one request.
-async fn safe_point(router: &Router, tso: &Arc<Tso>, now: u64) -> Result<u64, Error> {
-    // The deadline includes the wait for other watches.
-    let mut budget = router.budget(CALL, Effect::Read);
-    let mut known = budget.wait_for(router.safe_point.lock()).await?;
-    // A safe point from before `now` could be lower than the one by which a store has refused this position to the
-    // consumer's last watch.
-    if known.asked_after < now {
-        let asked_after = tso.timestamp().await?.version();
-        let request = |header| pdpb::GetGcSafePointRequest { header }.into();
-        let response: Result<pdpb::GetGcSafePointResponse, _> =
-            router.pd.call(&mut budget, request).await?;
-        let ts = response
-            .map_err(|error| budget.refused(error.message))?
-            .safe_point;
-        *known = SafePoint { ts, asked_after };
-    }
-    Ok(known.ts)
 }

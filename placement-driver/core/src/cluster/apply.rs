@@ -7,8 +7,10 @@ use bytes::Bytes;
 use prost::Message;
 use yadkv_engine::WriteBatch;
 use yadkv_proto::backuppb::Job;
+use yadkv_proto::extensionpb::Pause;
 use yadkv_proto::id::{Index, Term};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::pause::{self, TSO_BOUND_LEAD_MS};
 use yadkv_proto::placementpb::command::Operation;
 use yadkv_proto::placementpb::{Command, Entry, RuleRecord};
 use yadkv_proto::storagepb::{Rule, Setting, V1Owner};
@@ -44,6 +46,19 @@ impl Cluster {
         })
     }
 
+    fn raise_tso_bound(&mut self, bound_ms: u64) {
+        let old_ms = self.meta.tso_bound_ms;
+        // No time that PD has reported lies above the old bound, and no later one precedes the proposal of the new one.
+        let pause = Pause {
+            from_ms: old_ms.saturating_add(1),
+            to_ms: bound_ms.saturating_sub(TSO_BOUND_LEAD_MS),
+        };
+        if old_ms != 0 {
+            pause::record(&mut self.meta.pauses, pause);
+        }
+        self.meta.tso_bound_ms = old_ms.max(bound_ms);
+    }
+
     /// Applies one command to memory and to `batch`.
     pub fn apply(&mut self, command: Command, batch: &mut WriteBatch) -> ApplyResult {
         match command
@@ -62,7 +77,7 @@ impl Cluster {
                 Ok(())
             }
             Operation::RaiseTsoBound(raise) => {
-                self.meta.tso_bound_ms = self.meta.tso_bound_ms.max(raise.bound_ms);
+                self.raise_tso_bound(raise.bound_ms);
                 Ok(())
             }
             Operation::RaiseGcSafePoint(raise) => {

@@ -7,6 +7,7 @@ use crate::key_text;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use yadkv_proto::extensionpb::LogSequence;
+use yadkv_proto::extensionpb::Pause;
 use yadkv_proto::id::{ClusterId, Index, PeerId, RegionId, StoreId, Term};
 use yadkv_proto::metapb::{Store, StoreState};
 use yadkv_proto::placementpb::{GcBarrier, KeyspaceRecord, LeaderHint, MemberLife, MemberRecord};
@@ -63,6 +64,11 @@ impl Cluster {
     /// milliseconds since the Unix epoch.
     pub fn tso_bound_ms(&self) -> u64 {
         self.meta.tso_bound_ms
+    }
+
+    /// Returns the periods in which PD has issued no timestamps.
+    pub fn pauses(&self) -> &[Pause] {
+        &self.meta.pauses
     }
 
     /// Returns the safe point that clients have requested. GC ignores it.

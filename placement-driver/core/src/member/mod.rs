@@ -47,12 +47,12 @@ use crate::replica::snapshot::SnapshotStats;
 use crate::replica::write::Callback;
 use crate::service::call::Call;
 use crate::service::parked::ParkedCalls;
-use crate::service::tso::oracle::AHEAD_MAX_MS;
 use leader::Leader;
 use std::sync::Arc;
 use yadkv_consensus::{LogStore, Role, Start};
 use yadkv_engine::Engine;
 use yadkv_proto::id::{ClusterId, Index, PeerId, StoreId, Term};
+use yadkv_proto::pause::TSO_BOUND_LEAD_MS;
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::yadkvpb::Envelope;
@@ -333,7 +333,7 @@ impl Member {
         };
         self.replica
             .clock_mut()
-            .lead(bound.saturating_sub(AHEAD_MAX_MS));
+            .lead(bound.saturating_sub(TSO_BOUND_LEAD_MS));
         let state = LeaderState::new(&self.replica, term, bound, now);
         self.leadership = Leadership::Leader(Box::new(state));
         self.if_leader(now, |leader| leader.start());

@@ -76,6 +76,11 @@ impl StampClock {
         self.restored.load(SeqCst).max(self.floor.load(SeqCst))
     }
 
+    /// Returns the newest timestamp that PD is known to have issued. Unlike the floor, it never leads PD's time.
+    pub fn last_issued(&self) -> Ts {
+        self.latest_round.load(SeqCst)
+    }
+
     pub fn raise_floor(&self, ts: Ts) {
         self.floor.fetch_max(ts, SeqCst);
     }

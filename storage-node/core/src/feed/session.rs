@@ -390,6 +390,7 @@ impl Session {
                 .map(|delay| delay.to_string())
                 .unwrap_or_default(),
             is_scanning: std::mem::take(&mut self.has_scanned),
+            issued_ts: context.store_state.stamps.last_issued().0,
             ..PollResponse::default()
         };
         let response = self.queue.respond(self.page_bytes, &rest);

@@ -8,6 +8,7 @@ use yadkv_client::watch::Cursor;
 use yadkv_proto::watchpb::WatchRequest;
 use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::program::Program;
+use yadkv_test_kit::watch::first_cursor;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cursor_file_may_be_narrowed_but_not_widened() {
@@ -45,7 +46,8 @@ async fn a_cursor_file_may_be_narrowed_but_not_widened() {
         assert!(!output.status.success());
         assert_contains(String::from_utf8_lossy(&output.stderr), cause);
     }
-    let of_release_0_3 = saved.trim().parse::<Cursor>().unwrap().to_string();
+    let timestamp = saved.trim().parse::<Cursor>().unwrap().timestamp();
+    let of_release_0_3 = Cursor::new(client.cluster_id(), timestamp).to_string();
     assert_eq!(of_release_0_3.len(), 35);
     for (cursor, keys) in [
         (saved, "raw watch --prefix app/a/b/"),
@@ -56,6 +58,28 @@ async fn a_cursor_file_may_be_narrowed_but_not_widened() {
         assert_eq!(next_change(&mut resumed).await, "put\tapp/a/b/1\t1");
         resumed.kill_and_drain().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cursor_of_the_sdk_fits_only_its_own_keys() {
+    let (_cluster, client) = shared().await;
+    for prefix in ["sdk/a/".to_owned(), format!("sdk/{}/", "long".repeat(100))] {
+        let cursor = first_cursor(client.raw().watch_prefix(prefix.clone())).await;
+        assert_eq!(cursor.to_string().parse(), Ok(cursor));
+        for other in [
+            client.raw().watch_prefix("sdk/"),
+            client
+                .raw()
+                .watch_prefix(prefix.replace("a/", "b/").replace("g/", "h/")),
+            client.transactions().watch_prefix(prefix.clone()),
+        ] {
+            let refusal = other.after(cursor).await.err().expect("a refusal");
+            assert_contains(refusal.to_string(), "the cursor comes from a watch of");
+        }
+        first_cursor(client.raw().watch_prefix(prefix).after(cursor)).await;
+    }
+    let cursor = first_cursor(client.raw().watch_prefix("sdk/")).await;
+    first_cursor(client.raw().watch_prefix("sdk/part/").after(cursor)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

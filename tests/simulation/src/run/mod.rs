@@ -41,7 +41,7 @@ use bytes::Bytes;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
-use yadkv_placement_core::service::tso::oracle::AHEAD_MAX_MS;
+use yadkv_proto::pause::TSO_BOUND_LEAD_MS;
 
 /// The time for which clients continue after the faults are healed.
 pub const QUIET: Duration = Duration::from_secs(6);
@@ -312,7 +312,7 @@ pub(crate) fn timestamp_lead(world: &World) -> Duration {
     let ahead = world.pds.iter().filter_map(|pd| {
         let bound_ms = pd.process.as_ref()?.member.cluster().tso_bound_ms();
         let clock_ms = scheduler.clock(pd.machine()).wall_ms;
-        Some(clock_ms.max(bound_ms.saturating_sub(AHEAD_MAX_MS)))
+        Some(clock_ms.max(bound_ms.saturating_sub(TSO_BOUND_LEAD_MS)))
     });
     let latest_ms = ahead.max().unwrap_or(present_ms);
     Duration::from_millis(latest_ms.saturating_sub(present_ms))

@@ -163,6 +163,7 @@ pub fn read(ctx: &QueryContext<'_>, request: &PdRequest) -> Option<PdResponse> {
         PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(pdpb::GetGcSafePointResponse {
             header: ctx.header(),
             safe_point: ctx.cluster.safe_point().0,
+            pauses: ctx.cluster.pauses().to_vec(),
         }),
         PdRequest::GetGcState(request) => PdResponse::GetGcState(gc::state(ctx, request)),
         PdRequest::GetAllKeyspacesGcStates(request) => {

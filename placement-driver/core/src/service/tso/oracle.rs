@@ -22,14 +22,12 @@
 //! also "Safety hazards" in the manual.
 
 use std::time::Duration;
+use yadkv_proto::pause::TSO_BOUND_LEAD_MS;
 use yadkv_proto::time::{Moment, Now};
 use yadkv_proto::ts::Ts;
 
 /// Logical timestamps in one physical millisecond.
 pub const LOGICAL_MAX: u64 = Ts::PER_MS;
-/// The distance by which a new bound leads the clock. The next leader starts there, so a larger one
-/// would expire live locks at a failover.
-pub const AHEAD_MAX_MS: u64 = 500;
 /// The remaining distance at which the bound is raised. A smaller one would make requests wait.
 pub const AHEAD_MIN_MS: u64 = 300;
 
@@ -145,7 +143,7 @@ impl Oracle {
         if self.proposed_ms > current + AHEAD_MIN_MS {
             return None;
         }
-        self.proposed_ms = current + AHEAD_MAX_MS;
+        self.proposed_ms = current + TSO_BOUND_LEAD_MS;
         Some(self.proposed_ms)
     }
 
