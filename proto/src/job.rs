@@ -17,6 +17,10 @@ pub const HISTORY_BARRIER: &str = "backup-history-";
 /// The prefix of such a barrier that belongs to a schedule, whose name follows. PD drops it with the schedule.
 pub const SCHEDULE_BARRIER: &str = "backup-history-schedule-";
 
+/// The prefix of such a barrier that belongs to a continuous backup, whose job id follows. The keys of a deleted keyspace
+/// stay until it has passed the deletion.
+pub const STREAM_BARRIER: &str = "backup-history-job-";
+
 /// Returns the physical part of a timestamp, in milliseconds since the Unix epoch.
 pub fn physical_ms(ts: u64) -> u64 {
     Ts(ts).physical_ms()

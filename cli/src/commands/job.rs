@@ -279,10 +279,6 @@ fn summary(job: &Job, row: &Value) -> Option<String> {
             "backup {} can be restored; nothing was changed",
             job.backup_id
         ),
-        (_, Kind::Backup(_)) if job.omitted > 0 => format!(
-            "backup {} is complete except for the fenced key spaces: {amount}",
-            job.backup_id
-        ),
         (_, Kind::Backup(_)) => format!("backup {} is complete: {amount}", job.backup_id),
         (_, Kind::Restore(_)) => format!(
             "backup {} is restored and verified: {amount}",

@@ -6,7 +6,7 @@ use crate::output::print_line;
 use crate::recovery::keys::UserKeys;
 use crate::recovery::report::time;
 use crate::table::{Output, bytes};
-use anyhow::anyhow;
+use anyhow::{anyhow, bail};
 use bytesize::ByteSize;
 use clap::Subcommand;
 use indicatif::{HumanBytes, ProgressBar};
@@ -129,7 +129,13 @@ async fn dump(config: &Config, to: Option<&Path>, json: bool) -> CliResult {
         bytes(backup.bytes),
         to.display()
     );
-    print(row, vec![line])
+    print(row, vec![line])?;
+    if skipped > 0 {
+        bail!(
+            "the dump lacks the unreadable ranges: restore what it has, and dump another store for those"
+        );
+    }
+    Ok(())
 }
 
 fn list(dump: &Dump, print: impl Fn(Value, Vec<String>) -> CliResult) -> CliResult {

@@ -5,6 +5,7 @@
 use super::AdminClient;
 use crate::error::{Error, Result};
 use std::time::Duration;
+use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Job, JobSpec, JobState};
 use yadkv_proto::pdpb::{AllocIdRequest, AllocIdResponse};
 use yadkv_proto::yadkvpb::{GetJobsRequest, GetJobsResponse, SaveJobRequest, SaveJobResponse};
@@ -86,9 +87,19 @@ impl AdminClient {
 
     /// Queues a job. If one with the same definition holds a fence, that one is resumed instead.
     #[cfg_attr(feature = "internal", visibility::make(pub))]
-    pub(crate) async fn submit_job(&self, spec: JobSpec, schedule: &str) -> Result<Job> {
+    pub(crate) async fn submit_job(&self, mut spec: JobSpec, schedule: &str) -> Result<Job> {
+        if let Some(Kind::Restore(restore)) = &mut spec.kind {
+            // A store of 0.4.0 takes an earlier time unless `exact` is set.
+            restore.exact |= !restore.or_earlier;
+            restore.or_earlier = !restore.exact;
+        }
         let table = self.job_table(true).await?;
-        let is_same = |job: &Job| job.spec.as_ref() == Some(&spec) && !job.cancel;
+        let is_same = |job: &Job| {
+            job.spec
+                .as_ref()
+                .is_some_and(|other| is_same_work(other, &spec))
+                && !job.cancel
+        };
         let mut fencing = table.jobs.into_iter().filter(|job| !job.fenced.is_empty());
         let job = match fencing.find(is_same) {
             Some(job) if job.is_active() => return Ok(job),
@@ -139,6 +150,19 @@ impl AdminClient {
             None => Err(refused(call, format!("there is no job {id}"))),
         }
     }
+}
+
+/// Returns whether a command resumes a job that holds a fence. Such a restore has chosen its time already.
+fn is_same_work(left: &JobSpec, right: &JobSpec) -> bool {
+    let [left, right] = [left, right].map(|spec| {
+        let mut spec = spec.clone();
+        if let Some(Kind::Restore(restore)) = &mut spec.kind {
+            restore.exact = false;
+            restore.or_earlier = false;
+        }
+        spec
+    });
+    left == right
 }
 
 /// Offers a job to a new coordinator, and deposes the previous one.

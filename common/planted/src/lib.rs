@@ -298,6 +298,8 @@ bugs! {
     ParentPruned = "parent-pruned",
     /// Pruning deletes the files that a merge has replaced although their backup is pinned.
     GarbageIgnoresPins = "garbage-ignores-pins",
+    /// Pruning removes the older backups without reading the newest one back.
+    PruneTrustsNewest = "prune-trusts-newest",
     /// A store rejects a restored row that is as large as the largest one that a transaction can write.
     IngestLimitTooLow = "ingest-limit-too-low",
     /// A restore takes the newest time that all keyspaces have in common.

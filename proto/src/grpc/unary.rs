@@ -71,6 +71,7 @@ methods! {
         GetOperator => "/pdpb.PD/GetOperator",
         SplitRegions => "/pdpb.PD/SplitRegions",
         SplitAndScatterRegions => "/pdpb.PD/SplitAndScatterRegions",
+        GetGcState => "/pdpb.PD/GetGCState",
         DeleteGcBarrier => "/pdpb.PD/DeleteGCBarrier",
         UpdateServiceGcSafePoint => "/pdpb.PD/UpdateServiceGCSafePoint",
         LoadKeyspace => "/keyspacepb.Keyspace/LoadKeyspace",

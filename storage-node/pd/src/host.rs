@@ -71,7 +71,7 @@ impl LocalStore {
     }
 
     /// Fetches a timestamp, and updates the dispatcher's estimate of PD's time.
-    pub(crate) async fn timestamp(&self) -> Result<Ts, CallError> {
+    pub async fn timestamp(&self) -> Result<Ts, CallError> {
         let asked = self.pd.now();
         let header = self.header();
         let response: GetMinTsResponse = self.pd.call(GetMinTsRequest { header }).await?;

@@ -16,8 +16,8 @@ pub struct Timing {
     pub compact_after: Duration,
     /// The time between the searches for the keys of deleted keyspaces.
     pub purge_interval: Duration,
-    /// The time for which those keys stay after the store has learned of the deletion. A continuous backup reads the
-    /// last changes meanwhile, and ends the keyspace's window well before the keys go.
+    /// The least time for which those keys stay after the store has learned of the deletion. A continuous backup ends the
+    /// keyspace's window well before that.
     pub purge_delay: Duration,
 }
 

@@ -78,7 +78,10 @@ impl SourceArgs {
             return Ok(None);
         }
         let repository = self.local.destination(&self.from).open(Access::Existing)?;
-        repository.catalog().await.map(Some).context(&self.from)
+        let mut catalog = repository.catalog().await.context(&self.from)?;
+        let shown = repository.show_damage(&mut catalog.backups).await;
+        shown.context(&self.from)?;
+        Ok(Some(catalog))
     }
 }
 
@@ -122,24 +125,17 @@ pub(super) async fn list(common: &CommonArgs, source: SourceArgs, only_windows: 
     show::windows(&windows, common.json)
 }
 
-pub(super) async fn verify(common: &CommonArgs, args: VerifyArgs) -> CliResult {
-    let spec = VerifySpec {
-        backup_id: args.backup.unwrap_or(0),
-        quick: args.quick && !args.full,
-    };
-    let Some(repository) = args.source.open()? else {
-        let from = &args.source.from;
-        return common
-            .run_on_stores(async |admin| admin.verify_backups(from, spec).await)
-            .await;
-    };
-    let (rate_limit, clock) = (
-        &RateLimit::new(args.source.local.rate()),
-        &GrpcRuntime::new(Tls::off()),
-    );
+/// Runs work that reads data files in this process, with a progress bar.
+async fn with_verifier<T>(
+    repository: &Repository,
+    local: &LocalArgs,
+    work: impl AsyncFnOnce(&Verifier<'_>) -> T,
+) -> T {
+    let rate_limit = &RateLimit::new(local.rate());
+    let clock = &GrpcRuntime::new(Tls::off());
     let bar = job::progress_bar();
     let verifier = Verifier {
-        repository: &repository,
+        repository,
         check_piece: &|piece: Piece| {
             let repository = repository.clone();
             async move {
@@ -155,8 +151,24 @@ pub(super) async fn verify(common: &CommonArgs, args: VerifyArgs) -> CliResult {
         concurrency: LOCAL_TASKS,
         observe: &|report| job::show_progress(&bar, report.bytes, report.total_bytes),
     };
-    let report = verifier.run(spec).await;
+    let result = work(&verifier).await;
     bar.finish_and_clear();
+    result
+}
+
+pub(super) async fn verify(common: &CommonArgs, args: VerifyArgs) -> CliResult {
+    let spec = VerifySpec {
+        backup_id: args.backup.unwrap_or(0),
+        quick: args.quick && !args.full,
+    };
+    let Some(repository) = args.source.open()? else {
+        let from = &args.source.from;
+        return common
+            .run_on_stores(async |admin| admin.verify_backups(from, spec).await)
+            .await;
+    };
+    let verify = async |verifier: &Verifier<'_>| verifier.run(spec).await;
+    let report = with_verifier(&repository, &args.source.local, verify).await;
     let report = report.context(&args.source.from)?;
     let result = report.result();
     if common.json {
@@ -212,8 +224,12 @@ pub(super) async fn prune(common: &CommonArgs, args: PruneArgs) -> CliResult {
         only_schedule: None,
         now_ms: now_ms(),
     };
-    let report = prune::run(&repository, &request).await.context(from)?;
-    common.report("prune", &report.lines(spec.dry_run), None)
+    let prune = async |verifier: &Verifier<'_>| prune::run(verifier, &request).await;
+    let report = with_verifier(&repository, &args.source.local, prune).await;
+    let report = report.context(from)?;
+    let result = report.result();
+    common.report("prune", &report.lines(spec.dry_run), result.as_ref().err())?;
+    result.context(from)
 }
 
 async fn read_schedules(common: &CommonArgs, cluster_id: u64) -> CliResult<Schedules> {

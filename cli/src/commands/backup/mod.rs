@@ -134,7 +134,7 @@ enum BackupCommand {
     /// Read the backups in a destination, and name every object that is corrupt or missing.
     Verify(maintain::VerifyArgs),
     /// Remove old backups. The newest backup of each keyspace is always kept, and so is every backup that its
-    /// schedule keeps or that a kept one continues.
+    /// schedule keeps or that a kept one continues. The older ones stay if the newest is damaged when it is read back.
     Prune(maintain::PruneArgs),
     /// Bring back a backup that pruning has removed, during its grace period.
     Undelete {

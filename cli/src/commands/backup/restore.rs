@@ -29,11 +29,14 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     backup: Option<u64>,
     /// Restore the data as of this time: "2026-05-01T17:00:00Z", "2026-05-01 17:00 Europe/Berlin",
-    /// "10m ago" or a timestamp. Outside the windows of `backup list`, that is the previous backup.
+    /// "10m ago" or a timestamp. It must be in a window of `backup list`, or the time of a backup.
     #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = parse_time, allow_hyphen_values = true)]
     at: Option<Time>,
-    /// Refuse instead of restoring an earlier time than --at, or than the newest one if objects are missing.
+    /// Take the newest earlier time that can be restored, if no backup has the requested one or its objects are missing.
     #[arg(long)]
+    or_earlier: bool,
+    /// Refuse instead of restoring an earlier time. This is the default.
+    #[arg(long, conflicts_with = "or_earlier")]
     exact: bool,
     #[command(flatten)]
     selection: SelectionArgs,
@@ -115,6 +118,7 @@ pub(crate) async fn run(args: RestoreArgs) -> CliResult {
         settings: args.settings,
         dry_run: args.dry_run,
         exact: args.exact,
+        or_earlier: args.or_earlier,
         data_only: args.data_only,
     };
     let client = args.common.connect().await?;

@@ -67,12 +67,26 @@ fn key_spaces(selection: &Value) -> String {
         .join(", ")
 }
 
+fn state(backup: &Backup, is_removed: bool) -> &'static str {
+    if is_removed {
+        "removed"
+    } else if !backup.complete {
+        "incomplete"
+    } else if backup.damaged {
+        "damaged"
+    } else if backup.omitted.is_some() && !backup.continuous {
+        "partial"
+    } else {
+        "complete"
+    }
+}
+
 pub(super) fn backups(backups: &[Backup], are_removed: bool, json: bool) -> CliResult {
     let clock = Clock::of(backups);
     let rows = backups.iter().map(|backup| {
         json!({
             "id": backup.id,
-            "state": if are_removed { "removed" } else if backup.complete { "complete" } else { "incomplete" },
+            "state": state(backup, are_removed),
             "taken_at": clock.wall_ms(Ts(backup.ts)) / 1000,
             "ts": backup.ts,
             "kind": backup.kind_name(),

@@ -248,6 +248,10 @@ pub fn filter(rights: &Rights, principal: &str, response: &mut PdResponse) {
             found
                 .fenced_keyspaces
                 .retain(|id| rights.knows_keyspace(*id));
+            found.fenced_ranges.retain(|fenced| {
+                let keyspace = fenced.space.and_then(|space| space.keyspace);
+                keyspace.is_some_and(|id| rights.knows_keyspace(id))
+            });
             found
                 .quotas
                 .retain(|quota| rights.knows_keyspace(quota.keyspace));

@@ -27,6 +27,9 @@ pub enum Error {
     /// The job cannot be done as it is defined, and fails.
     #[error("{0}")]
     Refused(String),
+    /// The job has done what it could, and keeps that result. It fails, because that is not all that was asked for.
+    #[error("{0}")]
+    Incomplete(String),
     #[error("the job was cancelled")]
     Cancelled,
     /// The coordinator must stop without changing anything.

@@ -1,20 +1,19 @@
 //! Checks that the backups in a repository can be restored, and names every object that is corrupt or
 //! missing.
 //!
-//! Only a verification reads all data files. It marks the corrupt ones, so that restores, incremental backups, copies
-//! and pruning treat them like missing ones.
+//! Only a verification reads all data files. It [marks] the corrupt ones, so that restores, incremental backups and copies
+//! treat them like missing ones. It also marks what it has found intact, which pruning then need not read back.
 
 use crate::error::{Error, Result};
 use crate::repository::catalog::{chain, manifest_name};
 use crate::repository::coverage::{Coverage, spaces};
 use crate::repository::time_set::TimeRange;
 use crate::repository::timeline;
-use crate::repository::{Repository, Sizes, mark_name};
-use bytes::Bytes;
+use crate::repository::{Repository, Sizes, marks};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
-use yadkv_proto::backuppb::{Backup, Manifest, Object, Piece, VerifySpec};
+use yadkv_proto::backuppb::{Backup, Index, Manifest, Object, Piece, VerifySpec};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
 
@@ -34,6 +33,15 @@ pub struct Report {
     pub total_bytes: u64,
     pub problems: Vec<String>,
     pub problem_count: u64,
+}
+
+/// The data files that a verification reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    Nothing,
+    /// Those that no verification has read since they were written.
+    Unverified,
+    All,
 }
 
 impl Report {
@@ -137,29 +145,68 @@ impl Verifier<'_> {
                     id => format!("the destination has no complete backup {id}"),
                 }));
             }
-            report.total_bytes = backups
-                .iter()
-                .fold(0, |sum, one| one.bytes.saturating_add(sum));
-            // The coverage of each backup, until an incremental one has continued it.
-            let mut coverages = BTreeMap::new();
-            for backup in backups {
-                if let Some(index) = report.check(self.repository.index(&[backup]).await)? {
-                    let inherited = match coverages.remove(&backup.parent) {
-                        Some(coverage) => Ok(coverage),
-                        None => self.inherited(&catalog, backup).await,
-                    };
-                    if let Some(mut coverage) = report.check(inherited)? {
-                        coverage.add(&index);
-                        report.check(self.check_windows(backup, &coverage).await)?;
-                        coverages.insert(backup.id, coverage);
-                    }
-                    let pieces = Vec::from_iter(index.all_pieces());
-                    self.check_pieces(pieces, spec.quick, &mut report).await?;
-                }
-                report.backups += 1;
-            }
+            let depth = if spec.quick {
+                Depth::Nothing
+            } else {
+                Depth::All
+            };
+            self.check_backups(&catalog, &backups, depth, &mut report)
+                .await?;
             Ok(report)
         })
+    }
+
+    /// Checks a backup and its ancestors, without the files that have been verified. Returns the first problem.
+    pub(crate) async fn read_back(
+        &self,
+        catalog: &Manifest,
+        backup: &Backup,
+    ) -> Result<Option<String>> {
+        let mut report = Report::default();
+        if let Some(lineage) = report.check(chain(&catalog.backups, backup))? {
+            self.check_backups(catalog, &lineage, Depth::Unverified, &mut report)
+                .await?;
+        }
+        Ok(report.problems.into_iter().next())
+    }
+
+    async fn check_backups(
+        &self,
+        catalog: &Manifest,
+        backups: &[&Backup],
+        depth: Depth,
+        report: &mut Report,
+    ) -> Result<()> {
+        report.total_bytes = backups
+            .iter()
+            .fold(0, |sum, one| one.bytes.saturating_add(sum));
+        let marked = self.repository.damaged_backups().await?;
+        // The coverage of each backup, until an incremental one has continued it.
+        let mut coverages = BTreeMap::new();
+        for backup in backups {
+            let mut is_intact = false;
+            if let Some(index) = report.check(self.repository.index(&[backup]).await)? {
+                let inherited = match coverages.remove(&backup.parent) {
+                    Some(coverage) => Ok(coverage),
+                    None => self.inherited(catalog, backup).await,
+                };
+                if let Some(mut coverage) = report.check(inherited)? {
+                    coverage.add(&index);
+                    is_intact = report
+                        .check(self.check_windows(backup, &coverage).await)?
+                        .is_some();
+                    coverages.insert(backup.id, coverage);
+                }
+                is_intact &= self.check_files(backup, &index, depth, report).await?;
+            }
+            if is_intact == marked.contains(&backup.id) {
+                self.repository
+                    .set_mark(&marks::damaged(backup.id), !is_intact)
+                    .await;
+            }
+            report.backups += 1;
+        }
+        Ok(())
     }
 
     /// Returns the coverage of a backup's ancestors.
@@ -196,35 +243,70 @@ impl Verifier<'_> {
         }
     }
 
-    async fn check_pieces(
+    /// Checks the data files of a backup with this index, and returns whether all are intact.
+    async fn check_files(
         &self,
-        pieces: Vec<&Piece>,
-        quick: bool,
+        backup: &Backup,
+        index: &Index,
+        depth: Depth,
         report: &mut Report,
-    ) -> Result<()> {
-        if quick {
-            for error in self.repository.check_sizes(&pieces).await? {
+    ) -> Result<bool> {
+        let repository = self.repository;
+        if depth == Depth::Nothing {
+            let pieces = Vec::from_iter(index.all_pieces());
+            let errors = repository.check_sizes(&pieces).await?;
+            let is_intact = errors.is_empty();
+            for error in errors {
                 report.check::<()>(Err(error))?;
             }
-            return Ok(());
+            return Ok(is_intact);
         }
-        let pieces = Vec::from_iter(pieces.into_iter().cloned());
+        let mut sizes = Sizes::new(repository);
+        let mut objects = Vec::new();
+        let mut pieces = Vec::new();
+        for object in backup.all_indexes() {
+            let Some(part) = report.check(repository.read_indexes(&[*object]).await)? else {
+                return Ok(false);
+            };
+            if depth == Depth::All || !sizes.is_verified(object, &part).await? {
+                objects.push(object);
+                pieces.extend(part.all_pieces().cloned());
+            }
+        }
+        if !self.read_pieces(pieces, &mut sizes, report).await? {
+            return Ok(false);
+        }
+        for object in objects {
+            if !repository.set_mark(&marks::verified(object), true).await {
+                break;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn read_pieces(
+        &self,
+        pieces: Vec<Piece>,
+        sizes: &mut Sizes<'_>,
+        report: &mut Report,
+    ) -> Result<bool> {
         let checks = stream::iter(pieces).map(|piece| async {
             let result = (self.check_piece)(piece.clone()).await;
             (result, piece)
         });
         let mut checks = checks.buffered(self.concurrency);
-        let mut sizes = Sizes::new(self.repository);
+        let mut is_intact = true;
         while let Some((result, piece)) = checks.next().await {
             let is_corrupt = report.check(result)?.is_none();
+            is_intact &= !is_corrupt;
             if let Some(file) = &piece.file {
-                self.update_mark(&mut sizes, file, is_corrupt).await?;
+                self.update_mark(sizes, file, is_corrupt).await?;
             }
             report.rows = report.rows.saturating_add(piece.rows);
             report.bytes = report.bytes.saturating_add(piece.bytes);
             (self.observe)(report);
         }
-        Ok(())
+        Ok(is_intact)
     }
 
     async fn update_mark(
@@ -233,19 +315,16 @@ impl Verifier<'_> {
         file: &Object,
         is_corrupt: bool,
     ) -> Result<()> {
-        let storage = &self.repository.storage;
-        let name = mark_name(file);
-        // A listing shows the other kinds of damage without a mark.
-        let changed = if is_corrupt && sizes.problem(file).await?.is_none() {
-            storage.put(&name, Bytes::new()).await
-        } else if !is_corrupt && sizes.is_marked(file).await? {
-            storage.delete(&name).await
+        let must_change = if is_corrupt {
+            // A listing shows the other kinds of damage without a mark.
+            sizes.problem(file).await?.is_none()
         } else {
-            Ok(())
+            sizes.is_marked(file).await?
         };
-        // The destination may be read-only.
-        if let Err(error) = changed {
-            tracing::warn!(name, %error, "cannot change the mark of a corrupt file");
+        if must_change {
+            self.repository
+                .set_mark(&marks::corrupt(file), is_corrupt)
+                .await;
         }
         Ok(())
     }

@@ -253,9 +253,10 @@ impl Node {
     pub(super) async fn run_tenant_tasks(&self, clients: &lock_resolver::Clients) {
         let blocked = self.blocked.lock().take();
         if let Some(blocked) = blocked {
+            let store = &self.local_store();
             tokio::join!(
                 foreign_locks::run(&self.handler, clients, blocked),
-                purge::run(&self.handler, Timing::from_environment())
+                purge::run(&self.handler, store, Timing::from_environment())
             );
         }
     }

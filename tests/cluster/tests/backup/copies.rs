@@ -40,12 +40,13 @@ async fn a_live_destination_that_is_copied_in_name_order_restores_the_times_that
     run(&cluster, "backup schedule always --remove");
 
     let restore = format!("restore --local --from {copied} --replace");
-    for options in [format!(" --at {late}"), " --exact".into()] {
+    for options in [format!(" --at {late}"), String::new()] {
         fails(&cluster, &format!("{restore}{options}"), "is missing");
         assert_eq!(run(&cluster, "raw get key"), "late\n");
     }
     run(&cluster, &format!("{restore} --exact --at {early}"));
     assert_eq!(run(&cluster, "raw get key"), "early\n");
+    let restore = format!("{restore} --or-earlier");
     // `rsync` lists the files first, so its head can name a manifest that it does not copy.
     for is_head_ahead in [false, true] {
         if is_head_ahead {
@@ -246,11 +247,16 @@ fn a_file_that_verify_has_found_corrupt_counts_as_lost_until_it_is_put_back() {
     fails(&cluster, &restore, "run `yadkv backup verify`");
     fails(&cluster, &format!("backup verify {from}"), "is corrupt");
 
-    run(
+    fails(
         &cluster,
         &format!("backup prune {from} --keep 0s --grace 0s"),
+        "The older backups stay",
     );
-    assert_eq!(json(&cluster, &restore)[0]["backup_id"], older["id"]);
+    fails(&cluster, &restore, "pass --or-earlier to take");
+    assert_eq!(
+        json(&cluster, &format!("{restore} --or-earlier"))[0]["backup_id"],
+        older["id"]
+    );
     assert_has(
         &back_up("newest", " --incremental")["notes"].to_string(),
         &["this is a full backup"],

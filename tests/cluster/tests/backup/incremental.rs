@@ -185,7 +185,10 @@ async fn times_are_those_of_the_wall_clock_while_timestamps_are_ahead_of_it() {
     for (at, value) in times {
         run(
             &cluster,
-            &format!("restore {from} --replace --at {}", utc(at * 1000)),
+            &format!(
+                "restore {from} --replace --or-earlier --at {}",
+                utc(at * 1000)
+            ),
         );
         assert_eq!(run(&cluster, "raw get key"), format!("{value}\n"));
     }

@@ -3,6 +3,7 @@
 mod continuous;
 mod copies;
 mod corruption;
+mod damage;
 mod encryption;
 mod failures;
 mod golden;

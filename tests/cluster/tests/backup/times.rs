@@ -41,17 +41,17 @@ async fn a_fenced_keyspace_does_not_hold_the_others_of_a_continuous_backup_back(
     let at = format!("restore --from nightly --replace --at {written}");
     fails(
         &target,
-        &format!("{at} --exact"),
-        "no backup has keyspace new at exactly",
+        &at,
+        "for keyspace new: its newest restorable time is",
     );
     assert_has(
-        &run(&target, &at),
-        &["which --exact would refuse: keyspace new"],
+        &run(&target, &format!("{at} --or-earlier")),
+        &["get an earlier time: keyspace new"],
     );
 }
 
 #[test]
-fn a_backup_leaves_out_a_fenced_keyspace_and_says_so() {
+fn a_backup_saves_what_is_not_fenced_and_fails() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = empty_cluster(&[&destination(&path(folder.path(), "backups"))]);
     run(&cluster, "ctl keyspace create new");
@@ -61,18 +61,32 @@ fn a_backup_leaves_out_a_fenced_keyspace_and_says_so() {
     run(&cluster, create);
     let migrate = fence_new(&cluster);
     run(&cluster, "raw put key second");
-    run(&cluster, &format!("{create} --detach"));
-    let job = wait_for_job(&cluster, "the backup ends", |job| {
-        job["state"] == "succeeded"
-    });
+    run(&cluster, "txn put order 1 --keyspace new");
+    let output = try_run(&cluster.pd(), create).unwrap_err();
     assert_has(
-        &job["notes"].to_string(),
-        &["has fenced them: keyspace new"],
+        &output,
+        &["has fenced them: keyspace new", "is saved, but lacks"],
     );
+    let listed = &json(&cluster, "backup list --from nightly")[1];
     assert_eq!(
-        json(&cluster, "backup list --from nightly")[1]["omitted"]["keyspaces"],
-        json!(["new"])
+        (&listed["state"], &listed["omitted"]["keyspaces"]),
+        (&json!("partial"), &json!(["new"]))
     );
+    let restore_part = format!(
+        "restore --from nightly --keyspace new --into part --backup {}",
+        listed["id"]
+    );
+    fails(
+        &cluster,
+        &format!("{restore_part} --replace"),
+        "No key was changed",
+    );
+    fails(
+        &cluster,
+        &restore_part,
+        "the first in the raw keys of keyspace part",
+    );
+    assert_eq!(run(&cluster, "txn scan --keyspace part"), "order\t1\n");
     assert_has(
         &run(&cluster, "backup list --from nightly"),
         &["leaves out these fenced key spaces: new"],
@@ -86,8 +100,12 @@ fn a_backup_leaves_out_a_fenced_keyspace_and_says_so() {
         (cluster.ctl(&["gc"])[0]["barriers"] == json!([])).then_some(())
     });
 
-    // The only backup of the fenced keyspace outlasts a newer one of the whole cluster.
-    run(&cluster, "backup create --to nightly");
+    // The only whole backup of the fenced keyspace outlasts a newer one of the cluster.
+    fails(
+        &cluster,
+        "backup create --to nightly",
+        "is saved, but lacks",
+    );
     run(&cluster, "backup prune --from nightly --keep 0s --grace 0s");
     run(
         &cluster,
@@ -101,7 +119,7 @@ fn a_backup_leaves_out_a_fenced_keyspace_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_time_and_the_deletions_are_announced_first_and_exact_refuses_that_time() {
+async fn an_earlier_time_needs_a_flag_and_is_announced_first_with_the_deletions() {
     let cluster = empty_cluster(&[]);
     let repository = path(cluster.folder.path(), "backups");
     put_raw(
@@ -114,8 +132,19 @@ async fn an_earlier_time_and_the_deletions_are_announced_first_and_exact_refuses
         &format!("backup create --local --to {repository}"),
     );
     run(&cluster, "raw put live value");
-    let restore =
+    let exactly =
         format!("restore --local --from {repository} --replace --at 2037-01-01T00:00:00Z");
+    for line in [exactly.clone(), format!("{exactly} --exact")] {
+        assert_has(
+            &try_run(&cluster.pd(), &line).unwrap_err(),
+            &[
+                "its newest restorable time is",
+                "--or-earlier",
+                "No key was changed",
+            ],
+        );
+    }
+    let restore = format!("{exactly} --or-earlier");
     let announcement = [
         "the data is that of",
         "no backup has 2037-01-01T00:00:00.000Z, so these get an earlier time",
@@ -124,11 +153,6 @@ async fn an_earlier_time_and_the_deletions_are_announced_first_and_exact_refuses
     assert_has(
         &run(&cluster, &format!("{restore} --dry-run")),
         &announcement,
-    );
-    fails(
-        &cluster,
-        &format!("{restore} --exact"),
-        "No key was changed",
     );
     fails(
         &cluster,

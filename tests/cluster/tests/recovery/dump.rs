@@ -131,7 +131,17 @@ async fn corrupt_missing_and_absent_data_is_named_and_the_rest_is_dumped() {
     );
 
     let (target, [_, dump, restore]) = target_for(&source.stores[place]);
-    let rows = json(&target, &dump);
+    let output = Command::new(yadkv_test_kit::binary())
+        .args(&dump)
+        .arg("--json")
+        .output()
+        .unwrap();
+    assert_contains(
+        &yadkv_test_kit::outcome(&output).unwrap_err(),
+        "the dump lacks the unreadable ranges",
+    );
+    let rows = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+    let rows: Vec<Value> = rows.map(Result::unwrap).collect();
     let (skipped, absent) = (of_type(&rows, "skipped"), of_type(&rows, "absent"));
     for file in [missing, corrupted] {
         assert_contains(
@@ -140,10 +150,7 @@ async fn corrupt_missing_and_absent_data_is_named_and_the_rest_is_dumped() {
         );
     }
     fails(&target, &restore, &["--replace"], "lacks key ranges");
-    assert_contains(
-        &attempt(&target, &restore, &[]).unwrap(),
-        "lacks key ranges",
-    );
+    fails(&target, &restore, &[], "only its other keys");
     let found = connect(&target)
         .await
         .raw()

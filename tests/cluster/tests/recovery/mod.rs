@@ -10,3 +10,4 @@ mod lost_pd;
 mod lost_stores;
 mod old_pd;
 mod old_stores;
+mod whole_copy;

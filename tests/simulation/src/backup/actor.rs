@@ -17,6 +17,7 @@ use yadkv_backup::job::{self, Claim, Input};
 use yadkv_backup::repository::Repository;
 use yadkv_backup::storage::memory::Memory;
 use yadkv_backup::task::{RateLimit, TaskDispatcher, Worker};
+use yadkv_backup::verify::Verifier;
 use yadkv_backup::{JobLimits, prune};
 use yadkv_client::{Client, Options};
 use yadkv_proto::backuppb::job_spec::Kind;
@@ -202,7 +203,16 @@ impl Actor {
                 now_ms: now.physical_ms,
                 ..prune::Request::default()
             };
-            let _ = prune::run(&self.faulty_repository(), &request).await;
+            let repository = &self.faulty_repository();
+            let verifier = Verifier {
+                repository,
+                check_piece: &|piece| {
+                    async move { repository.check_piece(&piece).await.map(drop) }.boxed()
+                },
+                concurrency: 1,
+                observe: &|_| (),
+            };
+            let _ = prune::run(&verifier, &request).await;
         }
     }
 }

@@ -247,6 +247,7 @@ table! {
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 3, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
+    prune_trusts_newest: 0, OPERATOR, ["the newest intact time"];
     status_shared_by_timestamp: 2, TENANTS, ["although"];
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];

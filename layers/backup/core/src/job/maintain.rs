@@ -4,23 +4,32 @@ use super::claim::Claim;
 use crate::error::Result;
 use crate::repository::{Repository, timeline};
 use crate::task::TaskDispatcher;
-use crate::{copy, prune, repair, undelete, verify};
+use crate::verify::{self, Verifier};
+use crate::{copy, prune, repair, undelete};
+use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use yadkv_proto::backuppb::task_request::Task;
-use yadkv_proto::backuppb::{PruneSpec, RepairSpec, UndeleteSpec, VerifySpec};
+use yadkv_proto::backuppb::{Piece, PruneSpec, RepairSpec, UndeleteSpec, VerifySpec};
+
+/// Has a store read a piece.
+pub(super) fn check_piece(tasks: &TaskDispatcher, piece: Piece) -> BoxFuture<'_, Result<()>> {
+    tasks.run(0, Task::Verify(piece)).map_ok(drop).boxed()
+}
+
+fn show_progress(claim: &Claim, report: &verify::Report) {
+    claim.update(|job| {
+        job.rows = report.rows;
+        job.bytes = report.bytes;
+        job.total_bytes = report.total_bytes;
+    });
+}
 
 pub(super) async fn verify(claim: &Claim, tasks: &TaskDispatcher, spec: VerifySpec) -> Result<()> {
-    let verifier = verify::Verifier {
+    let verifier = Verifier {
         repository: &tasks.repository,
-        check_piece: &|piece| tasks.run(0, Task::Verify(piece)).map_ok(drop).boxed(),
+        check_piece: &|piece| check_piece(tasks, piece),
         concurrency: tasks.prepare().await?,
-        observe: &|report| {
-            claim.update(|job| {
-                job.rows = report.rows;
-                job.bytes = report.bytes;
-                job.total_bytes = report.total_bytes;
-            });
-        },
+        observe: &|report| show_progress(claim, report),
     };
     let report = verifier.run(spec).await?;
     claim.note_all(report.lines());
@@ -34,10 +43,16 @@ pub(super) async fn prune(claim: &Claim, tasks: &TaskDispatcher, spec: PruneSpec
         only_schedule: None,
         now_ms: claim.now_ms().await?,
     };
-    let report = prune::run(&tasks.repository, &request).await?;
+    let verifier = Verifier {
+        repository: &tasks.repository,
+        check_piece: &|piece| check_piece(tasks, piece),
+        concurrency: tasks.prepare().await?,
+        observe: &|report| show_progress(claim, report),
+    };
+    let report = prune::run(&verifier, &request).await?;
     claim.note_all(report.lines(spec.dry_run));
     claim.update(|job| job.windows = timeline::summary(&report.backups));
-    Ok(())
+    report.result()
 }
 
 pub(super) async fn undelete(

@@ -76,10 +76,12 @@ pub fn run<'a>(claim: &'a Claim, input: &'a Input) -> BoxFuture<'a, Result<Job>>
         let outcome = match outcome {
             // The successor continues from this state, so nothing may be cleaned up.
             Err(Error::Superseded) => return Err(Error::Superseded),
+            Err(error @ Error::Incomplete(_)) => Err(error),
             // A cancellation must not interrupt the clean-up that it has asked for.
             Err(error) => until(clean_up(claim, input, error), claim.renew(false)).await,
             done => done,
         };
+        let outcome = outcome.and_then(|state| check_whole(&claim.job()).map(|()| state));
         claim.set_problem(None);
         match outcome {
             Ok(state) => claim.update(|job| job.set_state(state)),
@@ -94,6 +96,23 @@ pub fn run<'a>(claim: &'a Claim, input: &'a Input) -> BoxFuture<'a, Result<Job>>
         }
         Ok(claim.job())
     })
+}
+
+/// Fails a job that has left some keys out. A schedule has its own alert for that, and its next backup follows anyway.
+fn check_whole(job: &Job) -> Result<()> {
+    if job.omitted == 0 || !job.schedule.is_empty() {
+        return Ok(());
+    }
+    let id = job.backup_id;
+    Err(Error::Incomplete(match job.kind() {
+        Some(Kind::Backup(_)) => format!(
+            "backup {id} is saved, but lacks the keys that a restore, import or migration has fenced: take another one \
+             after that job, or select the other keyspaces with --keyspace"
+        ),
+        _ => format!(
+            "backup {id} lacks some key ranges, so only its other keys can be restored: select those with --keyspace and --range"
+        ),
+    }))
 }
 
 /// Runs `work` unless `guard` ends first.

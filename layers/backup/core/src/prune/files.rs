@@ -3,7 +3,7 @@
 use super::retention::{DAY_MS, with_ancestors};
 use crate::error::{Error, Result};
 use crate::planted::{self, Planted};
-use crate::repository::{DATA, Repository, folder, mark_name, object_name};
+use crate::repository::{DATA, Repository, folder, marks, object_name};
 use std::collections::BTreeSet;
 use yadkv_proto::backuppb::{Backup, Garbage, Manifest, Object, ObjectList};
 
@@ -144,6 +144,12 @@ async fn referenced_by(repository: &Repository, backup: &Backup) -> Result<BTree
     let files = index.all_pieces().filter_map(|piece| piece.file.as_ref());
     let objects = files.chain(backup.all_indexes()).chain(&backup.metadata);
     Ok(objects
-        .flat_map(|object| [object_name(object), mark_name(object)])
+        .flat_map(|object| {
+            [
+                object_name(object),
+                marks::corrupt(object),
+                marks::verified(object),
+            ]
+        })
         .collect())
 }

@@ -3,7 +3,7 @@
 //! Removal and deletion are separate steps with a grace period between them, so that a restore that
 //! cannot write a pin still finds its files, and a removal can be [undone](crate::undelete).
 //!
-//! 1. A commit removes the backups that have expired.
+//! 1. A commit removes the backups that have expired, once the newest ones have been read back.
 //! 2. A commit marks the removals whose grace period is over. From then on they cannot be undeleted.
 //! 3. Their files are deleted.
 //! 4. A commit forgets them.
@@ -28,6 +28,7 @@ pub use retention::{DAY_MS, Request, Schedules};
 use crate::error::{Error, Result};
 use crate::repository::Repository;
 use crate::repository::catalog::{MANIFESTS, manifest_name};
+use crate::verify::Verifier;
 use files::Due;
 use futures::future::BoxFuture;
 use retention::Expiry;
@@ -42,6 +43,8 @@ pub struct Report {
     pub pending: Vec<u64>,
     /// The backups that are old enough, but that their schedules keep.
     pub kept_by_schedules: Vec<u64>,
+    /// The problems of the newest backups for which older ones stay.
+    pub damage: Vec<String>,
     pub deleted_bytes: u64,
     /// The backups in the catalog afterwards.
     pub backups: Vec<Backup>,
@@ -73,19 +76,31 @@ impl Report {
         }
         lines
     }
+
+    /// Returns an error if a newest backup is damaged.
+    pub fn result(&self) -> Result<()> {
+        match self.damage.first() {
+            None => Ok(()),
+            Some(problem) => Err(Error::Incomplete(format!(
+                "{problem}. The older backups stay: take a new one, or put the object back from a copy"
+            ))),
+        }
+    }
 }
 
-/// Prunes a repository.
-pub fn run<'a>(repository: &'a Repository, request: &'a Request) -> BoxFuture<'a, Result<Report>> {
+/// Prunes the repository of a verifier, which reads the newest backups back.
+pub fn run<'a>(verifier: &'a Verifier<'_>, request: &'a Request) -> BoxFuture<'a, Result<Report>> {
     Box::pin(async move {
+        let repository = verifier.repository;
         let grace_ms = request.spec.grace_ms;
         let now_ms = request.now_ms;
         let catalog = repository.catalog().await?;
         let cluster_id = catalog.cluster_id;
-        let expiry = Expiry::decide(repository, &catalog, request).await?;
+        let expiry = Expiry::decide(verifier, &catalog, request).await?;
         let pinned = repository.pins(now_ms).await?.pinned;
         let mut report = Report {
             kept_by_schedules: expiry.kept_by_schedules.clone(),
+            damage: expiry.damage.clone(),
             ..Report::default()
         };
         if request.spec.dry_run {

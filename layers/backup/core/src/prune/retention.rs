@@ -6,7 +6,8 @@
 //! |---|---|
 //! | It is younger than the request's retention time. | from its newest time, or from its undeletion |
 //! | Its schedule keeps it for longer. | the schedule's current retention time |
-//! | It has the newest time of a key space, or the newest one whose objects are all there. | for ever |
+//! | It has the newest time of a key space. | for ever |
+//! | It has a key space whose newest backup turns out to be damaged when it is read back. | for as long as that lasts |
 //! | Among the backups of its schedule, it has the newest time of a deleted keyspace. | from the deletion |
 //! | It is the newest backup of the whole cluster, or of a schedule that exists. | for ever |
 //! | It is pinned, or a backup that stays continues it. | for as long as that lasts |
@@ -18,7 +19,9 @@ use crate::error::Result;
 use crate::planted::{self, Planted};
 use crate::repository::Repository;
 use crate::repository::catalog::removed;
+use crate::repository::inventory::Period;
 use crate::repository::survey::Survey;
+use crate::verify::Verifier;
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_client::Client;
 use yadkv_proto::backuppb::{Backup, Manifest, PruneSpec, Schedule};
@@ -73,6 +76,16 @@ pub(super) struct Expiry {
     expired: BTreeMap<u64, Backup>,
     /// The backups that would have expired without their schedules.
     pub(super) kept_by_schedules: Vec<u64>,
+    /// The problems of the newest backups for which older ones stay.
+    pub(super) damage: Vec<String>,
+}
+
+/// The backups that stay because they are the newest of their kind.
+#[derive(Default)]
+struct Newest {
+    kept: BTreeSet<u64>,
+    /// For each backup that has the newest time of some key spaces, all backups of those.
+    fallbacks: BTreeMap<u64, BTreeSet<u64>>,
 }
 
 struct Rules<'a> {
@@ -115,7 +128,7 @@ impl Rules<'_> {
 
 impl Expiry {
     pub(super) async fn decide(
-        repository: &Repository,
+        verifier: &Verifier<'_>,
         catalog: &Manifest,
         request: &Request,
     ) -> Result<Self> {
@@ -128,6 +141,7 @@ impl Expiry {
         let mut expiry = Self {
             expired: BTreeMap::new(),
             kept_by_schedules: Vec::new(),
+            damage: Vec::new(),
         };
         for backup in &catalog.backups {
             let since_ms = Ts(backup.end_ts()).physical_ms().max(backup.undeleted_ms);
@@ -148,10 +162,39 @@ impl Expiry {
         }
         // By age alone, a cluster whose backups have stopped would lose its last one.
         if expiry.expired.values().any(|backup| backup.complete) {
-            let newest = newest_backups(repository, catalog, &rules).await?;
-            expiry.expired.retain(|id, _| !newest.contains(id));
+            let newest = newest_backups(verifier.repository, catalog, &rules).await?;
+            expiry.expired.retain(|id, _| !newest.kept.contains(id));
+            expiry.read_back(verifier, catalog, &newest).await?;
         }
         Ok(expiry)
+    }
+
+    /// Keeps the older backups of each key space whose newest one cannot be restored. They may be its last copies.
+    async fn read_back(
+        &mut self,
+        verifier: &Verifier<'_>,
+        catalog: &Manifest,
+        newest: &Newest,
+    ) -> Result<()> {
+        for backup in &catalog.backups {
+            let Some(fallbacks) = newest.fallbacks.get(&backup.id) else {
+                continue;
+            };
+            let removable = self.removable(catalog, &BTreeSet::new());
+            if !removable.iter().any(|id| fallbacks.contains(id))
+                || planted::is(Planted::PruneTrustsNewest)
+            {
+                continue;
+            }
+            if let Some(problem) = verifier.read_back(catalog, backup).await? {
+                self.expired.retain(|id, _| !fallbacks.contains(id));
+                self.damage.push(format!(
+                    "backup {} is damaged, because {problem}",
+                    backup.id
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the backups to remove from a catalog, which may be newer than the one that was judged.
@@ -165,53 +208,55 @@ impl Expiry {
     }
 }
 
-/// Returns the backups that stay because they are the newest of their kind.
 async fn newest_backups(
     repository: &Repository,
     catalog: &Manifest,
     rules: &Rules<'_>,
-) -> Result<BTreeSet<u64>> {
+) -> Result<Newest> {
     let complete = || catalog.backups.iter().filter(|backup| backup.complete);
     let schedules = BTreeSet::from_iter(complete().map(|backup| &backup.schedule[..]));
     let rank = |backup: &&Backup| (backup.end_ts(), backup.ts);
-    let mut kept = BTreeSet::new();
+    let mut newest = Newest::default();
     // It has the settings and the placement rules, and shows which keyspaces exist.
     let newest_whole = complete()
         .filter(|backup| backup.is_whole())
         .max_by_key(rank);
-    kept.extend(newest_whole.map(|backup| backup.id));
+    newest.kept.extend(newest_whole.map(|backup| backup.id));
     for schedule in schedules
         .iter()
         .filter(|name| rules.schedule_keep_ms(name).is_some())
     {
         // Its job may be running, or its next backup may continue it.
         let own = complete().filter(|backup| backup.schedule == *schedule);
-        kept.extend(own.max_by_key(|backup| backup.ts).map(|backup| backup.id));
+        newest
+            .kept
+            .extend(own.max_by_key(|backup| backup.ts).map(|backup| backup.id));
     }
-    let mut survey = Survey::new(repository, catalog.backups.clone(), KeyRange::default()).await?;
-    for key_space in survey.inventory.key_spaces() {
+    let survey = Survey::new(repository, catalog.backups.clone(), KeyRange::default()).await?;
+    let inventory = survey.inventory;
+    for key_space in inventory.key_spaces() {
         // `None` stands for all backups.
         let mut groups = vec![None];
-        if let Some(deleted_ts) = survey.inventory.deleted_ts(key_space) {
+        if let Some(deleted_ts) = inventory.deleted_ts(key_space) {
             let keeps =
                 |name: &&&str| !rules.is_over(deleted_ts.physical_ms(), rules.keep_ms(name));
             groups = Vec::from_iter(schedules.iter().filter(keeps).map(|name| Some(*name)));
         }
+        let periods = inventory.periods(key_space);
+        let backup_of = |period: &Period| &inventory.entries[period.entry].backup;
         for group in groups {
-            let is_member = |backup: &Backup| group.is_none_or(|name| backup.schedule == name);
-            let entries = &survey.inventory.entries;
-            let mut listed = survey.inventory.periods(key_space);
-            listed.retain(|period| is_member(&entries[period.entry].backup));
-            // The missing objects of the newest one may yet be put back.
-            let newest = listed.iter().max_by_key(|period| period.to);
-            kept.extend(newest.map(|period| entries[period.entry].backup.id));
-            // Until then, an older backup is the newest one that can be restored.
-            if let Some(found) = survey.find(key_space, Ts::ZERO, Ts::MAX, is_member).await? {
-                kept.insert(survey.inventory.entries[found.entry].backup.id);
+            let is_member =
+                |period: &&Period| group.is_none_or(|name| backup_of(period).schedule == name);
+            let members = periods.iter().filter(is_member);
+            if let Some(last) = members.max_by_key(|period| period.to) {
+                let id = backup_of(last).id;
+                newest.kept.insert(id);
+                let fallbacks = newest.fallbacks.entry(id).or_default();
+                fallbacks.extend(periods.iter().map(|period| backup_of(period).id));
             }
         }
     }
-    Ok(kept)
+    Ok(newest)
 }
 
 /// Adds the backups that some others continue, whether or not they have been removed.

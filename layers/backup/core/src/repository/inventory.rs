@@ -63,6 +63,8 @@ pub struct ListedBackup {
     pub metadata: Result<Arc<ClusterMetadata>, String>,
     /// The times that it lists.
     pub times: BTreeMap<KeySpace, TimeSet>,
+    /// The key spaces among them of which it may have only a part.
+    pub parts: Vec<KeySpace>,
 }
 
 impl ListedBackup {
@@ -72,6 +74,7 @@ impl ListedBackup {
             backup,
             metadata,
             times: BTreeMap::new(),
+            parts: Vec::new(),
         }
     }
 }
@@ -134,6 +137,28 @@ impl Inventory {
             }
         }
         self.entries.push(entry);
+    }
+
+    /// Lists some keyspaces that a backup has left out, so that their unfenced parts can be restored.
+    pub fn list_parts(&mut self, backup_id: u64, names: &[String]) {
+        let entries = self.entries.iter_mut();
+        for entry in entries.filter(|entry| entry.backup.id == backup_id) {
+            let Ok(metadata) = &mut entry.metadata else {
+                continue;
+            };
+            let metadata = Arc::make_mut(metadata);
+            let ts = Ts(entry.backup.ts);
+            for keyspace in metadata
+                .omitted
+                .extract_if(.., |one| names.contains(&one.name))
+            {
+                let key_space = KeySpace::Keyspace(keyspace.id);
+                let times = TimeSet::from_iter([TimeRange::new(ts, ts)]);
+                entry.times.insert(key_space, times);
+                entry.parts.push(key_space);
+                metadata.keyspaces.push(keyspace);
+            }
+        }
     }
 
     /// Returns the periods of a key space in all entries.

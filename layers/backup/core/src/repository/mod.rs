@@ -6,7 +6,7 @@
 //! | `manifests/SEQUENCE` | the [`catalog`] of backups |
 //! | `head` | the newest sequence number, which reveals a lost manifest |
 //! | `data/BACKUP/ID` | a backup's data files, indexes and cluster metadata |
-//! | `data/BACKUP/ID.corrupt` | an empty object that marks a data file which a verification has found corrupt |
+//! | `data/BACKUP/ID.corrupt`, `data/BACKUP/ID.verified`, `damaged/BACKUP` | the [`marks`] of verifications |
 //! | `pins/BACKUP-EXPIRY-ID` | an empty object that protects a backup during a restore ([`pins`]) |
 //!
 //! A **piece** has at most one data file. It is a **base**, which is the content of a key range at a
@@ -26,6 +26,7 @@ pub mod coverage;
 mod dump;
 mod index;
 pub mod inventory;
+pub mod marks;
 pub mod partition;
 pub mod pieces;
 pub mod pins;
@@ -44,13 +45,10 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
-use yadkv_proto::backuppb::{Backup, ClusterMetadata, Object, Piece};
+use yadkv_proto::backuppb::{Backup, ClusterMetadata, Index, Object, Piece};
 
 /// The folder of all backups' objects.
 pub(crate) const DATA: &str = "data";
-
-/// The ending of the name that marks a corrupt data file.
-const MARK: &str = ".corrupt";
 
 /// A handle to a repository. It is cheap to clone.
 #[derive(Clone)]
@@ -68,11 +66,6 @@ pub(crate) fn folder(backup_id: u64) -> String {
 /// Returns an object's name. It consists of numbers, so no reference can lead out of the repository.
 pub fn object_name(object: &Object) -> String {
     format!("{}/{:016x}", folder(object.backup_id), object.id)
-}
-
-/// Returns the name of the object that marks another as corrupt.
-pub(crate) fn mark_name(object: &Object) -> String {
-    object_name(object) + MARK
 }
 
 impl Repository {
@@ -180,6 +173,7 @@ impl Repository {
                 .await?;
             bytes += object.size;
         }
+        self.storage.delete(&marks::damaged(backup_id)).await?;
         Ok(bytes)
     }
 }
@@ -206,7 +200,7 @@ impl<'a> Sizes<'a> {
             return Ok(Some(Error::missing(&name)));
         };
         // A file that was written after its mark has been put back from a copy.
-        let mark = listed.get(&mark_name(object));
+        let mark = listed.get(&marks::corrupt(object));
         if mark.is_some_and(|mark| mark.modified_ms >= found.modified_ms) {
             return Ok(Some(Error::corrupt(&name, "a verification has found that")));
         }
@@ -217,7 +211,26 @@ impl<'a> Sizes<'a> {
         Ok(self
             .folder(object.backup_id)
             .await?
-            .contains_key(&mark_name(object)))
+            .contains_key(&marks::corrupt(object)))
+    }
+
+    /// Returns whether a verification has read all files of an index since they were written.
+    pub(crate) async fn is_verified(&mut self, object: &Object, index: &Index) -> Result<bool> {
+        let listed = self.folder(object.backup_id).await?;
+        let Some(verified_ms) = listed
+            .get(&marks::verified(object))
+            .map(|mark| mark.modified_ms)
+        else {
+            return Ok(false);
+        };
+        for file in index.all_pieces().filter_map(|piece| piece.file) {
+            let found = self.folder(file.backup_id).await?.get(&object_name(&file));
+            let is_older = found.is_some_and(|found| found.modified_ms < verified_ms);
+            if !is_older || self.problem(&file).await?.is_some() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn folder(&mut self, backup_id: u64) -> Result<&BTreeMap<String, ObjectInfo>> {

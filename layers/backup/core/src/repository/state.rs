@@ -60,6 +60,34 @@ impl Contents {
         contents
     }
 
+    /// Adds `missing` bases for the parts of a range that are not restorable at `ts`. It returns false instead if no part
+    /// is restorable.
+    pub(super) fn fill_with_missing(&mut self, spaces: &[Space], range: &KeyRange, ts: Ts) -> bool {
+        let mut missing = Index::default();
+        let mut has_part = false;
+        for space in spaces {
+            let uncovered = self.coverage.uncovered(*space, range, ts);
+            has_part |= uncovered.first().is_none_or(|first| first.range != *range);
+            missing
+                .pieces
+                .extend(uncovered.into_iter().map(|part| Piece {
+                    space: Some(*space),
+                    range: Some(part.range.into()),
+                    ts: ts.0,
+                    missing: true,
+                    ..Piece::default()
+                }));
+        }
+        if has_part {
+            self.coverage.add(&missing);
+            for base in missing.pieces {
+                let own = self.spaces.entry(base.space.unwrap_or_default());
+                own.or_default().pieces.push(base);
+            }
+        }
+        has_part
+    }
+
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
     }

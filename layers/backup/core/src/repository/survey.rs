@@ -189,7 +189,17 @@ impl<'a> Survey<'a> {
             Err(problem) => finding.record_problem = Some(problem),
             Ok((metadata, lineage)) => {
                 let contents = self.objects.contents(&lineage, &self.range, &mut finding);
-                let contents = contents.await?;
+                let mut contents = contents.await?;
+                for key_space in &entry.parts {
+                    let spaces = key_space.spaces(&metadata);
+                    if !contents.fill_with_missing(&spaces, &self.range, Ts(entry.backup.ts)) {
+                        let problem = format!(
+                            "backup {} has none of these keys, which were fenced",
+                            entry.backup.id
+                        );
+                        finding.file_problems.entry(*key_space).or_insert(problem);
+                    }
+                }
                 let ancestors = BTreeSet::from_iter(lineage.iter().map(|backup| backup.parent));
                 finding.times = self.covered(&entry, &metadata, &contents);
                 if finding.times != entry.times {

@@ -105,7 +105,9 @@ fn group(periods: impl Iterator<Item = (Name, Period)>) -> Vec<Window> {
 /// Lists the windows of the incremental and continuous backups, and the gaps between them, oldest first.
 pub fn list(backups: &[Backup]) -> Vec<Window> {
     let of = |is_wanted: fn(&Backup) -> bool| {
-        let wanted = backups.iter().filter(|one| one.complete && is_wanted(one));
+        let wanted = backups
+            .iter()
+            .filter(|one| one.complete && !one.damaged && is_wanted(one));
         decode(wanted.flat_map(|backup| &backup.windows))
     };
     let all = of(|one| one.continuous || one.parent != 0);

@@ -26,6 +26,11 @@ pub trait Storage: Send + Sync {
 
     /// Lists the direct children of a folder, in any order.
     fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<Listing>>;
+
+    /// Returns the storage below one that waits out failures.
+    fn without_retries(&self) -> Option<&dyn Storage> {
+        None
+    }
 }
 
 /// The content of a folder. The names omit the folder.

@@ -196,4 +196,8 @@ impl Storage for Retrying {
         let request = move || self.inner.list(folder);
         self.call(&self.has_read, request).boxed()
     }
+
+    fn without_retries(&self) -> Option<&dyn Storage> {
+        Some(&*self.inner)
+    }
 }

@@ -49,6 +49,7 @@ impl Worker {
                     let catalog = self.repository.catalog().await?;
                     response.removed_backups = removed(&catalog).cloned().collect();
                     response.backups = catalog.backups;
+                    self.repository.show_damage(&mut response.backups).await?;
                     for backup in response
                         .backups
                         .iter_mut()
@@ -109,7 +110,7 @@ pub fn encode_result(result: Result<TaskResponse>) -> TaskResponse {
         let failure = match error {
             Error::Storage(_) | Error::Denied(_) | Error::Full(_) => TaskFailure::Storage,
             Error::Corrupt(_) => TaskFailure::Corrupt,
-            Error::Refused(_) | Error::TooOld(_) => TaskFailure::Refused,
+            Error::Refused(_) | Error::TooOld(_) | Error::Incomplete(_) => TaskFailure::Refused,
             Error::Unavailable(_) | Error::Cancelled | Error::Superseded => {
                 TaskFailure::Unavailable
             }

@@ -109,9 +109,11 @@ fn failing(ctx: &QueryContext<'_>, schedule: &Schedule) -> Option<FailingSchedul
 
 fn omitted(ctx: &QueryContext<'_>) -> u32 {
     let jobs = ctx.cluster.jobs();
-    let complete = jobs
-        .all()
-        .filter(|job| job.principal.is_empty() && job.backup_ms().is_some());
+    let is_saved = |job: &&Job| {
+        let is_partial = job.omitted > 0 && matches!(job.kind(), Some(Kind::Backup(_)));
+        job.principal.is_empty() && (job.backup_ms().is_some() || is_partial)
+    };
+    let complete = jobs.all().filter(is_saved);
     // A later backup of some other keyspaces does not make up for the omission.
     let is_telling = |job: &&Job| {
         let is_whole = |spec: &BackupSpec| spec.selection.as_ref().is_none_or(Selection::is_all);
@@ -180,6 +182,7 @@ pub(crate) fn metadata(
     GetMetadataResponse {
         header: ctx.header(),
         fenced_keyspaces: Vec::from_iter(fenced.keyspaces),
+        fenced_ranges: fenced.ranges,
         is_v1_fenced: fenced.v1,
         metadata: Some(metadata),
         ..GetMetadataResponse::default()

@@ -6,6 +6,7 @@ use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Job, LoadSpec, RestoreSpec, Space};
 use yadkv_proto::codec;
 use yadkv_proto::key::{KeyRange, RangeSet};
+use yadkv_proto::yadkvpb::FencedRange;
 
 /// The number of ranges without a job that are listed. Once they are lifted, the next ones appear.
 const ORPHANS_MAX: usize = 256;
@@ -54,6 +55,8 @@ pub(super) fn all(ctx: &QueryContext<'_>) -> Vec<FenceOverview> {
 #[derive(Default)]
 pub(super) struct FencedKeySpaces {
     pub(super) keyspaces: BTreeSet<u32>,
+    /// The fenced parts of those keyspaces.
+    pub(super) ranges: Vec<FencedRange>,
     pub(super) v1: bool,
 }
 
@@ -89,12 +92,22 @@ pub(super) fn key_spaces(ctx: &QueryContext<'_>) -> FencedKeySpaces {
                 Some(Kind::Restore(restore)) => restores_into(restore, &keyspace.name),
                 _ => true,
             };
-            let overlaps = |txn| {
-                let keyspace = Some(keyspace.id);
-                ranges.overlaps(&Space { keyspace, txn }.routing_range())
-            };
-            if is_target && (overlaps(false) || overlaps(true)) {
-                fenced.keyspaces.insert(keyspace.id);
+            if !is_target {
+                continue;
+            }
+            for txn in [false, true] {
+                let space = Space {
+                    keyspace: Some(keyspace.id),
+                    txn,
+                };
+                for range in ranges.overlapping(&space.routing_range()) {
+                    fenced.keyspaces.insert(keyspace.id);
+                    let keys = space.user_range(range).unwrap_or_default();
+                    fenced.ranges.push(FencedRange {
+                        space: Some(space),
+                        range: Some(keys.into()),
+                    });
+                }
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::backup::actor::LIMITS;
 use crate::machine::EPOCH_MS;
+use crate::random::Random;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::executor::block_on;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_backup::job::Input;
 use yadkv_backup::repository::catalog::chain;
-use yadkv_backup::repository::{Repository, timeline};
+use yadkv_backup::repository::{Repository, object_name, timeline};
 use yadkv_backup::storage::memory::Memory;
 use yadkv_backup::storage::{Decrypt, Encrypt, Listing, Storage};
 use yadkv_backup::task::{TaskDispatcher, Worker};
@@ -33,8 +34,10 @@ struct State {
     outage_until: Moment,
     /// The number of the key for which new files are encrypted.
     key: u8,
-    /// The backups that have lost an object.
-    damaged: BTreeSet<u64>,
+    /// The objects that are lost or corrupt.
+    damaged: BTreeSet<String>,
+    /// The time of each object's last write.
+    written_ms: BTreeMap<String, u64>,
 }
 
 /// Some times that a backup lists for a keyspace.
@@ -43,7 +46,7 @@ pub(super) struct Listed {
     pub(super) backup_id: u64,
     pub(super) from: u64,
     pub(super) to: u64,
-    /// False if the backup or one that it continues has lost an object.
+    /// False if the backup or one that it continues has a lost or corrupt object.
     pub(super) is_intact: bool,
 }
 
@@ -112,22 +115,36 @@ impl Destination {
         self.state.lock().outage_until = self.runtime.now().after(length);
     }
 
-    /// Deletes one object of a complete backup, and returns its name.
-    pub(super) fn lose_object(&self, draw: u64) -> Option<String> {
+    /// Deletes one object of a complete backup, or flips one of its bytes, and returns its name.
+    pub(super) fn damage_object(&self, random: &mut Random, flips: bool) -> Option<String> {
         let backups = self.backups();
-        let backup = backups.get(draw as usize % backups.len().max(1))?;
+        let newest = backups.last()?;
+        let any = &backups[random.below(backups.len() as u64) as usize];
+        let backup = random.pick(&[newest, any]);
         let mut objects = self.objects.0.lock();
         let folder = format!("data/{}/", backup.id);
-        let own = Vec::from_iter(
-            objects
-                .keys()
-                .filter(|name| name.starts_with(&folder))
-                .cloned(),
-        );
-        let name = own.get((draw >> 32) as usize % own.len().max(1))?;
-        objects.remove(name);
-        self.state.lock().damaged.insert(backup.id);
+        let own = objects
+            .keys()
+            .filter(|name| name.starts_with(&folder) && !name.contains('.'));
+        let own = Vec::from_iter(own.cloned());
+        let name = own.get(random.below(own.len().max(1) as u64) as usize)?;
+        let mut bytes = Vec::from(objects.remove(name)?);
+        if flips {
+            let position = random.below(bytes.len() as u64) as usize;
+            bytes[position] ^= 1;
+            objects.insert(name.clone(), bytes.into());
+            self.note_write(name);
+        }
+        self.state.lock().damaged.insert(name.clone());
         Some(name.clone())
+    }
+
+    fn note_write(&self, name: &str) {
+        let written_ms = EPOCH_MS + self.runtime.now().since(Moment(0)).as_millis() as u64;
+        self.state
+            .lock()
+            .written_ms
+            .insert(name.to_owned(), written_ms);
     }
 
     pub(super) fn has_damage(&self) -> bool {
@@ -149,7 +166,21 @@ impl Destination {
     pub(super) fn listed(&self) -> BTreeMap<u32, Vec<Listed>> {
         let repository = Repository::new(self.objects.clone());
         let backups = self.backups();
-        let damaged = self.state.lock().damaged.clone();
+        let names = self.state.lock().damaged.clone();
+        let is_damaged = |backup: &&Backup| {
+            let Ok(index) = block_on(repository.index(&[backup])) else {
+                return true;
+            };
+            let files = index.all_pieces().filter_map(|piece| piece.file);
+            files
+                .chain(backup.metadata)
+                .any(|object| names.contains(&object_name(&object)))
+        };
+        let damaged = backups
+            .iter()
+            .filter(|_| !names.is_empty())
+            .filter(is_damaged);
+        let damaged = BTreeSet::from_iter(damaged.map(|backup| backup.id));
         let mut listed = BTreeMap::<u32, Vec<Listed>>::new();
         for backup in &backups {
             let lineage = chain(&backups, backup).unwrap_or_default();
@@ -187,7 +218,11 @@ impl Storage for Destination {
     }
 
     fn put<'a>(&'a self, name: &'a str, bytes: Bytes) -> BoxFuture<'a, Result<()>> {
-        self.call(move || self.objects.put(name, bytes)).boxed()
+        let put = move || {
+            self.note_write(name);
+            self.objects.put(name, bytes)
+        };
+        self.call(put).boxed()
     }
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> BoxFuture<'a, Result<bool>> {
@@ -203,7 +238,9 @@ impl Storage for Destination {
             let mut listing = self.call(move || self.objects.list(folder)).await?;
             // A run is far shorter than the day after which pruning takes an object for a leftover.
             for object in &mut listing.objects {
-                object.modified_ms = EPOCH_MS;
+                let name = format!("{folder}/{}", object.name);
+                let written_ms = self.state.lock().written_ms.get(&name).copied();
+                object.modified_ms = written_ms.unwrap_or(EPOCH_MS);
             }
             Ok(listing)
         }

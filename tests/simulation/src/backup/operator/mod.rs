@@ -1,13 +1,13 @@
 //! An operator's random steps with backups, compared with a model after each of them.
 //!
 //! The steps write values up to the size limit, create and delete keyspaces, reuse their names, fence them, take
-//! backups of all kinds, change schedules and keys, prune, undelete, lose objects and begin outages. The cluster
+//! backups of all kinds, change schedules and keys, prune, undelete, lose objects, flip bytes and begin outages. The cluster
 //! itself has no faults. After each step, a restore with random options must keep these invariants:
 //!
 //! 1. Each restored keyspace equals the model at the time that the job reports.
 //! 2. No later time was available, up to the requested one.
 //! 3. A refusal has a reason that the model confirms, and changes nothing.
-//! 4. Pruning removes nothing that a current rule keeps.
+//! 4. Pruning removes nothing that a current rule keeps, and never the newest intact backup of a keyspace.
 
 mod cluster;
 mod destination;

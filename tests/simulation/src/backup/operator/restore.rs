@@ -1,7 +1,7 @@
 //! Restores with random options, and compares the result or the refusal with the model.
 
 use super::Report;
-use super::cluster::{self, now, run_job};
+use super::cluster::{self, failed, now, run_job};
 use super::destination::{Destination, Listed};
 use super::model::{Keys, Life, slack};
 use crate::random::Random;
@@ -74,13 +74,18 @@ pub(super) async fn check(mut situation: Situation<'_>, random: &mut Random) -> 
         has_one_key,
         began_ts,
     };
-    if !attempt.job.fenced.is_empty() {
+    if !attempt.job.fenced.is_empty()
+        && !attempt.spec.replace
+        && attempt.job.error.contains("is corrupt")
+    {
+        // Without `replace`, a restore destroys nothing, so it does not read the files in advance.
+        attempt.cancel(&mut situation).await?;
+    } else if !attempt.job.fenced.is_empty() {
         return Err(format!(
             "the restore fails after deleting keys: {}",
             attempt.job.error
         ));
-    }
-    if attempt.job.state() == JobState::Succeeded {
+    } else if attempt.job.state() == JobState::Succeeded {
         attempt.check_times(situation.lives)?;
         if !attempt.spec.dry_run {
             attempt.check_keys(&mut situation).await?;
@@ -98,7 +103,7 @@ pub(super) async fn check(mut situation: Situation<'_>, random: &mut Random) -> 
 fn describe(spec: &RestoreSpec) -> String {
     let flags = [
         ("replace", spec.replace),
-        ("exact", spec.exact),
+        ("or earlier", spec.or_earlier),
         ("dry run", spec.dry_run),
     ];
     let flags = Vec::from_iter(
@@ -125,7 +130,7 @@ fn draw_options(
 ) -> RestoreSpec {
     let mut spec = RestoreSpec {
         replace: random.chance(900),
-        exact: random.chance(300),
+        or_earlier: random.chance(500),
         ..RestoreSpec::default()
     };
     if random.chance(600) {
@@ -236,7 +241,9 @@ impl Attempt {
                     "a later keyspace than {id} had the name {name} then"
                 ));
             }
-            if *ts > self.at() || (self.spec.exact && self.spec.at_ts != 0 && *ts != self.at()) {
+            if *ts > self.at()
+                || (!self.spec.or_earlier && self.spec.at_ts != 0 && *ts != self.at())
+            {
                 return Err(format!(
                     "keyspace {id} has the time {ts} instead of the requested one"
                 ));
@@ -310,6 +317,21 @@ impl Attempt {
         Ok(())
     }
 
+    /// Lifts the fence of a failed restore, and enters the empty keyspaces that it has created into the model.
+    async fn cancel(&self, situation: &mut Situation<'_>) -> Result<(), String> {
+        let admin = situation.client.admin();
+        admin.cancel_job(self.job.id).await.map_err(failed)?;
+        admin
+            .wait_for_job(self.job.id, |_| ())
+            .await
+            .map_err(failed)?;
+        for (name, id) in cluster::keyspaces(situation.client).await? {
+            let life = situation.lives.entry(id);
+            life.or_insert_with(|| Life::new(&name, self.began_ts));
+        }
+        self.check_refusal(situation)
+    }
+
     fn check_refusal(&self, situation: &Situation<'_>) -> Result<(), String> {
         let error = &self.job.error;
         let has = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
@@ -332,7 +354,7 @@ impl Attempt {
             !self.spec.replace
         } else if has(&["has fenced"]) {
             situation.fenced.is_some()
-        } else if has(&["is missing"]) {
+        } else if has(&["is missing", "is corrupt"]) {
             situation.destination.has_damage()
         } else if has(&["not one of its recipients"]) {
             let backups = situation.destination.backups();

@@ -16,6 +16,8 @@ pub(super) struct Retention {
     pub(super) own_pruning: BTreeMap<String, u64>,
     /// The retention time of the operator's own pruning.
     pub(super) manual_keep_ms: Option<u64>,
+    /// True if the step itself has damaged an object.
+    pub(super) has_new_damage: bool,
 }
 
 impl Retention {
@@ -26,6 +28,7 @@ impl Retention {
             schedules: schedules.clone(),
             own_pruning: schedules.clone(),
             manual_keep_ms: None,
+            has_new_damage: false,
         }
     }
 
@@ -69,10 +72,18 @@ impl Retention {
                 let Some(own) = own.map(|one| one.to).max() else {
                     continue;
                 };
+                if !lives[id].deleted_ts.is_none_or(is_kept) {
+                    continue;
+                }
                 let others = listed.get(id).into_iter().flatten();
-                let is_replaced = others.into_iter().any(|one| one.to >= own);
-                if !is_replaced && lives[id].deleted_ts.is_none_or(is_kept) {
+                let later = Vec::from_iter(others.filter(|one| one.to >= own));
+                if later.is_empty() {
                     return Err(violation(format!("the newest time of keyspace {id}")));
+                }
+                if !self.has_new_damage && later.iter().all(|one| !one.is_intact) {
+                    return Err(violation(format!(
+                        "the newest intact time of keyspace {id}"
+                    )));
                 }
             }
         }

@@ -115,16 +115,20 @@ impl Operator {
                 .begin_outage(self.random.millis(1000, 6000));
         }
         match self.random.below(100) {
-            0..25 => self.write().await?,
-            25..40 => self.create_or_delete().await?,
-            40..50 => self.fence_or_lift().await?,
-            50..72 => self.back_up().await?,
-            72..82 => self.change_schedule(&mut retention).await?,
-            82..92 => self.prune(&mut retention).await?,
-            92..95 => self.undelete().await?,
-            95..98 => {
-                let lost = self.destination.lose_object(self.random.draw());
-                self.log.push(format!("{lost:?} is lost"));
+            0..22 => self.write().await?,
+            22..37 => self.create_or_delete().await?,
+            37..47 => self.fence_or_lift().await?,
+            47..69 => self.back_up().await?,
+            69..79 => self.change_schedule(&mut retention).await?,
+            79..89 => self.prune(&mut retention).await?,
+            89..92 => self.undelete().await?,
+            92..98 => {
+                let flips = self.random.chance(600);
+                let name = self.destination.damage_object(&mut self.random, flips);
+                let fate = if flips { "corrupt" } else { "lost" };
+                self.log.push(format!("{name:?} is {fate}"));
+                // A schedule that has just read the object back cannot know of the damage.
+                retention.has_new_damage = true;
             }
             _ => {
                 self.log.push("the key changes".into());
@@ -295,8 +299,12 @@ impl Operator {
             "{}: backup {} of {only:?}: {:?}",
             job.ts, job.id, job.notes
         ));
-        if job.state() != JobState::Succeeded {
-            return Err(format!("a backup fails: {}", job.error));
+        if (job.state() == JobState::Succeeded) != (job.omitted == 0) {
+            let state = job.state();
+            return Err(format!(
+                "a backup that omits {} key spaces ends as {state:?}: {}",
+                job.omitted, job.error
+            ));
         }
         let listed = self.destination.listed();
         for (id, life) in &mut self.lives {
@@ -359,7 +367,9 @@ impl Operator {
         retention.manual_keep_ms = Some(spec.keep_ms);
         let job = self.run(Kind::Prune(spec)).await?;
         self.log.push(format!("{spec:?}: {:?}", job.notes));
-        if job.state() == JobState::Succeeded || job.error.contains("holds no backup repository") {
+        let is_excused = job.error.contains("holds no backup repository")
+            || (job.error.contains("is damaged") && self.destination.has_damage());
+        if job.state() == JobState::Succeeded || is_excused {
             return Ok(());
         }
         Err(format!("pruning fails: {}", job.error))

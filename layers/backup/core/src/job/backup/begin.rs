@@ -16,8 +16,10 @@ use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::time::Duration;
 use yadkv_client::Client;
-use yadkv_proto::backuppb::{Backup, BackupSpec, ClusterMetadata, Manifest, Selection};
+use yadkv_proto::backuppb::{Backup, BackupSpec, ClusterMetadata, Manifest, Phase, Selection};
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::pause;
+use yadkv_proto::pdpb::{GetGcSafePointRequest, GetGcSafePointResponse};
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::ts::Ts;
 
@@ -25,6 +27,7 @@ use yadkv_proto::ts::Ts;
 const CHAIN_MAX: usize = 500;
 /// The number of spaces whose recording starts at once.
 const WATCHES: usize = 16;
+const RETURNED_TO_COPY: &str = "the cluster was returned to a copy of its directories from before";
 
 pub(super) async fn run<'a>(
     claim: &'a Claim,
@@ -52,7 +55,9 @@ pub(super) async fn run<'a>(
         );
     }
     let spec = &spec;
-    if find(&catalog, id)?.is_none() {
+    if let Some(known) = find(&catalog, id)? {
+        check_history(claim, known).await?;
+    } else {
         let backup = prepare(claim, tasks, spec, &metadata, &catalog, now).await?;
         let add = |catalog: &mut Manifest| {
             if find(catalog, id)?.is_none() {
@@ -135,6 +140,7 @@ pub(super) async fn resume<'a>(
     let backup = find(&catalog, id)?
         .ok_or_else(|| gone("the backup is not in the catalog"))?
         .clone();
+    check_history(claim, &backup).await?;
     let repository = &tasks.repository;
     // 0.3 has not recorded the recipients, so its backups go on until the schedule's next full one.
     let has_other_keys = backup.recipients != 0 && backup.recipients != repository.recipients();
@@ -144,6 +150,30 @@ pub(super) async fn resume<'a>(
         ));
     }
     BackupWriter::load(claim, tasks, catalog, backup).await
+}
+
+/// Returns whether a backup may have writes that the cluster has lost, because it was
+/// [returned to a copy](yadkv_proto::pause). No later change would take those back.
+async fn is_of_lost_history(client: &Client, backup: &Backup) -> Result<bool> {
+    let request = |header| GetGcSafePointRequest { header }.into();
+    let response: GetGcSafePointResponse = client.admin().ask("PD's pauses", request).await?;
+    let issued = Ts::first_of_ms(backup.updated_ms);
+    Ok(pause::is_lost(&response.pauses, issued))
+}
+
+/// Refuses to go on with an entry of a lost history. The cluster has also forgotten which job ids it has used.
+async fn check_history(claim: &Claim, backup: &Backup) -> Result<()> {
+    if !is_of_lost_history(&claim.client, backup).await? {
+        return Ok(());
+    }
+    if backup.complete && claim.job().backup_id == backup.id {
+        // The clean-up would delete its files in any other phase.
+        claim.update(|job| job.set_phase(Phase::Finishing));
+    }
+    Err(Error::Refused(format!(
+        "{RETURNED_TO_COPY} backup {}: start a new one, as a schedule does by itself",
+        backup.id
+    )))
 }
 
 /// Returns a new entry, whose history is protected from GC.
@@ -172,6 +202,11 @@ async fn prepare(
     };
     if spec.incremental {
         let mut found = parent(&catalog.backups, &backup, spec.full_every_ms);
+        if let Ok(parent) = found
+            && is_of_lost_history(client, parent).await?
+        {
+            found = Err(format!("{RETURNED_TO_COPY} backup {}", parent.id));
+        }
         if let Ok(parent) = found {
             // The new backup would be complete, but could not be restored.
             match repository

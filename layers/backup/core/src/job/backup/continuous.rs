@@ -217,6 +217,18 @@ async fn find_damage(claim: &Claim, tasks: &TaskDispatcher) -> Result<Option<Err
     Ok(check().await?.filter(|again| *again == damage))
 }
 
+/// Prunes, and returns any damage that the job's own backup has turned out to have.
+async fn check_and_prune(claim: &Claim, tasks: &TaskDispatcher) -> Result<Option<Error>> {
+    if let Some(damage) = find_damage(claim, tasks).await? {
+        return Ok(Some(damage));
+    }
+    let Err(error) = prune(claim, tasks).await?.result() else {
+        return Ok(None);
+    };
+    // Pruning has marked the corrupt files, which may be this backup's.
+    find_damage(claim, tasks).await?.map(Some).ok_or(error)
+}
+
 impl<'a> Coordinator<'a> {
     async fn next_before(&mut self, due: Moment) -> Option<Completion<'a>> {
         let runtime = self.writer.claim.client.runtime();
@@ -264,7 +276,12 @@ impl<'a> Coordinator<'a> {
                     Ok(None) => {}
                     // As after a merge's corrupt file, a new full backup must follow.
                     Ok(Some(damage)) => return Err(damage),
-                    Err(error @ (Error::Corrupt(_) | Error::Refused(_) | Error::Denied(_))) => {
+                    Err(
+                        error @ (Error::Corrupt(_)
+                        | Error::Refused(_)
+                        | Error::Denied(_)
+                        | Error::Incomplete(_)),
+                    ) => {
                         self.writer
                             .claim
                             .warn(format!("pruning has failed: {error}"));
@@ -298,10 +315,7 @@ impl<'a> Coordinator<'a> {
         let tasks = self.writer.tasks;
         let work = async move {
             claim.client.runtime().sleep(delay).await;
-            Completion::Prune(match find_damage(claim, tasks).await {
-                Ok(None) => prune(claim, tasks).await.map(|_| None),
-                found => found,
-            })
+            Completion::Prune(check_and_prune(claim, tasks).await)
         };
         self.running.push(work.boxed());
     }

@@ -11,7 +11,7 @@ use prost::Message;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 use yadkv_proto::backuppb::BackupSpec;
-use yadkv_proto::job::{HISTORY_BARRIER, SCHEDULE_BARRIER};
+use yadkv_proto::job::{HISTORY_BARRIER, SCHEDULE_BARRIER, STREAM_BARRIER};
 use yadkv_proto::ts::Ts;
 
 /// The time for which a continuous backup may fall behind without a gap, unless its job says otherwise.
@@ -62,7 +62,7 @@ pub(super) async fn keep_for_next(claim: &Claim, spec: &BackupSpec) -> Result<()
 pub(super) fn stream_barrier(claim: &Claim) -> Barrier<'_> {
     Barrier {
         client: &claim.client,
-        name: format!("{HISTORY_BARRIER}job-{}", claim.job().id),
+        name: format!("{STREAM_BARRIER}{}", claim.job().id),
     }
 }
 

@@ -34,11 +34,13 @@ pub(super) use end::{abandon, release};
 
 use super::barrier::Barrier;
 use super::claim::Claim;
+use super::maintain::check_piece;
 use crate::error::Result;
 use crate::planted::{self, Planted};
 use crate::prune::{self, DAY_MS, Schedules};
 use crate::repository::timeline;
 use crate::task::TaskDispatcher;
+use crate::verify::Verifier;
 use yadkv_proto::backuppb::job_spec::Kind;
 use yadkv_proto::backuppb::{Backup, BackupSpec, PruneSpec};
 use yadkv_proto::ts::Ts;
@@ -82,7 +84,10 @@ pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &BackupSpec
     history::keep_for_next(claim, spec).await?;
     if spec.keep_ms != 0 {
         match prune(claim, tasks).await {
-            Ok(report) => claim.note_all(report.lines(false)),
+            Ok(report) => {
+                claim.note_all(report.lines(false));
+                report.result()?;
+            }
             Err(error) => claim.warn(format!(
                 "the backup is complete, but pruning has failed: {error}"
             )),
@@ -123,7 +128,13 @@ async fn prune(claim: &Claim, tasks: &TaskDispatcher) -> Result<prune::Report> {
         now_ms: claim.now_ms().await?,
     };
     // The next run makes up for a failure, so this one does not hold up the job during an outage.
-    let report = prune::run(&tasks.worker.repository, &request).await?;
+    let verifier = Verifier {
+        repository: &tasks.worker.repository,
+        check_piece: &|piece| check_piece(tasks, piece),
+        concurrency: tasks.prepare().await?,
+        observe: &|_| (),
+    };
+    let report = prune::run(&verifier, &request).await?;
     claim.update(|job| job.windows = timeline::summary(&report.backups));
     Ok(report)
 }

@@ -2,9 +2,12 @@
 //!
 //! A fenced key space cannot be read, and a migration or a failed restore keeps its fence for days. A backup waits
 //! only briefly, and then goes on without it. The others would otherwise have no backup, and GC would stand still.
+//! It still copies the unfenced parts of such a keyspace, such as its transactional keys during an import of raw ones. No
+//! window lists them, so they are restored only on request, and pruning never prefers them to a whole backup.
 //!
 //! A keyspace that is deleted during a backup is left out too, because the stores remove its keys meanwhile.
 
+use super::writer::BackupWriter;
 use crate::error::{Error, Result};
 use crate::job::claim::{Claim, listing};
 use crate::job::metadata::{fenced, labels};
@@ -12,7 +15,8 @@ use crate::repository::coverage::spaces;
 use crate::repository::inventory::KeySpace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use yadkv_proto::backuppb::{Backup, ClusterMetadata, Selection};
+use yadkv_proto::backuppb::{Backup, ClusterMetadata, Selection, Space};
+use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::GetMetadataResponse;
@@ -41,14 +45,46 @@ impl Fences {
     }
 }
 
+/// The parts of the omitted keyspaces that can be read.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Unfenced(pub(super) Vec<(Space, KeyRange)>);
+
+impl Unfenced {
+    /// Takes away what has been fenced or deleted since.
+    fn reduce(&mut self, found: &GetMetadataResponse) {
+        let existing = found.metadata.iter().flat_map(|now| &now.keyspaces);
+        let existing = BTreeSet::from_iter(existing.map(|keyspace| keyspace.id));
+        for (space, range) in std::mem::take(&mut self.0) {
+            if !space.keyspace.is_some_and(|id| existing.contains(&id)) {
+                continue;
+            }
+            let own = found
+                .fenced_ranges
+                .iter()
+                .filter(|one| one.space == Some(space));
+            let fenced = RangeSet::from_iter(
+                own.map(|one| KeyRange::from(one.range.clone().unwrap_or_default())),
+            );
+            let gaps = fenced.gaps(&range).into_iter();
+            self.0.extend(gaps.map(|gap| (space, gap)));
+        }
+    }
+}
+
 /// Takes the `fenced` key spaces and the deleted ones out of a backup's metadata. Returns whether there were any.
 pub(super) fn leave_out(
-    claim: &Claim,
-    metadata: &mut ClusterMetadata,
+    writer: &mut BackupWriter<'_>,
     found: &GetMetadataResponse,
     fenced: &BTreeSet<KeySpace>,
 ) -> Result<bool> {
+    let BackupWriter {
+        claim,
+        metadata,
+        unfenced,
+        ..
+    } = writer;
     let before = spaces(metadata).len();
+    let unfenced_before = unfenced.clone();
     for deleted in found.metadata.iter().flat_map(|now| &now.deleted) {
         if let Some(position) = metadata
             .keyspaces
@@ -64,20 +100,29 @@ pub(super) fn leave_out(
         }
     }
     let is_fenced = |id| fenced.contains(&KeySpace::Keyspace(id));
-    let omitted = metadata.keyspaces.extract_if(.., |one| is_fenced(one.id));
-    metadata.omitted.extend(omitted);
+    for keyspace in metadata.keyspaces.extract_if(.., |one| is_fenced(one.id)) {
+        // A PD of 0.4.0 does not say where the fences are.
+        if !found.fenced_ranges.is_empty() {
+            let keyspace = Some(keyspace.id);
+            let whole = |txn| (Space { keyspace, txn }, KeyRange::default());
+            unfenced.0.extend([false, true].map(whole));
+        }
+        metadata.omitted.push(keyspace);
+    }
+    unfenced.reduce(found);
     if fenced.contains(&KeySpace::V1) && metadata.v1_owner() != V1Owner::Nobody {
         metadata.set_v1_owner(V1Owner::Nobody);
         metadata.omits_v1 = true;
     }
     let after = spaces(metadata).len();
-    if after == 0 && before > 0 {
+    let has_shrunk = after < before || *unfenced != unfenced_before;
+    if has_shrunk && after == 0 && unfenced.0.is_empty() {
         return Err(Error::Refused(
             "every key space of the backup is fenced or deleted: see `yadkv backup status` for the job that fences it"
                 .into(),
         ));
     }
-    Ok(after < before)
+    Ok(has_shrunk)
 }
 
 /// Returns the fenced key spaces that a backup with this metadata lacks.
@@ -96,7 +141,7 @@ pub(super) fn report(claim: &Claim, backup: &Backup) {
     let text = if backup.continuous {
         "warning: these are not backed up while a restore, import or migration fences them"
     } else {
-        "warning: these are not in the backup, because a restore, import or migration has fenced them"
+        "warning: these are not wholly in the backup, because a restore, import or migration has fenced them"
     };
     for line in listing(text, names) {
         claim.warn(line);

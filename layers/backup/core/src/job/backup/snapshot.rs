@@ -93,8 +93,10 @@ pub(super) async fn run(writer: &mut BackupWriter<'_>) -> Result<()> {
 
 fn uncovered(writer: &BackupWriter<'_>, ts: Ts) -> Vec<UncoveredRange> {
     let mut uncovered = Vec::new();
-    for space in spaces(&writer.metadata) {
-        for part in writer.coverage.uncovered(space, &KeyRange::default(), ts) {
+    let whole = spaces(&writer.metadata).into_iter();
+    let whole = whole.map(|space| (space, KeyRange::default()));
+    for (space, range) in whole.chain(writer.unfenced.0.clone()) {
+        for part in writer.coverage.uncovered(space, &range, ts) {
             uncovered.push(UncoveredRange {
                 space,
                 range: part.range,
@@ -199,7 +201,7 @@ async fn leave_out_unreadable(
         let unfinished = BTreeSet::from_iter(unfinished.map(|one| KeySpace::of(one.space)));
         fenced.retain(|key_space| unfinished.contains(key_space));
     }
-    omission::leave_out(writer.claim, &mut writer.metadata, &found, &fenced)
+    omission::leave_out(writer, &found, &fenced)
 }
 
 /// Tells the operator about bases that are not what the backup was meant to have.
@@ -247,7 +249,7 @@ async fn complete(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
     checkpoint(writer, ts).await?;
     // A keyspace that still exists now had all its keys while they were read.
     let found = cluster_metadata(&writer.claim.client).await?;
-    omission::leave_out(writer.claim, &mut writer.metadata, &found, &BTreeSet::new())?;
+    omission::leave_out(writer, &found, &BTreeSet::new())?;
     debug_assert!(
         uncovered(writer, ts).is_empty(),
         "a complete backup can restore all its keys"

@@ -9,6 +9,7 @@
 //! | successor | index 1 | indexes 1 and 2 | It fails, and its next attempt loads both. |
 //! | successor | indexes 1 and 2 | indexes 1 and 2 | It commits indexes 1 to 3. |
 
+use super::omission::Unfenced;
 use crate::error::{Error, Result};
 use crate::job::claim::Claim;
 use crate::job::metadata::cluster_metadata;
@@ -30,6 +31,7 @@ pub(super) struct BackupWriter<'a> {
     /// The backup as this coordinator has last committed it.
     pub(super) backup: Backup,
     pub(super) metadata: ClusterMetadata,
+    pub(super) unfenced: Unfenced,
     /// The coverage of the backup and its ancestors, including `pending`.
     pub(super) coverage: Coverage,
     /// The results of tasks that are not committed yet.
@@ -59,6 +61,7 @@ impl<'a> BackupWriter<'a> {
             claim,
             tasks,
             metadata: repository.metadata(&backup).await?,
+            unfenced: Unfenced::default(),
             coverage: Coverage::of(&index),
             pending: Index::default(),
             backup,

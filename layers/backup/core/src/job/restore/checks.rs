@@ -9,10 +9,10 @@ use crate::repository::pieces::identity_required;
 use crate::repository::state::{StateReader, pieces, slice_range};
 use crate::task::TaskDispatcher;
 use futures::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use yadkv_client::Client;
 use yadkv_proto::backuppb::task_request::Task;
-use yadkv_proto::backuppb::{Piece, RestoreSpec, Slice};
+use yadkv_proto::backuppb::{Piece, RestoreSpec};
 use yadkv_proto::metapb::StoreState;
 use yadkv_proto::ts::Ts;
 
@@ -134,26 +134,31 @@ async fn check_rows(
     Ok(())
 }
 
-/// Reports the ranges that a store's dump lacks, and refuses to replace existing keys with nothing.
+/// Records the ranges that the backup lacks, and refuses to replace existing keys with nothing.
 fn check_missing(claim: &Claim, spec: &RestoreSpec, plan: &Plan) -> Result<()> {
-    let mut missing = plan.targets().flat_map(|(target, state)| {
-        let is_missing = |slice: &&Slice| slice.piece.as_ref().is_some_and(|piece| piece.missing);
-        state
-            .bases
-            .iter()
-            .filter(is_missing)
-            .filter_map(move |slice| {
-                let range = slice_range(slice).intersect(&target.range);
-                (!range.is_empty())
-                    .then(|| format!("{} from \"{}\"", target.name, range.start.escape_ascii()))
-            })
-    });
-    let Some(first) = missing.next() else {
+    let mut missing = Vec::new();
+    let mut key_spaces = BTreeSet::new();
+    for (label, state) in plan.labelled_states() {
+        for slice in &state.bases {
+            let Some(piece) = slice.piece.as_ref().filter(|piece| piece.missing) else {
+                continue;
+            };
+            let is_txn = piece.space.unwrap_or_default().txn;
+            let kind = if is_txn { "transactional" } else { "raw" };
+            let start = slice_range(slice).start;
+            missing.push(format!(
+                "the {kind} keys of {label} from \"{}\"",
+                start.escape_ascii()
+            ));
+            key_spaces.insert(label.clone());
+        }
+    }
+    let Some(first) = missing.first() else {
         return Ok(());
     };
     let lacks = format!(
-        "the backup is a dump that lacks key ranges: {}, the first in {first}",
-        1 + missing.count()
+        "the backup lacks key ranges: {}, the first in {first}",
+        missing.len()
     );
     if spec.replace {
         return Err(Error::Refused(format!(
@@ -161,6 +166,7 @@ fn check_missing(claim: &Claim, spec: &RestoreSpec, plan: &Plan) -> Result<()> {
         )));
     }
     claim.warn(lacks);
+    claim.update(|job| job.omitted = key_spaces.len() as u32);
     Ok(())
 }
 

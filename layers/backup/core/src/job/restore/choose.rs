@@ -7,12 +7,11 @@
 //! |---|---|
 //! | is absent | its newest time |
 //! | is in a window | that time |
-//! | follows a full or incremental backup, its deletion, or a fence | the time before, or a refusal with `exact` |
-//! | follows any other end of a continuous backup | a refusal, because such a backup promises every time |
-//! | precedes its first backup | a refusal if it was named or with `exact`, and otherwise it is left out |
+//! | follows some other time | a refusal, or with `or_earlier` that time |
+//! | precedes its first backup | a refusal if it was named; otherwise it is left out, which needs `or_earlier` if it existed |
 //!
-//! With a full backup at 10, and a continuous one from 20 to 40 and from 50 to 60, a request for 30 gets 30,
-//! and one for 15 gets 10 with a warning. Requests for 45 and for 61 are refused.
+//! With a full backup at 10, and a continuous one from 20 to 40 and from 50 to 60, a request for 30 gets 30. Requests for
+//! 15, 45 and 61 are refused, or get 10, 40 and 60 with `or_earlier`.
 
 use crate::error::{Error, Result};
 use crate::job::claim::listing;
@@ -190,11 +189,18 @@ impl Chooser<'_> {
         let selected = backups.filter(|backup| backup.id == self.spec.backup_id);
         let end_ts = selected.map(|backup| Ts(backup.end_ts())).max();
         let now = self.at.or(end_ts).unwrap_or(Ts::MAX);
-        let entries = self.inventory.entries.iter();
-        let mut all_metadata = entries.filter_map(|entry| entry.metadata.as_ref().ok());
-        let has_v1 = all_metadata.any(|one| one.omits_v1) || !self.periods(KeySpace::V1).is_empty();
-        if has_v1 && !self.add(KeySpace::V1, "")? {
-            self.leave_out("API V1");
+        let mut entries = self.inventory.entries.iter();
+        let was_v1_fenced = entries.any(|entry| {
+            let is_omitted = entry.metadata.as_ref().is_ok_and(|one| one.omits_v1);
+            let is_allowed = [0, entry.backup.id].contains(&self.spec.backup_id);
+            is_omitted && is_allowed && Ts(entry.backup.ts) <= self.with_slack(now)
+        });
+        if !self.add(KeySpace::V1, "")? {
+            if was_v1_fenced {
+                self.leave_out_existing("API V1")?;
+            } else if !self.periods(KeySpace::V1).is_empty() {
+                self.leave_out("API V1");
+            }
         }
         for (name, ids) in self.holders() {
             let label = format!("keyspace {name}");
@@ -211,14 +217,20 @@ impl Chooser<'_> {
             if life.deleted_ts.is_some_and(|deleted_ts| deleted_ts <= now) {
                 self.deleted.extend(life.first_ts.map(|_| label));
             } else if !self.add(KeySpace::Keyspace(id), &name)? {
-                if self.spec.exact {
-                    return Err(Error::Refused(format!(
-                        "{label} existed, but no backup had included it by then: select the others with --keyspace"
-                    )));
-                }
-                self.leave_out(&label);
+                self.leave_out_existing(&label)?;
             }
         }
+        Ok(())
+    }
+
+    fn leave_out_existing(&mut self, label: &str) -> Result<()> {
+        if !self.spec.or_earlier {
+            return Err(Error::Refused(format!(
+                "{label} existed, but no backup had included it by then: select the others with --keyspace, or pass \
+                 --or-earlier to leave it out"
+            )));
+        }
+        self.leave_out(label);
         Ok(())
     }
 
@@ -322,42 +334,32 @@ impl Chooser<'_> {
         };
         let clock = &self.inventory.clock;
         let label = label(key_space, name);
+        if self.spec.or_earlier {
+            self.earlier.push(label);
+            return Ok(Some(previous.to));
+        }
         let time = utc(clock.wall_ms(at));
         let last = clock.describe(previous.to);
         let starts = periods.iter().map(|period| period.from);
         let next = starts.filter(|from| *from > at).min();
-        let backup = &self.inventory.entries[previous.entry].backup;
-        let is_fenced = backup
-            .omitted
-            .as_ref()
-            .is_some_and(|omitted| match key_space {
-                KeySpace::V1 => omitted.v1,
-                KeySpace::Keyspace(_) => omitted.keyspaces.iter().any(|one| one == name),
-            });
-        let is_deleted = self
-            .inventory
-            .deleted_ts(key_space)
-            .is_some_and(|ts| ts <= at);
-        let reason = match next {
-            Some(next) if backup.continuous => format!(
-                "{time} is in a gap of the continuous backup of {label}: the nearest restorable times are {last} and {}",
-                clock.describe(next)
+        let is_continuous = self.inventory.entries[previous.entry].backup.continuous;
+        let reason = match next.map(|next| clock.describe(next)) {
+            Some(next) if is_continuous => format!(
+                "{time} is in a gap of the continuous backup of {label}: the nearest restorable times are {last} and {next}"
             ),
-            // A fenced or deleted key space takes no writes from clients. Any other may have
-            // changed since the window ended.
-            None if backup.continuous && !is_fenced && !is_deleted => format!(
+            Some(next) => format!(
+                "no backup has {label} at {time}: the nearest restorable times are {last} and {next}"
+            ),
+            None if is_continuous => format!(
                 "the continuous backup has not reached {time} for {label}: its newest restorable time is {last}"
             ),
-            _ if self.spec.exact => format!(
-                "no backup has {label} at exactly {time}: pass --at {} for the time before, {last}",
-                previous.to
-            ),
-            _ => {
-                self.earlier.push(label);
-                return Ok(Some(previous.to));
+            None => {
+                format!("no backup has {label} at {time}: its newest restorable time is {last}")
             }
         };
-        Err(Error::Refused(reason))
+        Err(Error::Refused(format!(
+            "{reason}. Pass such a time, or --or-earlier to take the one before"
+        )))
     }
 
     fn nothing_fits(&self, oldest: Option<Ts>) -> Error {
@@ -387,9 +389,7 @@ impl Chooser<'_> {
             }
         }
         let time = utc(self.inventory.clock.wall_ms(self.at.unwrap_or(Ts::ZERO)));
-        let text = format!(
-            "warning: no backup has {time}, so these get an earlier time, which --exact would refuse"
-        );
+        let text = format!("warning: no backup has {time}, so these get an earlier time");
         self.choice.notes.extend(listing(&text, self.earlier));
         let text = "these had been deleted, and are restored only if --keyspace names them";
         self.choice.notes.extend(listing(text, self.deleted));
@@ -441,7 +441,12 @@ mod tests {
     }
 
     /// Returns the keyspace ids and the seconds that a restore takes, or its refusal.
-    fn choose(entries: &[ListedBackup], keyspaces: &[&str], at_ms: u64, exact: bool) -> String {
+    fn choose(
+        entries: &[ListedBackup],
+        keyspaces: &[&str],
+        at_ms: u64,
+        or_earlier: bool,
+    ) -> String {
         let spec = RestoreSpec {
             selection: Some(Selection {
                 keyspaces: keyspaces.iter().map(ToString::to_string).collect(),
@@ -449,7 +454,7 @@ mod tests {
             }),
             at_ms,
             at_precision_ms: 1000,
-            exact,
+            or_earlier,
             ..RestoreSpec::default()
         };
         let describe = |one: &Wanted| match one.key_space {
@@ -479,21 +484,22 @@ mod tests {
                 ],
             ),
         ];
-        for (keyspaces, at_ms, exact, expected) in [
+        for (keyspaces, at_ms, or_earlier, expected) in [
             (&[][..], 0, false, "[2 at 55, 1 at 60]"),
-            (&["shop"], 0, true, "[1 at 60]"),
-            (&[], 8000, false, "no complete backup that fits"),
-            (&[], 9500, true, "[1 at 10]"),
-            (&[], 15_000, false, "[1 at 10]"),
-            (&[], 15_000, true, "no backup has keyspace shop at exactly"),
-            (&[], 25_000, true, "[1 at 25]"),
-            (&["logs"], 25_000, false, "no complete backup that fits"),
+            (&["shop"], 0, false, "[1 at 60]"),
+            (&[], 8000, true, "no complete backup that fits"),
+            (&[], 9500, false, "[1 at 10]"),
+            (&[], 15_000, true, "[1 at 10]"),
+            (&[], 15_000, false, "no backup has keyspace shop at"),
+            (&[], 25_000, false, "[1 at 25]"),
+            (&["logs"], 25_000, true, "no complete backup that fits"),
             (
                 &[],
                 45_000,
                 false,
                 "is in a gap of the continuous backup of keyspace logs",
             ),
+            (&[], 45_000, true, "[2 at 40, 1 at 45]"),
             (&["shop"], 45_000, false, "[1 at 45]"),
             (&["shop"], 60_000, false, "[1 at 60]"),
             (
@@ -502,9 +508,10 @@ mod tests {
                 false,
                 "has not reached 1970-01-01T00:01:01.000Z",
             ),
+            (&["shop"], 61_000, true, "[1 at 60]"),
             (&["blog"], 0, false, "there is no keyspace \"blog\""),
         ] {
-            let found = choose(&entries, keyspaces, at_ms, exact);
+            let found = choose(&entries, keyspaces, at_ms, or_earlier);
             assert!(
                 found.contains(expected),
                 "{keyspaces:?} at {at_ms}: {found}"
@@ -544,7 +551,7 @@ mod tests {
             (&["logs"], 0, "[2 at 10]"),
         ] {
             assert_eq!(
-                choose(&entries, keyspaces, at_ms, false),
+                choose(&entries, keyspaces, at_ms, true),
                 expected,
                 "{keyspaces:?} at {at_ms}"
             );

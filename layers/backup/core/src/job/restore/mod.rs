@@ -65,8 +65,8 @@ pub(super) async fn run(claim: &Claim, tasks: &TaskDispatcher, spec: &RestoreSpe
 fn advise_verify(error: Error) -> Error {
     match error {
         Error::Corrupt(problem) => Error::Corrupt(format!(
-            "{problem}. Put the file back from a copy, or run `yadkv backup verify`, after which a new restore takes \
-             the newest time without it"
+            "{problem}. Put the file back from a copy, or run `yadkv backup verify`, after which a restore with \
+             --or-earlier takes the newest time without it"
         )),
         error => error,
     }

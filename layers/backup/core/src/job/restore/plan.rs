@@ -205,6 +205,16 @@ impl Plan {
         self.v1.iter().map(|v1| &v1.state).chain(v2)
     }
 
+    /// Returns the states with the names of their key spaces.
+    pub(super) fn labelled_states(&self) -> impl Iterator<Item = (String, &Arc<State>)> {
+        let v1 = self.v1.iter().map(|v1| ("API V1".to_owned(), &v1.state));
+        let v2 = self.keyspaces.iter().flat_map(|keyspace| {
+            let states = keyspace.states.iter();
+            states.map(|state| (format!("keyspace {}", keyspace.name), state))
+        });
+        v1.chain(v2)
+    }
+
     /// Returns one line for each key space.
     pub(super) fn describe(&self) -> Vec<String> {
         let rows =

@@ -1,6 +1,6 @@
 //! Finds the backups that have all objects for the [chosen](super::choose) times, and announces the result.
 //!
-//! A time that was asked for is restored or refused. Only "the newest" gives way to an earlier time if objects are
+//! The chosen time is restored or refused. Only with `or_earlier` does it give way to an earlier one if objects are
 //! missing, as they are in a copy that was made while the repository was in use.
 
 use super::choose::{self, Wanted};
@@ -153,9 +153,9 @@ impl<'a> Search<'a> {
         if let Some(problem) = &damage {
             if has_time(&spec) {
                 // A lost manifest may have had a backup that is closer to the time.
-                spec.exact = true;
+                spec.or_earlier = false;
             } else if job.read_ts == 0 && spec.backup_id == 0 {
-                if spec.exact || !repository.ends_early(&catalog).await? {
+                if !spec.or_earlier || !repository.ends_early(&catalog).await? {
                     return Err(doubt(problem, &backups));
                 }
                 notes.push(format!("warning: {problem}, so later backups are unknown"));
@@ -166,7 +166,13 @@ impl<'a> Search<'a> {
             backups.extend(removed(&catalog).cloned());
         }
         let range = spec.range.clone().unwrap_or_default().into();
-        let survey = Survey::new(repository, backups, range).await?;
+        let mut survey = Survey::new(repository, backups, range).await?;
+        // A part of a keyspace never stands in for the whole, unless the operator names both the backup and the keyspace.
+        if let Some(selection) = &spec.selection {
+            survey
+                .inventory
+                .list_parts(spec.backup_id, &selection.keyspaces);
+        }
         // An earlier attempt may have loaded rows, and a new choice could have a newer time.
         if let Some(wanted) = points::recorded(job, &spec, &survey.inventory) {
             return Ok(Self {
@@ -197,7 +203,7 @@ impl<'a> Search<'a> {
     }
 
     async fn find_all(&mut self, spec: &RestoreSpec) -> Result<Vec<Source>> {
-        let may_fall_back = !self.is_recorded && !spec.exact && !has_time(spec);
+        let may_fall_back = !self.is_recorded && spec.or_earlier;
         let mut sources = Vec::new();
         let mut lost = Vec::new();
         // The key spaces that get an earlier time, by the object that is the reason.
@@ -235,9 +241,7 @@ impl<'a> Search<'a> {
             });
         }
         for (problem, labels) in earlier {
-            let text = format!(
-                "warning: {problem}, so these get an earlier time, which --exact would refuse"
-            );
+            let text = format!("warning: {problem}, so these get an earlier time");
             self.notes.extend(listing(&text, labels));
         }
         let is_whole = spec
@@ -247,7 +251,7 @@ impl<'a> Search<'a> {
         for wanted in lost {
             // The first backup of a new key space can lie in the part that a copy lacks.
             if !is_whole || self.first_ts(wanted.key_space) <= intact_until {
-                return Err(self.refusal(&wanted));
+                return Err(self.refusal(&wanted).await?);
             }
             let label = wanted.label();
             let problem = self.survey.problem(wanted.key_space, wanted.ts);
@@ -269,25 +273,35 @@ impl<'a> Search<'a> {
             .unwrap_or(Ts::ZERO)
     }
 
-    fn refusal(&self, wanted: &Wanted) -> Error {
+    async fn refusal(&mut self, wanted: &Wanted) -> Result<Error> {
         let inventory = &self.survey.inventory;
         if !inventory
             .entries
             .iter()
             .any(|entry| allows(wanted, &entry.backup))
         {
-            return Error::Refused(format!(
+            return Ok(Error::Refused(format!(
                 "the destination no longer has backup {}: see `yadkv backup list`",
                 wanted.backup_id
-            ));
+            )));
         }
         let problem = self.survey.problem(wanted.key_space, wanted.ts);
         let label = wanted.label();
         let time = inventory.clock.describe(wanted.ts);
-        Error::Corrupt(format!(
-            "{problem}, so {label} cannot be restored to {time}: `yadkv backup verify` names all damaged objects, \
-             and --keyspace and --at select other data"
-        ))
+        let is_allowed = |backup: &Backup| allows(wanted, backup);
+        let intact = self
+            .survey
+            .find(wanted.key_space, Ts::ZERO, wanted.ts, is_allowed);
+        let advice = match intact.await? {
+            Some(found) => format!(
+                "pass --or-earlier to take {}",
+                self.survey.inventory.clock.describe(found.ts)
+            ),
+            None => "--keyspace and --at select other data".into(),
+        };
+        Ok(Error::Corrupt(format!(
+            "{problem}, so {label} cannot be restored to {time}: `yadkv backup verify` names all damaged objects, and {advice}"
+        )))
     }
 }
 
