@@ -1,4 +1,4 @@
-//! Refuses to copy a key space that is empty only because the wrong API version or kind of keys was selected.
+//! Refuses to copy a key space that is empty only because the wrong one was selected.
 
 use super::{ApiVersion, KeyspaceArgs};
 use crate::connection::Endpoints;
@@ -20,6 +20,8 @@ pub(super) struct Source<'a> {
     pub(super) space: &'a KeyspaceArgs,
     pub(super) is_txn: bool,
     pub(super) range: KeyRange,
+    /// The earlier copy that this one would replace, if that has keys.
+    pub(super) replaces: Option<String>,
 }
 
 /// The words with which a command selects another source.
@@ -30,7 +32,7 @@ pub(super) struct Flags {
 }
 
 impl Source<'_> {
-    /// Fails if the source has no keys, and a key space that is easily taken for it has some.
+    /// Fails if the source has no keys, but an earlier copy or a key space that is easily taken for it has some.
     pub(super) async fn check(&self, flags: &Flags) -> CliResult {
         if has_keys(self.client, self.is_txn, &self.range).await? {
             return Ok(());
@@ -78,6 +80,13 @@ impl Source<'_> {
                 kind(is_txn),
                 space.name(),
                 advice.join(" with ")
+            );
+        }
+        if let Some(copy) = &self.replaces {
+            bail!(
+                "the source has no {} keys in {}, but {copy} has some: check the keyspace, or add --allow-empty",
+                kind(self.is_txn),
+                self.space.name()
             );
         }
         Ok(())

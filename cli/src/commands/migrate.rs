@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use yadkv_backup::JobLimits;
 use yadkv_backup::job::{Input, Source};
 use yadkv_client::TlsFiles;
-use yadkv_proto::backuppb::LoadSpec;
 use yadkv_proto::backuppb::job_spec::Kind;
+use yadkv_proto::backuppb::{JobState, LoadSpec};
 use yadkv_proto::key::KeyRange;
 
 #[derive(Args, Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct MigrateArgs {
     /// Delete the target's existing keys. Without it, the target must be empty.
     #[arg(long)]
     replace: bool,
-    /// Copy an empty source even if its other API version or its other kind of keys has some.
+    /// Copy an empty source even if an earlier pass has copied keys, or its other API version or kind of keys has some.
     #[arg(long)]
     allow_empty: bool,
     /// Open the target to clients after this pass.
@@ -103,13 +103,25 @@ pub(crate) async fn run(args: MigrateArgs) -> CliResult {
         with_ttl: !args.no_ttl,
         is_final: args.is_final,
     };
+    let description = format!("cluster {}, {}", source.client.cluster_id(), from.name());
+    let spec = LoadSpec {
+        space: Some(target.own_space(args.kind == KeyKind::Txn)),
+        replace: args.replace,
+    };
     if !args.allow_empty {
+        let jobs = target.admin().job_table(true).await?.jobs;
+        let earlier = jobs.iter().find(|job| {
+            // A pass that was interrupted has not counted the rows of those before it.
+            let may_have_rows = job.rows > 0 || job.state() != JobState::Paused;
+            job.kind() == Some(&Kind::Migrate(spec)) && !job.fenced.is_empty() && may_have_rows
+        });
         let selected = empty_source::Source {
             pd: &from_pd,
             client: &source.client,
             space: &from,
             is_txn: args.kind == KeyKind::Txn,
             range: KeyRange::default(),
+            replaces: earlier.map(|job| format!("the copy of job {}", job.id)),
         };
         let flags = Flags {
             api: "--from-api",
@@ -118,11 +130,6 @@ pub(crate) async fn run(args: MigrateArgs) -> CliResult {
         };
         selected.check(&flags).await?;
     }
-    let description = format!("cluster {}, {}", source.client.cluster_id(), from.name());
-    let spec = LoadSpec {
-        space: Some(target.own_space(args.kind == KeyKind::Txn)),
-        replace: args.replace,
-    };
     let input = Input::Cluster(source, JobLimits::default());
     job::report(
         &job::run_here(&target, description, Kind::Migrate(spec), input, args.json).await?,

@@ -55,6 +55,19 @@ fn an_empty_source_is_refused_while_its_neighbour_has_keys() {
     // A migration that is not final leaves the raw keys fenced.
     run(&target, &migrate.replace("--final", "--from-api v1"));
     fails(&target, "txn export", "add --allow-empty");
+    fails(
+        &cluster,
+        &format!("raw export --keyspace copy --out {file}"),
+        "keys.tsv has some",
+    );
+    let unfinished = format!("{file}.partial");
+    fs::write(&unfinished, "a\t1\n").unwrap();
+    fs::write(format!("{unfinished}.json"), "{}").unwrap();
+    fails(
+        &cluster,
+        &format!("raw import {unfinished}"),
+        "is an unfinished export",
+    );
     for (command, advice) in [
         (format!("raw export --out {file}"), "use --api v1,"),
         (
@@ -74,6 +87,12 @@ fn an_empty_source_is_refused_while_its_neighbour_has_keys() {
     run(&cluster, "txn put --keyspace copy a 1");
     fails(&cluster, "raw export --keyspace copy", "use `txn export`,");
     assert_eq!(run(&cluster, "raw export --keyspace copy b c"), "");
+    run(&cluster, "raw delete --api v1 a");
+    fails(
+        &target,
+        &format!("{migrate} --from-api v1"),
+        "the copy of job",
+    );
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub(super) struct SourceArgs {
 #[derive(Args, Debug)]
 pub(super) struct VerifyArgs {
     /// Check only this backup.
-    #[arg(long, value_name = "ID")]
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
     backup: Option<u64>,
     /// Check only that the data files exist and have the right size, without reading them.
     #[arg(long, overrides_with = "full")]

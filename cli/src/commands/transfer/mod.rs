@@ -85,13 +85,14 @@ pub(super) struct ExportArgs {
     /// Write to this file, replacing it only when the export is complete.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Export nothing even if the other API version or the other kind of keys has some in the range.
+    /// Export nothing even if the file has records, or the other API version or kind of keys has some in the range.
     #[arg(long)]
     allow_empty: bool,
 }
 
 /// Imports a file, or standard input if its name is `-`.
 pub(super) async fn import(keys: Keys, args: ImportArgs) -> CliResult {
+    partial::check_finished(&args.file)?;
     let (name, mut source) = if args.file == Path::new("-") {
         let name = "standard input".to_owned();
         let source = Source::stream(std::io::stdin()).context(&name)?;
@@ -145,12 +146,18 @@ pub(super) async fn export(keys: Keys, args: ExportArgs) -> CliResult {
         bail!("the range is reversed: give the lower key first");
     }
     if !args.allow_empty {
+        let has_content = |file: &&Path| {
+            file.metadata()
+                .is_ok_and(|found| found.is_file() && found.len() > 0)
+        };
+        let earlier = args.out.as_deref().filter(has_content);
         let source = empty_source::Source {
             pd: &keys.pd,
             client: &keys.client,
             space: &keys.space,
             is_txn: keys.kind == KeyKind::Txn,
             range: KeyRange::new(range.start.clone(), range.end.clone()),
+            replaces: earlier.map(|file| file.display().to_string()),
         };
         let flags = Flags {
             api: "--api",

@@ -68,6 +68,21 @@ pub(super) struct Partial {
     destination: PathBuf,
 }
 
+/// Refuses the file of an export that has not ended.
+pub(super) fn check_finished(file: &Path) -> CliResult {
+    if file
+        .extension()
+        .is_some_and(|extension| extension == "partial")
+        && next_to(file, ".json").exists()
+    {
+        anyhow::bail!(
+            "{} is an unfinished export: repeat the export to finish it, or rename the file to import that part",
+            file.display()
+        );
+    }
+    Ok(())
+}
+
 fn next_to(file: &Path, ending: &str) -> PathBuf {
     let mut path = OsString::from(file);
     path.push(ending);

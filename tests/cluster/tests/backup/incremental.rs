@@ -82,7 +82,10 @@ async fn only_the_changes_are_written_for_as_long_as_the_history_is_kept() {
     let third = contents(&cluster, "DEFAULT").await;
     for (options, expected) in [
         (format!(" --at {between}"), before),
-        (format!(" --at {}", utc(lost.physical_ms)), second),
+        (
+            format!(" --or-earlier --at {}", utc(lost.physical_ms)),
+            second,
+        ),
         (String::new(), third),
     ] {
         run(

@@ -31,13 +31,21 @@ async fn a_fenced_keyspace_does_not_hold_the_others_of_a_continuous_backup_back(
     wait_until_restorable(&source, "DEFAULT", written);
 
     let target = empty_cluster(&[&setting]);
-    let job = &json(&target, "restore --from nightly --replace --settings")[0];
+    wait_for_metric(&source, "yadkv_pd_backup_omitted_key_spaces", 0);
+    fails(
+        &target,
+        "restore --from nightly --replace",
+        "keyspace new was fenced during",
+    );
+    let job = &json(
+        &target,
+        "restore --from nightly --replace --settings --or-earlier",
+    )[0];
     assert_eq!(run(&target, "raw get key"), "after\n");
     assert_eq!(run(&target, "raw get key --keyspace new"), "before\n");
     let names = [0, 1].map(|number| &job["restored"][number]["keyspaces"]);
     assert_eq!(names, [&json!(["new"]), &json!(["DEFAULT"])], "{job}");
 
-    wait_for_metric(&source, "yadkv_pd_backup_omitted_key_spaces", 0);
     let at = format!("restore --from nightly --replace --at {written}");
     fails(
         &target,
@@ -107,10 +115,9 @@ fn a_backup_saves_what_is_not_fenced_and_fails() {
         "is saved, but lacks",
     );
     run(&cluster, "backup prune --from nightly --keep 0s --grace 0s");
-    run(
-        &cluster,
-        "restore --from nightly --keyspace new --into copy",
-    );
+    let restore = "restore --from nightly --keyspace new --into copy";
+    fails(&cluster, restore, "pass --or-earlier to take");
+    run(&cluster, &format!("{restore} --or-earlier"));
     assert_eq!(run(&cluster, "raw get key --keyspace copy"), "first\n");
 
     run(&cluster, &format!("{migrate} --final"));

@@ -143,13 +143,13 @@ fn a_running_cluster_keeps_its_own_keys_and_none_of_the_records() {
     };
     let before = keyspaces();
     bench("--records 10 --keys sequential").unwrap();
-    assert_has(
-        &bench("--keyspace DEFAULT").unwrap_err(),
-        &["has the key \"user0000000000000000\""],
-    );
     assert_eq!(
         (&cluster.command("raw scan").unwrap()[..], keyspaces()),
         (pair, before)
+    );
+    assert_has(
+        &bench("--keyspace DEFAULT").unwrap_err(),
+        &["has the key \"user0000000000000000\""],
     );
 
     cluster.ctl(&["keyspace", "create", "empty"]);

@@ -4,7 +4,7 @@ use super::fixture::{roll_back, snapshot};
 use std::path::PathBuf;
 use yadkv_client::watch::{Event, WatchError};
 use yadkv_test_kit::Cluster;
-use yadkv_test_kit::backup::{TIMEOUT, connect, empty_cluster, json, path, run, try_run};
+use yadkv_test_kit::backup::{TIMEOUT, connect, empty_cluster, fails, path, run};
 use yadkv_test_kit::poll::eventually_ok;
 use yadkv_test_kit::watch::{Mirror, assert_too_old, first_cursor, next};
 
@@ -34,6 +34,7 @@ async fn cursors_watches_and_backups_of_the_lost_history_start_again() {
     let client = connect(&cluster, Some("DEFAULT")).await;
     let watch = || client.raw().watch_prefix("app/");
     run(&cluster, "raw put app/kept 1");
+    run(&cluster, &back_up);
     let before_copy = first_cursor(watch()).await;
     stop(&mut cluster);
     let copies: Vec<PathBuf> = cluster
@@ -77,29 +78,10 @@ async fn cursors_watches_and_backups_of_the_lost_history_start_again() {
         "{ended:?}"
     );
 
-    // The first job can get the id of the lost history's backup.
-    if let Err(refusal) = try_run(&cluster.pd(), &back_up) {
-        assert!(refusal.contains("start a new one"), "{refusal}");
-        run(&cluster, &back_up);
-    }
-    let listed = json(
-        &cluster,
-        &format!("backup list --local --from {repository}"),
-    );
-    assert_eq!(
-        Vec::from_iter(listed.iter().map(|row| &row["kind"])),
-        ["full", "full"]
-    );
-    run(
-        &cluster,
-        &format!("backup verify --local --from {repository}"),
-    );
+    fails(&cluster, &back_up, "use a new destination");
     run(
         &cluster,
         &format!("restore --local --from {repository} --keyspace DEFAULT --into copy"),
     );
-    assert_eq!(
-        run(&cluster, "raw scan app/ app0 --keyspace copy"),
-        "app/kept\t1\n"
-    );
+    assert_eq!(run(&cluster, "raw get app/lost --keyspace copy"), "1\n");
 }

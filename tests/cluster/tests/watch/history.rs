@@ -2,6 +2,7 @@
 
 use crate::watch::fixture::{assert_contains, commit, metric};
 use yadkv_client::ScanOptions;
+use yadkv_client::watch::Cursor;
 use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::regions::{connect, wire_key};
 use yadkv_test_kit::watch::{
@@ -93,7 +94,9 @@ async fn gc_ends_cursors_and_recording_but_spares_unchanged_regions() {
 
     assert_too_old(raw.watch_prefix("a").after(cursor), "not recorded").await;
     assert_too_old(
-        transactions.watch_prefix("a").after(cursor),
+        transactions
+            .watch_prefix("a")
+            .after(Cursor::new(client.cluster_id(), cursor.timestamp())),
         "GC has deleted",
     )
     .await;
@@ -138,6 +141,7 @@ async fn a_restore_ends_older_cursors_in_the_same_cluster_and_in_another() {
     ]);
     commit(&client, "a", "undone").await;
     let cursor = first_cursor(client.raw().watch("", "")).await;
+    let of_transactions = first_cursor(client.transactions().watch("", "")).await;
     let before = client
         .transactions()
         .snapshot(client.timestamp().await.unwrap());
@@ -156,7 +160,11 @@ async fn a_restore_ends_older_cursors_in_the_same_cluster_and_in_another() {
         ]);
         let client = connect(cluster).await;
         assert_too_old(client.raw().watch("", "").after(cursor), cause).await;
-        assert_too_old(client.transactions().watch("", "").after(cursor), cause).await;
+        assert_too_old(
+            client.transactions().watch("", "").after(of_transactions),
+            cause,
+        )
+        .await;
         assert_watches_work(cluster).await;
     }
     let error = before.stale().get("a").await.unwrap_err();

@@ -110,7 +110,7 @@ fn check_whole(job: &Job) -> Result<()> {
              after that job, or select the other keyspaces with --keyspace"
         ),
         _ => format!(
-            "backup {id} lacks some key ranges, so only its other keys can be restored: select those with --keyspace and --range"
+            "backup {id} lacks some key ranges, so the restore has only its other keys: --keyspace and --range select such a part"
         ),
     }))
 }

@@ -352,6 +352,9 @@ impl Attempt {
         let lacks_a_time = meant.is_empty() || !meant.iter().all(|(id, _)| is_covered(**id));
         let is_justified = if has(&["is not empty"]) {
             !self.spec.replace
+        } else if has(&["was fenced during backup"]) {
+            let backups = situation.destination.backups();
+            !self.spec.or_earlier && backups.iter().any(|backup| backup.omitted.is_some())
         } else if has(&["has fenced"]) {
             situation.fenced.is_some()
         } else if has(&["is missing", "is corrupt"]) {

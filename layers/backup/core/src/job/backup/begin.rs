@@ -9,7 +9,7 @@ use crate::job::claim::Claim;
 use crate::job::metadata::{backup_metadata, check_keyspaces, cluster_metadata, fenced, select};
 use crate::job::until;
 use crate::planted::{self, Planted};
-use crate::repository::catalog::chain;
+use crate::repository::catalog::{self, chain};
 use crate::repository::coverage::spaces;
 use crate::repository::inventory::KeySpace;
 use crate::task::TaskDispatcher;
@@ -27,7 +27,6 @@ use yadkv_proto::ts::Ts;
 const CHAIN_MAX: usize = 500;
 /// The number of spaces whose recording starts at once.
 const WATCHES: usize = 16;
-const RETURNED_TO_COPY: &str = "the cluster was returned to a copy of its directories from before";
 
 pub(super) async fn run<'a>(
     claim: &'a Claim,
@@ -39,6 +38,7 @@ pub(super) async fn run<'a>(
     let repository = &tasks.repository;
     let cluster_id = client.cluster_id();
     let mut catalog = open(claim, tasks, spec).await?;
+    check_history(claim, &catalog).await?;
     let now = Ts(client.timestamp().await?.version());
     let mut spec = spec.clone();
     let selection = spec.selection.clone().unwrap_or_default();
@@ -55,9 +55,7 @@ pub(super) async fn run<'a>(
         );
     }
     let spec = &spec;
-    if let Some(known) = find(&catalog, id)? {
-        check_history(claim, known).await?;
-    } else {
+    if find(&catalog, id)?.is_none() {
         let backup = prepare(claim, tasks, spec, &metadata, &catalog, now).await?;
         let add = |catalog: &mut Manifest| {
             if find(catalog, id)?.is_none() {
@@ -140,7 +138,7 @@ pub(super) async fn resume<'a>(
     let backup = find(&catalog, id)?
         .ok_or_else(|| gone("the backup is not in the catalog"))?
         .clone();
-    check_history(claim, &backup).await?;
+    check_history(claim, &catalog).await?;
     let repository = &tasks.repository;
     // 0.3 has not recorded the recipients, so its backups go on until the schedule's next full one.
     let has_other_keys = backup.recipients != 0 && backup.recipients != repository.recipients();
@@ -152,27 +150,28 @@ pub(super) async fn resume<'a>(
     BackupWriter::load(claim, tasks, catalog, backup).await
 }
 
-/// Returns whether a backup may have writes that the cluster has lost, because it was
-/// [returned to a copy](yadkv_proto::pause). No later change would take those back.
-async fn is_of_lost_history(client: &Client, backup: &Backup) -> Result<bool> {
+/// Refuses a destination that has a backup of a history which the cluster has lost, because it was
+/// [returned to a copy](yadkv_proto::pause). The cluster gives the ids of that history's jobs and keyspaces to others, and no
+/// later change takes its writes back. Restores and pruning would mix the two histories.
+async fn check_history(claim: &Claim, catalog: &Manifest) -> Result<()> {
     let request = |header| GetGcSafePointRequest { header }.into();
-    let response: GetGcSafePointResponse = client.admin().ask("PD's pauses", request).await?;
-    let issued = Ts::first_of_ms(backup.updated_ms);
-    Ok(pause::is_lost(&response.pauses, issued))
-}
-
-/// Refuses to go on with an entry of a lost history. The cluster has also forgotten which job ids it has used.
-async fn check_history(claim: &Claim, backup: &Backup) -> Result<()> {
-    if !is_of_lost_history(&claim.client, backup).await? {
+    let response: GetGcSafePointResponse = claim.client.admin().ask("PD's pauses", request).await?;
+    let mut backups = catalog.backups.iter().chain(catalog::removed(catalog));
+    let is_lost =
+        |backup: &&Backup| pause::is_lost(&response.pauses, Ts::first_of_ms(backup.updated_ms));
+    let Some(lost) = backups.find(is_lost) else {
         return Ok(());
-    }
-    if backup.complete && claim.job().backup_id == backup.id {
-        // The clean-up would delete its files in any other phase.
+    };
+    let own_id = claim.job().backup_id;
+    let mut backups = catalog.backups.iter().chain(catalog::removed(catalog));
+    if backups.any(|backup| backup.id == own_id && backup.complete) {
+        // The job has completed it in the lost history. The clean-up would delete its files in any other phase.
         claim.update(|job| job.set_phase(Phase::Finishing));
     }
     Err(Error::Refused(format!(
-        "{RETURNED_TO_COPY} backup {}: start a new one, as a schedule does by itself",
-        backup.id
+        "the cluster was returned to a copy of its directories from before backup {}: use a new destination, and keep \
+         this one for restores",
+        lost.id
     )))
 }
 
@@ -202,11 +201,6 @@ async fn prepare(
     };
     if spec.incremental {
         let mut found = parent(&catalog.backups, &backup, spec.full_every_ms);
-        if let Ok(parent) = found
-            && is_of_lost_history(client, parent).await?
-        {
-            found = Err(format!("{RETURNED_TO_COPY} backup {}", parent.id));
-        }
         if let Ok(parent) = found {
             // The new backup would be complete, but could not be restored.
             match repository

@@ -7,7 +7,6 @@
 //!
 //! A keyspace that is deleted during a backup is left out too, because the stores remove its keys meanwhile.
 
-use super::writer::BackupWriter;
 use crate::error::{Error, Result};
 use crate::job::claim::{Claim, listing};
 use crate::job::metadata::{fenced, labels};
@@ -73,16 +72,12 @@ impl Unfenced {
 
 /// Takes the `fenced` key spaces and the deleted ones out of a backup's metadata. Returns whether there were any.
 pub(super) fn leave_out(
-    writer: &mut BackupWriter<'_>,
+    claim: &Claim,
+    metadata: &mut ClusterMetadata,
+    unfenced: &mut Unfenced,
     found: &GetMetadataResponse,
     fenced: &BTreeSet<KeySpace>,
 ) -> Result<bool> {
-    let BackupWriter {
-        claim,
-        metadata,
-        unfenced,
-        ..
-    } = writer;
     let before = spaces(metadata).len();
     let unfenced_before = unfenced.clone();
     for deleted in found.metadata.iter().flat_map(|now| &now.deleted) {

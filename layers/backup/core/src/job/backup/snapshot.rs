@@ -201,7 +201,13 @@ async fn leave_out_unreadable(
         let unfinished = BTreeSet::from_iter(unfinished.map(|one| KeySpace::of(one.space)));
         fenced.retain(|key_space| unfinished.contains(key_space));
     }
-    omission::leave_out(writer, &found, &fenced)
+    omission::leave_out(
+        writer.claim,
+        &mut writer.metadata,
+        &mut writer.unfenced,
+        &found,
+        &fenced,
+    )
 }
 
 /// Tells the operator about bases that are not what the backup was meant to have.
@@ -249,7 +255,13 @@ async fn complete(writer: &mut BackupWriter<'_>, ts: Ts) -> Result<()> {
     checkpoint(writer, ts).await?;
     // A keyspace that still exists now had all its keys while they were read.
     let found = cluster_metadata(&writer.claim.client).await?;
-    omission::leave_out(writer, &found, &BTreeSet::new())?;
+    omission::leave_out(
+        writer.claim,
+        &mut writer.metadata,
+        &mut writer.unfenced,
+        &found,
+        &BTreeSet::new(),
+    )?;
     debug_assert!(
         uncovered(writer, ts).is_empty(),
         "a complete backup can restore all its keys"

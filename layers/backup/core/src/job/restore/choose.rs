@@ -5,7 +5,7 @@
 //!
 //! | the requested time of a key space | result |
 //! |---|---|
-//! | is absent | its newest time |
+//! | is absent | its newest time, which needs `or_earlier` if a later backup has found it fenced |
 //! | is in a window | that time |
 //! | follows some other time | a refusal, or with `or_earlier` that time |
 //! | precedes its first backup | a refusal if it was named; otherwise it is left out, which needs `or_earlier` if it existed |
@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::job::claim::listing;
 use crate::planted::{self, Planted};
 use crate::repository::clock::utc;
-use crate::repository::inventory::{Inventory, KeySpace, Life, Period, alias};
+use crate::repository::inventory::{Inventory, KeySpace, Life, ListedBackup, Period, alias};
 use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::backuppb::{RestoreSpec, Selection};
 use yadkv_proto::ts::Ts;
@@ -301,7 +301,13 @@ impl Chooser<'_> {
     fn add(&mut self, key_space: KeySpace, name: &str) -> Result<bool> {
         let periods = self.periods(key_space);
         let ts = match self.at {
-            None => periods.iter().map(|period| period.to).max(),
+            None => {
+                let newest = periods.iter().map(|period| period.to).max();
+                if let Some(ts) = newest {
+                    self.check_later_omission(key_space, name, ts)?;
+                }
+                newest
+            }
             Some(at) => {
                 let close = periods.iter().filter(|period| self.has(period, at));
                 // The exact time is best.
@@ -318,6 +324,42 @@ impl Chooser<'_> {
             backup_id: self.spec.backup_id,
         }));
         Ok(ts.is_some())
+    }
+
+    /// Refuses the newest time of a key space if a later backup has found it fenced. Its unfenced keys may have changed.
+    fn check_later_omission(&mut self, key_space: KeySpace, name: &str, newest: Ts) -> Result<()> {
+        let omits = |entry: &&ListedBackup| {
+            let is_omitted = entry
+                .backup
+                .omitted
+                .as_ref()
+                .is_some_and(|omitted| match key_space {
+                    KeySpace::V1 => omitted.v1,
+                    KeySpace::Keyspace(_) => omitted.keyspaces.iter().any(|one| one == name),
+                });
+            is_omitted && Ts(entry.backup.end_ts()) > newest
+        };
+        let later = self.inventory.entries.iter().rfind(omits);
+        // The fence of a deleted keyspace's name belongs to its successor.
+        let is_settled = self.spec.backup_id != 0 || self.inventory.deleted_ts(key_space).is_some();
+        let Some(later) = later.filter(|_| !is_settled) else {
+            return Ok(());
+        };
+        let problem = format!(
+            "{} was fenced during backup {}",
+            label(key_space, name),
+            later.backup.id
+        );
+        if !self.spec.or_earlier {
+            return Err(Error::Refused(format!(
+                "{problem}: pass --or-earlier to take {}, or select the others with --keyspace",
+                self.inventory.clock.describe(newest)
+            )));
+        }
+        self.choice
+            .notes
+            .push(format!("warning: {problem}, so it gets an earlier time"));
+        Ok(())
     }
 
     /// Returns the last time before one that no period has.
@@ -400,7 +442,6 @@ impl Chooser<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::repository::inventory::ListedBackup;
     use std::sync::Arc;
     use yadkv_proto::backuppb::{Backup, ClockReading, ClusterMetadata, Keyspace, Object, Window};
 
