@@ -24,13 +24,14 @@ MAIN_JOBS := manual:: command_line:: crash:: import:: txn_shell:: serializable::
 # The tests of real processes that only `make test-long` runs. Each takes about a minute.
 LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_consumers_hold_bounded_memory \
 	regions_split_by_key_count_while hot_region_is_split a_live_destination_that_is_copied \
-	a_snapshot_reads_each_key_once a_salvaged_store_gets_new_replicas random_bit_flips
+	a_snapshot_reads_each_key_once a_salvaged_store_gets_new_replicas random_bit_flips a_renewal_does_not_wait \
+	writers_do_not_outrun deletions_that_use_up large_responses_through a_revocation_costs a_keyspace_that_is_deleted_during_an_outage
 # The simulation's tests that have no list of seeds, so that `make test` has run them in full.
 WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
 
 # The crates that build without RocksDB.
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-etcd-core \
-	yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
+	yadkv-fair yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
 
 # The tutorial's workspace. Its lints have their own directory, because CI runs them beside `make test-tutorial`.
 MINIKV := --manifest-path docs/tutorial/minikv/Cargo.toml --locked --target-dir target/tutorial/lint

@@ -56,6 +56,8 @@ pub use client::Client;
 pub use error::{Error, Result};
 pub use options::{Api, DEFAULT_KEYSPACE, Options, TlsFiles};
 pub use raw::{Checksum, Pair, RawClient, ScanOptions, Swap, Ttl};
+#[cfg(feature = "internal")]
+pub use routing::WhenFull;
 pub use tso::Timestamp;
 pub use txn::{
     BackgroundError, CommitOutcome, CommitToken, Isolation, Savepoint, Snapshot, Transaction,

@@ -4,6 +4,10 @@
 /// a keyspace's state or quota.
 pub const REFUSED: &str = "access refused: ";
 
+/// The texts by which a client tells that a write has failed for lack of space.
+pub const OVER_STORAGE_QUOTA: &str = "is over its storage quota";
+pub const DISK_FULL: &str = "the disk is full or store.log_size is reached";
+
 /// The `Context.request_source` of backups and restores. Such a request of an admin ignores the state
 /// and the quota of its keyspace.
 pub const MAINTENANCE: &str = "yadkv-maintenance";

@@ -18,6 +18,7 @@ mod fleet;
 mod foreground;
 mod hibernation;
 mod locks;
+mod noisy_neighbour;
 mod pd_kill;
 mod pd_scale;
 mod puts;
@@ -65,7 +66,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 15] = [
+const BENCHMARKS: [(&str, Measure); 16] = [
     ("hibernation", hibernation::measure),
     ("balance", balance::measure),
     ("fleet", fleet::measure),
@@ -81,6 +82,7 @@ const BENCHMARKS: [(&str, Measure); 15] = [
     ("contention", transactions::contention),
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
+    ("noisy-neighbour", noisy_neighbour::measure),
 ];
 
 /// Runs the benchmarks with these names, or all of them if there is no name.

@@ -218,7 +218,7 @@ async fn import(
     if let Some(login) = login {
         options.login = Some(SourceLogin {
             user: login.name,
-            password_hash: Argon2Passwords
+            password_hash: Argon2Passwords::default()
                 .hash(login.password)
                 .await
                 .context("import")?,

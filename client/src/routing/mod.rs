@@ -70,6 +70,7 @@ pub(crate) struct Router {
     pub(crate) options: Options,
     /// True for a backup or restore, which also reaches disabled keyspaces.
     pub(crate) is_maintenance: bool,
+    pub(crate) when_full: WhenFull,
     regions: Mutex<RegionCache>,
     /// Addresses of stores by id.
     stores: Mutex<BTreeMap<u64, Arc<str>>>,
@@ -78,6 +79,18 @@ pub(crate) struct Router {
     pub(crate) writers: Arc<Writers>,
     /// The last one that a watch has asked for. It is locked during the request.
     pub(crate) safe_point: futures::lock::Mutex<SafePoint>,
+}
+
+/// What a write does if its store's disk is full.
+#[cfg_attr(not(feature = "internal"), allow(dead_code, unreachable_pub))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenFull {
+    /// It is repeated until its timeout, because PD moves the leader to another store.
+    Wait,
+    /// It is refused at once.
+    Fail,
+    /// It makes room, and so may use the reserve of the disk or of a full keyspace. Without that, it is refused at once.
+    UseReserve,
 }
 
 /// PD's GC safe point and its pauses, from a request that began after PD had issued `asked_after`.
@@ -116,6 +129,7 @@ impl Router {
             regions: Mutex::new(RegionCache::new(options.regions_max)),
             options,
             is_maintenance: false,
+            when_full: WhenFull::Wait,
             stores: Mutex::new(BTreeMap::new()),
             latencies: Mutex::default(),
             writers: Arc::default(),
@@ -197,6 +211,10 @@ impl Router {
                 MAINTENANCE.into()
             } else {
                 String::new()
+            },
+            disk_full_opt: match self.when_full {
+                WhenFull::Wait | WhenFull::Fail => kvrpcpb::DiskFullOpt::NotAllowedOnFull.into(),
+                WhenFull::UseReserve => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull.into(),
             },
             ..Default::default()
         })

@@ -3,9 +3,9 @@
 //! A request counts as not executed only after an error that the store raises before proposing.
 //! After any other error, including an unknown one, it may have been executed.
 
-use super::Router;
 use super::cache::Route;
 use super::retry::{Backoff, Failure, Retry, RetryBudget};
+use super::{Router, WhenFull};
 use crate::error::Error;
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -23,6 +23,9 @@ pub(crate) fn handle(
     let text = format!("store {}: {}", route.leader().store_id, error.message);
     if let Some(reason) = error.message.strip_prefix(REFUSED) {
         return Failure::Denied(budget.denied(reason));
+    }
+    if error.disk_full.is_some() && router.when_full != WhenFull::Wait {
+        return Failure::Denied(budget.denied(&text));
     }
     if error.raft_entry_too_large.is_some() {
         return Failure::Final(Error::TooLarge {

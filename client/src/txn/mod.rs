@@ -37,6 +37,8 @@ pub use transaction::Transaction;
 
 use crate::error::{Error, Result};
 use crate::keyspace::Keyspace;
+#[cfg(feature = "internal")]
+use crate::routing::WhenFull;
 use crate::routing::expect;
 use crate::routing::retry::{Backoff, Effect, Retry, RetryBudget};
 use crate::routing::{Router, Target};
@@ -132,6 +134,24 @@ impl TransactionClient {
         let mut client = self.clone();
         client.mode.allows_large_one_phase = true;
         client
+    }
+
+    /// Returns a client with caches of its own, whose writes treat a full disk in another way.
+    #[cfg(feature = "internal")]
+    #[must_use]
+    pub fn when_full(&self, when_full: WhenFull) -> Self {
+        let old = &self.shared.router;
+        let mut router = Router::new(
+            old.runtime.clone(),
+            old.pd.clone(),
+            old.keyspace.clone(),
+            old.options.clone(),
+        );
+        router.when_full = when_full;
+        Self {
+            shared: Self::new(router, self.shared.tso.clone()).shared,
+            ..self.clone()
+        }
     }
 
     /// Returns a client whose [`retry`](Self::retry) takes no locks, and backs off between attempts instead. It

@@ -233,7 +233,7 @@ mod tests {
             "2s-000000000000002a-0000000000000007.612f6b.0000000000000000-xa.3b25b2d0-612f-6130-f4f264d9"
         );
         position.issued = 8;
-        position.scope.as_mut().unwrap().end.hash = Some(9);
+        position.scope.as_mut().expect("a cursor").end.hash = Some(9);
         assert_eq!(
             position.to_string(),
             "3s-000000000000002a-0000000000000007.612f6b.0000000000000000-xa.3b25b2d0-612f-6130.0000000000000009-0000000000000008-8067ee7e"

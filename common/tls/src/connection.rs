@@ -6,6 +6,7 @@
 
 use crate::files::Side;
 use crate::peers::Peer;
+use crate::seats::Seat;
 use crate::{ClientAuth, Identity, PEERS, PEERS_FIRST, Tls, error_text};
 use parking_lot::Mutex;
 use std::io::{Error, ErrorKind, IoSlice, Result};
@@ -17,6 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 use tonic::transport::server::Connected;
+use yadkv_fair::Client;
 
 /// The size of the read buffer below TLS, which would otherwise read at most 4 KiB per system call.
 const READ_BYTES: usize = 32 << 10;
@@ -39,6 +41,8 @@ pub struct Connection {
     /// True if the client has no certificate and may use only the probe endpoints.
     only_probes: bool,
     is_node: bool,
+    /// Set on an inbound connection.
+    seat: Option<Seat>,
 }
 
 /// The client of an inbound connection.
@@ -53,6 +57,8 @@ pub struct Caller {
     /// True if it counts as one of the cluster's servers. Without `tls.node_names`, every client does.
     pub is_node: bool,
     pub is_encrypted: bool,
+    /// The connection, by which the server divides its budgets.
+    pub client: Client,
 }
 
 /// A server that has not sent any data yet.
@@ -79,6 +85,7 @@ impl Connection {
             silent: None,
             is_of_peer: false,
             only_probes: false,
+            seat: None,
         }
     }
 
@@ -96,6 +103,7 @@ impl Connection {
             silent: None,
             is_of_peer: false,
             only_probes: false,
+            seat: None,
         }
     }
 
@@ -141,7 +149,42 @@ impl Connection {
             identity: self.identity(),
             is_node: self.is_node,
             is_encrypted: matches!(self.transport, Transport::Tls(_)),
+            client: self
+                .seat
+                .as_ref()
+                .map_or_else(Client::default, |seat| seat.client().clone()),
         }
+    }
+
+    /// Marks the connection as inbound.
+    pub(crate) fn on(self, seat: Seat) -> Self {
+        if self.is_of_peer && self.is_node {
+            seat.reserve_for_peer();
+        }
+        seat.observe_as(self.identity().unwrap_or_default().name);
+        Self {
+            seat: Some(seat),
+            ..self
+        }
+    }
+
+    /// Fails once the server has decided to close the connection, which wakes the task.
+    fn check_seat(&self, context: &Context<'_>) -> Result<()> {
+        let Some(client) = self.seat.as_ref().map(Seat::client) else {
+            return Ok(());
+        };
+        client.wake_on_close(context.waker());
+        match client.close_reason() {
+            Some(reason) => Err(Error::new(ErrorKind::ConnectionAborted, reason)),
+            None => Ok(()),
+        }
+    }
+
+    fn note_sent(&self, written: Poll<Result<usize>>) -> Poll<Result<usize>> {
+        if let (Some(seat), Poll::Ready(Ok(bytes))) = (&self.seat, &written) {
+            seat.note_sent(*bytes);
+        }
+        written
     }
 
     /// Classifies a plain-text connection by its first byte.
@@ -200,11 +243,15 @@ impl AsyncRead for Connection {
         if let Some(peer) = &self.peer {
             peer.check_and_register(context.waker())?;
         }
+        self.check_seat(context)?;
         let before = buffer.filled().len();
         let polled = match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Transport::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         };
+        if let Some(seat) = self.seat.as_ref().filter(|_| polled.is_ready()) {
+            seat.note_received(buffer.filled().len() - before);
+        }
         if self.silent.is_none() {
             return polled;
         }
@@ -219,10 +266,12 @@ impl AsyncWrite for Connection {
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
         self.check_peer()?;
-        match &mut self.transport {
+        self.check_seat(context)?;
+        let written = match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Transport::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
+        };
+        self.note_sent(written)
     }
 
     fn poll_write_vectored(
@@ -231,10 +280,12 @@ impl AsyncWrite for Connection {
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
         self.check_peer()?;
-        match &mut self.transport {
+        self.check_seat(context)?;
+        let written = match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_write_vectored(context, slices),
             Transport::Tls(stream) => Pin::new(stream).poll_write_vectored(context, slices),
-        }
+        };
+        self.note_sent(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -245,6 +296,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        self.check_seat(context)?;
         match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_flush(context),
             Transport::Tls(stream) => Pin::new(stream).poll_flush(context),
@@ -252,6 +304,7 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
+        self.check_seat(context)?;
         match &mut self.transport {
             Transport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             Transport::Tls(stream) => Pin::new(stream).poll_shutdown(context),

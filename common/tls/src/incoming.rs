@@ -1,18 +1,21 @@
 //! A listener for tonic and axum that performs TLS handshakes concurrently.
 //!
 //! Each handshake runs in its own task, so a slow or failing client affects no other. At the
-//! concurrency limit, new connections wait in the kernel's backlog. Failures are logged as
+//! concurrency limit, new connections wait in the kernel's backlog. Each needs a [seat](crate::seats). Failures are logged as
 //! rate-limited warnings, and the suppressed ones at debug level.
 
 #[cfg(feature = "axum")]
 use crate::Caller;
 use crate::connection::buffered;
+use crate::seats::{SEATS, Seat};
 use crate::{Connection, Protocol, Tls, error_text};
 use futures::Stream;
 use rustls::ServerConfig;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -56,6 +59,7 @@ pub struct Incoming {
 
 impl Incoming {
     pub(crate) fn new(listener: TcpListener, tls: Tls, protocol: Protocol) -> Self {
+        LazyLock::force(&SEATS);
         Self {
             listener,
             tls,
@@ -98,13 +102,20 @@ impl Incoming {
                             continue;
                         }
                     };
+                    let seat = match SEATS.take(peer) {
+                        Ok(seat) => seat,
+                        Err(reason) => {
+                            self.log_failure(&Failure::Refused(reason.into()), peer);
+                            continue;
+                        }
+                    };
                     // A failure costs only latency.
                     let _ = stream.set_nodelay(true);
                     if !self.tls.is_on() && self.protocol != Protocol::Grpc {
-                        return (Connection::plain(stream), peer);
+                        return (Connection::plain(stream).on(seat), peer);
                     }
                     let (tls, protocol) = (self.tls.clone(), self.protocol);
-                    self.handshakes.spawn(async move { (handshake(tls, protocol, stream).await, peer) });
+                    self.handshakes.spawn(async move { (while_seated(seat, handshake(tls, protocol, stream)).await, peer) });
                 }
             }
         }
@@ -143,6 +154,24 @@ async fn back_off_after(error: &io::Error) {
     }
     tracing::warn!(%error, "cannot accept connections");
     tokio::time::sleep(ACCEPT_BACKOFF).await;
+}
+
+/// Runs a handshake unless its connection has to give way first.
+async fn while_seated(
+    seat: Seat,
+    handshake: impl Future<Output = Result<Connection, Failure>>,
+) -> Result<Connection, Failure> {
+    let closed = poll_fn(|context| {
+        seat.client().wake_on_close(context.waker());
+        seat.client()
+            .close_reason()
+            .map_or(Poll::Pending, Poll::Ready)
+    });
+    let connection = tokio::select! {
+        connection = handshake => connection?,
+        reason = closed => return Err(Failure::Refused(reason.into())),
+    };
+    Ok(connection.on(seat))
 }
 
 async fn handshake(tls: Tls, protocol: Protocol, stream: TcpStream) -> Result<Connection, Failure> {

@@ -16,20 +16,24 @@ mod connector;
 pub mod error_text;
 mod files;
 mod fingerprint;
+mod held_back;
 mod identity;
 mod incoming;
 mod lifetime;
 mod peers;
 mod reload;
+mod seats;
 pub mod settings;
 
 pub use connection::{Caller, Connection};
 pub use connector::{ConnectError, Connector};
 pub use files::{LoadError, holder_in, identity_in};
+pub use held_back::{HeldBack, held_back};
 pub use identity::Identity;
 pub use incoming::Incoming;
 pub use lifetime::Lifetime;
 pub use reload::Tls;
+pub use seats::raise_open_file_limit;
 pub use settings::{ClientAuth, Exposed, Settings, Transition};
 
 /// The application protocol of a connection, negotiated with ALPN.

@@ -44,7 +44,7 @@ const STORE: &[TopicPrefixes] = &[
     ),
     ("Memory and disk", &["memory_", "disk_", "writes_refused"]),
     ("RocksDB", &["engine_", "write_limit"]),
-    ("Connections", &["runtime_"]),
+    ("Connections", &["runtime_", "held_back"]),
 ];
 const PD: &[TopicPrefixes] = &[
     (
@@ -72,12 +72,18 @@ const PD: &[TopicPrefixes] = &[
     ),
     ("Access control", &["access_", "certificate"]),
     ("Clocks", &["clock_"]),
-    ("Connections", &["runtime_"]),
+    ("Connections", &["runtime_", "held_back"]),
 ];
 const FRONT: &[TopicPrefixes] = &[
     (
         "Calls to a front",
-        &["request_", "queued_", "watchers", "certificate"],
+        &[
+            "request_",
+            "queued_",
+            "watchers",
+            "certificate",
+            "held_back",
+        ],
     ),
     ("Leadership", &["lead", "has_leader", "members"]),
     (

@@ -9,6 +9,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use yadkv_fair::Held;
 use yadkv_placement_core::schedule::explain::Explanation;
 use yadkv_placement_core::service::query::overview::{RegionOverview, append};
 use yadkv_placement_core::{
@@ -54,6 +55,12 @@ impl State {
     }
 }
 
+/// A request's place in the driver's queue.
+pub struct Permit {
+    pub(crate) _of_tenant: Option<OwnedSemaphorePermit>,
+    pub(crate) _of_connection: Held,
+}
+
 /// A handle to the driver. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
@@ -80,7 +87,7 @@ impl Handle {
     pub fn request_holding(
         &self,
         request: PdRequest,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Option<Permit>,
     ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
         let (sender, response) = oneshot::channel();
         let reply = Box::new(move |result| {

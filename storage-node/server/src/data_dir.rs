@@ -14,7 +14,6 @@
 //! the file and offset.
 
 use crate::config::Config;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::{self, File, TryLockError};
 use std::hash::RandomState;
 use std::path::{Path, PathBuf};
@@ -84,19 +83,6 @@ fn family_options(family: ColumnFamily) -> FamilyOptions {
             memtable_divisor: 16,
             ..base
         },
-    }
-}
-
-/// Raises the open file limit, often 1,024, to its maximum, because RocksDB keeps every SST file
-/// open.
-fn raise_open_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let Some(maximum) = limit.maximum.filter(|_| limit.current != limit.maximum) else {
-        return;
-    };
-    let current = Some(maximum);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
-        tracing::warn!(%error, maximum, "the limit of open files cannot be raised: see `ulimit -n`");
     }
 }
 
@@ -174,7 +160,8 @@ pub(crate) fn data_options(config: &Config) -> Options {
 }
 
 pub(crate) fn open_data(root: &Path, options: &Options) -> yadkv_engine::Result<Rocks> {
-    raise_open_file_limit();
+    // RocksDB keeps every SST file open.
+    yadkv_tls::raise_open_file_limit();
     Rocks::open(root.join("kv"), options)
 }
 

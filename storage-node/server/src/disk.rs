@@ -32,7 +32,7 @@ use yadkv_storage_core::raftstore::message::{Input, StoreInput};
 /// Client writes are rejected below this much free space. Hard states, apply and flushes use the
 /// reserve.
 pub(crate) const RESERVE_BYTES: u64 = 256 << 20;
-/// Appends from other stores are dropped below this much free space.
+/// Appends from other stores are dropped, and the prewrites that make room are rejected too, below this much free space.
 const CRITICAL_BYTES: u64 = RESERVE_BYTES / 2;
 /// A rewrite is worthwhile once `1 / RECLAIM_DIVISOR` of the used log space is dead.
 const RECLAIM_DIVISOR: u64 = 16;
@@ -140,6 +140,10 @@ impl DiskWatch {
         self.router
             .offer(|| Input::Store(StoreInput::DiskSpace(level)));
         let full = log_bytes > self.log_bytes_max() || level != DiskSpace::Normal;
+        let is_far_above = log_bytes.saturating_sub(self.log_bytes_max()) > CRITICAL_BYTES;
+        self.dispatcher
+            .reserve_full
+            .store(is_far_above || level == DiskSpace::Full, Ordering::Relaxed);
         let was = self.dispatcher.log_full.swap(full, Ordering::Relaxed);
         if full != was {
             self.changed.notify_one();

@@ -11,7 +11,6 @@
 //! All come from `yadkv playground --data-dir D --port-base 27379`. Their servers first try each other at these ports, so the tests
 //! need them free and run one at a time.
 
-use crate::etcd::client::Etcd;
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -32,6 +31,7 @@ use yadkv_proto::pdpb::{
 };
 use yadkv_proto::release;
 use yadkv_proto::ts::Ts;
+use yadkv_test_kit::etcd::Etcd;
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::program::Program;

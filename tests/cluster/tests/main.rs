@@ -28,6 +28,7 @@ mod forged_records;
 mod fsync;
 mod full_log;
 mod garbage;
+mod greedy_clients;
 mod hot_keys;
 mod import;
 mod lost_responses;

@@ -9,7 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use yadkv_test_kit::disk::Disk;
 use yadkv_test_kit::doctor::{self, Symptom};
+use yadkv_test_kit::etcd::{Etcd, assert_refused};
+use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::http::page;
+use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::recorder::Recorder;
 use yadkv_test_kit::{Cluster, Setup, eventually, outcome, presplit_setting, seed};
 
@@ -262,4 +265,52 @@ fn a_salvage_by_root_leaves_the_files_to_their_owner() {
         ),
         ""
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_is_full_on_every_store_leaves_an_etcd_front_its_reads_and_deletions() {
+    let make = |folder: &Path| {
+        let disk = |store| Disk::in_memory(folder.join(format!("store-{store}")), 1200);
+        Vec::from_iter((0..3).map(disk))
+    };
+    let cluster = Cluster::start_with(Setup {
+        settings: &["gc.life=1s"],
+        timer_speed: Some(10),
+        disks: Some(Box::new(make)),
+        ..Setup::default()
+    });
+    let fronts = Fronts::start_with(&cluster, 1, &["etcd.cache=0"]);
+    let etcd = Etcd::of(&fronts, 0);
+    etcd.fill(100, 0).await;
+    let wait_for_refusal = async || {
+        let refusal = wait_for("a put is refused", async || {
+            etcd.put("more", "1").await.err()
+        })
+        .await;
+        assert_refused(
+            Err::<(), _>(refusal),
+            tonic::Code::ResourceExhausted,
+            "database space exceeded",
+        );
+    };
+
+    // Not even the reserve is left, so the log stands still while GC goes on.
+    cluster.disks.iter().for_each(|disk| disk.fill(100));
+    wait_for_refusal().await;
+    let client = yadkv_test_kit::backup::connect(&cluster, Some(&fronts.keyspace)).await;
+    let after_last_batch = client
+        .transactions()
+        .snapshot(client.timestamp().await.unwrap());
+    wait_for("GC passes the last batch", async || {
+        after_last_batch.get("any").await.err()
+    })
+    .await;
+    assert!(etcd.all().await.unwrap().len() >= 100);
+
+    cluster.disks.iter().for_each(|disk| disk.fill(220));
+    fronts.leader();
+    wait_for_refusal().await;
+    etcd.compact(etcd.delete_all().await).await;
+    cluster.disks.iter().for_each(Disk::empty);
+    wait_for("a put succeeds", async || etcd.put("more", "1").await.ok()).await;
 }

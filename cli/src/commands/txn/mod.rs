@@ -50,6 +50,7 @@ pub(crate) struct TxnArgs {
 }
 
 #[derive(Debug, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has only one")]
 enum TxnCommand {
     /// Print the value of a key, escaping non-printable bytes as \t \n \r \\ and \xNN.
     Get {

@@ -105,27 +105,47 @@ impl Bucket {
 ///
 /// Ending a transaction can need a rollback record for a key that was never locked, so such records cannot be
 /// refused outright. GC deletes them again.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Trickle {
+    bytes_per_second: f64,
+    burst_bytes: f64,
     /// The bytes that have been written and not yet earned back.
     spent: f64,
     refilled: Moment,
 }
 
-impl Trickle {
-    const BYTES_PER_SECOND: f64 = 4096.0;
-    const BURST_BYTES: f64 = 65_536.0;
+impl Default for Trickle {
+    fn default() -> Self {
+        Self {
+            bytes_per_second: 4096.0,
+            burst_bytes: 65_536.0,
+            spent: 0.0,
+            refilled: Moment::default(),
+        }
+    }
+}
 
-    /// Charges a write, or returns false if it must be refused. Half of the burst is kept for status checks,
-    /// because readers wait for those.
-    pub fn admit(&mut self, bytes: usize, is_status_check: bool, now: Moment) -> bool {
-        let earned = Self::BYTES_PER_SECOND * now.since(self.refilled).as_secs_f64();
+impl Trickle {
+    /// Returns the allowance for the prewrites that make room in a full keyspace. An etcd front records each deletion
+    /// with a put.
+    pub fn reserve() -> Self {
+        Self {
+            bytes_per_second: 16_384.0,
+            burst_bytes: f64::from(128 << 20),
+            ..Self::default()
+        }
+    }
+
+    /// Charges a write, or returns false if it must be refused. Half of the burst is kept for urgent ones, such
+    /// as the status checks for which readers wait.
+    pub fn admit(&mut self, bytes: usize, is_urgent: bool, now: Moment) -> bool {
+        let earned = self.bytes_per_second * now.since(self.refilled).as_secs_f64();
         self.spent = (self.spent - earned).max(0.0);
         self.refilled = self.refilled.max(now);
-        let limit = if is_status_check {
-            Self::BURST_BYTES
+        let limit = if is_urgent {
+            self.burst_bytes
         } else {
-            Self::BURST_BYTES / 2.0
+            self.burst_bytes / 2.0
         };
         let fits = self.spent + bytes as f64 <= limit;
         if fits {

@@ -11,6 +11,7 @@ mod audit;
 pub mod certificates;
 pub mod cross_site;
 mod gate;
+pub mod held_back;
 pub mod http;
 pub mod loopback_only;
 mod per_tenant;

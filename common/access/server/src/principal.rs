@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use yadkv_access::{Credential, Table};
+use yadkv_fair::Client;
 use yadkv_tls::{Caller, Identity, Tls};
 
 /// The HTTP header and gRPC metadata key with the original caller. Servers accept it only from a node.
@@ -22,6 +23,8 @@ pub struct Principal {
     pub is_relayed: bool,
     /// True if the caller's connection has TLS.
     pub is_encrypted: bool,
+    /// The connection, whose shares of the server its requests use.
+    pub client: Client,
     /// The certificate that the caller has shown to this server.
     pub(crate) identity: Option<Identity>,
 }
@@ -40,6 +43,7 @@ impl Principal {
             fingerprint: identity.fingerprint,
             is_relayed: false,
             is_encrypted: caller.is_encrypted,
+            client: caller.client.clone(),
             identity: caller.identity.clone(),
         }
     }
@@ -53,6 +57,7 @@ impl Principal {
             fingerprint: Arc::default(),
             is_relayed: true,
             is_encrypted: false,
+            client: Client::default(),
             identity: None,
         }
     }

@@ -33,6 +33,9 @@ pub struct Front {
     /// The callers that it has last refused, or would refuse under enforcement.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refusals: Vec<Refusal>,
+    /// See [`crate::server::Problems::held_back`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held_back: Vec<String>,
 }
 
 impl Front {

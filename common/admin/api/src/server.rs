@@ -27,7 +27,7 @@ pub struct System {
 /// The response of `GET /problems`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Problems {
-    /// True on a PD leader that no store has confirmed. The other fields concern stores.
+    /// True on a PD leader that no store has confirmed. The other fields but the last concern stores.
     pub is_unconfirmed: bool,
     pub corrupt_files: Vec<String>,
     /// The regions whose last consistency check on this store has found replicas that differ.
@@ -38,6 +38,9 @@ pub struct Problems {
     /// True while the store refuses writes for lack of space on its disk or in its Raft log.
     pub is_disk_full: bool,
     pub is_disk_stalled: bool,
+    /// A sentence about each of the clients that it has held back most often in the last minute.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub held_back: Vec<String>,
 }
 
 /// The response of `GET /config` with all settings, and of `PUT /config` with the changed ones.

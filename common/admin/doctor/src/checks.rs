@@ -57,6 +57,9 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
     run("data", &|report| problems::data(facts, report) + &skipped);
     run("disks", &|report| disks(facts, report) + &skipped);
     run("limits", &|report| limits(facts, report) + &skipped);
+    run("clients", &|report| {
+        problems::clients(facts, report) + &skipped
+    });
     // A server of 0.4.0 does not say how it is protected.
     if facts
         .servers

@@ -44,6 +44,13 @@ fn check_keyspace(fronts: &[Front], report: &mut Report) {
             "Its applications cannot write. Start a front, or remove what the other findings name.",
         );
     };
+    let mut obstacles = serving.iter().flat_map(|front| &front.obstacle);
+    if obstacles.any(|obstacle| obstacle.ends_with("database space exceeded")) {
+        report.error(
+            format!("the fronts of keyspace {keyspace} refuse puts, because it is over its storage quota or a disk is full"),
+            "Delete keys and compact, raise the quota with `yadkv ctl keyspace quota`, or free disk space.",
+        );
+    }
     if fronts.len() == 1 {
         report.warn(
             format!("keyspace {keyspace} has only one front"),

@@ -76,6 +76,24 @@ pub(crate) fn data(facts: &Facts, report: &mut Report) -> String {
     "no store knows of a corrupt file, or of replicas that differ".into()
 }
 
+pub(crate) fn clients(facts: &Facts, report: &mut Report) -> String {
+    let servers = facts.servers.iter();
+    let servers = servers.map(|server| (server.name.clone(), &server.problems.held_back));
+    let fronts = facts.cluster.iter().flat_map(|cluster| &cluster.fronts);
+    let fronts = fronts.filter(|front| front.serves());
+    let fronts = fronts.map(|front| (format!("the front {}", front.url), &front.held_back));
+    for (server, sentences) in servers.chain(fronts) {
+        for sentence in sentences {
+            // A certificate's name must not control the operator's terminal.
+            report.warn(
+                format!("{server} holds a client back: {sentence}").escape_debug().to_string(),
+                "Other clients are served first. If this one is too slow for you, correct it, or give the server more memory or open files.",
+            );
+        }
+    }
+    "no server has held a client back in the last minute".into()
+}
+
 fn list(items: &[impl ToString]) -> String {
     let listed = Vec::from_iter(items.iter().take(LISTED_MAX).map(ToString::to_string)).join(", ");
     match items.len().saturating_sub(LISTED_MAX) {

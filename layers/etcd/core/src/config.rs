@@ -14,6 +14,10 @@ pub struct Config {
     pub index_bytes_max: usize,
     /// The size of the cache of values.
     pub cache_bytes: usize,
+    /// The size of the responses that clients have not read, at which further large ones wait.
+    pub unsent_bytes: usize,
+    /// The number of threads that long reads may occupy.
+    pub read_threads: usize,
     /// The time between the periodic progress notifications of a watcher without events.
     pub progress_interval: Duration,
     /// The age at which the leader compacts history by itself, if any.
@@ -35,6 +39,8 @@ impl Config {
             value_bytes_max: 0,
             index_bytes_max: 2 << 30,
             cache_bytes: 256 << 20,
+            unsent_bytes: 2 << 30,
+            read_threads: 1,
             progress_interval: Duration::from_secs(600),
             retention: None,
             token_ttl: Some(Duration::from_secs(24 * 3600)),

@@ -36,7 +36,7 @@ mod state;
 mod tasks;
 mod wake;
 
-pub use api::{Credentials, Front, Health, Passwords, Statistics, VERSION};
+pub use api::{Credentials, Front, Health, Passwords, Renewal, Statistics, VERSION, WatchMessage};
 pub use config::Config;
 pub use error::{Code, Error, Fatal, Result};
-pub use node::Peers;
+pub use node::{Peers, Requester};

@@ -8,6 +8,9 @@ pub const KEY_BYTES_MAX: usize = 8000;
 /// The largest write request, which is etcd's default.
 pub const REQUEST_BYTES_MAX: usize = 3 << 19;
 
+/// The size of a fragment of a watch response, as in etcd. A larger event gets a fragment of its own.
+pub const FRAGMENT_BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
 /// The largest message that is decoded. As in etcd, the margin lets a slightly larger write get a specific error.
 pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
 

@@ -9,7 +9,8 @@ use hyper::header::HeaderValue;
 use std::task::Poll;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
-use yadkv_etcd_core::{Credentials, Error, Front, Result};
+use yadkv_etcd_core::{Credentials, Error, Front, Requester, Result};
+use yadkv_fair::Reservation;
 use yadkv_tls::Caller;
 
 pub(crate) struct Call<'a> {
@@ -19,6 +20,8 @@ pub(crate) struct Call<'a> {
     pub(crate) admission: &'a Admission,
     pub(crate) metrics: &'a Metrics,
     pub(crate) caller: &'a Caller,
+    /// The room for its next response.
+    pub(crate) reservation: Reservation,
     /// The token of a login.
     pub(crate) token: Option<HeaderValue>,
     /// The client has sent the metadata `hasleader`, in order to move to another front rather than wait.
@@ -40,6 +43,10 @@ impl Call<'_> {
             token: token.map(|token| token.strip_prefix(b"Bearer ").unwrap_or(token)),
             certificate: identity.map(|identity| &*identity.name),
             must_be_user: admitted == Admitted::AsUser,
+            requester: Requester {
+                client: self.caller.client.clone(),
+                reservation: self.reservation.clone(),
+            },
         }
     }
 

@@ -43,11 +43,10 @@ pub struct EtcdSection {
     /// The size of the index, at which puts and lease grants fail with etcd's no-space error; at least 1 MiB. A key takes
     /// about 120 bytes plus its length, and each of its retained versions 100.
     pub memory: ByteSize,
-    /// The size of all retained values, at which puts and lease grants fail in the same way. `0` is no limit. Use it instead
-    /// of a storage quota on the keyspace.
+    /// The size of all retained values, at which puts and lease grants fail in the same way. `0` is no limit.
     pub storage: ByteSize,
-    /// The memory for responses that clients have not read yet; at least 8 MiB. Beyond it, the front closes the connection
-    /// that holds the most.
+    /// The memory for responses that clients have not read yet; at least 8 MiB. Beyond it, large responses wait, and
+    /// the connections that do not read are closed.
     pub unsent: ByteSize,
     /// The memory for values, in addition to the index. Other values are read from the stores.
     pub cache: ByteSize,
@@ -75,7 +74,7 @@ impl Default for EtcdSection {
             client_names: Vec::new(),
             memory: ByteSize::b(core.index_bytes_max as u64),
             storage: ByteSize::b(0),
-            unsent: ByteSize::gib(2),
+            unsent: ByteSize::b(core.unsent_bytes as u64),
             cache: ByteSize::b(core.cache_bytes as u64),
             retention: Duration::ZERO,
             progress_interval: core.progress_interval,
@@ -160,6 +159,10 @@ impl EtcdSection {
         core.value_bytes_max = self.storage.as_u64();
         core.index_bytes_max = self.memory.as_u64() as usize;
         core.cache_bytes = self.cache.as_u64() as usize;
+        core.unsent_bytes = self.unsent.as_u64() as usize;
+        // One thread stays free for the connections and the leader.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        core.read_threads = (cores - 1).max(1);
         core.retention = Some(self.retention).filter(|age| !age.is_zero());
         if !self.progress_interval.is_zero() {
             core.progress_interval = self.progress_interval;

@@ -4,20 +4,20 @@
 //! and give the application another error than etcd does.
 
 use crate::call::Call;
-use crate::method::{Method, Response};
+use crate::frames::Frames;
+use crate::method::Method;
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryStreamExt};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
 use yadkv_etcd_core::{Code, Error};
+use yadkv_fair::Reservation;
 
-/// The initial size of a call's buffers. Most calls have one small message.
+/// The initial size of a call's buffer. Most calls have one small message.
 const BUFFER_BYTES: usize = 256;
-/// The messages of a stream that are ready together share a write up to this size.
-const COALESCE_BYTES: usize = 32 << 10;
 
 pub(crate) async fn serve(
     call: &Call<'_>,
@@ -34,10 +34,19 @@ pub(crate) async fn serve(
     let requests = Streaming::new_request(Undecoded, request.into_body(), None, bytes_max);
     let requests = requests.map_err(request_error).boxed();
     let responses = match call.run(method, requests).await {
-        Ok(responses) => responses.map_err(status),
+        Ok(responses) => responses.map_err(status).boxed(),
         Err(error) => return refusal(error),
     };
-    let body = EncodeBody::new_server(AnyMessage, responses, None, Default::default(), None);
+    // A follower has only a few calls in flight, and all its clients depend on them.
+    let reservation = if method.is_for_fronts {
+        Reservation::default()
+    } else {
+        call.reservation.clone()
+    };
+    let mut body = Frames::new(responses, reservation);
+    if !method.streams_responses {
+        body.encode_now();
+    }
     let mut response = hyper::Response::new(Body::new(body));
     let grpc = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(CONTENT_TYPE, grpc);
@@ -78,22 +87,7 @@ impl Decoder for Undecoded {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, COALESCE_BYTES)
-    }
-}
-
-struct AnyMessage;
-
-impl Encoder for AnyMessage {
-    type Item = Box<dyn Response>;
-    type Error = Status;
-
-    fn encode(&mut self, item: Self::Item, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        item.write_to(buffer);
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, COALESCE_BYTES)
+        // The second size concerns only encoders.
+        BufferSettings::new(BUFFER_BYTES, 0)
     }
 }

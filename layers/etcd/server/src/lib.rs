@@ -6,6 +6,7 @@ mod admission;
 mod call;
 mod cluster_policy;
 pub mod config;
+mod frames;
 mod gateway;
 mod grpc;
 mod listener;

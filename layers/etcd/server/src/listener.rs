@@ -1,7 +1,6 @@
 //! Accepts connections, and serves HTTP/1.1 and HTTP/2 on each.
 
 use crate::routing::Routes;
-use crate::unsent::{Account, Unsent};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -10,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use yadkv_fair::Reservation;
 use yadkv_tls::{Connection, Incoming};
 
 /// The open calls of one connection. Further ones wait in the client.
@@ -25,12 +25,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves until `stopping` is cancelled, and then until the open calls have ended.
-pub(crate) async fn serve(
-    mut incoming: Incoming,
-    routes: Routes,
-    unsent: Arc<Unsent>,
-    stopping: CancellationToken,
-) {
+pub(crate) async fn serve(mut incoming: Incoming, routes: Routes, stopping: CancellationToken) {
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new());
     builder
@@ -46,22 +41,13 @@ pub(crate) async fn serve(
     let builder = Arc::new(builder);
     let routes = Arc::new(routes);
     let connections = TaskTracker::new();
-    while let Some((connection, client)) = stopping.run_until_cancelled(incoming.accept()).await {
-        let stopping = stopping.child_token();
-        let account = unsent.open();
-        let evicted = account.evicted.clone();
-        let serving = serve_connection(
+    while let Some((connection, _)) = stopping.run_until_cancelled(incoming.accept()).await {
+        connections.spawn(serve_connection(
             builder.clone(),
             routes.clone(),
-            account,
             connection,
-            stopping,
-        );
-        connections.spawn(async move {
-            if evicted.run_until_cancelled(serving).await.is_none() {
-                tracing::warn!(%client, "closed a connection whose unread responses exceed etcd.unsent");
-            }
-        });
+            stopping.child_token(),
+        ));
     }
     drop(incoming);
     connections.close();
@@ -74,19 +60,15 @@ pub(crate) async fn serve(
 async fn serve_connection(
     builder: Arc<Builder<TokioExecutor>>,
     routes: Arc<Routes>,
-    account: Arc<Account>,
     connection: Connection,
     stopping: CancellationToken,
 ) {
     let caller = Arc::new(connection.caller());
+    let outbox = routes.front.outbox(&caller.client);
     let service = service_fn(move |request| {
-        let routes = routes.clone();
-        let caller = caller.clone();
-        let account = account.clone();
-        async move {
-            let response = routes.serve(&caller, request).await;
-            Ok::<_, Infallible>(response.map(|body| account.count(body)))
-        }
+        let (routes, caller) = (routes.clone(), caller.clone());
+        let reservation = Reservation::new(&outbox);
+        async move { Ok::<_, Infallible>(routes.serve(&caller, reservation, request).await) }
     });
     let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(connection), service));
     let ended = match stopping.run_until_cancelled(serving.as_mut()).await {

@@ -5,28 +5,50 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use prost::{Message, Name};
-use tonic::codec::EncodeBuf;
 use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
-use yadkv_etcd_core::{Code, Error, Front, Result};
+use yadkv_etcd_core::{Code, Error, Front, Result, WatchMessage};
 
 /// The encoded requests of one call.
 pub(crate) type Requests = BoxStream<'static, Result<Bytes>>;
-pub(crate) type Responses = BoxStream<'static, Result<Box<dyn Response>>>;
+pub(crate) type Responses = BoxStream<'static, Result<Response>>;
 
 /// Any protobuf message.
-pub(crate) trait Response: Send {
-    fn write_to(&self, buffer: &mut EncodeBuf<'_>);
-    fn to_vec(&self) -> Vec<u8>;
+pub(crate) struct Response {
+    pub(crate) own: Box<dyn Encode>,
+    /// The rest of its encoding, which other responses share.
+    pub(crate) shared: Vec<Bytes>,
 }
 
-impl<T: Message> Response for T {
-    fn write_to(&self, buffer: &mut EncodeBuf<'_>) {
-        buffer.reserve(self.encoded_len());
-        self.encode_raw(buffer);
+pub(crate) trait Encode: Send {
+    fn size(&self) -> usize;
+    fn append_to(&self, buffer: &mut Vec<u8>);
+}
+
+impl<T: Message> Encode for T {
+    fn size(&self) -> usize {
+        self.encoded_len()
     }
 
-    fn to_vec(&self) -> Vec<u8> {
-        self.encode_to_vec()
+    fn append_to(&self, buffer: &mut Vec<u8>) {
+        self.encode_raw(buffer);
+    }
+}
+
+impl Response {
+    pub(crate) fn of_watch(message: WatchMessage) -> Self {
+        Self {
+            own: Box::new(message.response),
+            shared: message.shared,
+        }
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
+        let mut encoded = Vec::with_capacity(self.own.size());
+        self.own.append_to(&mut encoded);
+        for piece in &self.shared {
+            encoded.extend_from_slice(piece);
+        }
+        encoded
     }
 }
 
@@ -72,8 +94,11 @@ async fn only_request<T: Message + Default>(mut requests: Requests) -> Result<T>
     }
 }
 
-fn erase<T: Message + 'static>(response: T) -> Box<dyn Response> {
-    Box::new(response)
+pub(crate) fn erase<T: Message + 'static>(response: T) -> Response {
+    Response {
+        own: Box::new(response),
+        shared: Vec::new(),
+    }
 }
 
 impl Method {
@@ -148,13 +173,10 @@ impl Method {
         }
     }
 
-    /// A stream in each direction.
+    /// A stream in each direction, whose responses are of type `R`.
     pub(crate) fn duplex<Q, R>(
         path: &'static str,
-        call: impl Fn(Front, BoxStream<'static, Result<Q>>) -> BoxStream<'static, Result<R>>
-        + Send
-        + Sync
-        + 'static,
+        call: impl Fn(Front, BoxStream<'static, Result<Q>>) -> Responses + Send + Sync + 'static,
     ) -> Self
     where
         Q: Name + Default + 'static,
@@ -162,8 +184,7 @@ impl Method {
     {
         let handler = move |front, requests: Requests| {
             let requests = requests.map(|encoded| decode(encoded?));
-            let responses = call(front, requests.boxed()).map_ok(erase);
-            std::future::ready(Ok(responses.boxed())).boxed()
+            std::future::ready(Ok(call(front, requests.boxed()))).boxed()
         };
         Self {
             streams_requests: true,

@@ -1,13 +1,15 @@
 //! The calls that a front serves.
 
-use crate::method::Method;
+use crate::method::{Method, Response, Responses, erase};
 use crate::passwords::Argon2Passwords;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
-use yadkv_etcd_core::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use yadkv_etcd_core::proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchResponse,
+};
 use yadkv_etcd_core::{Error, Front, Result};
 
 /// The call with which followers send commands to the leader, and poll it for batches.
@@ -17,9 +19,9 @@ const KEEP_ALIVES_MAX: usize = 1024;
 
 /// Declares a unary call that a method of the front serves.
 macro_rules! unary {
-    ($path:literal, $method:ident $(, $more:expr)?) => {
+    ($path:literal, $method:ident $(, $passwords:ident)?) => {
         Method::unary($path, |front: Front, request| async move {
-            front.$method(request $(, $more)?).await
+            front.$method(request $(, &$passwords(front.client().clone()))?).await
         })
     };
 }
@@ -60,8 +62,8 @@ fn keys() -> Vec<Method> {
             "/etcdserverpb.KV/RangeStream",
             |front, request| async move { front.range_stream(request).await },
         ),
-        Method::duplex("/etcdserverpb.Watch/Watch", |front, requests| {
-            front.watch(requests)
+        Method::duplex::<_, WatchResponse>("/etcdserverpb.Watch/Watch", |front, requests| {
+            front.watch(requests).map_ok(Response::of_watch).boxed()
         })
         .json(&["watch"]),
     ]
@@ -76,19 +78,23 @@ fn leases() -> Vec<Method> {
             .json(&["lease/timetolive", "kv/lease/timetolive"]),
         unary!("/etcdserverpb.Lease/LeaseLeases", lease_leases)
             .json(&["lease/leases", "kv/lease/leases"]),
-        Method::duplex("/etcdserverpb.Lease/LeaseKeepAlive", keep_alive).json(&["lease/keepalive"]),
+        Method::duplex::<_, LeaseKeepAliveResponse>(
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+            keep_alive,
+        )
+        .json(&["lease/keepalive"]),
     ]
 }
 
 fn keep_alive(
     front: Front,
     requests: BoxStream<'static, Result<LeaseKeepAliveRequest>>,
-) -> BoxStream<'static, Result<LeaseKeepAliveResponse>> {
+) -> Responses {
     let renewals = requests.map_ok(move |request| {
         let front = front.clone();
-        async move { front.lease_keep_alive(request).await }
+        async move { Ok(front.lease_keep_alive(request).await?.response) }
     });
-    renewals.try_buffered(KEEP_ALIVES_MAX).boxed()
+    renewals.try_buffered(KEEP_ALIVES_MAX).map_ok(erase).boxed()
 }
 
 fn coordination() -> Vec<Method> {
@@ -119,17 +125,17 @@ fn users() -> Vec<Method> {
         unary!(
             "/etcdserverpb.Auth/Authenticate",
             authenticate,
-            &Argon2Passwords
+            Argon2Passwords
         )
         .json(&["auth/authenticate"]),
-        unary!("/etcdserverpb.Auth/UserAdd", user_add, &Argon2Passwords).json(&["auth/user/add"]),
+        unary!("/etcdserverpb.Auth/UserAdd", user_add, Argon2Passwords).json(&["auth/user/add"]),
         unary!("/etcdserverpb.Auth/UserGet", user_get).json(&["auth/user/get"]),
         unary!("/etcdserverpb.Auth/UserList", user_list).json(&["auth/user/list"]),
         unary!("/etcdserverpb.Auth/UserDelete", user_delete).json(&["auth/user/delete"]),
         unary!(
             "/etcdserverpb.Auth/UserChangePassword",
             user_change_password,
-            &Argon2Passwords
+            Argon2Passwords
         )
         .json(&["auth/user/changepw"]),
         unary!("/etcdserverpb.Auth/UserGrantRole", user_grant_role).json(&["auth/user/grant"]),

@@ -219,6 +219,7 @@ impl Metrics {
                 }
             });
         }
+        yadkv_access_server::held_back::register(&registry)?;
         let certificates = CertificateMetrics::new(&registry)?;
         registry.add_process()?;
         Ok(Self {

@@ -118,6 +118,7 @@ impl Reporter {
             value_bytes_max: now.value_bytes_max,
             is_insecure: self.is_insecure,
             refusals: self.refusals.all(),
+            held_back: yadkv_access_server::held_back::report(),
         }
     }
 }

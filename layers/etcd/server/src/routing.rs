@@ -13,13 +13,14 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use yadkv_etcd_core::{Code, Error, Front};
+use yadkv_fair::Reservation;
 use yadkv_tls::Caller;
 
 /// The gateway's prefixes. Clients that were written for etcd 3.3 use the second.
 const JSON_PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 
 pub(crate) struct Routes {
-    front: Front,
+    pub(crate) front: Front,
     admission: Admission,
     metrics: Metrics,
     stopping: CancellationToken,
@@ -55,6 +56,7 @@ impl Routes {
     pub(crate) async fn serve(
         &self,
         caller: &Caller,
+        reservation: Reservation,
         request: Request<Incoming>,
     ) -> Response<Body> {
         let headers = request.headers();
@@ -72,6 +74,7 @@ impl Routes {
             admission: &self.admission,
             metrics: &self.metrics,
             caller,
+            reservation,
             token: headers.get("token").or(headers.get(AUTHORIZATION)).cloned(),
             requires_leader: is_true("hasleader") || is_true("grpc-metadata-hasleader"),
         };

@@ -8,7 +8,6 @@ use crate::peers::GrpcPeers;
 use crate::reporter::Reporter;
 use crate::routing::Routes;
 use crate::secret::{NoRandomness, random_secret};
-use crate::unsent::Unsent;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -157,8 +156,7 @@ impl Server {
         let running = tokio::spawn(async move { running.run(&peers).await });
         let stopping = CancellationToken::new();
         let routes = Routes::new(front.clone(), admission, metrics, stopping.clone());
-        let unsent = Unsent::new(etcd.unsent.as_u64() as usize);
-        let serving = listener::serve(incoming, routes, unsent, stopping.clone());
+        let serving = listener::serve(incoming, routes, stopping.clone());
         let leaving = async {
             stop.run_until_cancelled(reporter.run(&policy)).await;
             if tokio::time::timeout(RESIGN_TIMEOUT, front.resign())

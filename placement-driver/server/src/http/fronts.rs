@@ -60,6 +60,7 @@ fn front(front: &FrontOverview) -> Front {
         used: of_memory.max(share(status.value_bytes, status.value_bytes_max)),
         is_insecure: status.is_insecure,
         refusals: status.refusals.iter().map(refusal).collect(),
+        held_back: status.held_back.clone(),
     }
 }
 

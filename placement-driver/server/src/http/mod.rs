@@ -284,6 +284,7 @@ async fn problems(http: Http) -> Json<Value> {
     let state = state.borrow();
     Json(json!(Problems {
         is_unconfirmed: state.is_leader && !state.is_confirmed,
+        held_back: yadkv_access_server::held_back::report(),
         ..Problems::default()
     }))
 }

@@ -47,6 +47,7 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn new(meters: &MetricRegistry) -> Result<Self, Error> {
+        yadkv_access_server::held_back::register(meters)?;
         let gauge = |name, what, question| meters.gauge(about(name, what, question));
         let state_transfers = meters.counters(
             about(

@@ -16,12 +16,11 @@ pub use shares::Shares;
 
 use crate::discovery::Discovery;
 use crate::forward::{FORWARDED, Forwarder, RETRY_INTERVAL, is_retryable};
-use crate::handle::Handle;
+use crate::handle::{Handle, Permit};
 use crate::metrics::Metrics;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::{Request, Response, Status};
@@ -85,12 +84,12 @@ impl LeaderDispatcher {
     pub fn request(
         &self,
         request: PdRequest,
-        permit: Option<OwnedSemaphorePermit>,
+        permit: Permit,
     ) -> impl Future<Output = Result<PdResponse, RequestError>> + Send + use<> {
         self.metrics.observe_request(&request);
         let seconds = &self.metrics.request_seconds;
         let timer = seconds.with_label_values(&[request.name()]).start_timer();
-        let response = self.handle.request_holding(request, permit);
+        let response = self.handle.request_holding(request, Some(permit));
         async move {
             let response = response.await;
             timer.observe_duration();
@@ -149,7 +148,7 @@ impl LeaderDispatcher {
         loop {
             let authorized = self.authorize(principal, request.clone())?;
             let permit = self.admit(principal, &authorized).await?;
-            let reason = match self.handle.request_holding(authorized, permit).await {
+            let reason = match self.handle.request_holding(authorized, Some(permit)).await {
                 Ok(mut response) => {
                     self.filter(principal, &mut response);
                     return Ok(response);

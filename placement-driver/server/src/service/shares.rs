@@ -1,13 +1,16 @@
-//! Each tenant's share of PD's queues and timestamps. A tenant that exceeds it waits, and delays nobody else.
+//! Each connection's share of PD's queue, and each tenant's share of that and of the timestamps. Whoever exceeds theirs
+//! waits, and delays nobody else.
 
 use super::LeaderDispatcher;
 use crate::clock;
+use crate::handle::Permit;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 use yadkv_access::quota::Bucket;
 use yadkv_access_server::{PerTenant, Principal};
+use yadkv_fair::{Budget, Resource};
 use yadkv_proto::api::PdRequest;
 use yadkv_proto::ts::Ts;
 
@@ -18,8 +21,38 @@ const TIMESTAMPS_PER_SECOND: f64 = 4_096_000.0;
 /// A larger request is invalid, and gets its error without a delay.
 const COUNT_MAX: u32 = Ts::PER_MS as u32;
 
-#[derive(Default)]
-pub struct Shares(PerTenant<Share>);
+/// The number of all connections' requests in the driver, which leaves half of its queue to Raft.
+const QUEUED_MAX: usize = 8192;
+/// The amount of a request in the budget. It is too large to be granted beyond the budget.
+const REQUEST_AMOUNT: usize = 16 << 10;
+/// A scan counts as one more request for each such number of regions that it may return, up to [`SCAN_REQUESTS_MAX`].
+const REGIONS_PER_REQUEST: usize = 8;
+const SCAN_REQUESTS_MAX: usize = QUEUED_MAX / 2;
+
+pub struct Shares {
+    tenants: PerTenant<Share>,
+    queue: Budget,
+}
+
+impl Default for Shares {
+    fn default() -> Self {
+        Self {
+            tenants: PerTenant::default(),
+            queue: Budget::new(QUEUED_MAX * REQUEST_AMOUNT),
+        }
+    }
+}
+
+fn amount_of(request: &PdRequest) -> usize {
+    let limit = match request {
+        PdRequest::ScanRegions(scan) => scan.limit,
+        PdRequest::BatchScanRegions(scan) => scan.limit,
+        _ => return REQUEST_AMOUNT,
+    };
+    let regions = usize::try_from(limit).ok().filter(|limit| *limit > 0);
+    let requests = 1 + regions.unwrap_or(usize::MAX) / REGIONS_PER_REQUEST;
+    requests.min(SCAN_REQUESTS_MAX) * REQUEST_AMOUNT
+}
 
 struct Share {
     requests: Arc<Semaphore>,
@@ -36,8 +69,26 @@ impl Share {
 }
 
 impl LeaderDispatcher {
-    /// Waits until a request fits into its caller's share, and returns the permit if that is a tenant.
+    /// Waits until a request fits into its caller's shares.
     pub(super) async fn admit(
+        &self,
+        principal: &Principal,
+        request: &PdRequest,
+    ) -> Result<Permit, Status> {
+        let _of_tenant = self.admit_tenant(principal, request).await?;
+        let share = self.shares.queue.share(&principal.client);
+        let amount = amount_of(request);
+        if !share.has_room_for(amount) {
+            share.note_held_back(Resource::Requests);
+        }
+        Ok(Permit {
+            _of_tenant,
+            _of_connection: share.take(amount).await,
+        })
+    }
+
+    /// Returns `None` if the caller is no tenant.
+    async fn admit_tenant(
         &self,
         principal: &Principal,
         request: &PdRequest,
@@ -49,7 +100,7 @@ impl LeaderDispatcher {
         if !session.is_restricted() {
             return Ok(None);
         }
-        let share = self.shares.0.of(&session, Share::new);
+        let share = self.shares.tenants.of(&session, Share::new);
         if let PdRequest::Tso(request) = request
             && request.count <= COUNT_MAX
         {

@@ -69,6 +69,8 @@ pub struct Dispatcher {
     /// Set by the server while the Raft logs are over [`Config::log_bytes_max`] or the disk is
     /// nearly full.
     pub log_full: AtomicBool,
+    /// Set while there is no room either for the prewrites that may use the reserve.
+    pub reserve_full: AtomicBool,
     /// Detects a stalled disk.
     pub disk_stalls: StallDetector,
     pub scheduler: Arc<dyn Scheduler>,
@@ -521,7 +523,12 @@ impl Dispatcher {
         // Commands that end a transaction stay allowed: they unblock others and eventually free
         // space.
         let locks = matches!(responder.kind(), Kind::KvPrewrite | Kind::KvPessimisticLock);
-        if locks && self.log_full.load(Ordering::Relaxed) {
+        let is_full = if crate::request::may_use_reserve(&request) {
+            &self.reserve_full
+        } else {
+            &self.log_full
+        };
+        if locks && is_full.load(Ordering::Relaxed) {
             responder.reject(self.disk_full_error(region));
             return Next::Done;
         }
@@ -596,7 +603,7 @@ impl Dispatcher {
         };
         match view.leader() {
             Some(leader) if leader.id == view.peer().id => {
-                region_error::disk_full(self.store, "the disk is full or store.log_size is reached")
+                region_error::disk_full(self.store, yadkv_proto::access::DISK_FULL)
             }
             leader => region_error::not_leader(region, leader),
         }

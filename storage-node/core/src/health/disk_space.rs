@@ -12,7 +12,7 @@ pub enum DiskSpace {
     /// The reserve is in use. The store rejects writes and snapshots and transfers leadership away,
     /// but still appends entries from other leaders.
     AlmostFull,
-    /// Most of the reserve is used. Appends are dropped as if the network had lost them. Votes and
-    /// hard states are small and are still written.
+    /// Most of the reserve is used. Appends are dropped as if the network had lost them, unless they are small
+    /// and their leader's disk is full too. Votes and hard states are small and are still written.
     Full,
 }

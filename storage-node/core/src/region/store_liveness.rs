@@ -28,6 +28,7 @@ struct Entry {
     boot_id: AtomicU64,
     last: AtomicU64,
     reaches_pd: AtomicBool,
+    is_disk_full: AtomicBool,
 }
 
 /// The last heartbeat of a store.
@@ -67,6 +68,7 @@ impl StoreLiveness {
             boot_id: boot_id.into(),
             last: now.0.into(),
             reaches_pd: false.into(),
+            is_disk_full: false.into(),
         });
         self.stores
             .rcu(|stores| stores.update(store, entry.clone()));
@@ -88,6 +90,20 @@ impl StoreLiveness {
         if let Some(known) = self.stores.load().get(&store) {
             known.reaches_pd.store(reaches, Ordering::Relaxed);
         }
+    }
+
+    pub fn set_disk_full(&self, store: StoreId, is_full: bool) {
+        if let Some(known) = self.stores.load().get(&store) {
+            known.is_disk_full.store(is_full, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether another store's last heartbeat has said that its disk is full.
+    pub fn is_disk_full(&self, store: StoreId) -> bool {
+        let stores = self.stores.load();
+        stores
+            .get(&store)
+            .is_some_and(|known| known.is_disk_full.load(Ordering::Relaxed))
     }
 
     /// Returns whether another store is alive and has steady contact with PD.

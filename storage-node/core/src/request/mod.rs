@@ -18,6 +18,17 @@ use yadkv_proto::kvrpcpb::Context;
 /// Stands in for a missing context, so that the ordinary checks report what is missing.
 pub(crate) static NO_CONTEXT: LazyLock<Context> = LazyLock::new(Context::default);
 
+/// Returns whether a request asks to be served although its disk or its keyspace is full, because it makes room.
+pub fn may_use_reserve(request: &StoreRequest) -> bool {
+    let StoreRequest::KvPrewrite(prewrite) = request else {
+        return false;
+    };
+    let context = prewrite.context.as_deref();
+    context.is_some_and(|context| {
+        context.disk_full_opt() != yadkv_proto::kvrpcpb::DiskFullOpt::NotAllowedOnFull
+    })
+}
+
 /// The kind and context of a request that is routed to a region; `None` for the others.
 pub fn describe(request: &StoreRequest) -> Option<(Kind, &Context)> {
     let (kind, context) = responder::kind_and_context(request)?;

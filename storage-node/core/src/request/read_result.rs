@@ -4,7 +4,7 @@
 //! reserve memory from its [`Caller`], and fails if it cannot.
 
 use super::responder::{Caller, ReserveError};
-use crate::config::{RESPONSE_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
+use crate::config::SMALL_RESPONSE_BYTES_MAX;
 use bytes::{Bytes, BytesMut};
 use yadkv_proto::kvrpcpb::KvPair;
 
@@ -116,7 +116,7 @@ impl<'a> ReadResult<'a> {
                 return Err(ReadError::Abandoned);
             }
         }
-        if self.bytes > RESPONSE_BYTES_MAX {
+        if self.bytes > SMALL_RESPONSE_BYTES_MAX {
             self.caller
                 .reserve(self.bytes)
                 .map_err(|reason| match reason {

@@ -7,6 +7,7 @@ use super::region_error;
 use crate::config::RESPONSE_BYTES_MAX;
 use bytes::Bytes;
 use yadkv_access::Tenant;
+use yadkv_fair::Client;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
 use yadkv_proto::errorpb;
@@ -37,6 +38,11 @@ pub trait Caller: Send {
 
     /// Returns the tenant whose grants limit the request, if there is one.
     fn tenant(&self) -> Option<&Tenant> {
+        None
+    }
+
+    /// Returns the connection that has brought the request, if there is one.
+    fn client(&self) -> Option<&Client> {
         None
     }
 
@@ -434,6 +440,11 @@ impl Responder {
     /// Returns the tenant that has sent the request, if it is one.
     pub fn tenant(&self) -> Option<&Tenant> {
         self.caller()?.tenant()
+    }
+
+    /// Returns the connection that has brought the request, if there is one.
+    pub fn client(&self) -> Option<&Client> {
+        self.caller()?.client()
     }
 
     pub fn respond(mut self, response: StoreResponse) {

@@ -230,6 +230,7 @@ impl Cluster {
             store_state,
             config: self.config.clone(),
             log_full: false.into(),
+            reserve_full: false.into(),
             disk_stalls: StallDetector::new(1),
             scheduler: commands.clone(),
             entry_level: release::ENTRIES.into(),

@@ -22,15 +22,19 @@ use tokio::sync::{Semaphore, mpsc};
 use yadkv_access::store::{self, Effect};
 use yadkv_access::{Tenant, quota};
 use yadkv_access_server::{Gate, PerTenant, Principal, Session};
+use yadkv_proto::access::OVER_STORAGE_QUOTA;
 use yadkv_proto::access::{MAINTENANCE, REFUSED};
 use yadkv_proto::accesspb::{Demand, Mode, Usage};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::errorpb;
 use yadkv_proto::feedpb::PollRequest;
 use yadkv_proto::time::Moment;
+use yadkv_storage_core::request::may_use_reserve;
 use yadkv_storage_core::request::{describe, region_error};
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 
+/// Half of the reserve of a full keyspace is kept for the prewrites up to this size.
+const SMALL_PUT_BYTES_MAX: usize = 32 << 10;
 const OVER_RATE: &str = "the keyspace is over its rate quota";
 /// The number of one tenant's requests that may wait for foreign locks.
 pub(crate) const TENANT_BLOCKED_MAX: usize = 128;
@@ -208,13 +212,32 @@ impl Access {
         if effect != Effect::Read && allowance.is_full() {
             let keyspace = session.table.space_name(Some(allowance.keyspace));
             let reason = format!(
-                "{keyspace} is over its storage quota: delete keys, or have an admin raise it with `yadkv ctl keyspace quota`"
+                "{keyspace} {OVER_STORAGE_QUOTA}: delete keys, or have an admin raise it with `yadkv ctl keyspace quota`"
             );
-            if effect == Effect::Put {
-                self.metrics.over_storage.inc();
-                return Err(Denial::refused(reason));
+            match (effect, may_use_reserve(request)) {
+                (Effect::Put, false) => {
+                    self.metrics.over_storage.inc();
+                    return Err(Denial::refused(reason));
+                }
+                // Any client can ask for the reserve, so its rate keeps the quota meaningful.
+                (Effect::Put, true) => {
+                    let bytes = request.encoded_len();
+                    let is_small = bytes <= SMALL_PUT_BYTES_MAX;
+                    if !allowance.reserve.lock().admit(bytes, is_small, now) {
+                        // A large one would wait for long, and hold up the heartbeats behind it.
+                        return Err(if is_small {
+                            Denial::Busy("the reserve of the full keyspace is used up")
+                        } else {
+                            Denial::refused(reason)
+                        });
+                    }
+                }
+                (_, true) => {
+                    let trickle = allowance.reserve.clone();
+                    terms.growth = Some(Growth::Trickle { trickle, reason }.into());
+                }
+                (_, false) => terms.growth = Some(trickle(reason).into()),
             }
-            terms.growth = Some(trickle(reason).into());
         }
         if effect == Effect::Finish {
             terms

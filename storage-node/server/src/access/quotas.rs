@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use yadkv_access::quota::Bucket;
+use yadkv_access::quota::{Bucket, Trickle};
 use yadkv_proto::accesspb::{Demand, Quota, Usage};
 use yadkv_proto::time::Moment;
 
@@ -18,6 +18,7 @@ pub(super) struct Quotas(ArcSwap<BTreeMap<u32, Arc<Allowance>>>);
 pub struct Allowance {
     pub(super) keyspace: u32,
     is_full: AtomicBool,
+    pub(super) reserve: Arc<Mutex<Trickle>>,
     /// Absent without a rate quota.
     bucket: Mutex<Option<Bucket>>,
 }
@@ -86,6 +87,7 @@ impl Quotas {
                 Arc::new(Allowance {
                     keyspace,
                     is_full: false.into(),
+                    reserve: Arc::new(Mutex::new(Trickle::reserve())),
                     bucket: Mutex::default(),
                 })
             };

@@ -13,6 +13,7 @@ pub struct AccessMetrics {
 
 impl AccessMetrics {
     pub(super) fn new(meters: &MetricRegistry) -> Result<Self, Error> {
+        yadkv_access_server::held_back::register(meters)?;
         let over_quota = about(
             "over_quota_total",
             "Requests that a keyspace's quota has delayed or rejected, by quota.",

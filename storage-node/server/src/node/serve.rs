@@ -53,10 +53,12 @@ const DRAIN_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the service for the client of a connection.
 fn guarded(service: &Service, config: &Config, connection: &Connection) -> Guarded<Service> {
-    let principal = Principal::of(&connection.caller());
+    let caller = connection.caller();
+    let principal = Principal::of(&caller);
     Guarded {
         service: Service {
             principal: principal.clone(),
+            handler: service.handler.open(&caller.client),
             ..service.clone()
         },
         guard: config.cross_site_guard(),
@@ -193,6 +195,7 @@ impl Node {
             () = self.run_lookups() => Ok(()),
             () = self.fetch_commit_timestamps() => Ok(()),
             () = flow_control => Ok(()),
+            () = self.handler.response_budget.close_slow_readers() => Ok(()),
             () = metadata => Ok(()),
             () = disk.run() => Ok(()),
             () = corruption.run() => Ok(()),

@@ -93,6 +93,7 @@ fn dispatcher(
         store_state: Arc::new(store_state),
         config: config.core(),
         log_full: AtomicBool::new(false),
+        reserve_full: AtomicBool::new(false),
         disk_stalls: StallDetector::new(config.store.workers),
         scheduler: Arc::new(scheduler),
         entry_level: AtomicU32::new(release::OLDEST_ENTRIES),
@@ -146,7 +147,7 @@ impl Node {
             lookups,
             access: Access::new(recovery.gate().clone(), blocked, metrics.access.clone()).into(),
             metrics,
-            admission: Admission::new(config.request_bytes()),
+            admission: Admission::new(config.request_bytes()).into(),
             flow_control: FlowControl::default(),
             response_budget: ResponseBudget::new(
                 config.response_bytes(),

@@ -4,11 +4,12 @@
 //! each job would cost a context switch and run on cold CPU caches. This queue wakes one thread at a time, the one
 //! that was busy last. Only when that thread gets a core and still leaves jobs behind does it wake the next.
 //!
-//! While a job is queued, either no thread is idle or one is waking up. No job therefore waits for a blocked thread
-//! while another one is free.
+//! The connections have [fair shares](yadkv_fair) of the queue and of the threads. While a job within its connection's share is
+//! queued, either no thread is idle or one is waking up. No such job therefore waits for a blocked thread while another one is free.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use yadkv_fair::{ClientId, FairQueue, has_room};
 
 pub struct JobQueue<T> {
     state: Mutex<State<T>>,
@@ -18,7 +19,11 @@ pub struct JobQueue<T> {
 }
 
 struct State<T> {
-    jobs: VecDeque<T>,
+    jobs: FairQueue<(ClientId, T)>,
+    /// The connection whose job each thread is running.
+    running: Vec<Option<ClientId>>,
+    /// The number of threads that each of those has.
+    threads_of: BTreeMap<ClientId, usize>,
     /// The threads that wait, with the most recent one last.
     idle: Vec<usize>,
     /// The thread that has been woken, until it runs.
@@ -26,11 +31,36 @@ struct State<T> {
     is_closed: bool,
 }
 
+impl<T> State<T> {
+    fn end_job(&mut self, thread: usize) {
+        if let Some(client) = self.running[thread].take()
+            && let Some(count) = self.threads_of.remove(&client).filter(|count| *count > 1)
+        {
+            self.threads_of.insert(client, count - 1);
+        }
+    }
+
+    fn begin_job(&mut self, thread: usize) -> Option<T> {
+        let busy: usize = self.threads_of.values().sum();
+        let free_afterwards = self.running.len() - busy - 1;
+        // The last free thread goes only to a connection that has none. The store's own jobs belong to many.
+        let (client, job) = self.jobs.pop_where(|client, _| {
+            let own = self.threads_of.get(&client);
+            client == ClientId::default() || own.is_none_or(|own| has_room(*own, free_afterwards))
+        })?;
+        self.running[thread] = Some(client);
+        *self.threads_of.entry(client).or_default() += 1;
+        Some(job)
+    }
+}
+
 impl<T> JobQueue<T> {
     pub fn new(threads: usize, jobs_max: usize) -> Self {
         Self {
             state: Mutex::new(State {
-                jobs: VecDeque::new(),
+                jobs: FairQueue::default(),
+                running: vec![None; threads],
+                threads_of: BTreeMap::new(),
                 idle: Vec::new(),
                 waking: None,
                 is_closed: false,
@@ -49,22 +79,27 @@ impl<T> JobQueue<T> {
         self.state.lock().jobs.len()
     }
 
-    /// Adds a job, or returns it if the queue is full or closed.
-    pub fn push(&self, job: T) -> Result<(), T> {
+    /// Adds a job. Returns it if the queue is closed, or the last one of the greediest connection if it is full.
+    pub fn push(&self, client: ClientId, cost: u64, job: T) -> Result<(), T> {
         let mut state = self.state.lock();
-        if state.is_closed || state.jobs.len() >= self.jobs_max {
+        if state.is_closed {
             return Err(job);
         }
-        state.jobs.push_back(job);
+        state.jobs.push(client, cost, (client, job));
+        let mut displaced = None;
+        if state.jobs.len() > self.jobs_max {
+            displaced = state.jobs.displace();
+        }
         self.wake_next(state);
-        Ok(())
+        displaced.map_or(Ok(()), |(_, job)| Err(job))
     }
 
-    /// Waits for a job, and returns `None` once the queue is closed and empty. Each thread passes its own number.
+    /// Waits for a job, and returns `None` once the queue is closed and has none for this thread. Each thread passes its own number.
     pub fn pop(&self, thread: usize) -> Option<T> {
         let mut state = self.state.lock();
+        state.end_job(thread);
         loop {
-            if let Some(job) = state.jobs.pop_front() {
+            if let Some(job) = state.begin_job(thread) {
                 self.wake_next(state);
                 return Some(job);
             }
@@ -110,13 +145,24 @@ mod tests {
     fn a_full_or_closed_queue_returns_the_job_and_keeps_the_others() {
         let queue = JobQueue::new(1, 2);
         assert_eq!(
-            [1, 2, 3].map(|job| queue.push(job)),
+            [1, 2, 3].map(|job| queue.push(ClientId(1), 1, job)),
             [Ok(()), Ok(()), Err(3)]
         );
         assert_eq!(queue.pop(0), Some(1));
         queue.close();
-        assert_eq!(queue.push(4), Err(4));
+        assert_eq!(queue.push(ClientId(1), 1, 4), Err(4));
         assert_eq!([queue.pop(0), queue.pop(0)], [Some(2), None]);
+    }
+
+    #[test]
+    fn one_connection_gets_neither_all_threads_nor_the_whole_queue() {
+        let queue = JobQueue::new(16, 100);
+        (0..100).for_each(|_| queue.push(ClientId(1), 1, "greedy").expect("there is room"));
+        let begin = |thread| queue.state.lock().begin_job(thread);
+        assert_eq!((0..16).filter_map(begin).count(), 12);
+        (0..12).for_each(|_| queue.push(ClientId(1), 1, "greedy").expect("there is room"));
+        assert_eq!(queue.push(ClientId(2), 1, "light"), Err("greedy"));
+        assert_eq!(begin(15), Some("light"));
     }
 
     #[test]
@@ -129,7 +175,7 @@ mod tests {
             for _ in 0..THREADS {
                 let (release, job) = mpsc::channel();
                 releases.push(release);
-                assert!(queue.push(job).is_ok());
+                assert!(queue.push(ClientId::default(), 1, job).is_ok());
             }
             (0..THREADS).all(|_| starts.recv_timeout(Duration::from_secs(30)).is_ok())
         };

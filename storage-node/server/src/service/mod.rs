@@ -26,7 +26,7 @@ use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use crate::service::read_pool::{ReadJob, ReadPool};
-use admission::{Admission, Admitted};
+use admission::Admission;
 use bytes::Bytes;
 use flow_control::FlowControl;
 use pending_call::{Call, Deliver, PendingCall};
@@ -38,13 +38,14 @@ use tokio::time;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use yadkv_engine::Engine;
+use yadkv_fair::Held;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Now;
 use yadkv_storage_core::dispatch::{Dispatcher, Next, PendingLookup};
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::Reply;
 
-/// The state that service tasks share. Cheap to clone.
+/// The state that service tasks share, with the shares of one connection or of the store itself. Cheap to clone.
 #[derive(Clone)]
 pub struct RequestHandler {
     pub dispatcher: Arc<Dispatcher>,
@@ -56,7 +57,7 @@ pub struct RequestHandler {
     pub lookups: mpsc::Sender<Box<PendingLookup>>,
     pub metrics: Metrics,
     pub access: Arc<Access>,
-    pub admission: Admission,
+    pub admission: Arc<Admission>,
     pub flow_control: FlowControl,
     pub response_budget: ResponseBudget,
     /// Ends the streams when the node stops.
@@ -84,6 +85,15 @@ impl<D: Deliver> IncomingRequest<D> {
 }
 
 impl RequestHandler {
+    /// Returns the handler of a connection.
+    pub fn open(&self, client: &yadkv_fair::Client) -> Self {
+        Self {
+            admission: Arc::new(self.admission.open(client)),
+            response_budget: self.response_budget.open(client),
+            ..self.clone()
+        }
+    }
+
     /// Authorizes a client's request, and then continues as [`Self::try_admit`].
     pub fn accept<D: Deliver>(
         &self,
@@ -123,13 +133,13 @@ impl RequestHandler {
         }
     }
 
-    /// Submits a request, or returns it if it must wait for admission. Rejects it if the response
-    /// budget is exhausted.
+    /// Submits a request, or returns it if it must wait for admission. Rejects it if its connection has no room
+    /// for a response.
     pub fn try_admit<D: Deliver>(
         &self,
         incoming: IncomingRequest<D>,
     ) -> Option<IncomingRequest<D>> {
-        if self.response_budget.is_exhausted() {
+        if !self.response_budget.check_room(0) {
             let (request, reply) = self.with_reply(incoming, None);
             self.dispatcher
                 .reject(&request, reply, response_budget::exhausted());
@@ -160,7 +170,7 @@ impl RequestHandler {
         }
     }
 
-    fn submit<D: Deliver>(&self, incoming: IncomingRequest<D>, admitted: Admitted, now: Now) {
+    fn submit<D: Deliver>(&self, incoming: IncomingRequest<D>, admitted: Held, now: Now) {
         let (request, reply) = self.with_reply(incoming, Some(admitted));
         match self.flow_control.delay(&request, now.moment) {
             Some(Duration::ZERO) => self.dispatch(request, reply, now),
@@ -213,7 +223,7 @@ impl RequestHandler {
     fn with_reply<D: Deliver>(
         &self,
         incoming: IncomingRequest<D>,
-        admitted: Option<Admitted>,
+        admitted: Option<Held>,
     ) -> (StoreRequest, Reply) {
         let IncomingRequest {
             request,

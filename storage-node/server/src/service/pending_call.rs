@@ -4,7 +4,6 @@
 //! metrics and delivers the result. It withholds what a tenant may not see.
 
 use super::RequestHandler;
-use super::admission::Admitted;
 use super::response_budget::{Charge, LargePermit, ResponseBudget};
 use crate::access::Terms;
 use crate::clock;
@@ -12,6 +11,7 @@ use crate::metrics::requests::RequestMetrics;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
 use yadkv_access::{Tenant, quota, responses};
+use yadkv_fair::{Client, Held};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
@@ -47,7 +47,7 @@ impl Deliver for Call {
 /// A request in flight.
 pub(super) struct PendingCall<D> {
     deliver: D,
-    admitted: Option<Admitted>,
+    admitted: Option<Held>,
     terms: Terms,
     budget: ResponseBudget,
     large: OnceLock<LargePermit>,
@@ -62,7 +62,7 @@ impl<D: Deliver> PendingCall<D> {
     pub(super) fn new(
         request: &StoreRequest,
         deliver: D,
-        (admitted, terms): (Option<Admitted>, Terms),
+        (admitted, terms): (Option<Held>, Terms),
         handler: &RequestHandler,
         at: Moment,
     ) -> Self {
@@ -134,6 +134,10 @@ impl<D: Deliver> Caller for PendingCall<D> {
         Some(&self.terms.restriction.as_ref()?.tenant)
     }
 
+    fn client(&self) -> Option<&Client> {
+        Some(self.budget.client())
+    }
+
     fn growth_limit(&self) -> Option<&dyn GrowthLimit> {
         Some(self.terms.growth.as_deref()?)
     }
@@ -144,11 +148,15 @@ impl<D: Deliver> Caller for PendingCall<D> {
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {
-        if bytes <= RESPONSE_BYTES_MAX {
-            return Ok(());
-        }
         if bytes > self.budget.large_bytes_max() {
             return Err(ReserveError::TooLarge);
+        }
+        // A response for which there is no room is not built any further.
+        if self.large.get().is_none() && !self.budget.check_room(bytes) {
+            return Err(ReserveError::Busy);
+        }
+        if bytes <= RESPONSE_BYTES_MAX {
+            return Ok(());
         }
         if self.large.get().is_none() {
             let large = self.budget.large().ok_or(ReserveError::Busy)?;

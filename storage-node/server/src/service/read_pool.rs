@@ -10,6 +10,7 @@ use crate::router::Router;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use yadkv_engine::Engine;
+use yadkv_fair::{Client, ClientId, Resource};
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::dispatch::{Dispatcher, Next};
 use yadkv_storage_core::raftstore::message::Input;
@@ -19,7 +20,7 @@ use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work};
 
-/// Maximum jobs in each queue. Further ones get `ServerIsBusy`, so a worker never blocks.
+/// Maximum jobs in each queue. Beyond it, one gets `ServerIsBusy`, so a worker never blocks.
 const QUEUE: usize = 4096;
 /// On busy cores, a scan thread gets a third of another thread's time. At equal priority, their number would let them
 /// starve the compaction that makes scans cheap.
@@ -40,6 +41,14 @@ impl ReadJob {
             Self::Lease(_, task) => task.responder.kind().is_scan(),
             Self::Confirmed(read) => read.responder.kind().is_scan(),
             Self::Scheduled(_) => false,
+        }
+    }
+
+    fn client(&self) -> Option<&Client> {
+        match self {
+            Self::Lease(_, task) => task.responder.client(),
+            Self::Confirmed(read) => read.responder.client(),
+            Self::Scheduled(work) => work.client(),
         }
     }
 
@@ -69,14 +78,19 @@ impl ReadPool {
         }
     }
 
-    /// Queues a job, or rejects it with `ServerIsBusy`. It never blocks.
+    /// Queues a job. If there is no room, one of the greediest connection gets `ServerIsBusy`. It never blocks.
     pub fn submit(&self, job: ReadJob) {
-        let queue = if job.is_scan() {
-            &self.scans
+        let client = job.client().map_or(ClientId::default(), Client::id);
+        let pushed = if job.is_scan() {
+            let cost = job.client().map_or(0, Client::last_cost);
+            self.scans.push(client, cost, job)
         } else {
-            &self.points
+            self.points.push(client, 1, job)
         };
-        if let Err(job) = queue.push(job) {
+        if let Err(job) = pushed {
+            if let Some(client) = job.client() {
+                client.note_held_back(Resource::Requests);
+            }
             job.reject_busy();
         }
     }
@@ -138,7 +152,9 @@ pub struct ReadThread {
 impl ReadThread {
     /// Runs until the queue is closed. `number` identifies the thread among those of the queue.
     pub fn run_points(&self, number: usize) {
-        self.run(&self.pool.points, number);
+        while let Some(job) = self.pool.points.pop(number) {
+            self.run(job);
+        }
     }
 
     /// The same for scans.
@@ -147,20 +163,26 @@ impl ReadThread {
         if let Err(error) = rustix::process::nice(SCAN_NICENESS) {
             tracing::warn!(%error, "a scan thread keeps its priority, so scans may slow other requests");
         }
-        self.run(&self.pool.scans, number);
+        while let Some(job) = self.pool.scans.pop(number) {
+            // Scans differ a thousandfold in their cost, which no request shows.
+            let client = job.client().cloned();
+            let began = clock::moment();
+            self.run(job);
+            if let Some(client) = client {
+                client.set_last_cost(clock::moment().since(began).as_micros() as u64);
+            }
+        }
     }
 
-    fn run(&self, jobs: &JobQueue<ReadJob>, number: usize) {
-        while let Some(job) = jobs.pop(number) {
-            match job {
-                ReadJob::Confirmed(read) if read.is_txn_command() => {
-                    let command = self.dispatcher.confirmed_command(read, clock::moment());
-                    self.run_scheduled(Work::Command(command));
-                }
-                ReadJob::Confirmed(read) => read.serve(&self.kv),
-                ReadJob::Scheduled(work) => self.run_scheduled(work),
-                ReadJob::Lease(read, task) => self.lease(read, task),
+    fn run(&self, job: ReadJob) {
+        match job {
+            ReadJob::Confirmed(read) if read.is_txn_command() => {
+                let command = self.dispatcher.confirmed_command(read, clock::moment());
+                self.run_scheduled(Work::Command(command));
             }
+            ReadJob::Confirmed(read) => read.serve(&self.kv),
+            ReadJob::Scheduled(work) => self.run_scheduled(work),
+            ReadJob::Lease(read, task) => self.lease(read, task),
         }
     }
 

@@ -1,11 +1,11 @@
 //! Bounds the bytes of responses that clients have not read yet.
 //!
-//! A response is charged when it is produced, until the connection writes or drops its bytes. The
-//! budget is a sixteenth of `store.memory`, and the response that exhausts it may overshoot. New
-//! requests and finished reads then get `ServerIsBusy`. A write's response is never replaced,
-//! because its outcome stands.
+//! A response is charged when it is produced, until the connection writes or drops its bytes. Each connection has a
+//! [fair share](yadkv_fair::Unsent), and the response that exhausts it may overshoot. Its finished reads then get
+//! `ServerIsBusy`. A write's response is never replaced, because its outcome stands, so a connection without room for a
+//! small response gets `ServerIsBusy` for its new requests instead.
 //!
-//! One response above [`RESPONSE_BYTES_MAX`] may exist outside the budget, with up to half of
+//! One response above [`RESPONSE_BYTES_MAX`] may exist at a time, with up to half of
 //! `store.memory` clamped to [`LARGE_BYTES`]. A second one gets `ServerIsBusy`.
 //!
 //! A response that is still being built is not charged. Only a few of those may be more than small, and the others
@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use yadkv_fair::{Client, Held, Outbox, Unsent};
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::errorpb;
 use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
@@ -33,17 +34,22 @@ const LARGE_BYTES: RangeInclusive<usize> = 2 * RESPONSE_BYTES_MAX..=512 << 20;
 /// The least number of turns of each kind, so that one slow read does not hold up all others.
 const TURNS_MIN: usize = 2;
 
-/// The store-wide response budget. Cheap to clone.
+/// The response budget, as one connection uses it. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ResponseBudget {
-    held: Arc<AtomicUsize>,
-    bytes_max: usize,
-    permits: Arc<Permits>,
-    large_bytes_max: usize,
+pub struct ResponseBudget(Arc<Account>);
+
+#[derive(Debug)]
+struct Account {
+    client: Client,
+    outbox: Arc<Outbox>,
+    store: Arc<StoreWide>,
 }
 
 #[derive(Debug)]
-struct Permits {
+struct StoreWide {
+    unsent: Unsent,
+    bytes_max: usize,
+    large_bytes_max: usize,
     large: Arc<Semaphore>,
     /// Scans have their own turns, or the threads of point reads would wait for them.
     scan_turns: Arc<Semaphore>,
@@ -59,21 +65,30 @@ pub struct LargePermit {
 /// A response's share of the budget, released on drop.
 #[derive(Debug)]
 pub struct Charge {
-    held: Arc<AtomicUsize>,
+    held: Held,
     backlog: Option<Arc<Backlog>>,
-    bytes: usize,
     _large: Option<LargePermit>,
 }
 
 impl Charge {
+    fn new(held: Held) -> Self {
+        Self {
+            held,
+            backlog: None,
+            _large: None,
+        }
+    }
+
     /// Returns the encoded size of the response.
     pub fn content(&self) -> usize {
-        self.bytes - OVERHEAD_BYTES
+        self.held.bytes() - OVERHEAD_BYTES
     }
 
     /// Also charges the bytes to a stream's backlog.
     pub fn on(mut self, backlog: Arc<Backlog>) -> Self {
-        backlog.bytes.fetch_add(self.bytes, Ordering::Relaxed);
+        backlog
+            .bytes
+            .fetch_add(self.held.bytes(), Ordering::Relaxed);
         self.backlog = Some(backlog);
         self
     }
@@ -81,9 +96,10 @@ impl Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.held.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Some(backlog) = &self.backlog {
-            backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+            backlog
+                .bytes
+                .fetch_sub(self.held.bytes(), Ordering::Relaxed);
             backlog.taken.notify_one();
         }
     }
@@ -135,15 +151,39 @@ impl ResponseBudget {
     /// There is a turn for each network thread, because those cannot send responses faster than that many are built.
     pub fn new(bytes_max: usize, large_bytes_max: usize, network_threads: usize) -> Self {
         let turns = || Arc::new(Semaphore::new(network_threads.max(TURNS_MIN)));
-        Self {
-            held: Arc::default(),
+        let store = StoreWide {
+            unsent: Unsent::new(bytes_max),
             bytes_max,
-            permits: Arc::new(Permits {
-                large: Arc::new(Semaphore::new(1)),
-                scan_turns: turns(),
-                batch_turns: turns(),
-            }),
             large_bytes_max: large_bytes_max.clamp(*LARGE_BYTES.start(), *LARGE_BYTES.end()),
+            large: Arc::new(Semaphore::new(1)),
+            scan_turns: turns(),
+            batch_turns: turns(),
+        };
+        Self::of(Arc::new(store), &Client::default())
+    }
+
+    /// Returns the same budget with the share of a connection.
+    pub fn open(&self, client: &Client) -> Self {
+        Self::of(self.0.store.clone(), client)
+    }
+
+    fn of(store: Arc<StoreWide>, client: &Client) -> Self {
+        Self(Arc::new(Account {
+            client: client.clone(),
+            outbox: store.unsent.open(client),
+            store,
+        }))
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.0.client
+    }
+
+    /// Closes the connections that hold on to their responses. It never returns.
+    pub async fn close_slow_readers(&self) {
+        loop {
+            tokio::time::sleep(Unsent::SWEEP_INTERVAL).await;
+            self.0.store.unsent.sweep();
         }
     }
 
@@ -151,9 +191,9 @@ impl ResponseBudget {
     /// waits only for the disk, and turns are given in order, so the wait ends.
     pub fn wait_for_turn(&self, is_scan: bool) -> OwnedSemaphorePermit {
         let turns = if is_scan {
-            &self.permits.scan_turns
+            &self.0.store.scan_turns
         } else {
-            &self.permits.batch_turns
+            &self.0.store.batch_turns
         };
         futures::executor::block_on(turns.clone().acquire_owned())
             .expect("invariant: the semaphore is never closed")
@@ -161,70 +201,59 @@ impl ResponseBudget {
 
     /// Takes the permit for an oversized response, if it is free.
     pub fn large(&self) -> Option<LargePermit> {
-        let permit = self.permits.large.clone().try_acquire_owned();
+        let permit = self.0.store.large.clone().try_acquire_owned();
         Some(LargePermit {
             _permit: permit.ok()?,
         })
     }
 
     pub fn large_bytes_max(&self) -> usize {
-        self.large_bytes_max
+        self.0.store.large_bytes_max
     }
 
-    /// Returns the charged bytes.
+    /// Returns the charged bytes of all connections.
     pub fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+        self.0.store.unsent.held()
     }
 
     pub fn bytes_max(&self) -> usize {
-        self.bytes_max
+        self.0.store.bytes_max
     }
 
-    pub fn is_exhausted(&self) -> bool {
-        self.held.load(Ordering::Relaxed) > self.bytes_max
+    /// Returns whether the connection has room for a response of this size.
+    pub fn check_room(&self, content: usize) -> bool {
+        self.0.outbox.check_room(content + OVERHEAD_BYTES)
     }
 
     /// Charges an empty response.
     pub fn empty(&self) -> Charge {
-        self.hold(0).0
+        self.hold(0)
     }
 
-    fn hold(&self, content: usize) -> (Charge, usize) {
-        let bytes = content + OVERHEAD_BYTES;
-        let before = self.held.fetch_add(bytes, Ordering::Relaxed);
-        let held = Charge {
-            held: self.held.clone(),
-            backlog: None,
-            bytes,
-            _large: None,
-        };
-        (held, before)
+    fn hold(&self, content: usize) -> Charge {
+        Charge::new(self.0.outbox.hold(content + OVERHEAD_BYTES))
     }
 
-    /// Charges a response. If `read` is set and the budget is exhausted, replaces it with
-    /// `ServerIsBusy`. An oversized response is covered by its own permit.
+    /// Charges a response. If `read` is set and the connection has no room, replaces it with
+    /// `ServerIsBusy`. An oversized response has its own permit.
     pub fn charge(
         &self,
         response: StoreResponse,
         read: Option<Kind>,
         large: Option<LargePermit>,
     ) -> (StoreResponse, Charge) {
-        if large.is_some() {
-            let mut held = self.empty();
-            held._large = large;
-            return (response, held);
-        }
         let bytes = response.encoded_len();
-        let (held, before) = self.hold(bytes);
-        match read {
-            Some(kind) if before > self.bytes_max => {
-                drop((response, held));
-                let rejected = kind.rejected(exhausted());
-                let (held, _) = self.hold(rejected.encoded_len());
-                (rejected, held)
-            }
-            _ => (response, held),
+        let Some(kind) = read.filter(|_| large.is_none()) else {
+            let mut charge = self.hold(bytes);
+            charge._large = large;
+            return (response, charge);
+        };
+        if let Some(held) = self.0.outbox.try_hold(bytes + OVERHEAD_BYTES) {
+            return (response, Charge::new(held));
         }
+        let rejected = kind.rejected(exhausted());
+        let charge = self.hold(rejected.encoded_len());
+        (rejected, charge)
     }
 }
 
@@ -256,14 +285,16 @@ mod tests {
     }
 
     #[test]
-    fn exhausted_budget_replaces_only_read_responses() {
-        let budget = ResponseBudget::new(1000, 0, 1);
+    fn an_exhausted_share_replaces_only_its_own_read_responses() {
+        let budget = ResponseBudget::new(200_000, 0, 1);
         let read = Some(Kind::RawGet);
-        let (large, first) = budget.charge(found(5000), read, None);
-        assert!(!is_busy(&large), "within the budget");
-        assert!(budget.is_exhausted());
+        let (large, first) = budget.charge(found(45_000), read, None);
+        assert!(!is_busy(&large), "within the share");
+        assert!(!budget.check_room(0));
         let (rejected, second) = budget.charge(found(1), read, None);
         assert!(is_busy(&rejected));
+        let other = budget.open(&Client::new(yadkv_fair::ClientId(1)));
+        assert!(!is_busy(&other.charge(found(45_000), read, None).0));
         let previous = StoreResponse::RawCompareAndSwap(RawCasResponse {
             succeed: true,
             previous_value: vec![0; 600].into(),
@@ -278,14 +309,14 @@ mod tests {
     }
 
     #[test]
-    fn one_large_response_is_outside_the_budget() {
+    fn one_oversized_response_exists_at_a_time() {
         let budget = ResponseBudget::new(2000, 0, 1);
         let permit = budget.large();
         assert!(permit.is_some() && budget.large().is_none());
         let read = Some(Kind::RawGet);
-        let (large, first) = budget.charge(found(5000), read, permit);
+        let (large, first) = budget.charge(found(5 << 20), read, permit);
         let (small, _second) = budget.charge(found(100), read, None);
-        assert!(!is_busy(&large) && !is_busy(&small) && !budget.is_exhausted());
+        assert!(!is_busy(&large) && !is_busy(&small));
         assert!(budget.large().is_none(), "not sent yet");
         drop(first);
         assert!(budget.large().is_some());
@@ -299,7 +330,7 @@ mod tests {
         let mut data = tie(b"sent".to_vec(), held.on(backlog.clone()));
         assert_eq!(data.split_to(3), "sen");
         let mut below = std::pin::pin!(backlog.below(1));
-        assert!(budget.is_exhausted() && futures::poll!(&mut below).is_pending());
+        assert!(budget.held() > 900 && futures::poll!(&mut below).is_pending());
         drop(data);
         assert_eq!(budget.held(), 0);
         below.await;

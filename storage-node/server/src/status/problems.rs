@@ -55,5 +55,6 @@ fn collect(dispatcher: &Dispatcher, kv: &dyn Engine) -> yadkv_engine::Result<Pro
         lacks_pd: store_state.liveness.pd_contact() == PdContact::Lost,
         is_disk_full: dispatcher.log_full.load(Ordering::Relaxed),
         is_disk_stalled: dispatcher.disk_stalls.is_stalled(now),
+        held_back: yadkv_access_server::held_back::report(),
     })
 }

@@ -1,31 +1,18 @@
 //! Requests at and beyond the limits, a full index, and a watcher that does not read.
 
 use super::CLUSTER;
-use super::client::{ALL, Etcd, assert_refused, revision_of};
 use futures::future::join_all;
 use serde_json::json;
 use tonic::Code;
 use yadkv_etcd_core::proto::etcdserverpb::request_op::Request;
-use yadkv_etcd_core::proto::etcdserverpb::{
-    PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-};
+use yadkv_etcd_core::proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest, TxnResponse};
+use yadkv_test_kit::etcd::{ALL, Etcd, assert_refused, revision_of, txn};
 use yadkv_test_kit::fronts::Fronts;
-use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::process::resident_mib;
-use yadkv_test_kit::{assert_has, eventually, http};
+use yadkv_test_kit::{assert_has, http};
 
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";
-
-fn txn(operations: impl IntoIterator<Item = Request>) -> TxnRequest {
-    let operations = operations.into_iter().map(|request| RequestOp {
-        request: Some(request),
-    });
-    TxnRequest {
-        success: operations.collect(),
-        ..Default::default()
-    }
-}
 
 fn put(key: String) -> Request {
     Request::RequestPut(PutRequest {
@@ -270,30 +257,4 @@ async fn every_front_reports_that_the_leaders_storage_is_used_up() {
     assert_eq!(alarms.unwrap()["alarms"][0]["alarm"], "NOSPACE");
     etcd.compact(etcd.delete_all().await).await;
     assert_eq!(etcd.put("more", "").await.unwrap(), last + 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_connection_with_the_most_unread_responses_is_closed() {
-    let cluster = CLUSTER.get();
-    let fronts = Fronts::start_with(&cluster, 1, &["etcd.unsent=16MiB"]);
-    let prompt = Etcd::of(&fronts, 0);
-    let mut watch = prompt.watch(0).await;
-    let stalled = Etcd::of(&fronts, 0);
-    let mut unread = Vec::new();
-    for _ in 0..40 {
-        unread.push(stalled.watch(0).await);
-    }
-    let last = prompt.put("key", vec![0; 1 << 20]).await.unwrap();
-    eventually("the front closes a connection", TIMEOUT, || {
-        fronts.processes[0]
-            .log()
-            .contains("etcd.unsent")
-            .then_some(())
-    });
-    assert_eq!(watch.events_through(last).await.len(), 1);
-    // A client that reads may get any amount.
-    for _ in 0..20 {
-        assert_eq!(prompt.all().await.unwrap().len(), 1);
-    }
-    assert_eq!(fronts.processes[0].log().matches("etcd.unsent").count(), 1);
 }

@@ -1,11 +1,14 @@
 //! Fronts whose keyspace is copied, damaged, deleted or over its quota, and fronts that share an address.
 
 use super::CLUSTER;
-use super::client::{Etcd, assert_refused};
+use bytes::Bytes;
 use rustix::process::Signal;
 use serde_json::json;
 use tonic::Code;
+use yadkv_etcd_core::proto::etcdserverpb::DeleteRangeRequest;
+use yadkv_etcd_core::proto::etcdserverpb::request_op::Request;
 use yadkv_test_kit::doctor::Diagnosis;
+use yadkv_test_kit::etcd::{Etcd, assert_refused, put};
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::{TIMEOUT, wait_for};
 use yadkv_test_kit::{Cluster, Process, assert_has, eventually, http};
@@ -172,4 +175,69 @@ async fn the_doctor_names_a_full_index_and_a_dead_front_but_not_a_stopped_one() 
             .contains(&outage)
             .then_some(())
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_keyspace_over_its_quota_refuses_only_puts_and_can_be_emptied() {
+    let cluster = Cluster::start(&["region.split_size=1MiB", "region.heartbeat_interval=1s"]);
+    let mut fronts = Fronts::start_with(&cluster, 2, &["etcd.cache=0"]);
+    let etcd = Etcd::of(&fronts, fronts.follower());
+    etcd.fill(20_000, 0).await;
+    cluster.ctl(&["keyspace", "quota", &fronts.keyspace, "--storage", "1MiB"]);
+    let refusal = wait_for("a put is refused", async || {
+        etcd.put("more", "1").await.err()
+    })
+    .await;
+    assert_refused(
+        Err::<(), _>(refusal),
+        Code::ResourceExhausted,
+        "database space exceeded",
+    );
+    let alarms = fronts.call(0, "maintenance/alarm", &json!({})).unwrap();
+    assert_eq!(alarms["alarms"][0]["alarm"], "NOSPACE");
+
+    eventually("the doctor names the quota", TIMEOUT, || {
+        let problems = Diagnosis::of(&cluster).problems("fronts");
+        problems.contains("is over its storage quota").then_some(())
+    });
+
+    // Another front can take over, and goes on cleaning.
+    fronts.kill_leader();
+    assert!(etcd.all().await.unwrap().len() >= 20_000);
+    fronts.leader();
+    etcd.compact(etcd.delete_all().await).await;
+    assert_eq!(etcd.all().await.unwrap(), []);
+    cluster.ctl(&["keyspace", "quota", &fronts.keyspace, "--storage", "1GiB"]);
+    wait_for("a put succeeds", async || etcd.put("more", "1").await.ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deletions_that_use_up_the_reserve_of_a_full_keyspace_stop_no_others() {
+    let cluster = Cluster::start(&["region.heartbeat_interval=1s"]);
+    let fronts = Fronts::start(&cluster, 1);
+    let etcd = Etcd::of(&fronts, 0);
+    let key = |number: usize| Bytes::from(format!("{number:05}{}", "k".repeat(7900)));
+    let groups = (0..80).map(|group| (128 * group..128 * (group + 1)).map(key));
+    for keys in groups.clone() {
+        etcd.txn(keys.map(|key| put(key, 0))).await.unwrap();
+    }
+    let lease = etcd.grant(600).await.unwrap();
+    cluster.ctl(&["keyspace", "quota", &fronts.keyspace, "--storage", "1MiB"]);
+    wait_for("a put is refused", async || {
+        etcd.put("more", "1").await.err()
+    })
+    .await;
+    let mut last = None;
+    for keys in groups {
+        let deletions = keys.map(|key| {
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..Default::default()
+            })
+        });
+        last = Some(etcd.txn(deletions).await);
+    }
+    assert_refused(last.unwrap(), Code::ResourceExhausted, "delete ranges");
+    assert_eq!(etcd.renew(lease).await.unwrap(), 600);
+    etcd.compact(etcd.delete_all().await).await;
 }

@@ -2,7 +2,7 @@
 //!
 //! The simulation checks the protocol, and `tests/ecosystem` checks etcd's semantics with etcd's own programs.
 
-pub(crate) mod client;
+mod crowds;
 mod limits;
 mod mistakes;
 mod startup;

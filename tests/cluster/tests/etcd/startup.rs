@@ -1,11 +1,11 @@
 //! What a front loads, what it refuses to start with, and the playground's fronts.
 
 use super::CLUSTER;
-use super::client::Etcd;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use yadkv_test_kit::etcd::Etcd;
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::{Cluster, assert_has, binary, eventually, http, outcome};

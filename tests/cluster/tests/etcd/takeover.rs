@@ -1,13 +1,13 @@
 //! Leaders that die, pause or stop while clients write and watch.
 
 use super::CLUSTER;
-use super::client::{Etcd, assert_refused, revision_of};
 use rustix::process::Signal;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
 use tonic::Code;
+use yadkv_test_kit::etcd::{Etcd, assert_refused, revision_of};
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::{TIMEOUT, wait_for};
 use yadkv_test_kit::{Cluster, assert_has, eventually, http};

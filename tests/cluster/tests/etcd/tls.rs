@@ -1,6 +1,5 @@
 //! Fronts with client certificates, on a cluster that enforces access control.
 
-use super::client::{Etcd, assert_refused};
 use std::time::Duration;
 use tonic::Code;
 use yadkv_etcd_core::proto::authpb::UserAddOptions;
@@ -10,6 +9,7 @@ use yadkv_etcd_core::proto::etcdserverpb::{
 use yadkv_etcd_core::proto::frontpb::{ForwardRequest, ForwardResponse};
 use yadkv_test_kit::access::{Secured, http};
 use yadkv_test_kit::certificates::NODE;
+use yadkv_test_kit::etcd::{Etcd, assert_refused};
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::{TIMEOUT, wait_for};
 use yadkv_test_kit::{Process, assert_has, eventually};

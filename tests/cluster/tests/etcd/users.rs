@@ -1,13 +1,13 @@
 //! Users and roles across several fronts. etcd's own tests, in `tests/ecosystem`, check each call on one member.
 
 use super::CLUSTER;
-use super::client::{Etcd, assert_refused};
 use serde_json::{Value, json};
 use tonic::Code;
 use yadkv_etcd_core::proto::frontpb::reply::Body;
 use yadkv_etcd_core::proto::frontpb::{
     AuthChange, Command, ForwardRequest, ForwardResponse, Identity, auth_change, command, identity,
 };
+use yadkv_test_kit::etcd::{Etcd, assert_refused};
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::{assert_has, eventually};

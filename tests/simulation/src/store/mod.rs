@@ -587,6 +587,7 @@ fn dispatcher(parts: &Parts, cluster: ClusterId, commands: Arc<CommandQueue>) ->
         store_state: parts.store_state.clone(),
         config: parts.config.clone(),
         log_full: false.into(),
+        reserve_full: false.into(),
         // Disk stall detection is unused, because a stall is modelled as a pause of the whole
         // machine.
         disk_stalls: StallDetector::new(1),

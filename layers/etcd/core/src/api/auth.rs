@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 use crate::ids::Revision;
 use crate::limits::PASSWORD_BYTES_MAX;
 use crate::node;
+use crate::node::Requester;
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb::*;
 use crate::proto::frontpb::auth_change::Kind as Change;
@@ -24,13 +25,14 @@ pub trait Passwords: Sync {
 }
 
 /// What a call presents. A token counts before a certificate.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Credentials<'a> {
     pub token: Option<&'a [u8]>,
     /// The name in a verified client certificate.
     pub certificate: Option<&'a str>,
     /// True if the caller has no rights while authentication is disabled.
     pub must_be_user: bool,
+    pub requester: Requester,
 }
 
 /// Declares a call that makes a change, and responds with only a header.
@@ -57,13 +59,12 @@ impl Front {
             name.map(|name| identity::Kind::Certificate(name.to_owned()))
         };
         let must_be_user = credentials.must_be_user;
-        if kind.is_none() && !must_be_user {
-            return self.clone();
+        let mut front = self.clone();
+        front.requester = credentials.requester;
+        if kind.is_some() || must_be_user {
+            front.identity = Arc::new(Identity { kind, must_be_user });
         }
-        Self {
-            identity: Arc::new(Identity { kind, must_be_user }),
-            ..self.clone()
-        }
+        front
     }
 
     /// Returns whether authentication is enabled in the state that this front has applied.
@@ -104,7 +105,7 @@ impl Front {
 
     async fn change(&self, change: Change) -> Result<Option<ResponseHeader>> {
         let kind = Kind::Auth(AuthChange { kind: Some(change) });
-        let reply = node::execute(&self.node, &self.identity, kind).await?;
+        let reply = node::execute(&self.node, &self.identity, &self.requester, kind).await?;
         Ok(self.node.header(Revision(reply.revision)))
     }
 

@@ -1,11 +1,12 @@
 //! The life of a front.
 
+use super::large_revisions::LargeRevisions;
 use super::page_counts::PageCounts;
 use crate::auth::token;
 use crate::config::Config;
 use crate::error::Fatal;
 use crate::ids::{Position, Term};
-use crate::node::{self, Node, Peers};
+use crate::node::{self, Node, Peers, Requester};
 use crate::proto::frontpb::{ForwardRequest, ForwardResponse, Identity};
 use crate::tasks::until;
 use futures::future::join_all;
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use yadkv_client::Client;
 use yadkv_client::runtime::Runtime;
+use yadkv_fair::Outbox;
 
 /// A server of etcd's API on one keyspace. It is cheap to clone.
 ///
@@ -21,8 +23,10 @@ use yadkv_client::runtime::Runtime;
 pub struct Front {
     pub(super) node: Arc<Node>,
     pub(super) page_counts: Arc<Mutex<PageCounts>>,
+    pub(super) large_revisions: Arc<LargeRevisions>,
     /// The caller, who is anonymous unless [`Front::called_with`] has made this handle.
     pub(super) identity: Arc<Identity>,
+    pub(super) requester: Requester,
 }
 
 impl Front {
@@ -37,7 +41,19 @@ impl Front {
             node: Arc::new(node::open(config, client, runtime).await?),
             page_counts: Arc::default(),
             identity: Arc::default(),
+            requester: Requester::default(),
+            large_revisions: Arc::default(),
         })
+    }
+
+    /// Returns the caller's connection.
+    pub fn client(&self) -> &yadkv_fair::Client {
+        &self.requester.client
+    }
+
+    /// Opens a connection's share of the memory for responses. The connection is closed if it holds on to that.
+    pub fn outbox(&self, client: &yadkv_fair::Client) -> Arc<Outbox> {
+        self.node.unsent.open(client)
     }
 
     /// Follows or leads the log, until the front must stop serving.

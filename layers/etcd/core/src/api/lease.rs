@@ -13,6 +13,13 @@ use crate::proto::etcdserverpb::{
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::reply::Body;
 
+pub struct Renewal {
+    /// As in etcd, its header has the revision of this front, which may be behind.
+    pub response: LeaseKeepAliveResponse,
+    /// The revision at which the leader has renewed the lease.
+    pub revision: i64,
+}
+
 impl Front {
     pub async fn lease_grant(&self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse> {
         match self.ask_leader(Kind::Grant(request)).await? {
@@ -27,13 +34,16 @@ impl Front {
     }
 
     /// Answers one message of the stream `LeaseKeepAlive`.
-    pub async fn lease_keep_alive(
-        &self,
-        request: LeaseKeepAliveRequest,
-    ) -> Result<LeaseKeepAliveResponse> {
+    pub async fn lease_keep_alive(&self, request: LeaseKeepAliveRequest) -> Result<Renewal> {
         match self.ask_leader(Kind::KeepAlive(request)).await? {
-            (header, Some(Body::KeepAlive(response))) => {
-                Ok(LeaseKeepAliveResponse { header, ..response })
+            (Some(leaders), Some(Body::KeepAlive(response))) => {
+                // A renewal does not wait until this front has its batch. A later serializable read could be below the
+                // leader's revision, so the client must not see that.
+                let header = self.current_header();
+                Ok(Renewal {
+                    response: LeaseKeepAliveResponse { header, ..response },
+                    revision: leaders.revision,
+                })
             }
             _ => Err(unexpected_reply()),
         }
@@ -61,7 +71,7 @@ impl Front {
     }
 
     async fn ask_leader(&self, kind: Kind) -> Result<(Option<ResponseHeader>, Option<Body>)> {
-        let reply = node::execute(&self.node, &self.identity, kind).await?;
+        let reply = node::execute(&self.node, &self.identity, &self.requester, kind).await?;
         Ok((self.node.header(Revision(reply.revision)), reply.body))
     }
 }

@@ -3,7 +3,9 @@
 mod auth;
 mod cluster;
 mod election;
+mod events;
 mod front;
+mod large_revisions;
 mod lease;
 mod lock;
 mod page_counts;
@@ -16,4 +18,6 @@ mod write;
 pub use auth::{Credentials, Passwords};
 pub use cluster::{Health, VERSION};
 pub use front::Front;
+pub use lease::Renewal;
 pub use statistics::Statistics;
+pub use watch::WatchMessage;

@@ -12,7 +12,6 @@ use crate::proto::etcdserverpb::{
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader,
 };
 use crate::state::State;
-use crate::tasks::yield_now;
 use futures::stream::{self, BoxStream, StreamExt};
 use yadkv_client::Timestamp;
 
@@ -25,6 +24,15 @@ const FIRST_CHUNK: Chunk = Chunk {
 };
 /// A walk of the latest revision starts again if the index is trimmed past it, at most this often.
 const RESTARTS_MAX: usize = 3;
+
+/// A walk that has found no room waits for this many times what it had so far, and starts again.
+const GROWTH: usize = 4;
+
+enum Advanced {
+    Fully,
+    /// The connection has no room for a response with the keys so far.
+    WithoutRoom,
+}
 
 /// A range that is being read.
 struct Walk {
@@ -43,7 +51,18 @@ impl Front {
         let mut walk = loop {
             let mut walk = self.begin_walk(request.clone())?;
             match self.advance(&mut walk).await {
-                Ok(()) => break walk,
+                Ok(Advanced::Fully) => break walk,
+                Ok(Advanced::WithoutRoom) => {
+                    let growth = if walk.selection.is_complete() {
+                        1
+                    } else {
+                        GROWTH
+                    };
+                    let bytes = walk.selection.bytes() * growth;
+                    // A request that waits must not keep its keys in memory.
+                    drop(walk);
+                    self.requester.reservation.reserve(bytes).await;
+                }
                 // The client has named no revision, so a newer one is as good.
                 Err(Error::Compacted) if request.revision <= 0 && restarts < RESTARTS_MAX => {
                     restarts += 1;
@@ -110,14 +129,25 @@ impl Front {
     }
 
     async fn next_chunk(&self, walk: &mut Walk) -> Result<RangeResponse> {
-        {
-            // The client sets the pace, so the first snapshot may be too old by now. As in etcd, a compaction ends the
-            // stream instead.
-            let state = self.node.state.read();
-            self.check_readable(&state, &walk.selection)?;
-            walk.timestamp = state.timestamp;
+        self.requester.pause_stream().await;
+        loop {
+            {
+                // The client sets the pace, so the first snapshot may be too old by now. As in etcd, a compaction ends
+                // the stream instead.
+                let state = self.node.state.read();
+                self.check_readable(&state, &walk.selection)?;
+                walk.timestamp = state.snapshot;
+            }
+            match self.advance(walk).await? {
+                Advanced::Fully => break,
+                Advanced::WithoutRoom => {
+                    self.requester
+                        .reservation
+                        .reserve(walk.selection.bytes())
+                        .await
+                }
+            }
         }
-        self.advance(walk).await?;
         walk.chunk.keys = walk.chunk.keys.saturating_mul(2);
         self.take_response(walk).await
     }
@@ -141,27 +171,33 @@ impl Front {
         Ok(Walk {
             selection,
             header: state.header(self.node.member_id),
-            timestamp: state.timestamp,
+            timestamp: state.snapshot,
             chunk: Chunk::WHOLE,
         })
     }
 
-    /// Walks until the selection is complete or fills a chunk.
-    async fn advance(&self, walk: &mut Walk) -> Result<()> {
-        let selection = &mut walk.selection;
+    /// Walks until the selection is complete or fills a chunk, and reserves the room for its response.
+    async fn advance(&self, walk: &mut Walk) -> Result<Advanced> {
+        let (selection, chunk) = (&mut walk.selection, walk.chunk);
+        let is_done = |selection: &Selection| selection.is_complete() || selection.fills(chunk);
+        let mut turn = None;
         loop {
-            {
+            if !is_done(selection) {
                 let state = self.node.state.read();
                 // The index may have lost versions that the rest of the walk should see.
                 if selection.revision().next() < state.head.cleaning {
                     return Err(Error::Compacted);
                 }
-                selection.advance(&state.index, VISITS_PER_LOCK, walk.chunk)?;
+                selection.advance(&state.index, VISITS_PER_LOCK, chunk)?;
             }
-            if selection.is_complete() || selection.fills(walk.chunk) {
-                return Ok(());
+            drop(turn);
+            if !self.requester.reservation.try_reserve(selection.bytes()) {
+                return Ok(Advanced::WithoutRoom);
             }
-            yield_now().await;
+            if is_done(selection) {
+                return Ok(Advanced::Fully);
+            }
+            turn = Some(self.node.turns.take(&self.requester.client, 1).await);
         }
     }
 
@@ -190,6 +226,11 @@ impl Front {
             let entries = Vec::from_iter(selection.entries());
             values = self.node.read_values(walk.timestamp, &entries).await?;
         }
+        let _turn = self
+            .node
+            .turns
+            .for_response(&self.requester.client, selection.bytes())
+            .await;
         Ok(RangeResponse {
             header: selection.is_complete().then_some(walk.header),
             ..selection.take_response(&mut values.into_iter())

@@ -1,7 +1,7 @@
 //! The figures from which a server makes its metrics and its reports to PD.
 
 use super::front::Front;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 #[derive(Clone, Debug)]
 pub struct Statistics {
@@ -42,10 +42,11 @@ impl Front {
         let obstacle = node.obstacle.lock().clone();
         let state = node.state.read();
         let head = &state.head;
+        let no_space = (leads && head.is_out_of_space).then(|| Error::NoSpace.to_string());
         Statistics {
             leads,
             has_leader,
-            obstacle: obstacle.map(|obstacle| obstacle.reason),
+            obstacle: no_space.or(obstacle.map(|obstacle| obstacle.reason)),
             leader_changes: state.leader_changes,
             members: head.members.len(),
             revision: head.revision.0,

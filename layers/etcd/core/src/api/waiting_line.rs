@@ -18,6 +18,7 @@ use crate::proto::etcdserverpb::{
 use crate::proto::mvccpb::event::EventType;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
+use yadkv_fair::Reservation;
 use yadkv_proto::key::KeyRange;
 
 /// The TTL in seconds of the lease for a caller that brings none, as in etcd.
@@ -216,8 +217,11 @@ impl Front {
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        let responses = self.watch(stream::iter([Ok(request)]).boxed());
-        let responses = responses.map(|response| match response {
+        // No transport settles the room for these responses.
+        let mut front = self.clone();
+        front.requester.reservation = Reservation::default();
+        let responses = front.watch(stream::iter([Ok(request)]).boxed());
+        let responses = responses.map(|message| match message.map(WatchResponse::from) {
             Ok(refusal) if refusal.cancel_reason == TOO_MANY_WATCHERS => {
                 Err(Error::TooManyRequests)
             }

@@ -6,7 +6,7 @@ use crate::ids::Revision;
 use crate::index::Entry;
 use crate::kv::{self, Blocked, Draft, View, validate};
 use crate::limits::REQUEST_TIMEOUT;
-use crate::node;
+use crate::node::{self, Requester};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::response_op::Response;
 use crate::proto::etcdserverpb::{
@@ -69,7 +69,13 @@ impl Front {
 
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse> {
         let node = &*self.node;
-        let reply = node::execute(node, &self.identity, Kind::Compact(request)).await?;
+        let reply = node::execute(
+            node,
+            &self.identity,
+            &self.requester,
+            Kind::Compact(request),
+        )
+        .await?;
         if request.physical {
             let revision = Revision(request.revision);
             let is_cleaned = || {
@@ -96,7 +102,13 @@ impl Front {
     }
 
     async fn txn_on_leader(&self, request: TxnRequest) -> Result<TxnResponse> {
-        let reply = node::execute(&self.node, &self.identity, Kind::Txn(request)).await?;
+        let reply = node::execute(
+            &self.node,
+            &self.identity,
+            &self.requester,
+            Kind::Txn(request),
+        )
+        .await?;
         let Some(Body::Txn(response)) = reply.body else {
             return Err(unexpected_reply());
         };
@@ -106,8 +118,16 @@ impl Front {
 
     async fn read_only_txn(&self, request: &TxnRequest) -> Result<TxnResponse> {
         let node = &*self.node;
+        let Requester {
+            client,
+            reservation,
+        } = &self.requester;
         let mut loaded = BTreeMap::new();
         loop {
+            let turn = match validate::walks(request) {
+                0 => None,
+                walks => Some(node.turns.take(client, walks).await),
+            };
             let (evaluated, header, timestamp) = {
                 let state = node.state.read();
                 state
@@ -126,11 +146,22 @@ impl Front {
                     value: &value,
                 };
                 let header = state.header(node.member_id);
-                (evaluate(&view, request), header, state.timestamp)
+                (evaluate(&view, request), header, state.snapshot)
             };
+            drop(turn);
             match evaluated {
+                // A request that waits must not keep its keys in memory.
+                Ok(draft) if !reservation.try_reserve(draft.response_bytes()) => {
+                    let bytes = draft.response_bytes();
+                    drop(draft);
+                    reservation.reserve(bytes).await;
+                }
                 Ok(draft) => {
                     let values = node.read_values(timestamp, &draft.entries()).await?;
+                    let _turn = node
+                        .turns
+                        .for_response(client, draft.response_bytes())
+                        .await;
                     return Ok(TxnResponse {
                         header: Some(header),
                         ..draft.finish(&mut values.into_iter())

@@ -71,6 +71,16 @@ impl Keys {
         keys.map(move |(key, versions)| (key, visible(versions, revision)))
     }
 
+    /// Visits the retained keys of a span, each with all its versions.
+    pub(super) fn within<'a>(
+        &'a self,
+        span: &Span,
+    ) -> impl Iterator<Item = (&'a Key, &'a Vec<Version>)> + use<'a> {
+        let bounds = span.bounds(None);
+        let range = bounds.map(|bounds| self.versions.range::<[u8], Bounds<'_>>(bounds));
+        range.into_iter().flatten()
+    }
+
     /// Gives a tombstone to each existing key from `first` to `last`. It takes one walk, because the index is locked.
     pub(super) fn delete(
         &mut self,

@@ -13,7 +13,7 @@ mod tests;
 mod version;
 
 pub(crate) use garbage::Pass;
-pub(crate) use history::{Change, Interest};
+pub(crate) use history::{Change, Interest, Slice};
 pub(crate) use keys::checksum;
 pub(crate) use span::{End, Span};
 pub(crate) use version::{Entry, Key, Version};
@@ -80,7 +80,16 @@ impl Index {
         keys * (keys::KEY_BYTES + keys::VERSION_BYTES) + key_bytes + leases * LEASE_BYTES
     }
 
+    /// Returns the memory of the events before a revision.
+    pub(crate) fn history_bytes_before(&self, revision: Revision) -> usize {
+        self.history.count_before(revision) * keys::VERSION_BYTES
+    }
+
     /// Returns whether the leader must refuse puts and grants.
+    pub(crate) fn is_full(&self, head: &Head) -> bool {
+        head.is_out_of_space || self.exceeds(head.capacity)
+    }
+
     pub(crate) fn exceeds(&self, capacity: Capacity) -> bool {
         let reaches = |size: u64, limit: u64| limit > 0 && size >= limit;
         reaches(self.bytes() as u64, capacity.index_bytes)
@@ -204,8 +213,14 @@ impl Index {
         interest: &Interest,
         from: Revision,
         until: Revision,
-    ) -> history::Page {
+    ) -> Option<history::Page> {
         self.history.read(&self.keys, interest, from, until)
+    }
+
+    /// Returns some changes of a large revision. See [`History::read_slice`].
+    pub(crate) fn slice(&self, interest: &Interest, revision: Revision, skipped: usize) -> Slice {
+        self.history
+            .read_slice(&self.keys, interest, revision, skipped)
     }
 
     /// Returns the keys that have changed from a revision on, sorted and without repeats.

@@ -135,7 +135,10 @@ fn visible(index: &Index, from: Revision, until: Revision) -> Visible {
     let attached = |lease| Vec::from_iter(index.keys().attached(LeaseId(lease)).cloned());
     Visible {
         keys,
-        changes: index.changes(&everything, from, until).changes,
+        changes: index
+            .changes(&everything, from, until)
+            .expect("no revision is large")
+            .changes,
         grants: index.grants().clone(),
         digest: index.digest(),
         attached: (1..3).map(attached).collect(),
@@ -143,6 +146,16 @@ fn visible(index: &Index, from: Revision, until: Revision) -> Visible {
 }
 
 proptest! {
+    #[test]
+    fn the_versions_of_a_span_give_the_same_events_as_the_history(steps in steps(), from in 1..20_i64, first in 1..5_u8, more in 1..4_u8) {
+        let index = build(&steps).index;
+        let span = Span::new(&vec![first].into(), &vec![first + more].into());
+        let fields = |event: &history::Event| (event.key.clone(), event.revision, event.position);
+        let expected = index.history.from(Revision(from)).filter(|event| span.contains(&event.key));
+        let found = history::events_of(&index.keys, &span, Revision(from));
+        prop_assert_eq!(Vec::from_iter(found.map(|event| fields(&event))), Vec::from_iter(expected.map(fields)));
+    }
+
     #[test]
     fn undone_rows_leave_no_trace(steps in steps(), kept in any::<prop::sample::Index>()) {
         let mut whole = build(&steps);

@@ -58,6 +58,18 @@ impl Draft {
         entries
     }
 
+    /// Returns the memory of the response's keys and values.
+    pub(crate) fn response_bytes(&self) -> usize {
+        let of_entry = |entry: &Entry| entry.response_bytes(true);
+        let sizes = self.operations.iter().map(|operation| match operation {
+            Operation::Range { selection, .. } => selection.bytes(),
+            Operation::Put { previous, .. } => previous.iter().map(of_entry).sum(),
+            Operation::Delete { previous, .. } => previous.iter().map(of_entry).sum(),
+            Operation::Txn(nested) => nested.response_bytes(),
+        });
+        sizes.sum()
+    }
+
     /// Builds the response with the values of [`Self::entries`]. Its own header is empty.
     pub(crate) fn finish(self, values: &mut impl Iterator<Item = Bytes>) -> TxnResponse {
         let mut responses = Vec::with_capacity(self.operations.len());

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 /// The rows of one request may be larger than the request, because of ignored values and the keys in deletions. With the
 /// rest of a batch they must still fit the memory that a front plans for one.
-const WRITTEN_BYTES_MAX: usize = 16 * MESSAGE_BYTES_MAX;
+pub(crate) const WRITTEN_BYTES_MAX: usize = 16 * MESSAGE_BYTES_MAX;
 
 /// Runs a plan that has [only ranges](super::validate::only_ranges).
 pub(crate) fn read(index: &Index, revision: Revision, plan: &Plan<'_>) -> Result<Draft> {
@@ -34,12 +34,17 @@ pub(crate) fn read(index: &Index, revision: Revision, plan: &Plan<'_>) -> Result
 }
 
 /// Runs any plan, and stages its rows. After an error, the index and the staged rows are as before.
-pub(crate) fn write(index: &mut Index, staged: &mut Staged, plan: &Plan<'_>) -> Result<Draft> {
+pub(crate) fn write(
+    index: &mut Index,
+    staged: &mut Staged,
+    plan: &Plan<'_>,
+    written_max: usize,
+) -> Result<Draft> {
     let savepoint = staged.savepoint();
     let mut writer = Writer {
         allowance: Allowance::new(index),
         revision: staged.revision.next(),
-        bytes_max: staged.bytes() + WRITTEN_BYTES_MAX,
+        bytes_max: staged.bytes() + written_max,
         index,
         staged,
     };

@@ -9,6 +9,7 @@
 
 mod allowance;
 mod draft;
+pub(crate) mod estimate;
 pub(crate) mod execute;
 mod plan;
 mod selection;

@@ -61,6 +61,20 @@ pub(crate) fn only_ranges(request: &TxnRequest) -> Option<Vec<&RangeRequest>> {
     .collect()
 }
 
+/// Returns the number of comparisons and operations that may visit many keys. The request must be valid.
+pub(crate) fn walks(request: &TxnRequest) -> usize {
+    let compares = request.compare.iter();
+    let compares = compares.filter(|compare| !compare.range_end.is_empty());
+    let operations = request.success.iter().chain(&request.failure);
+    let operations = operations.map(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => usize::from(!range.range_end.is_empty()),
+        Some(Request::RequestDeleteRange(range)) => usize::from(!range.range_end.is_empty()),
+        Some(Request::RequestTxn(nested)) => walks(nested),
+        Some(Request::RequestPut(_)) | None => 0,
+    });
+    compares.count() + operations.sum::<usize>()
+}
+
 fn operations(request: &TxnRequest, count_max: usize, depth: usize) -> Result<()> {
     let longer_branch = request.success.len().max(request.failure.len());
     let count = request.compare.len().max(longer_branch);

@@ -63,6 +63,8 @@ pub(crate) struct Head {
     pub(crate) digest: u64,
     /// The leader's settings, so that every front reports the same alarm.
     pub(crate) capacity: Capacity,
+    /// Whether the stores take only the batches that use their reserve, because a disk or the keyspace is full.
+    pub(crate) is_out_of_space: bool,
     /// The leader's URL. Without one, any front may take over at once.
     pub(crate) leader: Option<String>,
     /// The URLs of the fronts from which the leader has heard lately.
@@ -93,6 +95,7 @@ impl Head {
             home,
             digest: 0,
             capacity: Capacity::default(),
+            is_out_of_space: false,
             leader: None,
             members: Vec::new(),
             revision: Revision::FIRST,
@@ -129,6 +132,7 @@ impl Head {
         capacity: Capacity,
     ) -> Self {
         self.capacity = capacity;
+        self.is_out_of_space = false;
         // Once a front or `advance` has used the log, a repeated import must not replace its rows. An import sets this
         // again for its own heads.
         self.import = None;
@@ -177,6 +181,7 @@ impl Head {
             digest: self.digest,
             index_bytes_max: self.capacity.index_bytes,
             value_bytes_max: self.capacity.value_bytes,
+            is_out_of_space: self.is_out_of_space,
             leader: self.leader.clone().unwrap_or_default(),
             members: self.members.clone(),
             revision: self.revision.0,
@@ -219,6 +224,7 @@ impl Head {
                 index_bytes: stored.index_bytes_max,
                 value_bytes: stored.value_bytes_max,
             },
+            is_out_of_space: stored.is_out_of_space,
             leader: Some(stored.leader).filter(|url| !url.is_empty()),
             members: stored.members,
             revision: Revision(stored.revision),

@@ -14,7 +14,9 @@ use yadkv_client::runtime::Runtime;
 use yadkv_client::watch::{Cursor, Watch, WatchError};
 use yadkv_client::{
     Client, Isolation, ScanOptions, Timestamp, Transaction, TransactionClient, TransactionError,
+    WhenFull,
 };
+use yadkv_proto::access::{DISK_FULL, OVER_STORAGE_QUOTA};
 use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
 
 /// The log's keys lie below this one. Text that someone writes into the keyspace by mistake does not.
@@ -52,9 +54,12 @@ pub(crate) enum AppendError {
     /// The batch is not in the log and never will be, because the cluster was unavailable.
     #[error("{0}")]
     Unavailable(String),
-    /// The batch is not in the log and never will be, for a reason that will not pass by itself, such as a quota.
+    /// The batch is not in the log and never will be, for a reason that will not pass by itself, such as a lost grant.
     #[error("{0}")]
     Refused(String),
+    /// The batch is not in the log and never will be, because a disk or the keyspace is full.
+    #[error("{0}")]
+    NoSpace(String),
     /// The batch may be in the log. If it is not, it can still commit until another batch replaces the head.
     #[error("{0}")]
     Undetermined(String),
@@ -77,6 +82,11 @@ impl From<TransactionError> for AppendError {
             TransactionError::TooOld { .. }
             | TransactionError::Client(yadkv_client::Error::Unavailable { .. }) => {
                 Self::Unavailable(error.to_string())
+            }
+            TransactionError::Client(yadkv_client::Error::Refused { ref reason, .. })
+                if reason.contains(DISK_FULL) || reason.contains(OVER_STORAGE_QUOTA) =>
+            {
+                Self::NoSpace(error.to_string())
             }
             TransactionError::Client(
                 yadkv_client::Error::Refused { .. } | yadkv_client::Error::TooLarge { .. },
@@ -152,6 +162,9 @@ impl Append {
 pub(crate) struct Log {
     pub(super) client: Client,
     pub(super) transactions: TransactionClient,
+    /// The same for the batches of a leader, which must not wait for a full disk, and for the writes that make room.
+    impatient: TransactionClient,
+    in_reserve: TransactionClient,
     pub(super) keyspace: String,
     /// See [`Head::home`].
     pub(crate) home: u64,
@@ -159,13 +172,16 @@ pub(crate) struct Log {
 
 impl Log {
     pub(crate) fn new(client: Client, keyspace: &str) -> Self {
+        // Every transaction that depends on the log writes its head, so none needs its reads validated.
+        let transactions = client
+            .transactions()
+            .with_isolation(Isolation::Snapshot)
+            .with_large_one_phase_commits();
         Self {
             home: xxh3_64_with_seed(keyspace.as_bytes(), client.cluster_id()),
-            // Every transaction that depends on the log writes its head, so none needs its reads validated.
-            transactions: client
-                .transactions()
-                .with_isolation(Isolation::Snapshot)
-                .with_large_one_phase_commits(),
+            impatient: transactions.when_full(WhenFull::Fail),
+            in_reserve: transactions.when_full(WhenFull::UseReserve),
+            transactions,
             keyspace: keyspace.to_owned(),
             client,
         }
@@ -208,9 +224,14 @@ impl Log {
         }
     }
 
-    pub(crate) async fn begin(&self) -> Result<Append, AppendError> {
+    pub(crate) async fn begin(&self, when_full: WhenFull) -> Result<Append, AppendError> {
+        let transactions = match when_full {
+            WhenFull::Wait => &self.transactions,
+            WhenFull::Fail => &self.impatient,
+            WhenFull::UseReserve => &self.in_reserve,
+        };
         let begun = async {
-            let transaction = self.transactions.begin().await?;
+            let transaction = transactions.begin().await?;
             let start = transaction.start().await?;
             Ok(Append { transaction, start })
         };
@@ -219,7 +240,11 @@ impl Log {
 
     /// Returns the key of a head that is at least as new as every batch that has committed before the call.
     pub(crate) async fn last_head(&self) -> Result<HeadKey, LogError> {
-        let snapshot = self.transactions.snapshot(self.now().await?);
+        self.head_key_at(self.now().await?).await
+    }
+
+    pub(crate) async fn head_key_at(&self, timestamp: Timestamp) -> Result<HeadKey, LogError> {
+        let snapshot = self.transactions.snapshot(timestamp);
         let last = snapshot.scan("", END, last_row(true)).try_next().await?;
         // Every batch writes a head as it deletes the old one, so only something other than a front can empty a log.
         Ok(as_head(&last.ok_or(Fatal::RolledBack)?.key)?)
@@ -351,7 +376,7 @@ impl Log {
         allows: impl Fn(&Head) -> bool,
         keys: &[Bytes],
     ) -> Result<bool, LogError> {
-        let transaction = self.transactions.begin().await?;
+        let transaction = self.in_reserve.begin().await?;
         // After a restore, these keys may name rows that are needed again. The head is read at the transaction's start,
         // so an earlier restore shows in it, and a later one conflicts with the deletions.
         let head = self.head_at(transaction.start().await?).await?;

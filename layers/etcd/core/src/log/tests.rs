@@ -50,6 +50,7 @@ fn head(position: u64) -> Head {
             index_bytes: 3,
             value_bytes: 4,
         },
+        is_out_of_space: false,
         leader: Some("a".into()),
         members: vec!["a".into(), "b".into()],
         revision: Revision(5),

@@ -3,10 +3,11 @@
 //! A command that changes something is repeated only if it is known to have had no effect.
 
 use super::queue::{Answer, Outcome, Work};
+use super::requester::Requester;
 use super::shared::Node;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Term};
-use crate::kv::validate;
+use crate::kv::{estimate, validate};
 use crate::limits::{LEASE_TTL_MAX, REQUEST_BYTES_MAX};
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::reply::Body;
@@ -20,11 +21,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// A front with a longer URL cannot announce itself. Every head lists the members' URLs, and must stay small.
 const URL_BYTES_MAX: usize = 300;
 
-/// Executes a client's command. Afterwards, even a serializable read on this front sees its effect.
-pub(crate) async fn execute(node: &Node, identity: &Arc<Identity>, kind: Kind) -> Result<Reply> {
+/// Executes a client's command. Afterwards, even a serializable read on this front sees what it has changed.
+pub(crate) async fn execute(
+    node: &Node,
+    identity: &Arc<Identity>,
+    requester: &Requester,
+    kind: Kind,
+) -> Result<Reply> {
     let reply = node
         .in_time(async {
-            let reply = submit(node, identity, kind, None).await?;
+            let reply = submit(node, identity, Some(requester), kind, None).await?;
+            // A renewal changes nothing that a read could see, and must not wait for a follower that is behind.
+            if matches!(&reply.body, Some(Body::KeepAlive(renewal)) if renewal.ttl > 0) {
+                return Ok(reply);
+            }
             // The leader may answer before this front has the batch. The client's next serializable read, or a watch
             // that it starts from now, would then be behind its own write.
             node.wait_until_applied(Position(reply.position)).await;
@@ -42,7 +52,7 @@ pub(crate) async fn execute_forwarded(node: &Node, term: Term, command: Command)
     let identity = Arc::new(command.identity.unwrap_or_default());
     let reply = match command.kind {
         Some(kind) => {
-            node.in_time(submit(node, &identity, kind, Some(term)))
+            node.in_time(submit(node, &identity, None, kind, Some(term)))
                 .await
         }
         None => Err(Error::UnknownCommand),
@@ -56,7 +66,13 @@ pub(crate) async fn execute_forwarded(node: &Node, term: Term, command: Command)
 /// Tells the leader that this front is running.
 pub(super) async fn announce(node: &Node) -> Result<()> {
     let identity = Arc::new(Identity::of_front());
-    execute(node, &identity, Kind::Announce(node.config.url.clone())).await?;
+    execute(
+        node,
+        &identity,
+        &node.own,
+        Kind::Announce(node.config.url.clone()),
+    )
+    .await?;
     Ok(())
 }
 
@@ -86,6 +102,7 @@ fn is_repeatable(kind: &Kind) -> bool {
 async fn submit(
     node: &Node,
     identity: &Arc<Identity>,
+    requester: Option<&Requester>,
     kind: Kind,
     only_in: Option<Term>,
 ) -> Result<Reply> {
@@ -102,7 +119,24 @@ async fn submit(
             identity: identity.clone(),
             values: values.clone(),
         };
-        match node.queue.submit(work, only_in, bytes).await {
+        let client = requester.map(|requester| &requester.client);
+        let mut response_bytes = None;
+        if let (Some(requester), Kind::Txn(request)) = (requester, &*kind)
+            && !node.flags.lock().is_leading
+        {
+            let estimate = {
+                let state = node.state.read();
+                estimate::response_bytes(&state.index, state.head.revision, request)
+            };
+            // The leader sends its reply whether or not this front's client reads it, so the room must exist before.
+            requester.reservation.reserve(estimate).await;
+            response_bytes = Some(estimate);
+        }
+        match node
+            .queue
+            .submit(work, client, only_in, bytes, response_bytes)
+            .await
+        {
             Outcome::Committed {
                 answer,
                 revision,
@@ -111,9 +145,13 @@ async fn submit(
             } => {
                 let body = match answer {
                     Ok(Answer::Txn(draft)) => {
+                        let size = draft.response_bytes();
+                        let requester = requester.unwrap_or(&node.own);
+                        requester.reservation.reserve(size).await;
                         // The snapshot at the batch's commit has these values, even if the cleaner has deleted their
                         // rows since.
                         let values = node.read_values(timestamp, &draft.entries()).await?;
+                        let _turn = node.turns.for_response(&requester.client, size).await;
                         Some(Body::Txn(draft.finish(&mut values.into_iter())))
                     }
                     Ok(Answer::Other(body)) => body,

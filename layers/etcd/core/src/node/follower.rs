@@ -6,12 +6,13 @@
 use super::forwarding::{self, Peers};
 use super::replication;
 use super::shared::Node;
-use crate::error::Fatal;
+use crate::error::{Error, Fatal};
 use crate::ids::Term;
 use crate::log::{AppendError, Batch, Capacity, Head, LogError};
 use crate::tasks::{race, until, within};
 use std::sync::Arc;
 use std::time::Duration;
+use yadkv_client::WhenFull;
 
 /// The silence after which a follower tries to take over. An idle leader commits four batches in this time.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
@@ -42,7 +43,15 @@ async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
             return std::future::pending().await;
         }
         let applied = head.key;
-        let error = match take_over(node, head, &mut last_term).await? {
+        let mut taken = take_over(node, head.clone(), WhenFull::Fail, &mut last_term).await?;
+        if let Err(AppendError::NoSpace(reason)) = &taken {
+            let reason = reason.clone();
+            taken = take_over(node, head, WhenFull::UseReserve, &mut last_term).await?;
+            if taken.is_ok() {
+                tracing::warn!(reason, "puts and grants fail until there is space");
+            }
+        }
+        let error = match taken {
             Ok(term) if node.state.read().head.key.term == term => return Ok(term),
             // The change feed has already brought the next takeover.
             Ok(_) => continue,
@@ -54,7 +63,12 @@ async fn campaign(node: &Node, last_term: Option<Term>) -> Result<Term, Fatal> {
         }
         if !matches!(error, AppendError::Outrun) {
             tracing::warn!(%error, "cannot take over");
-            let is_lasting = matches!(error, AppendError::Refused(_));
+            let is_full = matches!(error, AppendError::NoSpace(_));
+            // Even the reserve is used up, so the writes that wait would only time out.
+            if is_full && node.state.read().head.key == applied {
+                node.queue.refuse(&Error::NoSpace);
+            }
+            let is_lasting = is_full || matches!(error, AppendError::Refused(_));
             node.report(format!("no front can write the log: {error}"), is_lasting);
         }
         node.runtime.sleep(RETRY_DELAY).await;
@@ -114,9 +128,10 @@ fn report_shared_address(node: &Node, term: Term) {
 async fn take_over(
     node: &Node,
     last: Head,
+    when_full: WhenFull,
     last_term: &mut Option<Term>,
 ) -> Result<Result<Term, AppendError>, Fatal> {
-    let append = match node.log.begin().await {
+    let append = match node.log.begin(when_full).await {
         Ok(append) => append,
         Err(error) => return Ok(Err(error)),
     };
@@ -133,10 +148,11 @@ async fn take_over(
         index_bytes: node.config.index_bytes_max as u64,
         value_bytes: node.config.value_bytes_max,
     };
-    let batch = Batch {
+    let mut batch = Batch {
         rows: Vec::new(),
         head: last.taken_over(term, Some(node.config.url.clone()), capacity),
     };
+    batch.head.is_out_of_space = when_full == WhenFull::UseReserve;
     // Silence proves nothing, and need not. If the old leader has committed another batch, this commit fails. If not,
     // the old leader's next one does.
     match append.commit(replaced, &batch, &[]).await {

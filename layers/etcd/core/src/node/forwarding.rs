@@ -1,6 +1,6 @@
 //! Sends a follower's queued commands to the leader, many in one call.
 
-use super::queue::{Outcome, Responder, Work};
+use super::queue::{Lane, Outcome, Responder, Work};
 use super::shared::Node;
 use crate::auth::token;
 use crate::error::Error;
@@ -18,11 +18,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use yadkv_client::runtime::CallError;
 
-/// The most calls in flight. Commands that arrive meanwhile share the next one.
+/// The most calls in flight for each lane. Commands that arrive meanwhile share the next one.
 const CALLS_MAX: usize = 4;
-/// A call ends with the command that reaches either limit.
+/// A call ends with the command that reaches either limit, because it returns only with its slowest one. A command
+/// costs at least its bytes.
 const CALL_COMMANDS: usize = 1024;
-const CALL_BYTES: usize = 1 << 20;
+const CALL_COST: usize = 1 << 20;
 /// How long a call still waits after the leader's term has ended. A leader that has resigned responds well within this.
 const DEPOSED_WAIT: Duration = Duration::from_millis(500);
 
@@ -40,21 +41,24 @@ pub trait Peers: Send + Sync + 'static {
 
 /// Forwards commands for as long as it is polled. Calls in flight outlive it.
 pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
-    let in_flight = Arc::new(AtomicUsize::new(0));
+    let in_flight = Arc::new(Lane::ALL.map(|_| AtomicUsize::new(0)));
     loop {
-        until(&node.queue.pushed, || {
-            let has_room = in_flight.load(Ordering::Acquire) < CALLS_MAX;
-            (has_room && node.queue.len() > 0).then_some(())
+        // A call returns with its slowest command, so each lane has calls of its own.
+        let lane = until(&node.queue.pushed, || {
+            Lane::ALL.into_iter().find(|lane| {
+                let has_room = in_flight[*lane as usize].load(Ordering::Acquire) < CALLS_MAX;
+                has_room && node.queue.len_of(*lane) > 0
+            })
         })
         .await;
         let Leader { url, head, proof } = until(&node.applied, || other_leader(node)).await;
         let term = head.term;
         let mut commands = Vec::new();
         let mut responders = Vec::new();
-        let mut bytes = 0;
+        let mut cost = 0;
         while commands.len() < CALL_COMMANDS
-            && bytes < CALL_BYTES
-            && let Some(queued) = node.queue.pop()
+            && cost < CALL_COST
+            && let Some(queued) = node.queue.pop(lane)
         {
             match queued.work {
                 Work::Command { kind, identity, .. } if queued.only_in.is_none() => {
@@ -62,7 +66,7 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
                     let identity = Some(Arc::unwrap_or_clone(identity));
                     commands.push(Command { kind, identity });
                     responders.push(queued.responder);
-                    bytes += queued.bytes;
+                    cost += queued.cost;
                 }
                 // This work was meant for a term in which this front has led, and must not run in another.
                 _ => queued.responder.send(Outcome::NotExecuted),
@@ -78,12 +82,12 @@ pub(super) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Infallible {
             proof,
         };
         let call = peers.forward(&url, request);
-        in_flight.fetch_add(1, Ordering::AcqRel);
+        in_flight[lane as usize].fetch_add(1, Ordering::AcqRel);
         let task_node = node.clone();
         let in_flight = in_flight.clone();
         node.runtime.spawn(Box::pin(async move {
             let result = wait_for_call(&task_node, term, call).await;
-            in_flight.fetch_sub(1, Ordering::AcqRel);
+            in_flight[lane as usize].fetch_sub(1, Ordering::AcqRel);
             task_node.queue.pushed.notify(1);
             respond(&task_node, &url, responders, result);
         }));

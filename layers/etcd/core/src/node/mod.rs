@@ -13,11 +13,13 @@ mod load;
 mod queue;
 mod recent;
 mod replication;
+mod requester;
 mod roles;
 mod shared;
 
 pub(crate) use command::{execute, execute_forwarded, not_leader};
 pub use forwarding::Peers;
 pub(crate) use replication::rows_after;
+pub use requester::Requester;
 pub(crate) use roles::{open, resign, run};
 pub(crate) use shared::{Node, member_id};

@@ -1,9 +1,13 @@
 //! The commands that wait to be evaluated or forwarded, whichever role the front has by then.
+//!
+//! The connections have [fair shares](yadkv_fair) of it. Work that keeps something alive, such as the renewal of a lease, has
+//! a [`Lane`] of its own, so that no amount of data delays it by more than one batch.
 
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision, Term};
 use crate::index::Entry;
 use crate::kv::Draft;
+use crate::kv::validate;
 use crate::limits::{QUEUED_BYTES_MAX, QUEUED_REQUESTS_MAX};
 use crate::proto::frontpb::reply::Body;
 use crate::proto::frontpb::{Identity, Reply, command};
@@ -11,9 +15,30 @@ use bytes::Bytes;
 use event_listener::Event;
 use futures::channel::oneshot;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use yadkv_client::Timestamp;
+use yadkv_fair::{Client, ClientId, FairQueue, Resource};
+
+/// The cost of a command apart from its bytes.
+const COMMAND_COST: usize = 256;
+/// The cost of each of its ranges, whose number of keys is unknown until it is evaluated.
+const WALK_COST: usize = 16 << 10;
+/// The cost of ranges and a response from which a command is heavy.
+const HEAVY_COST: usize = 256 << 10;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lane {
+    /// Work that is cheap, and adds no row.
+    Urgent,
+    Data,
+    /// On a follower, the transactions that will take the leader long or have a large response.
+    Heavy,
+}
+
+impl Lane {
+    pub(super) const ALL: [Self; 3] = [Self::Urgent, Self::Data, Self::Heavy];
+}
 
 #[derive(Clone)]
 pub(super) enum Work {
@@ -24,6 +49,28 @@ pub(super) enum Work {
         values: Option<Arc<BTreeMap<Position, Bytes>>>,
     },
     Cleaning(CleaningStep),
+}
+
+impl Work {
+    fn walks(&self) -> usize {
+        match self {
+            Self::Command { kind, .. } => match &**kind {
+                command::Kind::Txn(request) => validate::walks(request),
+                _ => 0,
+            },
+            Self::Cleaning(_) => 0,
+        }
+    }
+
+    fn lane(&self) -> Lane {
+        match self {
+            Self::Command { kind, .. } => match **kind {
+                command::Kind::KeepAlive(_) | command::Kind::Announce(_) => Lane::Urgent,
+                _ => Lane::Data,
+            },
+            Self::Cleaning(_) => Lane::Urgent,
+        }
+    }
 }
 
 /// A change of the head that the leader's cleaner asks for.
@@ -38,7 +85,10 @@ pub(super) struct Queued {
     pub(super) work: Work,
     /// The work is not forwarded, and runs only while this front leads in the term.
     pub(super) only_in: Option<Term>,
-    pub(super) bytes: usize,
+    bytes: usize,
+    /// An estimate of its time on the leader, in bytes.
+    pub(super) cost: usize,
+    client: Option<Client>,
     pub(super) responder: Responder,
 }
 
@@ -83,47 +133,83 @@ pub(super) enum Outcome {
 
 #[derive(Default)]
 pub(super) struct Queue {
-    inner: Mutex<Inner>,
+    /// In the order of [`Lane`].
+    lanes: [Mutex<Backlog>; Lane::ALL.len()],
     /// Is notified after a push.
     pub(super) pushed: Event,
 }
 
 #[derive(Default)]
-struct Inner {
-    items: VecDeque<Queued>,
+struct Backlog {
+    items: FairQueue<Queued>,
     bytes: usize,
+    /// The number of commands without a client so far.
+    anonymous: u64,
 }
 
 impl Queue {
-    pub(super) async fn submit(&self, work: Work, only_in: Option<Term>, bytes: usize) -> Outcome {
+    /// Work without a client counts as the only work of one, because a follower has ordered its own clients' already.
+    /// Only a follower has `response_bytes`.
+    pub(super) async fn submit(
+        &self,
+        work: Work,
+        client: Option<&Client>,
+        only_in: Option<Term>,
+        bytes: usize,
+        response_bytes: Option<usize>,
+    ) -> Outcome {
         let (sender, receiver) = oneshot::channel();
+        let evaluation = WALK_COST * work.walks() + response_bytes.unwrap_or(0);
+        let cost = COMMAND_COST + bytes + evaluation;
+        let is_heavy = response_bytes.is_some() && evaluation >= HEAVY_COST;
+        let lane = if is_heavy { Lane::Heavy } else { work.lane() };
         {
-            let mut inner = self.inner.lock();
-            if inner.items.len() >= QUEUED_REQUESTS_MAX || inner.bytes + bytes > QUEUED_BYTES_MAX {
-                return Outcome::Refused(Error::TooManyRequests);
-            }
-            inner.bytes += bytes;
-            inner.items.push_back(Queued {
+            let mut backlog = self.lanes[lane as usize].lock();
+            let id = client.map(Client::id).unwrap_or_else(|| {
+                backlog.anonymous += 1;
+                // The ids of connections count up from zero.
+                ClientId(u64::MAX - backlog.anonymous)
+            });
+            let queued = Queued {
                 work,
                 only_in,
                 bytes,
+                cost,
+                client: client.cloned(),
                 responder: Responder(sender),
-            });
+            };
+            backlog.bytes += bytes;
+            backlog.items.push(id, cost as u64, queued);
+            while (backlog.items.len() > QUEUED_REQUESTS_MAX || backlog.bytes > QUEUED_BYTES_MAX)
+                && let Some(displaced) = backlog.items.displace()
+            {
+                backlog.bytes -= displaced.bytes;
+                if let Some(client) = &displaced.client {
+                    client.note_held_back(Resource::Requests);
+                }
+                displaced
+                    .responder
+                    .send(Outcome::Refused(Error::TooManyRequests));
+            }
         }
         self.pushed.notify(1);
         receiver.await.unwrap_or(Outcome::Undetermined)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.inner.lock().items.len()
+        Lane::ALL.into_iter().map(|lane| self.len_of(lane)).sum()
     }
 
-    /// Returns the oldest work whose client still waits.
-    pub(super) fn pop(&self) -> Option<Queued> {
-        let mut inner = self.inner.lock();
+    pub(super) fn len_of(&self, lane: Lane) -> usize {
+        self.lanes[lane as usize].lock().items.len()
+    }
+
+    /// Returns the next work whose client still waits.
+    pub(super) fn pop(&self, lane: Lane) -> Option<Queued> {
+        let mut backlog = self.lanes[lane as usize].lock();
         loop {
-            let queued = inner.items.pop_front()?;
-            inner.bytes -= queued.bytes;
+            let queued = backlog.items.pop()?;
+            backlog.bytes -= queued.bytes;
             // A caller that has gone reports a timeout or nothing, which allows either outcome. Skipping its write
             // keeps it from landing long after the client has moved on.
             if !queued.responder.0.is_canceled() {
@@ -132,11 +218,33 @@ impl Queue {
         }
     }
 
-    /// Frees the room of the requests that have timed out while nobody takes any.
-    pub(super) fn purge(&self) {
-        let mut inner = self.inner.lock();
-        inner.items.retain(|one| !one.responder.0.is_canceled());
-        inner.bytes = inner.items.iter().map(|one| one.bytes).sum();
+    /// Returns the next work that is not urgent. A new leader has heavy work only from its time as a follower.
+    pub(super) fn pop_data(&self) -> Option<Queued> {
+        self.pop(Lane::Heavy).or_else(|| self.pop(Lane::Data))
+    }
+
+    /// Refuses all data that waits.
+    pub(super) fn refuse(&self, error: &Error) {
+        while let Some(queued) = self.pop_data() {
+            queued.responder.send(Outcome::Refused(error.clone()));
+        }
+    }
+
+    /// Frees the room of the requests that have timed out. If the queue `is_served`, their clients have sent too many.
+    pub(super) fn purge(&self, is_served: bool) {
+        for lane in &self.lanes {
+            let Backlog { items, bytes, .. } = &mut *lane.lock();
+            items.retain(|one| {
+                let is_cancelled = one.responder.0.is_canceled();
+                if is_cancelled {
+                    *bytes -= one.bytes;
+                    if let Some(client) = one.client.as_ref().filter(|_| is_served) {
+                        client.note_held_back(Resource::Requests);
+                    }
+                }
+                !is_cancelled
+            });
+        }
     }
 }
 
@@ -150,7 +258,9 @@ mod tests {
     /// Returns the request if it waits in the queue, and `None` if it is refused.
     fn submit(queue: &Queue, bytes: usize) -> Option<BoxFuture<'_, Outcome>> {
         let work = Work::Cleaning(CleaningStep::Begin(Revision::FIRST));
-        let mut request = queue.submit(work, None, bytes).boxed();
+        let client = Client::new(ClientId(1));
+        let mut request =
+            async move { queue.submit(work, Some(&client), None, bytes, None).await }.boxed();
         let Some(outcome) = (&mut request).now_or_never() else {
             return Some(request);
         };
@@ -165,7 +275,7 @@ mod tests {
             let mut waiting = Vec::from_iter((0..count).map(|_| submit(&queue, bytes).unwrap()));
             assert!(submit(&queue, 1).is_none());
             waiting.pop();
-            queue.purge();
+            queue.purge(false);
             assert!(submit(&queue, bytes).is_some());
         }
     }

@@ -7,18 +7,21 @@ use super::shared::{Node, member_id};
 use super::{follower, leader};
 use crate::config::Config;
 use crate::error::Fatal;
-use crate::log::{Log, Secret};
+use crate::log::{Log, LogError, Secret};
 use crate::tasks::{race, until};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::Client;
 use yadkv_client::runtime::Runtime;
+use yadkv_fair::Unsent;
 
 /// The time between checks for a leader.
 const TICK: Duration = Duration::from_millis(250);
 /// The time between a front's messages that keep it in the list of members.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
+/// After this long without a batch, a front looks for a newer snapshot with the same head.
+const STANDSTILL: Duration = Duration::from_secs(1);
 
 /// Creates the log if the keyspace is empty, and loads it.
 pub(crate) async fn open(
@@ -35,7 +38,13 @@ pub(crate) async fn open(
 /// Runs until the front must stop.
 pub(crate) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Fatal {
     let barriers = node.barriers.serve(&*node.runtime, &node.log, &node.state);
-    let chores = async { match race(tick(node), stay_listed(node)).await {} };
+    let chores = async {
+        match race(
+            race(tick(node), stay_listed(node)),
+            race(sweep(node), stay_readable(node)),
+        )
+        .await {}
+    };
     race(alternate(node, peers), race(barriers, chores)).await
 }
 
@@ -72,16 +81,54 @@ async fn tick(node: &Node) -> Infallible {
     let mut was_full = false;
     loop {
         node.runtime.sleep(TICK).await;
-        let is_full = node.state.read().is_full();
+        let is_full = {
+            let state = node.state.read();
+            state.index.exceeds(state.head.capacity)
+        };
         if is_full && !was_full {
             tracing::warn!(
                 "the leader's etcd.memory or etcd.storage is used up: delete keys and compact, or raise it"
             );
         }
         was_full = is_full;
-        node.queue.purge();
+        let applied_at = node.state.read().applied_at;
+        node.queue
+            .purge(node.runtime.now().since(applied_at) < STANDSTILL);
         let has_leader = node.has_leader();
         node.change_flags(|flags| flags.has_lost_leader = !has_leader);
+    }
+}
+
+async fn sweep(node: &Node) -> Infallible {
+    loop {
+        node.runtime.sleep(Unsent::SWEEP_INTERVAL).await;
+        node.unsent.sweep();
+    }
+}
+
+/// Keeps the values readable while nobody can write the log.
+async fn stay_readable(node: &Node) -> Infallible {
+    loop {
+        node.runtime.sleep(STANDSTILL).await;
+        let applied_at = node.state.read().applied_at;
+        if node.runtime.now().since(applied_at) < STANDSTILL {
+            continue;
+        }
+        let read = async {
+            let now = node.log.now().await?;
+            Ok::<_, LogError>((now, node.log.head_key_at(now).await?))
+        };
+        match read.await {
+            Ok((now, head)) => {
+                let mut state = node.state.write();
+                // The cleaner deletes only what the head of its time allows, so this snapshot has all values too.
+                if state.head.key == head {
+                    state.snapshot = state.snapshot.max(now);
+                }
+            }
+            // The barriers and the takeovers meet the same error, and report it.
+            Err(error) => tracing::debug!(%error, "cannot renew the snapshot of the values"),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use super::barrier::Barriers;
 use super::queue::Queue;
 use super::recent::Recent;
+use super::requester::{Requester, Turns};
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision};
@@ -20,6 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::Timestamp;
 use yadkv_client::runtime::Runtime;
+use yadkv_fair::Unsent;
+use yadkv_proto::time::Moment;
 
 /// A front that has applied nothing for this long reports that there is no leader.
 const NO_LEADER_AFTER: Duration = Duration::from_secs(5);
@@ -33,15 +36,21 @@ pub(crate) struct Node {
     pub(crate) applied: Event,
     pub(crate) values: Values,
     pub(crate) hub: Hub,
+    pub(crate) unsent: Unsent,
     pub(crate) flags: Mutex<Flags>,
     /// Is notified after a change of the flags.
     pub(crate) flags_changed: Event,
     /// The last known reason why writes get nowhere. A successful announcement clears it.
     pub(crate) obstacle: Mutex<Option<Obstacle>>,
     pub(super) log: Log,
+    /// The front itself, on behalf of its tasks and its followers.
+    pub(super) own: Requester,
     pub(super) queue: Queue,
+    pub(crate) turns: Turns,
     pub(super) barriers: Barriers,
     pub(super) recent: Mutex<Recent>,
+    /// The last time at which the stores had no room for a batch that used their reserve.
+    pub(super) reserve_refused_at: Mutex<Option<Moment>>,
 }
 
 #[derive(Clone)]
@@ -73,14 +82,18 @@ impl Node {
             member_id: member_id(&config.url),
             values: Values::new(config.cache_bytes),
             hub: Hub::new(state.head.revision),
+            unsent: Unsent::patient(config.unsent_bytes),
+            turns: Turns::new(config.read_threads),
             state: RwLock::new(state),
             applied: Event::new(),
             flags: Mutex::default(),
             flags_changed: Event::new(),
             obstacle: Mutex::default(),
+            own: Requester::default(),
             queue: Queue::default(),
             barriers: Barriers::default(),
             recent: Mutex::default(),
+            reserve_refused_at: Mutex::default(),
             config,
             runtime,
             log,
@@ -208,7 +221,7 @@ impl Node {
         *self.obstacle.lock() = Some(Obstacle { reason, is_lasting });
     }
 
-    /// Returns the entries' values in their order. `timestamp` is the state's from when the entries were taken.
+    /// Returns the entries' values in their order. `timestamp` is the state's snapshot from when the entries were taken.
     pub(crate) async fn read_values(
         &self,
         timestamp: Timestamp,

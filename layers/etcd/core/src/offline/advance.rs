@@ -9,6 +9,7 @@ use crate::error::Fatal;
 use crate::ids::{Revision, Term};
 use crate::log::{Batch, Head, Log, Secret};
 use yadkv_client::Client;
+use yadkv_client::WhenFull;
 use yadkv_client::runtime::Runtime;
 use yadkv_proto::ts::Ts;
 
@@ -42,7 +43,7 @@ pub async fn advance(
     if last.import.is_some_and(|import| !import.is_complete) {
         return Err(Fatal::Importing.into());
     }
-    let append = log.begin().await?;
+    let append = log.begin(WhenFull::Wait).await?;
     let now = append.start.version();
     let revision = advanced(&last, Ts(now).physical_ms());
     // The restored head may name the leader of the original log, to which this log's fronts would forward their writes.

@@ -1,6 +1,5 @@
 //! What a front knows of the log: the index at the last applied batch, and some values.
 
-mod loads;
 mod values;
 
 pub(crate) use values::Values;
@@ -9,7 +8,7 @@ use crate::auth::Policy;
 use crate::error::{Error, Result};
 use crate::ids::Revision;
 use crate::index::Index;
-use crate::log::Head;
+use crate::log::{Capacity, Head};
 use crate::proto::etcdserverpb::ResponseHeader;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,9 +27,11 @@ pub(crate) struct State {
     pub(crate) policy: Arc<Policy>,
     /// The number of terms that have begun since the log was loaded.
     pub(crate) leader_changes: u64,
-    /// A snapshot in which `head` is the last row. It has the value of every version that `head` lets a client read or
-    /// watch.
+    /// The timestamp at which `head` was committed or loaded.
     pub(crate) timestamp: Timestamp,
+    /// A snapshot in which `head` is the last row. It has the value of every version that `head` lets a client read or
+    /// watch. It moves on while the log stands still, so that GC does not pass it.
+    pub(crate) snapshot: Timestamp,
     /// The time at which the head was applied.
     pub(crate) applied_at: Moment,
     /// Whether a batch has followed the loaded head. Until then, that head may be one that a restore has put back.
@@ -54,6 +55,7 @@ impl State {
             batch_ends: VecDeque::from([head.revision]),
             head,
             timestamp,
+            snapshot: timestamp,
             applied_at: now,
             has_advanced: false,
         }
@@ -70,6 +72,7 @@ impl State {
         self.leader_changes += u64::from(head.key.term != self.head.key.term);
         self.head = head;
         self.timestamp = committed;
+        self.snapshot = committed;
         self.applied_at = now;
         self.has_advanced = true;
     }
@@ -81,7 +84,18 @@ impl State {
 
     /// Returns whether the leader refuses puts and grants.
     pub(crate) fn is_full(&self) -> bool {
-        self.index.exceeds(self.head.capacity)
+        self.index.is_full(&self.head)
+    }
+
+    /// Returns whether compacted history that is not cleaned yet takes much of the room.
+    pub(crate) fn is_cleaner_behind(&self) -> bool {
+        let capacity = self.head.capacity;
+        let half = Capacity {
+            index_bytes: capacity.index_bytes / 2,
+            value_bytes: capacity.value_bytes / 2,
+        };
+        let garbage = self.index.history_bytes_before(self.head.compacted) as u64;
+        garbage > capacity.index_bytes / 16 || (garbage > 0 && self.index.exceeds(half))
     }
 
     /// Returns the last revision of the batch that has a revision, if that batch is a recent one.

@@ -2,10 +2,10 @@
 //!
 //! The cache is keyed by position, and has only committed rows. Those never change, so nothing is ever invalidated.
 
-use super::loads::Loads;
 use crate::error::{Error, Result};
 use crate::ids::Position;
 use crate::index::Entry;
+use crate::limits::LOADING_BYTES_MAX;
 use crate::log::Log;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -14,6 +14,7 @@ use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxBuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering};
 use yadkv_client::Timestamp;
+use yadkv_fair::{Budget, Client, Share};
 use yadkv_planted::{self as planted, Planted};
 
 /// The memory of a cached value apart from its bytes.
@@ -27,6 +28,8 @@ const READ_ROWS: usize = 256;
 const READ_BYTES: usize = 1 << 20;
 /// The requests that one call has in flight.
 const READS_MAX: usize = 4;
+/// Smaller loads never wait, so that large lists do not delay gets and watchers.
+const COUNTED_BYTES_MIN: usize = 4 << 20;
 
 #[derive(Clone)]
 struct BySize;
@@ -39,7 +42,8 @@ impl Weighter<Position, Bytes> for BySize {
 
 pub(crate) struct Values {
     cache: Cache<Position, Bytes, BySize, FxBuildHasher>,
-    loads: Loads,
+    /// The values that are being read from the stores.
+    loads: Share,
     misses: AtomicU64,
 }
 
@@ -55,7 +59,7 @@ impl Values {
         let lifecycle = DefaultLifecycle::default();
         Self {
             cache: Cache::with_options(options, BySize, FxBuildHasher, lifecycle),
-            loads: Loads::default(),
+            loads: Budget::new(LOADING_BYTES_MAX).share(&Client::default()),
             misses: AtomicU64::new(0),
         }
     }
@@ -121,7 +125,11 @@ impl Values {
         self.misses
             .fetch_add(missing.clone().count() as u64, Ordering::Relaxed);
         let missing_bytes = missing.map(|place| entries[*place].value_bytes()).sum();
-        let _load = self.loads.begin(missing_bytes).await;
+        let _load = if missing_bytes >= COUNTED_BYTES_MIN {
+            Some(self.loads.take(missing_bytes).await)
+        } else {
+            None
+        };
         let reads = stream::iter(requests).map(|places| async move {
             let keys = places.iter().map(|place| entries[*place].row_key());
             let found = log.values(timestamp, keys.collect()).await;

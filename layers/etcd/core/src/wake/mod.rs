@@ -12,9 +12,10 @@ use parking_lot::Mutex;
 use spans::Spans;
 use std::collections::BTreeMap;
 use std::task::Waker;
+use yadkv_fair::{Budget, Client, Share};
 
 /// Returns the memory of a watcher in the hub and in its stream. The hub has a copy of the span's prefix.
-fn watcher_bytes(span: &Span) -> usize {
+pub(crate) fn watcher_bytes(span: &Span) -> usize {
     500 + span.bytes() + span.common_prefix().len()
 }
 
@@ -53,7 +54,7 @@ struct Inner {
     streams: BTreeMap<StreamId, Slot>,
     next_stream: u64,
     watchers: usize,
-    bytes: usize,
+    memory: Budget,
 }
 
 fn wake(streams: &mut BTreeMap<StreamId, Slot>, watcher: WatcherKey, revision: Revision) {
@@ -74,7 +75,7 @@ impl Hub {
             streams: BTreeMap::new(),
             next_stream: 0,
             watchers: 0,
-            bytes: 0,
+            memory: Budget::new(WATCHERS_BYTES_MAX),
         }))
     }
 
@@ -91,22 +92,21 @@ impl Hub {
         self.0.lock().streams.remove(&stream);
     }
 
-    /// Wakes a watcher for the events after the returned revision. Returns `None` if there are too many watchers.
-    pub(crate) fn add(&self, watcher: WatcherKey, span: &Span) -> Option<Revision> {
+    /// Returns a connection's share of the memory for watchers.
+    pub(crate) fn share(&self, client: &Client) -> Share {
+        self.0.lock().memory.share(client)
+    }
+
+    /// Wakes a watcher for the events after the returned revision.
+    pub(crate) fn add(&self, watcher: WatcherKey, span: &Span) -> Revision {
         let mut inner = self.0.lock();
-        let bytes = inner.bytes + watcher_bytes(span);
-        if bytes > WATCHERS_BYTES_MAX {
-            return None;
-        }
-        inner.bytes = bytes;
         inner.watchers += 1;
         inner.spans.insert(span, watcher);
-        Some(inner.revision)
+        inner.revision
     }
 
     pub(crate) fn remove(&self, watcher: WatcherKey, span: &Span) {
         let mut inner = self.0.lock();
-        inner.bytes -= watcher_bytes(span);
         inner.watchers -= 1;
         inner.spans.remove(span, watcher);
         // The client may reuse the id, and the new watcher must not start at the old one's revision.

@@ -8,6 +8,7 @@ mod objects;
 
 use crate::call::Call;
 use crate::method::{Method, Requests, Response};
+use crate::unsent::counted;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
@@ -56,20 +57,25 @@ pub(crate) async fn serve(
     let kind = descriptor(&method.response_name);
     let responses = call.run(method, requests).await;
     let responses = stream::iter([responses]).try_flatten();
-    let mut objects = responses.map(move |response| to_json(&kind, &*response?));
+    let mut objects = responses.map(move |response| to_json(&kind, &response?));
     // The status is that of the first response.
     let first = objects.next().await;
     let status = match &first {
         Some(Err(error)) => http_status(error.code()),
         _ => StatusCode::OK,
     };
+    let reservation = call.reservation.clone();
+    let count = move |text: Vec<u8>| {
+        let held = reservation.settle(text.len());
+        counted(text, held)
+    };
     if method.streams_responses {
-        let lines = stream::iter(first).chain(objects).map(line);
+        let lines = stream::iter(first).chain(objects).map(line).map(count);
         let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(line)));
         return json_response(status, Body::new(StreamBody::new(frames)));
     }
     match first.transpose() {
-        Ok(object) => json_response(status, whole(object.unwrap_or_default())),
+        Ok(object) => json_response(status, whole(count(object.unwrap_or_default()))),
         Err(error) => refusal(&error),
     }
 }
@@ -95,12 +101,11 @@ fn error_json(error: &Error) -> Vec<u8> {
     status.to_string().into_bytes()
 }
 
-fn line(object: Result<Vec<u8>>) -> Bytes {
-    let line = match object {
+fn line(object: Result<Vec<u8>>) -> Vec<u8> {
+    match object {
         Ok(object) => [br#"{"result":"#, &object[..], b"}\n"].concat(),
         Err(error) => [br#"{"error":"#, &error_json(&error)[..], b"}\n"].concat(),
-    };
-    line.into()
+    }
 }
 
 fn http_status(code: Code) -> StatusCode {
@@ -180,7 +185,7 @@ fn from_json(kind: &MessageDescriptor, object: &[u8]) -> Result<Bytes> {
     }
 }
 
-fn to_json(kind: &MessageDescriptor, response: &dyn Response) -> Result<Vec<u8>> {
+fn to_json(kind: &MessageDescriptor, response: &Response) -> Result<Vec<u8>> {
     let failed = |reason: String| Error::relayed(Code::INTERNAL, reason);
     let message = DynamicMessage::decode(kind.clone(), Bytes::from(response.to_vec()));
     let message = message.map_err(|error| failed(error.to_string()))?;

@@ -1,7 +1,8 @@
 //! Sends and receives the heartbeats of [store liveness](crate::region::store_liveness). They also carry each
-//! store's [log sequence](crate::region::log_sequence), its contact with PD and its [wall clock](crate::region::wall_clock).
+//! store's [log sequence](crate::region::log_sequence), its contact with PD, its disk space and its [wall clock](crate::region::wall_clock).
 
 use super::worker_core::WorkerCore;
+use crate::health::disk_space::DiskSpace;
 use crate::region::store_liveness::{HEARTBEAT_TICKS, PdContact};
 use crate::region::wall_clock::Source;
 use std::collections::BTreeSet;
@@ -51,6 +52,7 @@ impl Beats {
                 yours: store_state.sequences.of(*store),
                 reaches_pd: store_state.liveness.pd_contact() == PdContact::Steady,
                 wall_ms: now.wall_ms,
+                is_disk_full: worker.disk_space == DiskSpace::Full,
             };
             worker.effects.send.push(Envelope {
                 from: Some(at(own)),
@@ -72,6 +74,7 @@ pub(super) fn on_beat(worker: &WorkerCore, from: StoreId, beat: &Beat, now: Mome
         .liveness
         .record_heartbeat(from, beat.boot_id, now);
     store_state.liveness.set_reaches_pd(from, beat.reaches_pd);
+    store_state.liveness.set_disk_full(from, beat.is_disk_full);
     if beat.wall_ms != 0 {
         store_state
             .wall_clock

@@ -200,6 +200,27 @@ fn deliver(worker: &mut WorkerCore, envelope: Envelope, now: Now) -> Result<(), 
     step(worker, region, message, Ts(envelope.reads_at), now)
 }
 
+/// Returns whether a message has no entries, or only the last few of a leader whose own disk is full.
+///
+/// Such a leader takes no more writes. But it serves no read until it has committed an entry in its term, and none of a
+/// key whose write is in flight.
+fn fits_full_disk(worker: &WorkerCore, region: RegionId, message: &RaftMessage) -> bool {
+    const BYTES_MAX: usize = 64 << 10;
+    let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
+    let is_from_full_store = || {
+        let peers = &worker.peers.get(&region)?.view().region().peers;
+        let sender = peers.iter().find(|peer| peer.id == message.from)?;
+        Some(
+            worker
+                .shared
+                .store_state
+                .liveness
+                .is_disk_full(StoreId(sender.store_id)),
+        )
+    };
+    message.entries.is_empty() || (bytes <= BYTES_MAX && is_from_full_store() == Some(true))
+}
+
 /// Steps a validated Raft message, with the sender's replica read timestamp.
 fn step(
     worker: &mut WorkerCore,
@@ -208,7 +229,7 @@ fn step(
     reads_at: Ts,
     now: Now,
 ) -> Result<(), DropReason> {
-    if worker.disk_space == DiskSpace::Full && !message.entries.is_empty() {
+    if worker.disk_space == DiskSpace::Full && !fits_full_disk(worker, region, &message) {
         return Err("there is no room on the disk");
     }
     let peer = worker.peers.get_mut(&region).ok_or("unknown region")?;

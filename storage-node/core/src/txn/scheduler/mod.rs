@@ -42,6 +42,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use yadkv_engine::Engine;
+use yadkv_fair::Client;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::kvrpcpb::KeyError;
@@ -80,6 +81,15 @@ pub enum Work {
 }
 
 impl Work {
+    /// Returns the connection of a single command.
+    pub fn client(&self) -> Option<&Client> {
+        match self {
+            Self::Command(command) => command.responder.client(),
+            Self::Read(task) => task.responder.client(),
+            Self::Group(_) | Self::Timestamps(_) => None,
+        }
+    }
+
     /// Ends work for which its queue has no room.
     pub fn reject_busy(self) {
         let busy = region_error::busy("the transaction scheduler is full");

@@ -9,7 +9,7 @@
 
 use super::compactions::COMPACTED;
 use super::model::{Step, Timeline};
-use crate::etcd::history::{Answer, Call, History, ServerId, Tick};
+use crate::etcd::history::{Answer, Call, History, Request, ServerId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The place of the calls in the timeline.
@@ -29,7 +29,8 @@ pub(super) struct Placed<'a> {
 
 /// A front has shown a point to a client.
 struct Sighting {
-    server: ServerId,
+    /// A renewal has the leader's point, but shows only the revision that its own front has.
+    server: Option<ServerId>,
     point: usize,
 }
 
@@ -49,8 +50,10 @@ impl Seen {
         {
             let Sighting { server, point } = first.remove();
             self.anywhere = self.anywhere.max(point);
-            let on_server = self.by_server.entry(server).or_default();
-            *on_server = point.max(*on_server);
+            if let Some(server) = server {
+                let on_server = self.by_server.entry(server).or_default();
+                *on_server = point.max(*on_server);
+            }
         }
         if call.request.is_serializable() {
             self.by_server.get(&call.server).copied().unwrap_or(0)
@@ -66,7 +69,7 @@ pub(super) fn check<'a>(timeline: &Timeline, history: &'a History) -> Result<Ord
         for received in &stream.received {
             let revision = received.response.header.unwrap_or_default().revision;
             let sighting = Sighting {
-                server: stream.server,
+                server: Some(stream.server),
                 point: timeline.first_point(revision),
             };
             seen.later.insert(received.tick, sighting);
@@ -91,7 +94,7 @@ pub(super) fn check<'a>(timeline: &Timeline, history: &'a History) -> Result<Ord
         let Some(point) = checker.place(call, &end.answer, floor) else {
             return Err(checker.describe_failure(call, &end.answer, floor));
         };
-        let server = call.server;
+        let server = (!matches!(call.request, Request::KeepAlive { .. })).then_some(call.server);
         seen.later.insert(end.tick, Sighting { server, point });
         answered.push(Placed { call, point });
     }

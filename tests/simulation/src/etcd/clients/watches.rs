@@ -45,7 +45,11 @@ impl Connection {
         let front = server.front.clone();
         server.process.spawn(Box::pin(async move {
             // It fails when the client has gone.
-            let _ = front.watch(arriving.boxed()).map(Ok).forward(leaving).await;
+            let messages = front.watch(arriving.boxed());
+            let _ = messages
+                .map(|message| Ok(message.map(WatchResponse::from)))
+                .forward(leaving)
+                .await;
         }));
         let mut history = app.history.lock();
         history.streams.push(Stream {

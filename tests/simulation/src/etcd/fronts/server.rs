@@ -5,6 +5,7 @@ use crate::etcd::history::{Body, Request, Response, ServerId, inner_header};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use yadkv_etcd_core::Renewal;
 use yadkv_etcd_core::proto::etcdserverpb::{
     CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest, ResponseHeader, request_op, response_op,
@@ -61,12 +62,18 @@ impl Server {
             }
             Request::KeepAlive { lease } => {
                 let request = LeaseKeepAliveRequest { id: lease };
-                let renewed = front.lease_keep_alive(request).await?;
+                let Renewal {
+                    response: renewed,
+                    revision,
+                } = front.lease_keep_alive(request).await?;
                 let promise = Body::Promise {
                     lease: renewed.id,
                     ttl: renewed.ttl,
                 };
-                response(renewed.header, promise)
+                Response {
+                    revision,
+                    body: promise,
+                }
             }
             Request::TimeToLive { lease } => {
                 let request = LeaseTimeToLiveRequest {

@@ -15,11 +15,12 @@ mod delivery;
 mod stream;
 mod watchers;
 
+pub use delivery::WatchMessage;
 pub(super) use watchers::TOO_MANY_WATCHERS;
 
 use super::front::Front;
 use crate::error::Result;
-use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
+use crate::proto::etcdserverpb::WatchRequest;
 use futures::stream::{BoxStream, StreamExt, try_unfold};
 use stream::WatchStream;
 
@@ -28,8 +29,14 @@ impl Front {
     pub fn watch(
         &self,
         requests: BoxStream<'static, Result<WatchRequest>>,
-    ) -> BoxStream<'static, Result<WatchResponse>> {
-        let stream = WatchStream::new(self.node.clone(), self.identity.clone(), requests);
+    ) -> BoxStream<'static, Result<WatchMessage>> {
+        let stream = WatchStream::new(
+            self.node.clone(),
+            self.large_revisions.clone(),
+            self.identity.clone(),
+            self.requester.clone(),
+            requests,
+        );
         let responses = try_unfold(stream, |mut stream| async move {
             Ok(Some((stream.next().await?, stream)))
         });

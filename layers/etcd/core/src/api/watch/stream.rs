@@ -1,13 +1,13 @@
 //! The requests and passes of one stream.
 
-use super::delivery::Delivery;
+use super::delivery::{Delivery, Source, WatchMessage};
 use super::watchers::{Watchers, span_of};
+use crate::api::large_revisions::LargeRevisions;
 use crate::auth::Access;
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
 use crate::ids::Revision;
 use crate::index::{Change, Span};
-use crate::limits::RESPONSE_BYTES_MAX;
-use crate::node::Node;
+use crate::node::{Node, Requester};
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::proto::frontpb::Identity;
@@ -37,7 +37,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(25);
 
 pub(super) struct WatchStream {
     node: Arc<Node>,
+    large_revisions: Arc<LargeRevisions>,
     identity: Arc<Identity>,
+    requester: Requester,
     /// A request for a watcher that the applied policy does not permit. This front may lack a recent grant, so the
     /// request is checked again after a barrier, before the next one is read.
     doubtful: Option<WatchCreateRequest>,
@@ -55,6 +57,11 @@ pub(super) struct WatchStream {
     ready: VecDeque<WatchResponse>,
     delivery: Option<Delivery>,
     progress: Progress,
+}
+
+/// The connection has no room for a response.
+struct NoRoom {
+    bytes: usize,
 }
 
 /// The progress notifications that the stream owes.
@@ -91,14 +98,17 @@ fn denial(state: &State, identity: &Identity, span: &Span) -> Option<String> {
 impl WatchStream {
     pub(super) fn new(
         node: Arc<Node>,
+        large_revisions: Arc<LargeRevisions>,
         identity: Arc<Identity>,
+        requester: Requester,
         requests: BoxStream<'static, Result<WatchRequest>>,
     ) -> Self {
         Self {
+            large_revisions,
             identity,
             doubtful: None,
             requests: requests.fuse(),
-            watchers: Watchers::new(node.clone()),
+            watchers: Watchers::new(node.clone(), &requester.client),
             behind: BTreeMap::new(),
             horizon: Revision::NEVER,
             pass: VecDeque::new(),
@@ -107,24 +117,23 @@ impl WatchStream {
             ready: VecDeque::new(),
             delivery: None,
             progress: Progress::default(),
+            requester,
             node,
         }
     }
 
     /// Returns the next response. After an error the stream must end, because it may have dropped events.
-    pub(super) async fn next(&mut self) -> Result<WatchResponse> {
+    pub(super) async fn next(&mut self) -> Result<WatchMessage> {
         loop {
             if let Some(response) = self.ready.pop_front() {
-                return Ok(response);
+                return Ok(response.into());
             }
             // Nothing else is sent between the fragments of a response, and no progress notification before its events.
-            if let Some(delivery) = &mut self.delivery {
-                let response = delivery.next(&self.node).await?;
-                if !response.fragment {
-                    self.delivery = None;
-                    self.notify_progress();
+            if let Some(delivery) = self.delivery.take() {
+                match self.deliver(delivery).await? {
+                    Some(message) => return Ok(message),
+                    None => continue,
                 }
-                return Ok(response);
             }
             // Each turn takes one request and one step of the pass, so neither can starve the other.
             poll_fn(|context| self.poll_work(context)).await?;
@@ -139,9 +148,14 @@ impl WatchStream {
                 self.begin_pass();
             }
             if let Some(id) = self.pass.pop_front() {
-                self.serve(id);
+                // The page is read again afterwards, because the wait may be long.
+                while let Err(NoRoom { bytes }) = self.serve(id) {
+                    self.requester.pause_stream().await;
+                    self.requester.reservation.reserve(bytes).await;
+                }
             }
             if self.delivery.is_none() {
+                self.requester.reservation.release();
                 self.notify_progress();
                 if self.ready.is_empty() && !self.behind.is_empty() {
                     // The watcher has scanned history without a match, which may go on for long.
@@ -149,6 +163,27 @@ impl WatchStream {
                 }
             }
         }
+    }
+
+    /// Returns the next response of a delivery, and keeps that if it has more.
+    async fn deliver(&mut self, mut delivery: Delivery) -> Result<Option<WatchMessage>> {
+        let next = delivery.next(&self.node, &self.requester).await;
+        match next {
+            Ok(Some(ref message)) if message.response.fragment => self.delivery = Some(delivery),
+            Ok(Some(_)) => self.notify_progress(),
+            Ok(None) => self.requester.reservation.release(),
+            Err(Error::Compacted) => {
+                let compacted = self.node.state.read().head.first_watchable();
+                self.cancel_as_compacted(delivery.id, compacted);
+                return Ok(None);
+            }
+            Err(Error::ResponseTooLarge) => {
+                self.cancel(delivery.id, REVISION_TOO_LARGE.into());
+                return Ok(None);
+            }
+            Err(_) => {}
+        }
+        next
     }
 
     /// Takes a request if one has arrived, and waits if there is nothing else to do either.
@@ -292,60 +327,84 @@ impl WatchStream {
     }
 
     /// Prepares a watcher's next response, if it has events before the horizon.
-    fn serve(&mut self, id: WatchId) {
+    fn serve(&mut self, id: WatchId) -> Result<(), NoRoom> {
         let (Some(watcher), Some(&from)) = (self.watchers.by_id.get_mut(&id), self.behind.get(&id))
         else {
-            return;
+            return Ok(());
         };
         // The client has reused the id during this pass, and the hub's events for the new watcher follow its creation.
         if watcher.created_at > self.horizon {
-            return;
+            return Ok(());
         }
         let state = self.node.state.read();
         // The policy is at least as new as the events, so none that follows a revocation is sent.
         if let Some(reason) = denial(&state, &self.identity, &watcher.interest.span) {
             drop(state);
-            return self.cancel(id, reason);
+            self.cancel(id, reason);
+            return Ok(());
         }
         // The cleaner may have deleted rows of these events. Skipping them would leave the client with a wrong cache,
         // whereas a cancellation makes it list again.
         if from < state.head.cleaning {
             let compacted = state.head.first_watchable();
             drop(state);
-            return self.cancel_as_compacted(id, compacted);
+            self.cancel_as_compacted(id, compacted);
+            return Ok(());
         }
         // A watcher that keeps up gets the writes of one client in separate responses, as from etcd.
         let keeps_up = from > watcher.created_at && !self.is_crowded;
         let batch_end = state.batch_end(from).filter(|_| keeps_up);
         let until = batch_end.map_or(self.horizon, |end| end.min(self.horizon));
-        let page = state.index.changes(&watcher.interest, from, until);
+        let (interest, allows_fragments) = (&watcher.interest, watcher.allows_fragments);
+        let large = &self.large_revisions;
+        let is_known_large = from <= until && large.contains(from, interest);
+        let page = if is_known_large {
+            None
+        } else {
+            state.index.changes(interest, from, until)
+        };
         let mut header = state.header(self.node.member_id);
-        header.revision = page.through.0;
-        let timestamp = state.timestamp;
+        let snapshot = state.snapshot;
         drop(state);
-        if page.through < self.horizon {
-            self.behind.insert(id, page.through.next());
+        let through = page.as_ref().map_or(from, |page| page.through);
+        header.revision = through.0;
+        let source = match page {
+            Some(page) if page.changes.is_empty() => None,
+            Some(page) => {
+                let bytes = page.changes.iter().map(Change::response_bytes).sum();
+                if !self.requester.reservation.try_reserve(bytes) {
+                    return Err(NoRoom { bytes });
+                }
+                let changes = page.changes.into();
+                Some(Source::Page {
+                    changes,
+                    allows_fragments,
+                    snapshot,
+                })
+            }
+            None if allows_fragments => Some(Source::Slices {
+                interest: interest.clone(),
+                skipped: 0,
+                has_begun: false,
+            }),
+            None => Some(Source::Shared(large.begin(
+                &self.node,
+                &self.requester.client,
+                from,
+                interest,
+            ))),
+        };
+        if through < self.horizon {
+            self.behind.insert(id, through.next());
         } else {
             self.behind.remove(&id);
         }
-        if page.changes.is_empty() {
-            return;
+        if let Some(source) = source {
+            watcher.has_had_events = true;
+            self.progress.due.remove(&id);
+            self.delivery = Some(Delivery { id, header, source });
         }
-        watcher.has_had_events = true;
-        let allows_fragments = watcher.allows_fragments;
-        let bytes: usize = page.changes.iter().map(Change::response_bytes).sum();
-        // Without fragments, a client takes each response for whole revisions, so the events cannot be divided.
-        if bytes > RESPONSE_BYTES_MAX && !allows_fragments {
-            return self.cancel(id, REVISION_TOO_LARGE.into());
-        }
-        self.progress.due.remove(&id);
-        self.delivery = Some(Delivery {
-            id,
-            changes: page.changes.into(),
-            allows_fragments,
-            header,
-            timestamp,
-        });
+        Ok(())
     }
 
     /// Sends the owed progress notifications, unless one would overtake an event or take its client back.

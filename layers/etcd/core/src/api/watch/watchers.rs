@@ -5,10 +5,11 @@ use crate::index::{Interest, Span};
 use crate::node::Node;
 use crate::proto::etcdserverpb::WatchCreateRequest;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
-use crate::wake::{StreamId, WatchId, WatcherKey};
+use crate::wake::{StreamId, WatchId, WatcherKey, watcher_bytes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use yadkv_fair::{Client, Held, Resource, Share};
 
 /// The reasons for refusing a watcher. All but the last are etcd's.
 const NEGATIVE_REVISION: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -34,6 +35,7 @@ pub(super) struct Watcher {
     pub(super) wants_progress: bool,
     /// Whether it has had events since the last periodic notification was due.
     pub(super) has_had_events: bool,
+    _memory: Held,
 }
 
 pub(super) struct Watchers {
@@ -41,14 +43,16 @@ pub(super) struct Watchers {
     pub(super) stream: StreamId,
     pub(super) by_id: BTreeMap<WatchId, Watcher>,
     next_id: WatchId,
+    memory: Share,
 }
 
 impl Watchers {
-    pub(super) fn new(node: Arc<Node>) -> Self {
+    pub(super) fn new(node: Arc<Node>, client: &Client) -> Self {
         Self {
             stream: node.hub.open(),
             by_id: BTreeMap::new(),
             next_id: WatchId(0),
+            memory: node.hub.share(client),
             node,
         }
     }
@@ -67,11 +71,11 @@ impl Watchers {
         }
         let span = span.detached();
         let id = self.choose_id(WatchId(request.watch_id))?;
-        let created_at = self
-            .node
-            .hub
-            .add(self.key(id), &span)
-            .ok_or(TOO_MANY_WATCHERS)?;
+        let Some(_memory) = self.memory.try_take(watcher_bytes(&span)) else {
+            self.memory.note_held_back(Resource::Requests);
+            return Err(TOO_MANY_WATCHERS);
+        };
+        let created_at = self.node.hub.add(self.key(id), &span);
         // As in etcd, the events at the compaction revision lack their previous values. Kubernetes then lists again.
         let compacted = self.node.state.read().head.compacted;
         let wants = |filter: FilterType| !request.filters.contains(&filter.into());
@@ -87,6 +91,7 @@ impl Watchers {
             allows_fragments: request.fragment,
             wants_progress: request.progress_notify,
             has_had_events: false,
+            _memory,
         };
         Ok((id, self.by_id.entry(id).or_insert(watcher)))
     }

@@ -138,7 +138,12 @@ impl Cleaner<'_> {
 
     async fn record(&self, step: CleaningStep) -> Result<(), Halt> {
         let work = Work::Cleaning(step);
-        match self.node.queue.submit(work, Some(self.term), 0).await {
+        match self
+            .node
+            .queue
+            .submit(work, None, Some(self.term), 0, None)
+            .await
+        {
             Outcome::Committed { .. } => Ok(()),
             _ => Err(Halt::Retry("its progress was not committed".into())),
         }

@@ -3,13 +3,13 @@
 use super::deadlines::Deadlines;
 use super::members::Members;
 use crate::auth::{self, Policy};
-use crate::error::{Error, Result};
+use crate::error::{Code, Error, Result};
 use crate::ids::{LeaseId, Position, Revision, Term};
 use crate::index::{Entry, Index};
 use crate::kv::{self, Blocked, Staged, View};
-use crate::limits::{LEASE_TTL_MIN, LEASES_MAX};
+use crate::limits::{LEASE_TTL_MIN, LEASES_MAX, QUEUED_REQUESTS_MAX};
 use crate::log::{Batch, Head, Record, RowKey};
-use crate::node::queue::{Answer, CleaningStep, Outcome, Queued, Responder, Work};
+use crate::node::queue::{Answer, CleaningStep, Lane, Outcome, Queued, Responder, Work};
 use crate::node::shared::Node;
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
@@ -29,6 +29,17 @@ use yadkv_proto::time::Moment;
 const BATCH_BYTES: usize = 5 << 19;
 const BATCH_ROWS: usize = 4096;
 const BATCH_COMMANDS: usize = 8192;
+/// The limit on rows while space is short. The cleaner then deletes rows faster than clients add them, and the stores'
+/// reserve lasts for the heartbeats. Light clients are first in the queue, so this slows only the others.
+const SHORT_BATCH_ROWS: usize = 64;
+/// After the stores have refused even a batch that uses their reserve, batches are small for this long. They take those.
+const LOW_RESERVE_TIME: Duration = Duration::from_secs(60);
+const LOW_RESERVE_BATCH_BYTES: usize = 4 << 10;
+/// It fits the deletion of a range between the longest keys.
+const LOW_RESERVE_COMMAND_BYTES: usize = 17 << 10;
+const RESERVE_LOW: &str = "yadkv: the stores have little room left even for deletions: delete ranges or fewer keys at once, or raise the storage quota";
+/// If only one store is full, PD moves the log's leader away within this time. Puts wait that long before they fail.
+const SPACE_PATIENCE: Duration = Duration::from_secs(4);
 /// A batch also ends once its evaluation has taken this long. Expensive commands could otherwise delay the heartbeat
 /// until a follower takes over.
 const BATCH_TIME: Duration = Duration::from_millis(100);
@@ -38,6 +49,7 @@ const EXPIRIES_MAX: usize = 1000;
 /// What a leader keeps between batches. A later term starts afresh.
 pub(super) struct Leadership {
     term: Term,
+    began: Moment,
     pub(super) deadlines: Deadlines,
     members: Members,
     /// The last lease id that this leader has chosen. It counts up from the term, which is a timestamp, and so stays
@@ -57,6 +69,7 @@ impl Leadership {
         }
         Self {
             term,
+            began: now,
             deadlines,
             members: Members::inherit(&state.head.members, now),
             last_lease: (term.0 & i64::MAX as u64) as i64,
@@ -86,6 +99,7 @@ pub(super) struct Evaluation<'a> {
     staged: Staged,
     policy: Arc<Policy>,
     has_auth_rows: bool,
+    is_reserve_low: bool,
     replaced: Vec<Bytes>,
     evaluated: Vec<Evaluated>,
     now: Moment,
@@ -94,6 +108,9 @@ pub(super) struct Evaluation<'a> {
 impl<'a> Evaluation<'a> {
     /// Evaluates queued commands and expired leases, and leaves their rows in the index.
     pub(super) fn run(node: &'a Node, leadership: &'a mut Leadership, last: &Head) -> Prepared {
+        let now = node.runtime.now();
+        let refused_at = *node.reserve_refused_at.lock();
+        let is_recent = |refused_at| now.since(refused_at) < LOW_RESERVE_TIME;
         let mut this = Self {
             node,
             leadership,
@@ -101,27 +118,39 @@ impl<'a> Evaluation<'a> {
             staged: Staged::after(last),
             policy: node.state.read().policy.clone(),
             has_auth_rows: false,
+            is_reserve_low: last.is_out_of_space && refused_at.is_some_and(is_recent),
             replaced: Vec::new(),
             evaluated: Vec::new(),
-            now: node.runtime.now(),
+            now,
         };
         let began = this.now;
+        let rows_max = if last.is_out_of_space || node.state.read().is_cleaner_behind() {
+            SHORT_BATCH_ROWS
+        } else {
+            BATCH_ROWS
+        };
         // Commands that arrive meanwhile wait for the next batch, so that this one ends.
         for _ in 0..node.queue.len().min(BATCH_COMMANDS) {
             let is_full = this.staged.bytes() >= BATCH_BYTES
-                || this.staged.len() >= BATCH_ROWS
+                || (this.is_reserve_low && this.staged.bytes() >= LOW_RESERVE_BATCH_BYTES)
+                || this.staged.len() >= rows_max
                 || this.now.since(began) >= BATCH_TIME;
             // A second change could replace an auth row of the same batch, and followers would then wait for it for ever.
             if is_full || this.has_auth_rows {
                 break;
             }
-            let Some(queued) = node.queue.pop() else {
+            let Some(queued) = node.queue.pop_data() else {
                 break;
             };
             this.evaluate(queued);
             this.now = node.runtime.now();
         }
-        // Expiry comes last, so that a renewal that has waited in the queue still saves its lease.
+        // Every renewal that has arrived by `now` joins this batch, however full it is. Expiry comes last, so that such
+        // a renewal still saves its lease.
+        let urgent = std::iter::from_fn(|| node.queue.pop(Lane::Urgent));
+        for queued in Vec::from_iter(urgent.take(QUEUED_REQUESTS_MAX)) {
+            this.evaluate(queued);
+        }
         this.expire_leases();
         let mut head = this.head;
         head.key.position = this.staged.next_position();
@@ -158,11 +187,18 @@ impl<'a> Evaluation<'a> {
         };
         let answer = match result {
             Ok(answer) => Ok(answer),
+            // The command has staged nothing, and its caller queues it again.
+            Err(Blocked::Failed(Error::NoSpace))
+                if self.head.is_out_of_space
+                    && self.now.since(self.leadership.began) < SPACE_PATIENCE =>
+            {
+                return responder.send(Outcome::NotExecuted);
+            }
             Err(Blocked::Failed(error)) => Err(error),
             // Reading the values here would hold up every other write. The command has staged nothing, so its caller
             // can read them and queue it again.
             Err(Blocked::Needs(entries)) => {
-                let timestamp = state.timestamp;
+                let timestamp = state.snapshot;
                 return responder.send(Outcome::Needs { entries, timestamp });
             }
         };
@@ -238,11 +274,21 @@ impl<'a> Evaluation<'a> {
             index,
             revision: self.staged.revision,
             compacted: self.head.compacted,
-            is_full: index.exceeds(self.head.capacity),
+            is_full: index.is_full(&self.head),
             value: &value,
         };
         let plan = kv::plan(&view, request)?;
-        let draft = kv::execute::write(index, &mut self.staged, &plan)?;
+        let written_max = if self.is_reserve_low {
+            LOW_RESERVE_COMMAND_BYTES
+        } else {
+            kv::execute::WRITTEN_BYTES_MAX
+        };
+        let draft = match kv::execute::write(index, &mut self.staged, &plan, written_max) {
+            Err(Error::RequestTooLarge) if self.is_reserve_low => {
+                Err(Error::relayed(Code::RESOURCE_EXHAUSTED, RESERVE_LOW))
+            }
+            written => written,
+        }?;
         Ok(Answer::Txn(draft))
     }
 
@@ -290,7 +336,7 @@ impl<'a> Evaluation<'a> {
         index: &mut Index,
         request: &LeaseGrantRequest,
     ) -> Result<LeaseGrantResponse> {
-        if index.exceeds(self.head.capacity) || index.grants().len() >= LEASES_MAX {
+        if index.is_full(&self.head) || index.grants().len() >= LEASES_MAX {
             return Err(Error::NoSpace);
         }
         let mut lease = LeaseId(request.id);

@@ -6,6 +6,9 @@
 //!
 //! Nothing is answered before step 2, because a failed comparison, an error or a renewed lease also depend on a state that
 //! another leader may have left behind. If step 2 fails, the front undoes the rows and becomes a follower.
+//!
+//! If the stores are out of space, the takeover that follows records that in its head. The batches of such a term have no
+//! puts or grants, and use the stores' reserve, until an empty batch commits without it.
 
 mod cleaner;
 mod deadlines;
@@ -22,7 +25,7 @@ use crate::tasks::{race, until, within};
 use bytes::Bytes;
 use evaluation::{Evaluated, Evaluation, Leadership, Prepared};
 use std::time::Duration;
-use yadkv_client::Timestamp;
+use yadkv_client::{Timestamp, WhenFull};
 use yadkv_planted::{self as planted, Planted};
 use yadkv_proto::ts::Ts;
 
@@ -30,6 +33,8 @@ use yadkv_proto::ts::Ts;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after the stores have refused a batch, because this front takes over from itself at once.
 const REFUSED_DELAY: Duration = Duration::from_millis(250);
+/// The time between the attempts to commit without the stores' reserve.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A takeover and a restore together take longer than this, so a leader that has committed within it need not check for
 /// a restore.
 const SHORT_GAP_MS: u64 = 1000;
@@ -46,11 +51,26 @@ pub(super) async fn lead(node: &Node, term: Term) -> Result<String, Fatal> {
 async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
     let mut leadership = Leadership::new(node, term);
     let mut unused = None;
+    let mut probed_at = node.runtime.now();
     loop {
+        let mut when_full = WhenFull::Fail;
+        if node.state.read().head.is_out_of_space {
+            when_full = WhenFull::UseReserve;
+            if node.runtime.now().since(probed_at) >= PROBE_INTERVAL {
+                match probe_for_space(node).await? {
+                    Ok(()) => tracing::info!("the stores have space again"),
+                    Err(AppendError::NoSpace(_)) => {}
+                    Err(error) => return Ok(error.to_string()),
+                }
+                probed_at = node.runtime.now();
+                unused = None;
+                continue;
+            }
+        }
         // The transaction begins before there is work, so that a request does not wait for its start timestamp.
         let append = match unused.take() {
             Some(append) => append,
-            None => match begin(node).await? {
+            None => match begin(node, when_full).await? {
                 Ok(append) => append,
                 Err(error) => return Ok(error.to_string()),
             },
@@ -89,6 +109,9 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
         // Any failure ends the term, because the deadlines still reflect the undone commands, and an undetermined batch
         // may yet commit. The next takeover rebuilds the deadlines, and its fence decides that batch.
         if let Err(error) = settled {
+            if matches!(error, AppendError::NoSpace(_)) && last.is_out_of_space {
+                *node.reserve_refused_at.lock() = Some(node.runtime.now());
+            }
             for one in evaluated {
                 fail(one.responder, &error);
             }
@@ -100,7 +123,7 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
         }
         let (head, timestamp) = {
             let state = node.state.read();
-            (state.head.key, state.timestamp)
+            (state.head.key, state.snapshot)
         };
         node.barriers.end(ticket, head.position);
         // A client counts its TTL from the response, so a slow commit must not shorten it.
@@ -112,8 +135,22 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
     }
 }
 
-async fn begin(node: &Node) -> Result<Result<Append, AppendError>, Fatal> {
-    let append = match node.log.begin().await {
+/// Commits a batch without the reserve. It has no commands, so its refusal need not end the term.
+async fn probe_for_space(node: &Node) -> Result<Result<(), AppendError>, Fatal> {
+    let append = match begin(node, WhenFull::Fail).await? {
+        Ok(append) => append,
+        Err(error) => return Ok(Err(error)),
+    };
+    let mut head = node.state.read().head.clone();
+    let last = head.key;
+    head.key.position = last.position.next();
+    head.is_out_of_space = false;
+    let rows = Vec::new();
+    Ok(commit(node, append, last, Batch { rows, head }, &[]).await)
+}
+
+async fn begin(node: &Node, when_full: WhenFull) -> Result<Result<Append, AppendError>, Fatal> {
+    let append = match node.log.begin(when_full).await {
         Ok(append) => append,
         Err(error) => return Ok(Err(error)),
     };
@@ -201,7 +238,9 @@ fn respond(evaluated: Vec<Evaluated>, head: HeadKey, timestamp: Timestamp) {
 
 fn fail(responder: Responder, error: &AppendError) {
     responder.send(match error {
-        AppendError::Outrun | AppendError::Unavailable(_) => Outcome::NotExecuted,
+        AppendError::Outrun | AppendError::Unavailable(_) | AppendError::NoSpace(_) => {
+            Outcome::NotExecuted
+        }
         AppendError::Refused(reason) => Outcome::Refused(Error::Stores(reason.clone())),
         // Evaluating such a command again could apply it twice.
         AppendError::Undetermined(_) => Outcome::Undetermined,

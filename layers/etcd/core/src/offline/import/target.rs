@@ -19,6 +19,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use yadkv_client::Client;
+use yadkv_client::WhenFull;
 use yadkv_client::runtime::Runtime;
 use yadkv_proto::ts::Ts;
 
@@ -384,7 +385,7 @@ impl Target {
         };
         let replaced = std::mem::take(&mut self.replaced);
         self.bytes = 0;
-        let append = self.log.begin().await?;
+        let append = self.log.begin(WhenFull::Wait).await?;
         // The keys in memory are already ahead of the log, so any failure ends the import. The next one loads what was
         // committed.
         append.commit(self.last.key, &batch, &replaced).await?;
