@@ -94,6 +94,10 @@ impl Pool {
         // Few waiters ask for a tiny amount, so a full budget is not searched for them.
         while self.held.load(SeqCst) < self.bytes_max
             && let Some(waiter) = waiters.pop_where(|_, waiter| {
+                // Giving each of many cancelled waiters its bytes, and taking them back, would nest as many calls.
+                if waiter.grant.is_canceled() {
+                    return true;
+                }
                 held = waiter.share.try_take(waiter.bytes);
                 held.is_some()
             })
@@ -260,5 +264,18 @@ mod tests {
         let _all = share(&budget, 1).force(MIB);
         assert!(share(&budget, 2).take(MIB).now_or_never().is_none());
         assert!(budget.0.waiters.lock().is_empty());
+    }
+
+    #[test]
+    fn many_cancelled_waiters_behind_a_live_one_are_skipped() {
+        let budget = Budget::new(10 * MIB);
+        let all = share(&budget, 1).force(10 * MIB);
+        let own = share(&budget, 2);
+        let mut live = own.take(MIB).boxed();
+        assert!((&mut live).now_or_never().is_none());
+        assert!((0..100_000).all(|_| own.take(MIB).now_or_never().is_none()));
+        drop(all);
+        assert!(live.now_or_never().is_some());
+        assert_eq!(budget.held(), 0);
     }
 }

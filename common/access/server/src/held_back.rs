@@ -15,6 +15,8 @@ pub fn register(meters: &MetricRegistry) -> Result<(), Error> {
     let times = meters.gauges(times, "client")?;
     meters.on_scrape(move || {
         times.reset();
+        // Without a series, a healthy server would look like one that lacks the metric.
+        times.with_label_values(&["none"]).set(0);
         for one in held_back() {
             times
                 .with_label_values(&[one.client()])
