@@ -21,11 +21,16 @@ MAIN_JOBS := manual:: command_line:: crash:: import:: txn_shell:: serializable::
 	transactions::bank_total access::grants::a_revocation earlier_release::data_of backup::golden:: \
 	backup::local::a_whole_cluster watch::events:: etcd::takeover:: split::manual_splits members::dead_store \
 	balance::replicas_move recovery::lost_pd::one_machine operations::verify::the_guarantees
-# The tests of real processes that only `make test-long` runs. Each takes about a minute.
+# The tests of real processes that only `make test-long` runs. Each takes half a minute or more.
 LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_consumers_hold_bounded_memory \
 	regions_split_by_key_count_while hot_region_is_split a_live_destination_that_is_copied \
 	a_snapshot_reads_each_key_once a_salvaged_store_gets_new_replicas random_bit_flips a_renewal_does_not_wait \
-	writers_do_not_outrun deletions_that_use_up large_responses_through a_revocation_costs a_keyspace_that_is_deleted_during_an_outage
+	writers_do_not_outrun deletions_that_use_up large_responses_through a_revocation_costs a_keyspace_that_is_deleted_during_an_outage \
+	a_name_means_the_keyspace an_interrupted_restore_stays a_running_cluster_gets_only a_store_from_a_snapshot_elects \
+	expired_values_leave a_backup_leaves_out a_restore_brings_the_policy the_killed_cluster_moves quotas_limit_one \
+	a_mistake_is_undone a_fenced_keyspace_does_not stores_that_do_not_share stores_are_decommissioned \
+	snapshot_progress_is the_newest_backup_of_a_deleted no_swap_fails every_package_survives an_encrypted_backup_outlasts \
+	only_the_changes_are the_token_that_the_shell a_stale_survivor random_partitions full_logs_refuse
 # The simulation's tests that have no list of seeds, so that `make test` has run them in full.
 WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
 
