@@ -13,6 +13,10 @@ scrape_configs:
     static_configs:
       - targets: ["store-0:20180", "store-1:20180", "store-2:20180"]
   # Add the etcd fronts here, if you run any.
-  - job_name: yadkv-etcd
+  - job_name: yadkv-front
     static_configs:
       - targets: []
+    # etcd's own alerts select the jobs with "etcd" in their names. This gives them the fronts' metrics without `up`, from
+    # which they would conclude that a quorum is lost.
+    metric_relabel_configs:
+      - { target_label: job, replacement: yadkv-etcd }

@@ -3,7 +3,7 @@ groups:
 - name: yadkv-servers
   rules:
   - alert: YadkvTargetDown
-    expr: up{job=~"yadkv-(pd|store|etcd)"} == 0
+    expr: up{job=~"yadkv-(pd|store|front|etcd)"} == 0
     for: 2m
     labels:
       severity: warning

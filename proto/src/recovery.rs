@@ -29,6 +29,15 @@ pub const OUTDATED_STORE: &str = "the data directory is older than one that this
     store stays frozen. Restart it with the newer directory. If that is gone, run `yadkv ctl recover`, which replaces \
     its replicas. See \"Disaster recovery\" in the manual";
 
+/// The distance from the highest known version to that of the rebuilt regions. It exceeds what lost stores
+/// can have reached unseen, so that PD and the clients' caches prefer the rebuilt regions.
+pub const VERSION_STEP: u64 = 1 << 20;
+
+/// Returns whether a recovery has rebuilt a key's region, given two of its versions that are close in time.
+pub fn was_rebuilt(earlier_version: u64, version: u64) -> bool {
+    version.saturating_sub(earlier_version) >= VERSION_STEP / 2
+}
+
 impl LogSequence {
     /// Returns whether this is a later value of the directory that has reported `known`. An old copy must not
     /// overwrite the evidence against it.
@@ -123,6 +132,7 @@ impl Metadata {
                 name: record.name.clone(),
                 state: record.state,
                 created_ms: record.created_ms,
+                is_etcd: record.is_etcd,
                 ..Keyspace::default()
             };
             if record.state() == KeyspaceState::Tombstone {

@@ -23,7 +23,8 @@
 //! | PD's file `MEMBER` | 1 | all | `placement-driver/server/src/data_dir.rs` |
 //! | backups | 1 | builds before 0.3 | `layers/backup/core/src/format/mod.rs` |
 //! | | 2 | 0.3 and later | |
-//! | the log of an etcd front | 1 | 0.4.0 and later | `layers/etcd/core/src/log/head.rs` |
+//! | the log of an etcd front | 1 | 0.4.0 | `layers/etcd/core/src/log/head.rs` |
+//! | | 2 | 0.5.0 and later, once all fronts of the keyspace run that | |
 //! | watch cursors | `1-` | 0.3 and later | `client/src/watch/position.rs` |
 //! | | `2-` | 0.4.0 and later | |
 //! | | `3-` | 0.5.0 and later | |
@@ -58,10 +59,12 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 /// | level | release | adds |
 /// |---|---|---|
 /// | 7 | 0.4.0 | all entries up to that release |
-/// | 8 | 0.5.0 | the ids of raw writes, and cursors that begin with `3-` |
+/// | 8 | 0.5.0 | the ids of raw writes, cursors that begin with `3-`, and the mark of etcd keyspaces |
 pub const ENTRIES: u32 = 8;
 /// The entry level from which PD tells clients to send ids with their raw writes.
 pub const WRITE_IDS: u32 = 8;
+/// The entry level of the stores that refuse foreign writes to the keyspace of etcd fronts.
+pub const ETCD_MARK_ENTRIES: u32 = 8;
 
 /// The feature level of the commands that PD can apply, which members exchange. The leader persists
 /// it with a `RaiseLevel` once all members have it, and proposes no command above the persisted level.
@@ -69,10 +72,12 @@ pub const WRITE_IDS: u32 = 8;
 /// | level | release | adds |
 /// |---|---|---|
 /// | 11 | 0.4.0 | all commands up to that release |
-/// | 12 | 0.5.0 | the etcd role, and the restore of an access policy |
+/// | 12 | 0.5.0 | the etcd role, the restore of an access policy, and the mark of etcd keyspaces |
 pub const COMMANDS: u32 = 12;
 /// The command level of the etcd role and of the restore of an access policy.
 pub const POLICY_RESTORE: u32 = 12;
+/// The command level of the mark of etcd keyspaces.
+pub const ETCD_MARK_COMMANDS: u32 = 12;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry level.
 pub fn cluster(own: &str, entries: u32) -> String {

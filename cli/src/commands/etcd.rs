@@ -9,9 +9,9 @@ use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use hyper::StatusCode;
 use indicatif::{ProgressBar, ProgressStyle};
+use parking_lot::Mutex;
 use serde_json::json;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 use yadkv_admin_api::Verbatim;
 use yadkv_admin_api::keyspace::{Quota, Quotas};
@@ -20,7 +20,7 @@ use yadkv_client::{Api, Client};
 use yadkv_etcd::source::GrpcSource;
 use yadkv_etcd::{Argon2Passwords, random_secret};
 use yadkv_etcd_core::offline::{
-    self, CommandError, ImportOptions, Imported, Phase, Progress, SourceLogin,
+    self, CommandError, ImportOptions, Imported, Needs, Phase, Progress, SourceLogin,
 };
 use yadkv_etcd_core::proto::etcdserverpb::AuthenticateRequest;
 use yadkv_etcd_core::{Code, Error, Passwords};
@@ -31,9 +31,9 @@ const QUOTAS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum EtcdCommand {
-    /// Copy a running etcd into a new keyspace, follow it until its applications stop, and compare both sides.
+    /// Copy a running etcd into a new keyspace and follow it, or with --final compare both sides and end.
     Import(ImportArgs),
-    /// Move a restored keyspace past every revision that its clients have seen. Stop its fronts first.
+    /// Move a restored or recovered keyspace past every revision that its clients have seen. Stop its fronts first.
     Advance {
         /// Print the result as JSON.
         #[arg(long)]
@@ -58,9 +58,9 @@ pub(crate) struct ImportArgs {
     /// Log in to etcd as this user, who must have the role root, with the password in $YADKV_ETCD_PASSWORD.
     #[arg(long, value_name = "NAME")]
     from_user: Option<String>,
-    /// Finish once nothing has been written to etcd for this long.
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = humantime::parse_duration)]
-    quiet_time: Duration,
+    /// End once both sides are equal, and open the keyspace to fronts. Stop etcd's applications first.
+    #[arg(long = "final")]
+    is_final: bool,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -209,7 +209,7 @@ async fn import(
     let source = GrpcSource::new(args.urls()?, args.tls()?, login.clone());
     let mut options = ImportOptions {
         keyspace: keyspace.name.clone(),
-        quiet_time: args.quiet_time,
+        is_final: args.is_final,
         login: None,
         has_tls: keyspace.pd.files.is_some(),
         storage_quota: keyspace.prepare().await?,
@@ -225,7 +225,7 @@ async fn import(
         });
     }
     let client = keyspace.connect().await?;
-    let display = Display::new(args.quiet_time);
+    let display = Display::new();
     let observe = |progress| display.show(progress);
     let imported = offline::import(runtime, client, &source, &options, &observe).await;
     display.bar.finish_and_clear();
@@ -236,30 +236,34 @@ async fn import(
 /// Shows a bar on a terminal, and announces each phase everywhere.
 struct Display {
     bar: ProgressBar,
-    quiet_time: Duration,
-    phase: AtomicU8,
+    last: Mutex<Option<Progress>>,
 }
 
 impl Display {
-    fn new(quiet_time: Duration) -> Self {
+    fn new() -> Self {
         let style = ProgressStyle::with_template("{bar:40} {human_pos}/{human_len} keys");
         // The template is constant, and the default style is an acceptable fallback.
         let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
         Self {
             bar: ProgressBar::no_length().with_style(style),
-            quiet_time,
-            phase: AtomicU8::new(u8::MAX),
+            last: Mutex::default(),
         }
     }
 
     fn show(&self, progress: Progress) {
-        let phase = progress.phase as u8;
-        if self.phase.swap(phase, Ordering::Relaxed) != phase {
-            let quiet_time = humantime::format_duration(self.quiet_time);
+        let last = self.last.lock().replace(progress);
+        let known = advice(last.map(|last| last.needs).unwrap_or_default());
+        for line in advice(progress.needs)
+            .iter()
+            .filter(|line| !known.contains(line))
+        {
+            self.bar.suspend(|| notice!("yadkv: {line}"));
+        }
+        if last.is_none_or(|last| last.phase != progress.phase) {
             self.bar.suspend(|| match progress.phase {
                 Phase::Copying => notice!("yadkv: copying {} keys", progress.total),
                 Phase::Following => notice!(
-                    "yadkv: following etcd until nothing is written for {quiet_time}: stop its applications when you are ready"
+                    "yadkv: following etcd. To finish, stop its applications, press Ctrl-C, and repeat this command with --final"
                 ),
                 Phase::Comparing => notice!("yadkv: comparing {} keys", progress.total),
             });
@@ -267,6 +271,20 @@ impl Display {
         self.bar.set_length(progress.total);
         self.bar.set_position(progress.keys);
     }
+}
+
+/// Returns a sentence for each setting whose default is too low for the applications.
+fn advice(needs: Needs) -> Vec<String> {
+    let size = needs.request_bytes.map(|bytes| {
+        let mib = bytes.div_ceil(1 << 20);
+        format!(
+            "The fronts need etcd.request_size={mib}MiB or more, like etcd's --max-request-bytes."
+        )
+    });
+    let operations = needs.txn_operations.map(|count| {
+        format!("The fronts need etcd.txn_operations={count} or more, like etcd's --max-txn-ops.")
+    });
+    size.into_iter().chain(operations).collect()
 }
 
 fn summary(keyspace: &str, imported: &Imported) -> Output {
@@ -281,6 +299,7 @@ fn summary(keyspace: &str, imported: &Imported) -> Output {
         "roles": imported.roles,
         "auth_enabled": imported.is_auth_enabled,
         "users_without_password": imported.users_without_password,
+        "needed_request_bytes": imported.needs.request_bytes,
     });
     let mut lines = vec![
         format!(
@@ -306,6 +325,7 @@ fn summary(keyspace: &str, imported: &Imported) -> Output {
     if imported.is_auth_enabled && imported.users_without_password == imported.users {
         lines.push("Only a certificate whose user has the role root can do that. Unless the fronts trust one, repeat the import with --from-user.".into());
     }
-    lines.push("Later writes to etcd are NOT copied. If its applications still run, stop them and repeat the import before any front starts.".into());
+    lines.extend(advice(imported.needs));
+    lines.push("If etcd ran with --max-txn-ops or --max-request-bytes, give the fronts those values as etcd.txn_operations and etcd.request_size.".into());
     Output::both(vec![row], lines)
 }

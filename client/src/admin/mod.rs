@@ -344,7 +344,16 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn versions(&self, key: impl Into<Bytes>) -> Result<kvrpcpb::MvccInfo> {
-        let key = key.into();
+        let (versions, _) = self.versions_with_epoch(key.into()).await?;
+        Ok(versions)
+    }
+
+    /// Also returns the epoch of the region that has served them.
+    #[cfg_attr(feature = "internal", visibility::make(pub))]
+    pub(crate) async fn versions_with_epoch(
+        &self,
+        key: Bytes,
+    ) -> Result<(kvrpcpb::MvccInfo, metapb::RegionEpoch)> {
         let mut budget = self.router.budget("versions", Effect::Read);
         let request = |context, _: &Route| {
             kvrpcpb::MvccGetByKeyRequest {
@@ -354,10 +363,11 @@ impl AdminClient {
             .into()
         };
         let place = Target::At(codec::encode(&key));
-        let (_, response) = self.router.send(&mut budget, &place, request).await?;
+        let (route, response) = self.router.send(&mut budget, &place, request).await?;
         let response: kvrpcpb::MvccGetByKeyResponse = expect(&budget, response)?;
         if response.error.is_empty() {
-            Ok(response.info.unwrap_or_default())
+            let epoch = route.region.region_epoch.unwrap_or_default();
+            Ok((response.info.unwrap_or_default(), epoch))
         } else {
             Err(budget.refused(response.error))
         }

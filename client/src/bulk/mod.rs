@@ -18,6 +18,7 @@ use crate::txn::TransactionClient;
 use crate::watch::WatchBuilder;
 use bytes::Bytes;
 use std::sync::Arc;
+use yadkv_proto::access::MAINTENANCE;
 use yadkv_proto::codec;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::space::Space;
@@ -72,7 +73,7 @@ impl Client {
         let runtime = shared.runtime.clone();
         let pd = shared.pd.clone();
         let mut router = Router::new(runtime, pd, keyspace, shared.options.clone());
-        router.is_maintenance = true;
+        router.source = MAINTENANCE;
         router
     }
 }

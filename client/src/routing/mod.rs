@@ -68,8 +68,8 @@ pub(crate) struct Router {
     pub(crate) pd: Arc<PdClient>,
     pub(crate) keyspace: Keyspace,
     pub(crate) options: Options,
-    /// True for a backup or restore, which also reaches disabled keyspaces.
-    pub(crate) is_maintenance: bool,
+    /// The kind of program that sends the requests, if the stores treat it specially.
+    pub(crate) source: &'static str,
     pub(crate) when_full: WhenFull,
     regions: Mutex<RegionCache>,
     /// Addresses of stores by id.
@@ -128,7 +128,7 @@ impl Router {
             keyspace,
             regions: Mutex::new(RegionCache::new(options.regions_max)),
             options,
-            is_maintenance: false,
+            source: "",
             when_full: WhenFull::Wait,
             stores: Mutex::new(BTreeMap::new()),
             latencies: Mutex::default(),
@@ -201,17 +201,18 @@ impl Router {
         self.runtime.spawn(recheck.boxed());
     }
 
+    /// Returns true for a backup or restore, which also reaches disabled keyspaces.
+    pub(crate) fn is_maintenance(&self) -> bool {
+        self.source == MAINTENANCE
+    }
+
     pub(crate) fn context(&self, route: &Route) -> Box<kvrpcpb::Context> {
         Box::new(kvrpcpb::Context {
             region_id: route.region.id,
             region_epoch: route.region.region_epoch,
             peer: Some(*route.leader()),
             api_version: self.keyspace.api_version().into(),
-            request_source: if self.is_maintenance {
-                MAINTENANCE.into()
-            } else {
-                String::new()
-            },
+            request_source: self.source.into(),
             disk_full_opt: match self.when_full {
                 WhenFull::Wait | WhenFull::Fail => kvrpcpb::DiskFullOpt::NotAllowedOnFull.into(),
                 WhenFull::UseReserve => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull.into(),

@@ -136,10 +136,10 @@ impl TransactionClient {
         client
     }
 
-    /// Returns a client with caches of its own, whose writes treat a full disk in another way.
+    /// Returns a client with caches of its own, which writes as an etcd front and treats a full disk in a given way.
     #[cfg(feature = "internal")]
     #[must_use]
-    pub fn when_full(&self, when_full: WhenFull) -> Self {
+    pub fn of_etcd_front(&self, when_full: WhenFull) -> Self {
         let old = &self.shared.router;
         let mut router = Router::new(
             old.runtime.clone(),
@@ -147,6 +147,7 @@ impl TransactionClient {
             old.keyspace.clone(),
             old.options.clone(),
         );
+        router.source = yadkv_proto::access::ETCD_FRONT;
         router.when_full = when_full;
         Self {
             shared: Self::new(router, self.shared.tso.clone()).shared,

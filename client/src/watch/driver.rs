@@ -256,7 +256,7 @@ impl Driver {
             }),
             start: self.range.start.clone(),
             end: self.range.end.clone(),
-            maintenance: self.router.is_maintenance,
+            maintenance: self.router.is_maintenance(),
             until: self.merger.buffer().limit(),
             page_bytes: self
                 .merger

@@ -11,6 +11,7 @@ use crate::seats::{SEATS, Seat};
 use crate::{Connection, Protocol, Tls, error_text};
 use futures::Stream;
 use rustls::ServerConfig;
+use socket2::{SockRef, TcpKeepalive};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -37,6 +38,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The backoff after `accept` fails, usually for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// The kernel probes a quiet connection, and closes it about two minutes after its client has vanished. The probes also
+/// keep it open in the firewalls on its way.
+const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(30))
+    .with_interval(Duration::from_secs(10));
 
 type Accepted = (Connection, SocketAddr);
 type HandshakeResult = (Result<Connection, Failure>, SocketAddr);
@@ -111,6 +118,9 @@ impl Incoming {
                     };
                     // A failure costs only latency.
                     let _ = stream.set_nodelay(true);
+                    if let Err(error) = SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE) {
+                        tracing::debug!(%peer, %error, "cannot turn on TCP keep-alive");
+                    }
                     if !self.tls.is_on() && self.protocol != Protocol::Grpc {
                         return (Connection::plain(stream).on(seat), peer);
                     }

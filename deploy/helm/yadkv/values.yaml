@@ -120,6 +120,7 @@ etcd:
     secret: ""
     name: ""
   # See `yadkv etcd --print-default-config`. The memory limit must be well above the sum of these.
+  # tls.client_auth may be set here too.
   settings:
     etcd.cache: 256MiB
     etcd.memory: 1GiB

@@ -9,11 +9,12 @@ use std::error::Error;
 use std::path::PathBuf;
 
 /// These import all others.
-const FILES: [&str; 5] = [
+const FILES: [&str; 6] = [
     "cluster.proto",
     "election.proto",
     "front.proto",
     "lock.proto",
+    "snapshot.proto",
     "watch.proto",
 ];
 

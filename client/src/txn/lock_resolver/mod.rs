@@ -323,7 +323,7 @@ impl Shared {
     /// Returns whether this is a backup that has waited long enough. A lock with a long TTL could otherwise
     /// keep the whole cluster from being backed up.
     fn is_overdue(&self, read_ts: u64, now: u64) -> bool {
-        self.router.is_maintenance && is_backup_overdue(read_ts, now)
+        self.router.is_maintenance() && is_backup_overdue(read_ts, now)
     }
 
     /// Tries to resolve a lock, and backs off if its transaction is alive.

@@ -39,6 +39,8 @@ pub struct Table {
     keyspaces: BTreeMap<u32, KeyspaceRecord>,
     /// The keyspaces that are not enabled.
     closed: BTreeSet<u32>,
+    /// The keyspaces to which only etcd fronts may write.
+    of_fronts: BTreeSet<u32>,
     quotas: BTreeMap<u32, Quota>,
 }
 
@@ -58,6 +60,7 @@ impl Table {
         let closed = keyspaces
             .values()
             .filter(|one| one.state() != KeyspaceState::Enabled);
+        let of_fronts = keyspaces.values().filter(|one| one.is_etcd);
         Self {
             // The getter would read a later release's mode as `Off`.
             mode: Mode::try_from(policy.mode).unwrap_or(Mode::Enforce),
@@ -73,6 +76,7 @@ impl Table {
                 .map(|token| (token.hash.clone(), token.clone()))
                 .collect(),
             closed: closed.map(|one| one.id).collect(),
+            of_fronts: of_fronts.map(|one| one.id).collect(),
             keyspaces,
             quotas: policy
                 .quotas
@@ -157,9 +161,14 @@ impl Table {
         &self.quotas
     }
 
-    /// Returns whether any keyspace is closed or has a quota.
+    /// Returns whether any keyspace is closed, belongs to etcd fronts, or has a quota.
     pub fn limits_tenants(&self) -> bool {
-        !self.closed.is_empty() || !self.quotas.is_empty()
+        !self.closed.is_empty() || !self.of_fronts.is_empty() || !self.quotas.is_empty()
+    }
+
+    /// Returns the first of these keyspaces that belongs to etcd fronts.
+    pub fn keyspace_of_fronts(&self, ids: RangeInclusive<u32>) -> Option<u32> {
+        self.of_fronts.range(ids).next().copied()
     }
 
     /// Explains why clients cannot use one of these keyspaces, if that is so.

@@ -241,9 +241,23 @@ removes them. Takes {root, component}.
 {{- end }}
 {{- end -}}
 
-{{/* The trailing arguments of every server. No setting replaces the chart's tls.client_auth. Takes {values}. */}}
+{{/* The action of a front's probe. Takes {part, path}. */}}
+{{- define "yadkv.frontProbe" -}}
+{{- if and (include "yadkv.secret" .part.root) (eq (get (.part.values.settings | default dict) "tls.client_auth") "required") -}}
+exec:
+  # It presents the front's own certificate.
+  command: [healthcheck, "12379", {{ .path }}]
+{{- else -}}
+httpGet:
+  path: {{ .path }}
+  port: etcd
+  {{- include "yadkv.scheme" .part.root | nindent 2 }}
+{{- end -}}
+{{- end -}}
+
+{{/* The trailing arguments of every server. Takes {values}. */}}
 {{- define "yadkv.settings" -}}
-{{- range $setting, $value := omit .values.settings "tls.client_auth" }}
+{{- range $setting, $value := .values.settings }}
 - --set={{ $setting }}={{ $value }}
 {{- end }}
 {{- with .values.extraArgs }}

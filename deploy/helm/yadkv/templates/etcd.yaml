@@ -97,26 +97,17 @@ spec:
               containerPort: 12379
           # A front listens only once it has reached the cluster and has loaded its index.
           startupProbe:
-            httpGet:
-              path: /livez
-              port: etcd
-              {{- include "yadkv.scheme" . | nindent 14 }}
+            {{- include "yadkv.frontProbe" (dict "part" $part "path" "/livez") | nindent 12 }}
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 120
           livenessProbe:
-            httpGet:
-              path: /livez
-              port: etcd
-              {{- include "yadkv.scheme" . | nindent 14 }}
+            {{- include "yadkv.frontProbe" (dict "part" $part "path" "/livez") | nindent 12 }}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet:
-              path: /readyz
-              port: etcd
-              {{- include "yadkv.scheme" . | nindent 14 }}
+            {{- include "yadkv.frontProbe" (dict "part" $part "path" "/readyz") | nindent 12 }}
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 3

@@ -3,6 +3,11 @@
 {{- fail "these values come from a chart before 0.4.0: upgrade once with --reset-then-reuse-values, or with your own values file" -}}
 {{- end -}}
 
+{{- /* The name of a StatefulSet and a hash of up to 10 characters form a label of its pods, which has at most 63. */ -}}
+{{- if and .Release.IsInstall (gt (len (include "yadkv.name" .)) 46) -}}
+{{- fail "the release's name is too long for the stores' StatefulSet: use at most 40 characters, or 46 if it contains yadkv" -}}
+{{- end -}}
+
 {{- $secret := include "yadkv.secret" . -}}
 {{- $transition := .Values.tls.transition -}}
 {{- if and .Values.tls.nodeNames (or (not $secret) (ne $transition "off")) -}}

@@ -5,7 +5,7 @@ use super::{Alert, Severity};
 pub const ALERTS: [Alert; 4] = [
     Alert {
         name: "TargetDown",
-        expr: "up{job=~\"yadkv-(pd|store|etcd)\"} == 0",
+        expr: "up{job=~\"yadkv-(pd|store|front|etcd)\"} == 0",
         hold: "2m",
         severity: Severity::Warning,
         summary: "{{ $labels.instance }} ({{ $labels.job }}) cannot be scraped",

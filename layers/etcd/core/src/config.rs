@@ -1,5 +1,6 @@
 //! The choices of one front.
 
+use crate::limits::{REQUEST_BYTES_DEFAULT, TXN_OPERATIONS_DEFAULT};
 use std::time::Duration;
 
 #[derive(Clone)]
@@ -12,6 +13,10 @@ pub struct Config {
     pub value_bytes_max: u64,
     /// The size of the index above which the leader refuses puts and grants.
     pub index_bytes_max: usize,
+    /// The size of the largest write request.
+    pub request_bytes_max: usize,
+    /// The most comparisons or operations in a branch of a transaction.
+    pub txn_operations_max: usize,
     /// The size of the cache of values.
     pub cache_bytes: usize,
     /// The size of the responses that clients have not read, at which further large ones wait.
@@ -22,7 +27,7 @@ pub struct Config {
     pub progress_interval: Duration,
     /// The age at which the leader compacts history by itself, if any.
     pub retention: Option<Duration>,
-    /// The lifetime of the tokens that this front issues, if it is limited.
+    /// The time for which a token lasts without use, if it is limited.
     pub token_ttl: Option<Duration>,
     /// Random bytes, which become the log's secret if this front creates the log.
     pub secret: [u8; 32],
@@ -38,14 +43,24 @@ impl Config {
             keyspace: yadkv_client::DEFAULT_KEYSPACE.into(),
             value_bytes_max: 0,
             index_bytes_max: 2 << 30,
+            request_bytes_max: REQUEST_BYTES_DEFAULT,
+            txn_operations_max: TXN_OPERATIONS_DEFAULT,
             cache_bytes: 256 << 20,
             unsent_bytes: 2 << 30,
             read_threads: 1,
-            progress_interval: Duration::from_secs(600),
+            // A watcher resumes from its last notification. That must be newer than Kubernetes' compactions, which follow
+            // five minutes behind.
+            progress_interval: Duration::from_secs(5),
             retention: None,
             token_ttl: Some(Duration::from_secs(24 * 3600)),
             secret,
             cleaned_rows_max: 1000,
         }
+    }
+
+    /// Returns the size of the largest message to decode. As in etcd, the margin lets a slightly larger write get a
+    /// specific error.
+    pub fn message_bytes_max(&self) -> usize {
+        self.request_bytes_max + (512 << 10)
     }
 }

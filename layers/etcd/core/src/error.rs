@@ -233,6 +233,10 @@ pub enum Fatal {
     )]
     RolledBack,
     #[error(
+        "the keyspace has lost its whole log: restore it from a backup. To start without keys and users, delete the keyspace and create it again"
+    )]
+    Lost,
+    #[error(
         "an import is writing to the keyspace, or was interrupted: run `yadkv etcd import` until it succeeds, and then start the fronts"
     )]
     Importing,

@@ -10,6 +10,7 @@
 //! | `api` | [`Front`], with one method for each of etcd's calls, and the watch streams. |
 //! | [`offline`] | The commands that import an etcd, and that advance a restored log. |
 //! | `node` | The tasks of a front: loading, following, leading, barriers and cleaning. |
+//! | `snapshot` | The format of etcd's database file. |
 //! | `wake` | The table that tells each watch stream which of its watchers have events. |
 //! | `state` | The index at the last applied batch, and the cache of values. |
 //! | `kv` | The semantics of ranges and transactions. |
@@ -32,6 +33,7 @@ mod log;
 mod node;
 pub mod offline;
 pub mod proto;
+mod snapshot;
 mod state;
 mod tasks;
 mod wake;

@@ -5,14 +5,11 @@ use std::time::Duration;
 /// The longest key that a put accepts. A row's key has 45 more bytes, and the stores allow 8 KiB.
 pub const KEY_BYTES_MAX: usize = 8000;
 
-/// The largest write request, which is etcd's default.
-pub const REQUEST_BYTES_MAX: usize = 3 << 19;
+/// The largest write request by default, as in etcd.
+pub const REQUEST_BYTES_DEFAULT: usize = 3 << 19;
 
-/// The size of a fragment of a watch response, as in etcd. A larger event gets a fragment of its own.
-pub const FRAGMENT_BYTES_MAX: usize = REQUEST_BYTES_MAX;
-
-/// The largest message that is decoded. As in etcd, the margin lets a slightly larger write get a specific error.
-pub const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (512 << 10);
+/// The size of a fragment of a watch response, as in etcd by default. A larger event gets a fragment of its own.
+pub const FRAGMENT_BYTES_MAX: usize = REQUEST_BYTES_DEFAULT;
 
 /// The largest response. A request for more is refused, and changes nothing.
 pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -20,9 +17,13 @@ pub const RESPONSE_BYTES_MAX: usize = 1 << 30;
 /// The uncached values that a front loads for large responses at once. Further ones wait.
 pub const LOADING_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
 
-/// The most comparisons or operations in a branch, which is etcd's default. A nested transaction has what its
-/// parents leave.
-pub const TXN_OPERATIONS_MAX: usize = 128;
+/// The most comparisons or operations in a branch by default, as in etcd, and the highest setting. A nested transaction
+/// has what its parents leave.
+pub const TXN_OPERATIONS_DEFAULT: usize = 128;
+pub const TXN_OPERATIONS_MAX: usize = 65_536;
+
+/// The largest snapshot, which is the largest database that etcd supports.
+pub const SNAPSHOT_BYTES_MAX: u64 = 8 << 30;
 
 /// The deepest nesting of transactions. A forwarded one must stay within the protobuf decoder's limit of 100 messages.
 pub const TXN_DEPTH_MAX: usize = 32;
@@ -52,6 +53,9 @@ pub const QUEUED_BYTES_MAX: usize = 256 << 20;
 /// The size of one user or role, and of all together. Further additions are refused.
 pub const AUTH_RECORD_BYTES_MAX: usize = 256 << 10;
 pub const AUTH_BYTES_MAX: usize = 16 << 20;
+
+/// The extensions of tokens that the log keeps. A token in constant use has up to 18. Beyond it, tokens expire in use.
+pub const TOKEN_USES_MAX: usize = 1_000_000;
 
 /// The longest password.
 pub const PASSWORD_BYTES_MAX: usize = 1024;

@@ -3,12 +3,14 @@
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use yadkv_etcd_core::limits::TXN_OPERATIONS_MAX;
 use yadkv_proto::limits::check_keyspace_name;
 use yadkv_settings::address;
 use yadkv_tls::ClientAuth;
 
 const MEMORY_MIN: ByteSize = ByteSize::mib(1);
 const UNSENT_MIN: ByteSize = ByteSize::mib(8);
+const REQUEST_SIZE_MIN: ByteSize = ByteSize::kib(1);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const TOKEN_TTL_MIN: Duration = Duration::from_secs(1);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
@@ -16,7 +18,7 @@ const RETENTION_MIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The front's addresses, keyspace and memory. Give all fronts of a keyspace the same `memory`, `storage` and `retention`,
+    /// The front's addresses, keyspace and memory. Give all fronts of a keyspace the same limits and `retention`,
     /// because the leader's apply.
     pub etcd: EtcdSection,
     /// TLS towards applications, other fronts and the cluster.
@@ -33,8 +35,8 @@ pub struct EtcdSection {
     pub advertise_addr: String,
     /// The addresses of the cluster's PD members.
     pub pd: Vec<String>,
-    /// The keyspace that holds the data, which is required. It is created if it does not exist, and nothing else may write
-    /// to it.
+    /// The keyspace that holds the data, which is required. It is created if it does not exist, and the stores then refuse
+    /// other writers.
     pub keyspace: String,
     /// The names of the client certificates that may use this front, besides those with the etcd role. A `*` at the end of a
     /// name stands for any text. Other fronts must be in this list or in `tls.node_names`. If it is empty, etcd's users are
@@ -45,6 +47,10 @@ pub struct EtcdSection {
     pub memory: ByteSize,
     /// The size of all retained values, at which puts and lease grants fail in the same way. `0` is no limit.
     pub storage: ByteSize,
+    /// The size of the largest write request, like etcd's `--max-request-bytes`; from 1 KiB to the stores' `region.entry_size`.
+    pub request_size: ByteSize,
+    /// The most comparisons or operations in a branch of a transaction, like etcd's `--max-txn-ops`; from 1 to 65,536.
+    pub txn_operations: usize,
     /// The memory for responses that clients have not read yet; at least 8 MiB. Beyond it, large responses wait, and
     /// the connections that do not read are closed.
     pub unsent: ByteSize,
@@ -58,7 +64,7 @@ pub struct EtcdSection {
     /// default.
     #[serde(with = "humantime_serde")]
     pub progress_interval: Duration,
-    /// The time after which the token of a login expires; at least 1 s. With `0s`, it lasts until the user's password changes.
+    /// The time without use after which the token of a login expires; at least 1 s. With `0s`, it lasts until the user's password changes.
     #[serde(with = "humantime_serde")]
     pub token_ttl: Duration,
 }
@@ -74,6 +80,8 @@ impl Default for EtcdSection {
             client_names: Vec::new(),
             memory: ByteSize::b(core.index_bytes_max as u64),
             storage: ByteSize::b(0),
+            request_size: ByteSize::b(core.request_bytes_max as u64),
+            txn_operations: core.txn_operations_max,
             unsent: ByteSize::b(core.unsent_bytes as u64),
             cache: ByteSize::b(core.cache_bytes as u64),
             retention: Duration::ZERO,
@@ -113,6 +121,16 @@ impl Config {
         }
         if etcd.memory < MEMORY_MIN {
             return refuse(format!("etcd.memory must be at least {MEMORY_MIN}"));
+        }
+        if etcd.request_size < REQUEST_SIZE_MIN {
+            return refuse(format!(
+                "etcd.request_size must be at least {REQUEST_SIZE_MIN}"
+            ));
+        }
+        if !(1..=TXN_OPERATIONS_MAX).contains(&etcd.txn_operations) {
+            return refuse(format!(
+                "etcd.txn_operations must be from 1 to {TXN_OPERATIONS_MAX}"
+            ));
         }
         if etcd.unsent < UNSENT_MIN {
             return refuse(format!("etcd.unsent must be at least {UNSENT_MIN}"));
@@ -158,6 +176,8 @@ impl EtcdSection {
         core.keyspace.clone_from(&self.keyspace);
         core.value_bytes_max = self.storage.as_u64();
         core.index_bytes_max = self.memory.as_u64() as usize;
+        core.request_bytes_max = self.request_size.as_u64() as usize;
+        core.txn_operations_max = self.txn_operations;
         core.cache_bytes = self.cache.as_u64() as usize;
         core.unsent_bytes = self.unsent.as_u64() as usize;
         // One thread stays free for the connections and the leader.

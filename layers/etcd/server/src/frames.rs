@@ -1,5 +1,6 @@
 //! The body of a gRPC response. Unlike tonic's, it sends the shared part of a message without copying it.
 
+use crate::etcd_metrics::CallRecord;
 use crate::method::Response;
 use crate::unsent::counted;
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use tonic::Status;
+use yadkv_etcd_core::Code;
 use yadkv_fair::Reservation;
 
 /// The flag for compression, and the length.
@@ -22,6 +24,7 @@ pub(crate) struct Frames {
     /// It is gone once the trailers are ready.
     responses: Option<BoxStream<'static, Result<Response, Status>>>,
     reservation: Reservation,
+    record: CallRecord,
     ready: VecDeque<Result<Frame<Bytes>, Status>>,
 }
 
@@ -29,10 +32,12 @@ impl Frames {
     pub(crate) fn new(
         responses: BoxStream<'static, Result<Response, Status>>,
         reservation: Reservation,
+        record: CallRecord,
     ) -> Self {
         Self {
             responses: Some(responses),
             reservation,
+            record,
             ready: VecDeque::new(),
         }
     }
@@ -68,6 +73,7 @@ impl Frames {
                 end = Some(Status::resource_exhausted("the response exceeds 4 GiB"));
                 break;
             };
+            self.record.on_sent(length);
             buffer.reserve(PREFIX_BYTES + own_bytes);
             buffer.push(0);
             buffer.extend(length.to_be_bytes());
@@ -85,6 +91,7 @@ impl Frames {
         }
         if let Some(status) = end {
             self.responses = None;
+            self.record.end_with(Code(status.code().into()));
             let mut trailers = HeaderMap::new();
             let added = status.add_header(&mut trailers);
             self.ready

@@ -5,13 +5,13 @@
 
 use crate::call::Call;
 use crate::frames::Frames;
-use crate::method::Method;
+use crate::method::{Method, Responses};
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, TryStreamExt};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use tonic::body::Body;
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
 use yadkv_etcd_core::{Code, Error};
 use yadkv_fair::Reservation;
@@ -24,18 +24,13 @@ pub(crate) async fn serve(
     method: &Method,
     request: hyper::Request<Incoming>,
 ) -> hyper::Response<Body> {
-    let encoding = request.headers().get("grpc-encoding");
-    if encoding.is_some_and(|encoding| encoding != "identity") {
-        return refusal(Error::Unimplemented(
-            "yadkv: compression is not implemented: turn it off in the client",
-        ));
-    }
-    let bytes_max = Some(method.request_bytes_max);
-    let requests = Streaming::new_request(Undecoded, request.into_body(), None, bytes_max);
-    let requests = requests.map_err(request_error).boxed();
-    let responses = match call.run(method, requests).await {
+    let mut record = call.metrics.of_etcd.begin(method);
+    let responses = match run(call, method, request).await {
         Ok(responses) => responses.map_err(status).boxed(),
-        Err(error) => return refusal(error),
+        Err(error) => {
+            record.end_with(error.code());
+            return refusal(error);
+        }
     };
     // A follower has only a few calls in flight, and all its clients depend on them.
     let reservation = if method.is_for_fronts {
@@ -43,7 +38,7 @@ pub(crate) async fn serve(
     } else {
         call.reservation.clone()
     };
-    let mut body = Frames::new(responses, reservation);
+    let mut body = Frames::new(responses, reservation, record);
     if !method.streams_responses {
         body.encode_now();
     }
@@ -51,6 +46,40 @@ pub(crate) async fn serve(
     let grpc = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(CONTENT_TYPE, grpc);
     response
+}
+
+async fn run(
+    call: &Call<'_>,
+    method: &Method,
+    request: hyper::Request<Incoming>,
+) -> Result<Responses, Error> {
+    // The responses are never compressed, which every client must accept.
+    let encoding = match request
+        .headers()
+        .get("grpc-encoding")
+        .map(HeaderValue::as_bytes)
+    {
+        None | Some(b"identity") => None,
+        Some(b"gzip") => Some(CompressionEncoding::Gzip),
+        Some(_) => {
+            let reason = "yadkv: the only compression is gzip: choose that in the client, or none";
+            return Err(Error::Unimplemented(reason));
+        }
+    };
+    let mut bytes_max = call.front.config().message_bytes_max();
+    if method.is_for_fronts {
+        // Such a call ends with the command that reaches 1 MiB.
+        bytes_max += 2 << 20;
+    }
+    let requests =
+        Streaming::new_request(Undecoded, request.into_body(), encoding, Some(bytes_max));
+    let requests = requests.map_err(request_error);
+    if method.is_for_fronts {
+        return call.run(method, requests.boxed()).await;
+    }
+    let received = call.metrics.of_etcd.received_bytes.clone();
+    let requests = requests.inspect_ok(move |request| received.inc_by(request.len() as u64));
+    call.run(method, requests.boxed()).await
 }
 
 pub(crate) fn refusal(error: Error) -> hyper::Response<Body> {

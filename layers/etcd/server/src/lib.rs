@@ -3,9 +3,11 @@
 //! [`methods`] lists every call once. [`grpc`] and [`gateway`] are two encodings of that list.
 
 mod admission;
+mod authority;
 mod call;
 mod cluster_policy;
 pub mod config;
+mod etcd_metrics;
 mod frames;
 mod gateway;
 mod grpc;

@@ -1,5 +1,6 @@
 //! Accepts connections, and serves HTTP/1.1 and HTTP/2 on each.
 
+use crate::authority::WithValidAuthority;
 use crate::routing::Routes;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -27,7 +28,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Serves until `stopping` is cancelled, and then until the open calls have ended.
 pub(crate) async fn serve(mut incoming: Incoming, routes: Routes, stopping: CancellationToken) {
     let mut builder = Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new());
+    // hyper's timeout would also close a connection between its requests, which many clients take for an error. An idle
+    // connection gives up its seat if another needs it.
+    builder.http1().header_read_timeout(None);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -70,7 +73,9 @@ async fn serve_connection(
         let reservation = Reservation::new(&outbox);
         async move { Ok::<_, Infallible>(routes.serve(&caller, reservation, request).await) }
     });
-    let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(connection), service));
+    let mut serving = std::pin::pin!(
+        builder.serve_connection(TokioIo::new(WithValidAuthority::new(connection)), service)
+    );
     let ended = match stopping.run_until_cancelled(serving.as_mut()).await {
         Some(ended) => ended,
         None => {

@@ -5,7 +5,6 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use prost::{Message, Name};
-use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
 use yadkv_etcd_core::{Code, Error, Front, Result, WatchMessage};
 
 /// The encoded requests of one call.
@@ -67,7 +66,6 @@ pub(crate) struct Method {
     /// Whether the call can last for ever, so that the front must end it when it stops or has no leader.
     pub(crate) is_open_ended: bool,
     pub(crate) is_for_fronts: bool,
-    pub(crate) request_bytes_max: usize,
     pub(crate) handler: Handler,
 }
 
@@ -112,7 +110,6 @@ impl Method {
             streams_responses: false,
             is_open_ended: false,
             is_for_fronts: false,
-            request_bytes_max: MESSAGE_BYTES_MAX,
             handler,
         }
     }
@@ -159,6 +156,16 @@ impl Method {
         R: Name + 'static,
         F: Future<Output = Result<BoxStream<'static, Result<R>>>> + Send + 'static,
     {
+        Self::foreign_streaming(path, call).named::<Q, R>()
+    }
+
+    /// The same for messages that only gRPC carries.
+    pub(crate) fn foreign_streaming<Q, R, F>(path: &'static str, call: fn(Front, Q) -> F) -> Self
+    where
+        Q: Message + Default + 'static,
+        R: Message + 'static,
+        F: Future<Output = Result<BoxStream<'static, Result<R>>>> + Send + 'static,
+    {
         let handler = move |front, requests| {
             let responded = async move {
                 let responses = call(front, only_request(requests).await?).await?;
@@ -169,7 +176,7 @@ impl Method {
         Self {
             streams_responses: true,
             is_open_ended: true,
-            ..Self::new(path, Box::new(handler)).named::<Q, R>()
+            ..Self::new(path, Box::new(handler))
         }
     }
 

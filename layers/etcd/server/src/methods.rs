@@ -2,11 +2,10 @@
 
 use crate::method::{Method, Response, Responses, erase};
 use crate::passwords::Argon2Passwords;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
 use yadkv_etcd_core::proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchResponse,
 };
@@ -39,8 +38,6 @@ pub(crate) fn unimplemented(path: &str) -> Option<Error> {
     let has = |words: &[&str]| words.iter().any(|word| path.contains(word));
     let reason = if has(&["/etcdserverpb.cluster/", "/cluster/member/"]) {
         "yadkv: member changes are not implemented: a front joins by starting, and leaves by stopping"
-    } else if has(&["maintenance/snapshot"]) {
-        "yadkv: snapshots are not implemented: back the keyspace up with `yadkv backup`"
     } else if has(&["maintenance/moveleader", "maintenance/transfer-leadership"]) {
         "yadkv: moving the leader is not implemented: a front hands over when it stops"
     } else if has(&["maintenance/hash", "maintenance/downgrade"]) {
@@ -164,8 +161,6 @@ fn administration() -> Vec<Method> {
     vec![
         Method {
             is_for_fronts: true,
-            // A call ends with the command that reaches 1 MiB.
-            request_bytes_max: 2 * MESSAGE_BYTES_MAX,
             ..forward
         },
         unary!("/etcdserverpb.Cluster/MemberList", member_list).json(&["cluster/member/list"]),
@@ -173,17 +168,48 @@ fn administration() -> Vec<Method> {
         unary!("/etcdserverpb.Maintenance/Alarm", alarm).json(&["maintenance/alarm"]),
         unary!("/etcdserverpb.Maintenance/Defragment", defragment)
             .json(&["maintenance/defragment"]),
+        Method::streaming(
+            "/etcdserverpb.Maintenance/Snapshot",
+            |front, request| async move { front.snapshot(request).await },
+        )
+        .json(&["maintenance/snapshot"]),
         Method::foreign("/grpc.health.v1.Health/Check", check_health),
+        Method::foreign_streaming("/grpc.health.v1.Health/Watch", watch_health),
     ]
 }
 
-async fn check_health(front: Front, _: HealthCheckRequest) -> Result<HealthCheckResponse> {
-    let status = if front.has_leader() {
+fn health(has_leader: bool) -> HealthCheckResponse {
+    let status = if has_leader {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing
     };
-    Ok(HealthCheckResponse {
+    HealthCheckResponse {
         status: status.into(),
-    })
+    }
+}
+
+async fn check_health(front: Front, _: HealthCheckRequest) -> Result<HealthCheckResponse> {
+    Ok(health(front.has_leader()))
+}
+
+/// Sends the current status, and then each change.
+async fn watch_health(
+    front: Front,
+    _: HealthCheckRequest,
+) -> Result<BoxStream<'static, Result<HealthCheckResponse>>> {
+    let has_leader = front.has_leader();
+    let changes = stream::unfold((front, has_leader), |(front, had_leader)| async move {
+        if had_leader {
+            front.leader_lost().await;
+        } else {
+            front.leader_found().await;
+        }
+        Some((!had_leader, (front, !had_leader)))
+    });
+    Ok(stream::iter([has_leader])
+        .chain(changes)
+        .map(health)
+        .map(Ok)
+        .boxed())
 }

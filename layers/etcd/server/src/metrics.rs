@@ -1,12 +1,14 @@
 //! The metrics of a front.
 
+use crate::etcd_metrics::{self, EtcdMetrics};
 use crate::method::Method;
+use crate::methods;
 use std::time::Instant;
 use yadkv_access_server::certificates::CertificateMetrics;
 use yadkv_etcd_core::{Code, Front, Statistics};
 use yadkv_metrics::{
-    About, Description, Error, HistogramVec, IntCounterVec, MetricRegistry, about, catch_up,
-    gauge_value,
+    About, Description, Error, HistogramVec, IntCounterVec, MetricRegistry, Registry, about,
+    catch_up, gauge_value,
 };
 
 pub const PREFIX: &str = "yadkv_etcd";
@@ -173,6 +175,7 @@ pub(crate) struct Metrics {
     registry: MetricRegistry,
     request_seconds: HistogramVec,
     request_errors: IntCounterVec,
+    pub(crate) of_etcd: EtcdMetrics,
     pub(crate) certificates: CertificateMetrics,
 }
 
@@ -183,7 +186,8 @@ pub fn describe() -> Result<Vec<Description>, Error> {
 
 impl Metrics {
     pub(crate) fn new(front: Option<Front>) -> Result<Self, Error> {
-        let registry = MetricRegistry::new(PREFIX);
+        let shared = Registry::new();
+        let registry = MetricRegistry::within(PREFIX, shared.clone());
         let request_seconds = about(
             "request_seconds",
             "The time of the calls that have one response, apart from those that wait for a lock or an election.",
@@ -209,6 +213,7 @@ impl Metrics {
             counters.push((registry.counter(figure.about)?, figure.read));
         }
         if let Some(front) = front {
+            etcd_metrics::add_figures(&shared, &registry, front.clone())?;
             registry.on_scrape(move || {
                 let now = front.statistics();
                 for (gauge, read) in &gauges {
@@ -226,6 +231,7 @@ impl Metrics {
             registry,
             request_seconds,
             request_errors,
+            of_etcd: EtcdMetrics::new(&shared, &methods::all())?,
             certificates,
         })
     }

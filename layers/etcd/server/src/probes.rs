@@ -36,11 +36,20 @@ pub(crate) async fn serve(front: &Front, metrics: &Metrics, uri: &Uri) -> Option
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }),
         // A restart does not help a front that has no leader.
-        "/livez" => Some(text(StatusCode::OK, "ok\n".into())),
-        "/readyz" => Some(match front.health(false).await {
-            Health::Serving | Health::Full => text(StatusCode::OK, "ok\n".into()),
-            Health::Unavailable(reason) => text(status(false), reason + "\n"),
-        }),
+        "/livez" | "/livez/serializable_read" => Some(text(StatusCode::OK, "ok\n".into())),
+        // A front that has found its log corrupt has stopped, and none is a learner.
+        "/readyz/serializable_read" | "/readyz/data_corruption" | "/readyz/non_learner" => {
+            Some(text(StatusCode::OK, "ok\n".into()))
+        }
+        "/readyz" | "/readyz/linearizable_read" => Some(
+            match front
+                .health(has_parameter("exclude=linearizable_read"))
+                .await
+            {
+                Health::Serving | Health::Full => text(StatusCode::OK, "ok\n".into()),
+                Health::Unavailable(reason) => text(status(false), reason + "\n"),
+            },
+        ),
         _ => None,
     }
 }

@@ -116,6 +116,7 @@ impl Cluster {
             Operation::SetSettings(set) => self.set_settings(set.settings),
             Operation::MakeKeyspace(make) => self.make_keyspace(make, batch),
             Operation::SetKeyspaceState(set) => self.set_keyspace_state(&set, batch),
+            Operation::MarkEtcdKeyspace(mark) => self.mark_etcd_keyspace(mark.id, batch),
             Operation::DeleteKeyspace(delete) => self.delete_keyspace(delete, batch),
             Operation::ChangeAccess(change) => self.change_access(change, batch),
             Operation::RaiseLevel(raise) => {

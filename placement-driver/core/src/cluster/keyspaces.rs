@@ -91,6 +91,14 @@ impl Cluster {
         Ok(())
     }
 
+    pub(super) fn mark_etcd_keyspace(&mut self, id: u32, batch: &mut WriteBatch) -> ApplyResult {
+        let known = self.keyspace_by_id(id).cloned();
+        let mut keyspace = known.ok_or(CommandError::NoKeyspace(id))?;
+        keyspace.is_etcd = true;
+        self.save_keyspace(keyspace, batch);
+        Ok(())
+    }
+
     pub(super) fn set_keyspace_state(
         &mut self,
         set: &placementpb::SetKeyspaceState,

@@ -1,8 +1,9 @@
-//! Keeps the latest report of each etcd front, for the console and `yadkv ctl doctor`.
+//! Keeps the latest report of each etcd front, for the console and `yadkv ctl doctor`, and marks their keyspaces.
 //!
 //! Fronts are clients, and nothing depends on this list. It is not replicated: a new leader has the running fronts again
 //! after one round of reports.
 
+use super::completion::Completion;
 use super::context::Context;
 use super::query::overview::FrontOverview;
 use prost::Message;
@@ -10,6 +11,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use yadkv_proto::accesspb::{Grant, Role};
 use yadkv_proto::pdpb::ErrorType;
+use yadkv_proto::placementpb::MarkEtcdKeyspace;
+use yadkv_proto::placementpb::command::Operation;
+use yadkv_proto::release;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{FrontStatus, ReportFrontRequest, ReportFrontResponse};
 
@@ -34,7 +38,7 @@ pub(crate) struct FrontRegistry {
 impl FrontRegistry {
     pub(crate) fn report(
         &mut self,
-        ctx: &Context<'_>,
+        ctx: &mut Context<'_>,
         request: ReportFrontRequest,
     ) -> ReportFrontResponse {
         let status = request.status.unwrap_or_default();
@@ -48,6 +52,9 @@ impl FrontRegistry {
                 header: ctx.query().error(ErrorType::InvalidValue, reason),
                 ..ReportFrontResponse::default()
             };
+        }
+        if request.wants_mark {
+            mark(ctx, request.keyspace_id);
         }
         let now = ctx.now.moment;
         self.by_keyspace.retain(|_, reports| {
@@ -100,5 +107,19 @@ impl FrontRegistry {
             (&left.keyspace, &left.status.url).cmp(&(&right.keyspace, &right.status.url))
         });
         fronts
+    }
+}
+
+/// Reserves a keyspace for its fronts, once all servers can enforce that. The next report repeats a lost proposal.
+fn mark(ctx: &mut Context<'_>, id: u32) {
+    // Clients that name no keyspace use the first one, and no front accepts it.
+    let keyspace = ctx.cluster.keyspace_by_id(id).filter(|_| id != 0);
+    let is_due = keyspace.is_some_and(|keyspace| !keyspace.is_etcd);
+    if is_due
+        && ctx.cluster.entry_level() >= release::ETCD_MARK_ENTRIES
+        && ctx.cluster.level() >= release::ETCD_MARK_COMMANDS
+    {
+        let mark = Operation::MarkEtcdKeyspace(MarkEtcdKeyspace { id });
+        ctx.propose(mark, Completion::Nothing);
     }
 }

@@ -34,11 +34,8 @@ use yadkv_planted::{self as planted, Planted};
 use yadkv_proto::key::{KeyRange, RangeSet};
 use yadkv_proto::metapb::{Peer, Region, RegionEpoch};
 use yadkv_proto::quorum::has_quorum;
+use yadkv_proto::recovery::VERSION_STEP;
 use yadkv_proto::recoverypb::{Inventory, NewRegion, Outcome, Plan, Replica, Retirement, Survivor};
-
-/// The distance from the highest known version to that of the new regions. It exceeds what lost stores
-/// can have reached unseen, so that PD and the clients' caches prefer the new regions.
-const VERSION_STEP: u64 = 1 << 20;
 
 pub(crate) struct Planned {
     /// The new regions have no ids yet. Together with the kept ones, they tile the key space.

@@ -23,7 +23,7 @@ use yadkv_access::store::{self, Effect};
 use yadkv_access::{Tenant, quota};
 use yadkv_access_server::{Gate, PerTenant, Principal, Session};
 use yadkv_proto::access::OVER_STORAGE_QUOTA;
-use yadkv_proto::access::{MAINTENANCE, REFUSED};
+use yadkv_proto::access::{ETCD_FRONT, HOLDS_ETCD_LOG, MAINTENANCE, REFUSED};
 use yadkv_proto::accesspb::{Demand, Mode, Usage};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::errorpb;
@@ -204,6 +204,15 @@ impl Access {
             terms.growth = Some(trickle(reason).into());
             return Ok(());
         }
+        // Jobs check the mark themselves, because a restore of the whole keyspace may write there.
+        if let Some(id) = session.table.keyspace_of_fronts(keyspaces.clone())
+            && !has_source(request, ETCD_FRONT)
+            && !is_maintenance(request)
+            && store::endangers_etcd_log(request)
+        {
+            let keyspace = session.table.space_name(Some(id));
+            return Err(Denial::refused(format!("{keyspace} {HOLDS_ETCD_LOG}")));
+        }
         // A watch has its own limits, and ends if it falls behind.
         let is_poll = matches!(request, StoreRequest::PollFeed(_));
         let Some(allowance) = allowance.filter(|_| !is_poll) else {
@@ -286,8 +295,10 @@ fn is_maintenance(request: &StoreRequest) -> bool {
     match request {
         StoreRequest::PollFeed(poll) => poll.maintenance,
         StoreRequest::Fence(_) => true,
-        request => {
-            describe(request).is_some_and(|(_, context)| context.request_source == MAINTENANCE)
-        }
+        request => has_source(request, MAINTENANCE),
     }
+}
+
+fn has_source(request: &StoreRequest, source: &str) -> bool {
+    describe(request).is_some_and(|(_, context)| context.request_source == source)
 }

@@ -75,10 +75,8 @@ async fn requests_pass_up_to_each_limit_and_get_etcds_error_beyond_it() {
     let refused = etcd.call::<TxnResponse>(TXN, greedy).await;
     assert_refused(refused, Code::ResourceExhausted, "more than 1024 MiB");
 
-    let refused = etcd
-        .call::<()>("/etcdserverpb.Maintenance/Snapshot", ())
-        .await;
-    assert_refused(refused, Code::Unimplemented, "`yadkv backup`");
+    let refused = etcd.call::<()>("/etcdserverpb.Maintenance/Hash", ()).await;
+    assert_refused(refused, Code::Unimplemented, "no data of its own");
     assert_eq!(etcd.put("last", "").await.unwrap(), 11);
     assert_eq!(etcd.all().await.unwrap().len(), 132);
     fronts.assert_no_crashes();

@@ -2,9 +2,11 @@
 
 use super::CLUSTER;
 use bytes::Bytes;
+use futures::TryStreamExt;
 use rustix::process::Signal;
 use serde_json::json;
 use tonic::Code;
+use yadkv_client::{Api, Client, Options, ScanOptions, WhenFull};
 use yadkv_etcd_core::proto::etcdserverpb::DeleteRangeRequest;
 use yadkv_etcd_core::proto::etcdserverpb::request_op::Request;
 use yadkv_test_kit::doctor::Diagnosis;
@@ -65,6 +67,114 @@ async fn the_fronts_of_a_restored_copy_leave_the_original_alone() {
     );
 }
 
+/// Deletes the first rows of a log, as only a front may.
+async fn delete_rows(cluster: &Cluster, keyspace: &str, count: usize) {
+    let api = Api::V2 {
+        keyspace: keyspace.into(),
+    };
+    let client = Client::connect(
+        cluster.endpoints.clone(),
+        Options {
+            api,
+            ..Options::default()
+        },
+    );
+    let transactions = client
+        .await
+        .unwrap()
+        .transactions()
+        .of_etcd_front(WhenFull::Wait);
+    let transaction = transactions.begin().await.unwrap();
+    let first = ScanOptions {
+        limit: Some(count),
+        ..ScanOptions::default()
+    };
+    let rows: Vec<_> = transaction.scan("", "", first).try_collect().await.unwrap();
+    for row in rows {
+        transaction.delete(row.key).unwrap();
+    }
+    transaction.commit().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_fronts_and_whole_restores_write_to_their_keyspace() {
+    const REFUSAL: &str = "the log of etcd fronts";
+    let cluster = CLUSTER.get();
+    let mut fronts = Fronts::start(&cluster, 1);
+    let etcd = Etcd::of(&fronts, 0);
+    etcd.put("order", "1").await.unwrap();
+    let run = |line: &str| cluster.command(&format!("{line} --keyspace {}", fronts.keyspace));
+    // The stores learn of the mark within a second, and what was written before can be deleted.
+    eventually("a transaction is refused", TIMEOUT, || {
+        run("txn put stray 1").err()
+    });
+    run("txn delete stray").unwrap();
+    eventually("a raw write is refused", TIMEOUT, || {
+        run("raw put stray 1").err()
+    });
+    run("raw delete stray").unwrap();
+
+    let folder = tempfile::TempDir::new().unwrap();
+    let folder = folder.path().display();
+    run(&format!("txn export --out {folder}/rows")).unwrap();
+    run(&format!("backup create --local --to {folder}/backup")).unwrap();
+    etcd.put("order", "2").await.unwrap();
+    let restore = format!("restore --local --from {folder}/backup");
+    for line in [
+        "txn put stray 1".into(),
+        "raw put stray 1".into(),
+        format!("txn import {folder}/rows"),
+        format!("txn import {folder}/rows --bulk --replace"),
+        format!(
+            "migrate --from-pd {} --from-keyspace DEFAULT --kind txn --replace --allow-empty",
+            cluster.pd()
+        ),
+        format!("{restore} --replace --range a b"),
+        format!("{restore} --into part --range a b"),
+    ] {
+        assert_has(&run(&line).expect_err(&line), &[REFUSAL]);
+    }
+    let keyspace = fronts.keyspace.clone();
+    let front = &mut fronts.processes[0];
+    front.kill();
+    front.start();
+    fronts.wait_until_healthy();
+    assert_eq!(
+        Etcd::of(&fronts, 0)
+            .get("order")
+            .await
+            .unwrap()
+            .unwrap()
+            .value,
+        "2"
+    );
+
+    // A keyspace that has lost everything does not start again as an empty one.
+    let front = &mut fronts.processes[0];
+    front.kill();
+    delete_rows(&cluster, &keyspace, 100).await;
+    front.start();
+    assert!(!front.wait(TIMEOUT));
+    assert_has(&front.log(), &["lost its whole log"]);
+    cluster
+        .command(&format!("{restore} --replace --keyspace {keyspace}"))
+        .unwrap();
+    cluster
+        .command(&format!("etcd advance --keyspace {keyspace}"))
+        .unwrap();
+    front.start();
+    fronts.wait_until_healthy();
+    assert_eq!(
+        Etcd::of(&fronts, 0)
+            .get("order")
+            .await
+            .unwrap()
+            .unwrap()
+            .value,
+        "1"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_has_lost_a_row_is_refused() {
     let cluster = CLUSTER.get();
@@ -76,19 +186,7 @@ async fn a_log_that_has_lost_a_row_is_refused() {
         if is_compacted {
             etcd.compact(last).await;
         }
-        let keyspace = format!("--keyspace {}", fronts.keyspace);
-        let first_row = cluster.command(&format!("txn scan {keyspace} --keys-only --limit 1"));
-        let first_row = first_row.unwrap();
-        let pd = cluster.pd();
-        cluster.run(&[
-            "txn",
-            "--pd",
-            &pd,
-            "delete",
-            "--keyspace",
-            &fronts.keyspace,
-            first_row.trim_end(),
-        ]);
+        delete_rows(&cluster, &fronts.keyspace, 1).await;
         let front = &mut fronts.processes[0];
         front.kill();
         front.start();

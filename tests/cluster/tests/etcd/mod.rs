@@ -9,6 +9,7 @@ mod startup;
 mod takeover;
 mod tls;
 mod users;
+mod wire;
 
 use yadkv_test_kit::shared_cluster::SharedCluster;
 

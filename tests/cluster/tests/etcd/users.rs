@@ -2,6 +2,7 @@
 
 use super::CLUSTER;
 use serde_json::{Value, json};
+use std::time::{Duration, Instant};
 use tonic::Code;
 use yadkv_etcd_core::proto::frontpb::reply::Body;
 use yadkv_etcd_core::proto::frontpb::{
@@ -121,8 +122,9 @@ async fn an_open_watch_ends_with_its_permission() {
     let follower = Etcd::of(&fronts, fronts.follower());
     let mut anonymous = follower.watch(0).await;
     add_users(&fronts);
-    let ended = anonymous.next().await.unwrap();
-    assert_has(&ended.cancel_reason, &["user name is empty"]);
+    // Go's client logs in again and resumes only after this code.
+    assert_refused(anonymous.next().await, Code::Unavailable, "watch again");
+    assert_has(&follower.refused_watch().await, &["user name is empty"]);
 
     let root = log_in(&fronts, "root");
     let as_root = |method, request| fronts.call_as(&root, 0, method, &request).unwrap();
@@ -138,9 +140,42 @@ async fn an_open_watch_ends_with_its_permission() {
         json!({"role": "app", "key": "AA==", "range_end": "AA=="}),
     );
     as_root("kv/put", json!({"key": C}));
-    let ended = watch.next().await.unwrap();
-    assert!(ended.canceled && ended.events.is_empty(), "{ended:?}");
-    assert_has(&ended.cancel_reason, &[DENIED]);
+    assert_refused(watch.next().await, Code::Unavailable, "watch again");
+    assert_has(&app.refused_watch().await, &[DENIED]);
+}
+
+#[test]
+fn a_token_lasts_while_it_is_used_on_any_front_and_across_restarts() {
+    let cluster = CLUSTER.get();
+    let mut fronts = Fronts::start_with(&cluster, 2, &["etcd.token_ttl=5s"]);
+    add_users(&fronts);
+    let [idle, used] = ["root", "app"].map(|name| log_in(&fronts, name));
+    let read = json!({"key": A});
+    let began = Instant::now();
+    let mut calls = 0;
+    eventually("the TTL has passed twice", TIMEOUT, || {
+        fronts.call_as(&used, 0, "kv/range", &read).unwrap();
+        calls += 1;
+        (began.elapsed() > Duration::from_secs(10)).then_some(())
+    });
+    assert_has(
+        &fronts.call_as(&idle, 1, "kv/range", &read).unwrap_err(),
+        &[INVALID_TOKEN],
+    );
+    fronts.call_as(&used, 1, "kv/range", &read).unwrap();
+    fronts.processes[0].kill();
+    fronts.processes[0].start();
+    eventually("the restarted front knows the token", TIMEOUT, || {
+        // This keeps it in use, however long the start takes.
+        let _ = fronts.call_as(&used, 1, "kv/range", &read);
+        fronts.call_as(&used, 0, "kv/range", &read).ok()
+    });
+    let rows = cluster.command(&format!(
+        "txn scan --keyspace {} --keys-only",
+        fronts.keyspace
+    ));
+    let rows = rows.unwrap().lines().count();
+    assert!(rows < 20 && calls > 40, "{rows} rows after {calls} calls");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -158,12 +193,13 @@ async fn users_outlive_the_fronts_and_tokens_end_with_a_password_or_their_time()
     assert_refused(app.put("c", "1").await, Code::PermissionDenied, DENIED);
 
     let brief = log_in(&fronts, "app");
+    let issued = Instant::now();
     let expired = eventually("the token expires", TIMEOUT, || {
-        fronts
-            .call_as(&brief, 0, "kv/range", &json!({"key": A}))
-            .err()
+        // An earlier call would extend it.
+        let is_old = issued.elapsed() > Duration::from_secs(5);
+        is_old.then(|| fronts.call_as(&brief, 0, "kv/range", &json!({"key": A})))
     });
-    assert_has(&expired, &[INVALID_TOKEN]);
+    assert_has(&expired.unwrap_err(), &[INVALID_TOKEN]);
     let change = json!({"name": "app", "password": "another"});
     fronts
         .call_as(&root, 0, "auth/user/changepw", &change)
@@ -198,8 +234,8 @@ async fn a_client_cannot_pose_as_a_front() {
             kind: Some(auth_change::Kind::IsEnabled(false)),
         })),
         identity: Some(Identity {
-            must_be_user: false,
             kind: Some(identity::Kind::Front(true)),
+            ..Identity::default()
         }),
     };
     let request = ForwardRequest {

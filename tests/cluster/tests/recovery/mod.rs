@@ -4,6 +4,7 @@ mod addresses;
 mod bank;
 mod dump;
 mod fixture;
+mod fronts;
 mod gc_barrier;
 mod last_copy;
 mod lost_pd;

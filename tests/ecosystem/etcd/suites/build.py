@@ -20,6 +20,7 @@ KUBERNETES = "k8s.io/apiserver"
 PROGRAMS = {
     "etcd": "go.etcd.io/etcd/server/v3",
     "etcdctl": "go.etcd.io/etcd/etcdctl/v3",
+    "etcdutl": "go.etcd.io/etcd/etcdutl/v3",
     "benchmark": "go.etcd.io/etcd/v3/tools/benchmark",
     "robust": "./robust",
     "handover": "./handover",

@@ -463,3 +463,31 @@ fn fronts_can_have_a_certificate_that_the_other_servers_do_not_take_for_a_node()
         );
     }
 }
+
+#[test]
+fn the_fronts_keep_their_policy_for_client_certificates_and_can_be_probed() {
+    for (policy, action) in [("none", "httpGet"), ("required", "exec")] {
+        let values = format!(r"etcd.replicas=1,etcd.settings.tls\.client_auth={policy}");
+        let objects = rendered(&["--set", &values]).unwrap();
+        let is_front =
+            |one: &&Value| one["kind"] == "StatefulSet" && one["metadata"]["name"] == "yadkv-etcd";
+        let front =
+            &objects.iter().find(is_front).unwrap()["spec"]["template"]["spec"]["containers"][0];
+        let flag = Value::from(format!("--set=tls.client_auth={policy}"));
+        assert_eq!(front["args"].as_array().unwrap().last(), Some(&flag));
+        assert!(front["readinessProbe"][action].is_object(), "{front}");
+    }
+}
+
+#[test]
+fn a_name_that_is_too_long_for_the_pods_is_refused() {
+    let template = |length: usize| {
+        let name = "n".repeat(length);
+        outcome(&run(
+            "helm",
+            &["template", &name, CHART, "--kube-version=1.33.0"],
+        ))
+    };
+    assert!(template(40).is_ok());
+    assert!(template(41).unwrap_err().contains("at most 40 characters"));
+}

@@ -2,10 +2,12 @@
 
 use crate::deploy::files::{below, manifest, output_text, root, run, text, version};
 use crate::support::daemon::Daemon;
+use rustix::process::Signal;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Output};
 use std::time::Duration;
+use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::{Cluster, Setup, binary, eventually, outcome};
 
 const DOCKERFILE: &str = "deploy/docker/Dockerfile";
@@ -197,6 +199,17 @@ fn the_health_check_finds_the_address_and_the_certificate_of_a_server() {
         });
         assert_eq!(report, "/ready: 200\n");
     }
+}
+
+#[test]
+fn the_health_check_fails_on_a_frozen_front() {
+    let cluster = Cluster::start(&[]);
+    let fronts = Fronts::start(&cluster, 1);
+    let front = &fronts.processes[0];
+    let check = || outcome(&health_check(front.id().unwrap()).output().unwrap());
+    assert_eq!(check().unwrap(), "/readyz: 200\n");
+    front.signal(Signal::STOP);
+    assert!(check().is_err());
 }
 
 #[test]

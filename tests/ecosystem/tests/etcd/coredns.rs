@@ -44,7 +44,7 @@ fn coredns_serves_records_through_a_takeover() {
         "shop.test:{port} {{\n bind {host}\n errors\n etcd {{\n endpoint {endpoints}\n }}\n}}\n"
     );
     fs::write(folder.path().join("Corefile"), config).unwrap();
-    let mut coredns = long_test_command("coredns");
+    let mut coredns = long_test_command("coredns-1.8");
     let _coredns = Daemon::start(coredns.current_dir(&folder), folder.path().join("log"));
 
     let dig = |query: &str| {

@@ -5,9 +5,11 @@ use super::{CLUSTER, built};
 use crate::support::daemon::Daemon;
 use serde_json::{Value, json};
 use std::process::Command;
+use tonic::transport::Channel;
 use yadkv_test_kit::access::Secured;
 use yadkv_test_kit::backup::{command, fails, json as run_json};
 use yadkv_test_kit::certificates::{Certificates, NODE};
+use yadkv_test_kit::etcd::Etcd;
 use yadkv_test_kit::fronts::Fronts;
 use yadkv_test_kit::poll::TIMEOUT;
 use yadkv_test_kit::{Cluster, assert_has, eventually, free_addresses, outcome, tools};
@@ -73,10 +75,7 @@ fn import_in_several_attempts(etcd: Command, keyspace: &str) {
 
     // It follows changes and a restart of etcd, and is then killed.
     let log = source.folder.path().join("import.log");
-    let following = Daemon::start(
-        &mut command(&cluster.pd(), &format!("{import} --quiet-time 1h")),
-        log,
-    );
+    let following = Daemon::start(&mut command(&cluster.pd(), &import), log);
     eventually("the import follows", TIMEOUT, || {
         following.log().contains("following").then_some(())
     });
@@ -99,7 +98,7 @@ fn import_in_several_attempts(etcd: Command, keyspace: &str) {
     );
     put_many(&source, 'c', 5, 300);
     change(&format!("compact {}", source.revision()));
-    let import = format!("{import} --quiet-time 0s");
+    let import = format!("{import} --final");
     assert_eq!(run_json(&cluster, &import)[0]["leases"], 2);
 
     // It can be repeated until a front has started.
@@ -150,7 +149,7 @@ fn import_users(etcd: Command, keyspace: &str) {
         etcdctl(&source.url, line).unwrap();
     }
     let import = format!(
-        "etcd import --keyspace {keyspace} --from {} --quiet-time 0s",
+        "etcd import --keyspace {keyspace} --from {} --final",
         source.url
     );
     fails(&cluster, &import, "--from-user");
@@ -217,7 +216,7 @@ fn an_import_fails_above_the_storage_quota_and_goes_on_once_that_is_raised() {
     };
     cluster.command("ctl keyspace create limited").unwrap();
     let import = format!(
-        "etcd import --keyspace limited --from {} --quiet-time 0s",
+        "etcd import --keyspace limited --from {} --final",
         source.url
     );
     set_quota("2MiB");
@@ -226,6 +225,77 @@ fn an_import_fails_above_the_storage_quota_and_goes_on_once_that_is_raised() {
 
     set_quota("1GiB");
     assert_eq!(run_json(&cluster, &import)[0]["keys"], 3);
+}
+
+#[test]
+fn an_import_ends_only_when_it_is_final_and_the_applications_have_stopped() {
+    let cluster = CLUSTER.get();
+    let source = Source::start(tools::command("kube-etcd"), &[]);
+    put_many(&source, 'c', 200, 100);
+    let import = format!("etcd import --keyspace busy --from {} --final", source.url);
+    let log = source.folder.path().join("import.log");
+    let mut running = Daemon::start(&mut command(&cluster.pd(), &import), log);
+    let ended = std::thread::scope(|scope| {
+        let (stop, stopped) = std::sync::mpsc::channel::<()>();
+        let source = &source;
+        scope.spawn(move || {
+            while stopped.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
+                source.call("kv/put", &json!({"key": "YnVzeQ=="}));
+            }
+        });
+        let _stop = stop;
+        eventually("the import ends", TIMEOUT, || running.exit_status())
+    });
+    assert!(!ended.success());
+    assert_has(&running.log(), &["still writes", "\"busy\""]);
+    assert!(!start_front(&cluster, "busy").processes[0].wait(TIMEOUT));
+    assert_eq!(run_json(&cluster, &import)[0]["keys"], 201);
+}
+
+#[test]
+fn an_import_names_the_limits_that_the_fronts_and_the_stores_need() {
+    let cluster = CLUSTER.get();
+    let mut etcd = tools::command("kube-etcd");
+    etcd.args(["--max-request-bytes=10485760", "--max-txn-ops=1000"]);
+    let source = Source::start(etcd, &[]);
+    let import = format!("etcd import --keyspace raised --from {}", source.url);
+    let log = source.folder.path().join("import.log");
+    let following = Daemon::start(&mut command(&cluster.pd(), &import), log);
+    let wait_for_line = |text: &str| {
+        eventually(text, TIMEOUT, || {
+            following.log().contains(text).then_some(())
+        })
+    };
+    wait_for_line("following");
+    let puts = (0..300).map(|number| json!({"request_put": {"key": format!("c{number:03}")}}));
+    source.call("kv/txn", &json!({"success": Vec::from_iter(puts)}));
+    wait_for_line("etcd.txn_operations=300");
+    drop(following);
+
+    // The gateway of etcd 3.4 takes no value this large.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let put = |bytes: usize| {
+        runtime.block_on(async {
+            let channel = Channel::from_shared(source.url.clone())
+                .unwrap()
+                .connect_lazy();
+            Etcd::over(channel)
+                .put("large", vec![1; bytes])
+                .await
+                .unwrap()
+        })
+    };
+    let import = format!("{import} --final");
+    put(9 << 20);
+    assert_has(
+        &cluster.command(&import).unwrap_err(),
+        &["\"large\"", "region.entry_size"],
+    );
+    put(3_000_000);
+    assert_has(
+        &cluster.command(&import).unwrap(),
+        &["etcd.request_size=3MiB"],
+    );
 }
 
 #[test]
@@ -243,7 +313,7 @@ fn a_tenant_imports_only_into_its_own_keyspace_and_within_its_quota() {
     put_many(&source, 'd', 3, 1 << 20);
     let import = |keyspace: &str| {
         let from = &source.url;
-        let line = format!("etcd import --keyspace {keyspace} --from {from} --quiet-time 0s");
+        let line = format!("etcd import --keyspace {keyspace} --from {from} --final");
         cluster.run_as("front", &line)
     };
     assert_has(&import("foreign").unwrap_err(), &["front", "admin"]);
@@ -270,8 +340,7 @@ fn an_import_uses_tls_and_explains_what_it_cannot_copy() {
         "--client-cert-auth".into(),
     ]);
     let source = Source::start(etcd, &[format!("https://{secured}")]);
-    let import =
-        |from: &str| format!("etcd import --keyspace over-tls --quiet-time 0s --from {from}");
+    let import = |from: &str| format!("etcd import --keyspace over-tls --final --from {from}");
     fails(&cluster, &import(&format!("http://{closed}")), closed);
     fails(
         &cluster,

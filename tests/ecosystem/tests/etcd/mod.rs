@@ -12,6 +12,7 @@ mod patroni;
 mod readme;
 mod recordings;
 mod robustness;
+mod snapshot;
 mod source;
 mod transcript;
 mod upstream;

@@ -1,6 +1,7 @@
-//! A real kube-apiserver moves from etcd to fronts, and is restored to an earlier second, as the manual describes.
+//! A real kube-apiserver moves from etcd to fronts and back, and is restored to an earlier second, as the manual describes.
 
 use super::CLUSTER;
+use super::snapshot::{Release, restore_snapshot};
 use super::source::Source;
 use crate::support::control_plane::ControlPlane;
 use crate::support::daemon::Daemon;
@@ -40,8 +41,8 @@ fn first_event(plane: &ControlPlane, after: u64) -> Value {
 }
 
 #[test]
-#[ignore = "starts the API server twice; `make test-long` runs it"]
-fn an_api_server_moves_from_etcd_to_fronts() {
+#[ignore = "starts the API server three times; `make test-long` runs it"]
+fn an_api_server_moves_from_etcd_to_fronts_and_back() {
     let cluster = CLUSTER.get();
     let source = Source::start(tools::command("kube-etcd"), &[]);
     let mut plane = ControlPlane::new();
@@ -52,11 +53,8 @@ fn an_api_server_moves_from_etcd_to_fronts() {
     plane.kubectl("create namespace shop");
     let stale = create(&plane, "copied");
 
-    let line = format!(
-        "etcd import --keyspace moved --from {} --quiet-time 5s",
-        source.url
-    );
-    let mut import = Daemon::start(
+    let line = format!("etcd import --keyspace moved --from {}", source.url);
+    let import = Daemon::start(
         &mut command(&cluster.pd(), &line),
         plane.folder().join("import.log"),
     );
@@ -73,10 +71,9 @@ fn an_api_server_moves_from_etcd_to_fronts() {
         .unwrap();
     let before = list(&plane);
     plane.stop();
-    let ended = eventually("the import ends", TIMEOUT, || import.exit_status());
-    assert!(ended.success(), "{}", import.log());
+    drop(import);
     assert_has(
-        &import.log(),
+        &cluster.command(&format!("{line} --final")).unwrap(),
         &[&format!("at revision {}:", source.revision())],
     );
     drop(source);
@@ -100,7 +97,15 @@ fn an_api_server_moves_from_etcd_to_fronts() {
     assert_eq!(first_event(&plane, version(&after))["object"], moved);
     // A watcher that has missed events in etcd must list again.
     assert_eq!(first_event(&plane, version(&stale))["object"]["code"], 410);
+
+    let last = list(&plane);
+    plane.stop();
+    let etcd = restore_snapshot(&fronts.url(0), "", &Release::of_3_7());
     fronts.assert_no_crashes();
+    drop(fronts);
+    plane.start_api_server(&format!("--etcd-servers={}", etcd.url));
+    assert_eq!(list(&plane)["items"], last["items"]);
+    assert!(version(&create(&plane, "back")) > version(&last));
 }
 
 fn unix_seconds() -> u64 {

@@ -2,6 +2,7 @@
 
 use crate::support::daemon::Daemon;
 use serde_json::{Value, json};
+use std::path::Path;
 use std::process::Command;
 use tempfile::TempDir;
 use yadkv_test_kit::poll::TIMEOUT;
@@ -29,11 +30,21 @@ pub(super) fn etcdctl(url: &str, line: &str) -> Result<String, String> {
 
 impl Source {
     /// Starts etcd on a URL without TLS, and on any others.
-    pub(super) fn start(mut command: Command, other_urls: &[String]) -> Self {
+    pub(super) fn start(command: Command, other_urls: &[String]) -> Self {
+        Self::start_after(command, other_urls, |_, _| ())
+    }
+
+    /// Does the same after `prepare`, which gets etcd's working directory and its URL for peers.
+    pub(super) fn start_after(
+        mut command: Command,
+        other_urls: &[String],
+        prepare: impl FnOnce(&Path, &str),
+    ) -> Self {
         let [address, peer] = &free_addresses(2)[..] else {
             unreachable!()
         };
         let folder = TempDir::new().unwrap();
+        prepare(folder.path(), &format!("http://{peer}"));
         let url = format!("http://{address}");
         let urls = [std::slice::from_ref(&url), other_urls].concat().join(",");
         command.current_dir(folder.path()).args([

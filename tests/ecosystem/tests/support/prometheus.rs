@@ -36,7 +36,7 @@ impl Prometheus {
              scrape_configs:\n\
              - {{ job_name: yadkv-pd, static_configs: [ {{ targets: {pds:?} }} ] }}\n\
              - {{ job_name: yadkv-store, static_configs: [ {{ targets: {:?} }} ] }}\n\
-             - {{ job_name: yadkv-etcd, static_configs: [ {{ targets: [{front:?}] }} ] }}\n\
+             - {{ job_name: yadkv-front, metric_relabel_configs: [ {{ target_label: job, replacement: yadkv-etcd }} ], static_configs: [ {{ targets: [{front:?}] }} ] }}\n\
              - {{ job_name: application, static_configs: [ {{ targets: [{clients:?}] }} ] }}\n",
             cluster.status,
         );

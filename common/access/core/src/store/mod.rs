@@ -24,6 +24,9 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::Op;
 use yadkv_proto::yadkvpb::{DataKind, FenceAction};
 
+/// The mode and the keyspace id, with which an API V2 key begins.
+const KEYSPACE_PREFIX_BYTES: usize = 4;
+
 /// The effect of a request on its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
@@ -91,6 +94,24 @@ pub fn effect(request: &StoreRequest) -> Effect {
         | R::Recover(_)
         | R::UnsafeDestroyRange(_) => Effect::Other(Requirement::Admin),
         R::Sweep(_) | R::Witness(_) => Effect::Other(Requirement::Node),
+    }
+}
+
+/// Returns whether a request could add to its keyspace or change the rows of an etcd front's log there.
+///
+/// Other keys that were written before the keyspace got its mark can still be deleted. The log's are transactional, and
+/// begin with a zero byte.
+pub fn endangers_etcd_log(request: &StoreRequest) -> bool {
+    let is_row = |key: &[u8]| key.get(KEYSPACE_PREFIX_BYTES) == Some(&0);
+    match request {
+        StoreRequest::KvDeleteRange(_) => true,
+        StoreRequest::KvPessimisticLock(lock) => lock.mutations.iter().any(|one| is_row(&one.key)),
+        StoreRequest::KvPrewrite(prewrite)
+            if prewrite.mutations.iter().any(|one| is_row(&one.key)) =>
+        {
+            true
+        }
+        _ => effect(request) == Effect::Put,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::claim::Claim;
 use super::ingest::{self, Part, Target};
+use super::metadata::check_not_of_fronts;
 use crate::error::Result;
 use crate::repository::coverage::range_of;
 use crate::task::TaskDispatcher;
@@ -37,6 +38,7 @@ pub(super) async fn run(
         .flat_map(|target| target.parts(&state))
         .collect();
     let bytes = pieces.iter().map(|piece| piece.bytes).sum();
+    check_not_of_fronts(&claim.client, spec.space.unwrap_or_default()).await?;
     ingest::precheck(claim, &targets, spec.replace, |_| bytes).await?;
     let token = ingest::begin(claim, &targets, spec.replace).await?;
     ingest::write_parts(claim, tasks, &parts, token, false).await?;

@@ -5,7 +5,8 @@ use crate::repository::inventory::{KeySpace, alias};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_client::{AdminClient, Client};
-use yadkv_proto::backuppb::{ClusterMetadata, Selection};
+use yadkv_proto::access::HOLDS_ETCD_LOG;
+use yadkv_proto::backuppb::{ClusterMetadata, Keyspace, Selection, Space};
 use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::storagepb::V1Owner;
 use yadkv_proto::ts::Ts;
@@ -70,6 +71,18 @@ pub async fn check_keyspaces(admin: &AdminClient, selection: &Selection) -> Resu
     let is_unknown = |name: &&String| metadata.keyspaces.iter().all(|one| one.name != **name);
     match selection.keyspaces.iter().find(is_unknown) {
         Some(name) => Err(Error::Refused(format!("there is no keyspace {name:?}"))),
+        None => Ok(()),
+    }
+}
+
+/// Refuses to load rows beside or over the log of etcd fronts.
+pub(super) async fn check_not_of_fronts(client: &Client, space: Space) -> Result<()> {
+    let cluster = cluster_metadata(client).await?.metadata.unwrap_or_default();
+    let mut keyspaces = cluster.keyspaces.iter();
+    match keyspaces.find(|one| one.is_etcd && space.keyspace == Some(one.id)) {
+        Some(Keyspace { name, .. }) => {
+            Err(Error::Refused(format!("keyspace {name} {HOLDS_ETCD_LOG}")))
+        }
         None => Ok(()),
     }
 }

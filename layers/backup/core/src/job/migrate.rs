@@ -8,6 +8,7 @@
 use super::barrier::Barrier;
 use super::claim::Claim;
 use super::ingest::{self, RowLimit, Target, check_key};
+use super::metadata::check_not_of_fronts;
 use crate::error::{Error, Result};
 use crate::limits::JobLimits;
 use crate::task::restore::Expected;
@@ -52,6 +53,7 @@ pub(super) async fn run(
             "the source and the target are the same keyspace of one cluster".into(),
         ));
     }
+    check_not_of_fronts(&claim.client, space).await?;
     ingest::precheck(claim, &targets, spec.replace, |_| 0).await?;
     let ts = source.client.timestamp().await?;
     // A source that refuses the scan must do so before the target is fenced or cleared.

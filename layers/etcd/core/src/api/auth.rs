@@ -50,10 +50,12 @@ impl Front {
     pub fn called_with(&self, credentials: Credentials<'_>) -> Self {
         let kind = if let Some(token) = credentials.token {
             let state = self.node.state.read();
-            let is_fresh =
-                |login: &Login| login.expires_ms == 0 || login.expires_ms > state.wall_ms();
-            let login = token::verify(&state.head.secret, token).filter(is_fresh);
-            Some(login.map_or(identity::Kind::InvalidToken(true), identity::Kind::Login))
+            Some(match token::verify(&state.head.secret, token) {
+                Some((id, login)) if self.node.use_token(&state, id, &login) => {
+                    identity::Kind::Login(login)
+                }
+                _ => identity::Kind::InvalidToken(true),
+            })
         } else {
             let name = credentials.certificate.filter(|name| !name.is_empty());
             name.map(|name| identity::Kind::Certificate(name.to_owned()))
@@ -62,7 +64,11 @@ impl Front {
         let mut front = self.clone();
         front.requester = credentials.requester;
         if kind.is_some() || must_be_user {
-            front.identity = Arc::new(Identity { kind, must_be_user });
+            front.identity = Arc::new(Identity {
+                kind,
+                must_be_user,
+                ..Identity::default()
+            });
         }
         front
     }
@@ -147,15 +153,11 @@ impl Front {
             return Err(Error::AuthFailed);
         }
         let state = self.node.state.read();
-        let ttl = self.node.config.token_ttl;
         let login = Login {
             user: request.name,
             // If the password has changed during the check, this token is already invalid.
             revision: policy.revision,
-            expires_ms: ttl.map_or(0, |ttl| {
-                let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-                state.wall_ms().saturating_add(ttl_ms)
-            }),
+            expires_ms: self.node.token_end_ms(state.wall_ms()),
         };
         Ok(AuthenticateResponse {
             header: Some(state.header(self.node.member_id)),

@@ -46,6 +46,10 @@ impl Front {
         })
     }
 
+    pub fn config(&self) -> &Config {
+        &self.node.config
+    }
+
     /// Returns the caller's connection.
     pub fn client(&self) -> &yadkv_fair::Client {
         &self.requester.client
@@ -89,6 +93,11 @@ impl Front {
     /// Returns whether the log has grown lately, as it does at least twice a second under a leader.
     pub fn has_leader(&self) -> bool {
         self.node.has_leader()
+    }
+
+    /// Waits until a front leads.
+    pub async fn leader_found(&self) {
+        until(&self.node.applied, || self.has_leader().then_some(())).await;
     }
 
     /// Waits until there is no leader.

@@ -10,6 +10,7 @@ mod lease;
 mod lock;
 mod page_counts;
 mod range;
+mod snapshot;
 mod statistics;
 mod waiting_line;
 mod watch;

@@ -2,6 +2,8 @@
 
 use super::front::Front;
 use crate::error::{Error, Result};
+use crate::log::FORMAT;
+use std::sync::atomic::Ordering;
 
 #[derive(Clone, Debug)]
 pub struct Statistics {
@@ -12,6 +14,10 @@ pub struct Statistics {
     /// The number of terms that this front has seen begin.
     pub leader_changes: u64,
     pub members: usize,
+    /// Whether all fronts identify their writes to the stores.
+    pub is_markable: bool,
+    /// The position of the last applied row.
+    pub position: u64,
     pub revision: i64,
     /// The revisions that clients can still read, apart from the current one.
     pub retained_revisions: i64,
@@ -20,6 +26,8 @@ pub struct Statistics {
     pub leases: usize,
     pub watchers: usize,
     pub queued_writes: usize,
+    /// The commands so far that have timed out or lost their leader.
+    pub failed_writes: u64,
     pub index_bytes: usize,
     /// The two limits are the leader's, and zero if there is none.
     pub index_bytes_max: u64,
@@ -49,12 +57,15 @@ impl Front {
             obstacle: no_space.or(obstacle.map(|obstacle| obstacle.reason)),
             leader_changes: state.leader_changes,
             members: head.members.len(),
+            is_markable: head.format >= FORMAT,
+            position: head.key.position.0,
             revision: head.revision.0,
             retained_revisions: head.revision.0 - head.compacted.0.max(1),
             keys: state.index.keys().len(),
             leases: state.index.grants().len(),
             watchers: node.hub.watchers(),
             queued_writes: node.queued_writes(),
+            failed_writes: node.failed_writes.load(Ordering::Relaxed),
             index_bytes: state.index.bytes(),
             index_bytes_max: head.capacity.index_bytes,
             value_bytes: state.index.keys().value_bytes(),

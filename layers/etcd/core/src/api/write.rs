@@ -54,7 +54,7 @@ impl Front {
         let Some(ranges) = validate::only_ranges(&request) else {
             return self.txn_on_leader(request).await;
         };
-        validate::txn(&request)?;
+        validate::txn(&request, self.node.config.txn_operations_max)?;
         // Comparisons have no flag of their own, so a transaction without ranges must be linearizable.
         if !ranges.iter().all(|range| range.serializable) || ranges.is_empty() {
             self.node.barrier().await?;

@@ -3,7 +3,7 @@
 use super::policy::{Policy, ROOT};
 use crate::error::{Error, Result};
 use crate::index::Span;
-use crate::limits::{AUTH_BYTES_MAX, AUTH_RECORD_BYTES_MAX};
+use crate::limits::{AUTH_BYTES_MAX, AUTH_RECORD_BYTES_MAX, TOKEN_USES_MAX};
 use crate::proto::authpb::Permission;
 use crate::proto::authpb::permission::Type;
 use crate::proto::etcdserverpb::{
@@ -18,8 +18,9 @@ use prost::Message;
 
 /// Returns no record if the change has no effect. A removal comes last, because any later record would replace it.
 pub(crate) fn records(policy: &Policy, change: &Change) -> Result<Vec<AuthRecord>> {
-    // As in etcd, enabling is the only change that leaves the revision as it is.
-    let revision = policy.revision + u64::from(*change != Change::IsEnabled(true));
+    // As in etcd, neither enabling nor using a token changes the revision.
+    let keeps_revision = matches!(change, Change::IsEnabled(true) | Change::TokenUses(_));
+    let revision = policy.revision + u64::from(!keeps_revision);
     let kinds = match change {
         Change::IsEnabled(is_enabled) => switch(policy, *is_enabled)?,
         Change::AddUser(user) => vec![add_user(policy, user, revision)?],
@@ -31,6 +32,12 @@ pub(crate) fn records(policy: &Policy, change: &Change) -> Result<Vec<AuthRecord
         Change::DeleteRole(name) => delete_role(policy, name)?,
         Change::GrantPermission(request) => vec![grant_permission(policy, request)?],
         Change::RevokePermission(request) => vec![revoke_permission(policy, request)?],
+        Change::TokenUses(uses) => {
+            if policy.uses.count_at(uses.now_ms) + uses.tokens.len() > TOKEN_USES_MAX {
+                return Err(Error::TooManyRequests);
+            }
+            vec![Kind::TokenUses(uses.clone())]
+        }
     };
     let records = Vec::from_iter(kinds.into_iter().map(|kind| AuthRecord {
         revision,

@@ -14,11 +14,13 @@ mod rights;
 #[cfg(test)]
 mod tests;
 pub(crate) mod token;
+mod uses;
 
 pub(crate) use change::records;
 pub(crate) use policy::{Policy, ROOT};
 pub(crate) use rights::{Access, Rights};
 
+use crate::log::FORMAT;
 use crate::proto::frontpb::{Identity, identity};
 
 impl Identity {
@@ -27,6 +29,7 @@ impl Identity {
         Self {
             kind: Some(identity::Kind::Front(true)),
             must_be_user: false,
+            format: FORMAT,
         }
     }
 }

@@ -1,9 +1,12 @@
 //! The users and roles that the log's auth rows describe.
 //!
 //! Each user and role is one row, and so is the switch. The batch that writes a row deletes the one that it replaces. The
-//! row of a removal is needed only by followers, and for its revision, so the next auth row replaces it.
+//! row of a removal is needed only by followers, and for its revision, so the next auth row replaces it. Further rows
+//! record the [use of tokens](super::uses).
 
 use super::coverage::Coverage;
+use super::token::TokenId;
+use super::uses::Uses;
 use crate::ids::Position;
 use crate::index::{Span, checksum};
 use crate::proto::authpb::permission::Type;
@@ -44,11 +47,12 @@ pub(crate) struct Policy {
     pub(super) enabled_at: Option<u64>,
     users: BTreeMap<Arc<str>, Arc<UserEntry>>,
     roles: BTreeMap<Arc<str>, Arc<RoleEntry>>,
+    pub(super) uses: Arc<Uses>,
     switch: Option<StoredRow>,
     last_removal: Option<StoredRow>,
     /// The XOR of the checksums of all these rows. A lost row must not turn authentication off unnoticed.
     pub(crate) digest: u64,
-    /// The size of all these rows.
+    /// The size of the rows of the users, the roles and the switch.
     pub(super) bytes: usize,
 }
 
@@ -59,6 +63,7 @@ impl Default for Policy {
             enabled_at: None,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            uses: Arc::default(),
             switch: None,
             last_removal: None,
             digest: 0,
@@ -99,12 +104,18 @@ impl Policy {
         self.roles.get(name).map(Arc::as_ref)
     }
 
+    /// Returns the time until which a token's use has extended it, or zero.
+    pub(crate) fn extended_until_ms(&self, token: TokenId) -> u64 {
+        self.uses.until_ms(token)
+    }
+
     /// Applies the next auth row, and returns the positions of those that it replaces.
     pub(crate) fn apply(&mut self, position: Position, record: &AuthRecord) -> Vec<Position> {
-        let row = StoredRow {
+        let mut row = StoredRow {
             position,
             bytes: record.encoded_len(),
         };
+        let mut positions = Vec::new();
         let earlier_removal = self.last_removal.take();
         let replaced = match &record.kind {
             Some(Kind::User(user)) => {
@@ -137,16 +148,23 @@ impl Policy {
                 self.enabled_at = is_enabled.then_some(record.revision);
                 self.switch.replace(row)
             }
+            Some(Kind::TokenUses(uses)) => {
+                // These rows have a limit of their own.
+                row.bytes = 0;
+                positions = Arc::make_mut(&mut self.uses).apply(position, uses);
+                None
+            }
             None => unreachable!("the log refuses a record without a kind"),
         };
         self.revision = record.revision;
         self.digest ^= checksum(position);
         self.bytes += row.bytes;
-        let mut positions = Vec::new();
         for old in earlier_removal.into_iter().chain(replaced) {
-            self.digest ^= checksum(old.position);
             self.bytes -= old.bytes;
             positions.push(old.position);
+        }
+        for position in &positions {
+            self.digest ^= checksum(*position);
         }
         positions
     }

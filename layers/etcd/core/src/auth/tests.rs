@@ -122,7 +122,7 @@ fn identity_of(login: Login) -> Identity {
     let kind = Some(identity::Kind::Login(login));
     Identity {
         kind,
-        must_be_user: false,
+        ..Identity::default()
     }
 }
 
@@ -194,7 +194,7 @@ proptest! {
         let place = place.index(issued.len());
         changed.replace_range(place..=place, &digit);
         let expected = (changed == issued).then(|| login(5));
-        prop_assert_eq!(token::verify(&secret, changed.as_bytes()), expected);
+        prop_assert_eq!(token::verify(&secret, changed.as_bytes()).map(|(_, login)| login), expected);
         prop_assert_eq!(token::verify(&Secret([2; 32]), issued.as_bytes()), None);
     }
 }

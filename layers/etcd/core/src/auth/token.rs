@@ -15,6 +15,10 @@ const SIGNATURE_BYTES: usize = 32;
 const OF_LOGIN: u8 = b'l';
 const OF_FRONT: u8 = b'f';
 
+/// The first bytes of a token's signature.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TokenId(pub(crate) u64);
+
 fn signer(secret: &Secret, purpose: u8, message: &[u8]) -> Hmac<Sha256> {
     let mut signer = Hmac::new_from_slice(&secret.0).expect("HMAC takes keys of any length");
     signer.update(&[purpose]);
@@ -29,13 +33,14 @@ pub(crate) fn issue(secret: &Secret, login: &Login) -> String {
 }
 
 /// Returns the login of a genuine token, even if it has expired.
-pub(crate) fn verify(secret: &Secret, token: &[u8]) -> Option<Login> {
+pub(crate) fn verify(secret: &Secret, token: &[u8]) -> Option<(TokenId, Login)> {
     let token = hex::decode(token).ok()?;
     let (signature, message) = token.split_at_checked(SIGNATURE_BYTES)?;
     let expected = signer(secret, OF_LOGIN, message);
     // This compares in constant time, so response times do not reveal a valid signature.
     expected.verify_slice(signature).ok()?;
-    Login::decode(message).ok()
+    let id = TokenId(u64::from_be_bytes(*signature.first_chunk()?));
+    Some((id, Login::decode(message).ok()?))
 }
 
 /// Returns the signature that proves to the leader of a term that a call comes from a front.

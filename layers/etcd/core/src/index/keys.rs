@@ -71,6 +71,28 @@ impl Keys {
         keys.map(move |(key, versions)| (key, visible(versions, revision)))
     }
 
+    /// Visits all retained keys that follow `after`, each with its put at the revision, or its deletion by that revision.
+    pub(crate) fn walk_with_deletions<'a>(
+        &'a self,
+        after: Option<&[u8]>,
+        revision: Revision,
+    ) -> impl Iterator<Item = (&'a Key, Option<&'a Version>)> + use<'a> {
+        let bounds = (
+            after.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        );
+        self.versions
+            .range::<[u8], Bounds<'_>>(bounds)
+            .map(move |(key, versions)| {
+                let count = versions.partition_point(|version| version.put.revision <= revision);
+                let newest = versions[..count].last();
+                (
+                    key,
+                    newest.filter(|one| !one.is_tombstone() || one.put.revision == revision),
+                )
+            })
+    }
+
     /// Visits the retained keys of a span, each with all its versions.
     pub(super) fn within<'a>(
         &'a self,

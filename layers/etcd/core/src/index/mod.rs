@@ -69,6 +69,32 @@ impl Index {
         &self.grants
     }
 
+    /// Returns the leases at the last committed head with their TTLs, whatever rows the leader has staged after it.
+    pub(crate) fn committed_leases(&self, head: Position) -> Vec<(LeaseId, i64)> {
+        let removals = self
+            .removals
+            .iter()
+            .rev()
+            .take_while(|one| one.position > head);
+        let spent = self
+            .spent_leases
+            .iter()
+            .rev()
+            .take_while(|one| one.position > head);
+        let ended = removals
+            .filter_map(|one| one.ended.as_ref())
+            .chain(spent.map(|one| &one.ended));
+        let ended = ended.filter_map(|one| Some((&one.lease, one.grant.as_ref()?)));
+        let committed = self
+            .grants
+            .iter()
+            .chain(ended)
+            .filter(|(_, grant)| grant.position < head);
+        committed
+            .map(|(lease, grant)| (*lease, grant.ttl))
+            .collect()
+    }
+
     /// Returns an estimate of the index's memory.
     pub(crate) fn bytes(&self) -> usize {
         let removals = self.removals.len() + self.spent_leases.len();

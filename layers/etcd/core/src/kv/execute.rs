@@ -8,14 +8,13 @@ use super::staged::Staged;
 use crate::error::{Error, Result};
 use crate::ids::{LeaseId, Revision};
 use crate::index::{Entry, Index, Span};
-use crate::limits::MESSAGE_BYTES_MAX;
 use crate::log::{Put, Record};
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use bytes::Bytes;
 
 /// The rows of one request may be larger than the request, because of ignored values and the keys in deletions. With the
 /// rest of a batch they must still fit the memory that a front plans for one.
-pub(crate) const WRITTEN_BYTES_MAX: usize = 16 * MESSAGE_BYTES_MAX;
+pub(crate) const WRITTEN_BYTES_MAX: usize = 32 << 20;
 
 /// Runs a plan that has [only ranges](super::validate::only_ranges).
 pub(crate) fn read(index: &Index, revision: Revision, plan: &Plan<'_>) -> Result<Draft> {

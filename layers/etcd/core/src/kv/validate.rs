@@ -1,7 +1,7 @@
 //! The checks of a request that do not depend on the data.
 
 use crate::error::{Error, Result};
-use crate::limits::{KEY_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPERATIONS_MAX};
+use crate::limits::{KEY_BYTES_MAX, TXN_DEPTH_MAX};
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{
@@ -37,8 +37,8 @@ fn put(request: &PutRequest) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn txn(request: &TxnRequest) -> Result<()> {
-    operations(request, TXN_OPERATIONS_MAX, 1)?;
+pub(crate) fn txn(request: &TxnRequest, operations_max: usize) -> Result<()> {
+    operations(request, operations_max, 1)?;
     for branch in [&request.success, &request.failure] {
         // One operation cannot overlap itself, unless it is a transaction.
         if let [only] = &branch[..]

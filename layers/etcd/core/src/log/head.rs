@@ -9,8 +9,10 @@ use std::fmt;
 use yadkv_client::Timestamp;
 use yadkv_proto::ts::Ts;
 
-/// The format of the log. A front stops at a higher one, so it may rise only once every front can read it.
-const FORMAT: u32 = 1;
+/// The newest format. A front stops at a higher one, so the leader raises a log's only once every member can read it.
+///
+/// From format 2, a log has rows for the use of tokens, and all its writers identify themselves to the stores.
+pub(crate) const FORMAT: u32 = 2;
 /// The head lists the ends of this many terms. A front that must reload after missing more takeovers cannot rule out a
 /// restore, and stops.
 const ENDED_TERMS_MAX: usize = 8;
@@ -55,6 +57,9 @@ pub(crate) struct Import {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) key: HeadKey,
+    pub(crate) format: u32,
+    /// A recent version of the region that has the log's end, by which a recovery shows. Zero is unknown.
+    pub(crate) region_version: u64,
     /// The cluster id that clients see.
     pub(crate) log_id: u64,
     /// A hash of the cluster and the keyspace in which the head was written.
@@ -91,6 +96,8 @@ impl Head {
     pub(crate) fn first(now: Timestamp, home: u64, secret: Secret) -> Self {
         Self {
             key: HeadKey::default(),
+            format: FORMAT,
+            region_version: 0,
             log_id: now.version(),
             home,
             digest: 0,
@@ -175,7 +182,8 @@ impl Head {
             last_position: end.position.0,
         });
         let stored = StoredHead {
-            format: FORMAT,
+            format: self.format,
+            region_version: self.region_version,
             log_id: self.log_id,
             home: self.home,
             digest: self.digest,
@@ -217,6 +225,8 @@ impl Head {
         });
         let head = Self {
             key,
+            format: stored.format,
+            region_version: stored.region_version,
             log_id: stored.log_id,
             home: stored.home,
             digest: stored.digest,

@@ -16,7 +16,7 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use head::{Capacity, Head, HeadKey, Import, Origin, Secret};
+pub(crate) use head::{Capacity, FORMAT, Head, HeadKey, Import, Origin, Secret};
 pub(crate) use row::{Put, Record, Row, RowKey, quote};
 pub(crate) use storage::{Append, AppendError, Log, LogError};
 pub(crate) use tail::Tail;

@@ -5,6 +5,7 @@ use super::head::{Head, HeadKey, Secret};
 use super::row::{Row, RowKey, quote};
 use crate::error::Fatal;
 use crate::ids::{Position, Term};
+use crate::limits::TXN_OPERATIONS_MAX;
 use crate::tasks::race;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -17,6 +18,7 @@ use yadkv_client::{
     WhenFull,
 };
 use yadkv_proto::access::{DISK_FULL, OVER_STORAGE_QUOTA};
+use yadkv_proto::limits::DEFAULT_ENTRY_BYTES;
 use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
 
 /// The log's keys lie below this one. Text that someone writes into the keyspace by mistake does not.
@@ -24,7 +26,7 @@ const END: Bytes = Bytes::from_static(&[1]);
 /// The rows of a scan that are decoded together. Their deletions and auth rows share one request for values.
 const SCAN_ROWS: usize = 4096;
 /// The most rows after a head whose locks one call resolves. No batch has that many.
-const RESOLVED_ROWS_MAX: usize = 20_000;
+const RESOLVED_ROWS_MAX: usize = 2 * TXN_OPERATIONS_MAX;
 /// A front's GC barrier expires this long after its last renewal.
 const GC_BARRIER_TTL: Duration = Duration::from_secs(60);
 /// The time between renewals of the GC barrier. It is first set after this time too, so a shorter scan sets none.
@@ -179,9 +181,9 @@ impl Log {
             .with_large_one_phase_commits();
         Self {
             home: xxh3_64_with_seed(keyspace.as_bytes(), client.cluster_id()),
-            impatient: transactions.when_full(WhenFull::Fail),
-            in_reserve: transactions.when_full(WhenFull::UseReserve),
-            transactions,
+            transactions: transactions.of_etcd_front(WhenFull::Wait),
+            impatient: transactions.of_etcd_front(WhenFull::Fail),
+            in_reserve: transactions.of_etcd_front(WhenFull::UseReserve),
             keyspace: keyspace.to_owned(),
             client,
         }
@@ -189,6 +191,16 @@ impl Log {
 
     pub(crate) async fn now(&self) -> Result<Timestamp, yadkv_client::Error> {
         self.client.timestamp().await
+    }
+
+    /// Returns the size of the largest value that every store accepts in a row.
+    pub(crate) async fn value_bytes_max(&self) -> Result<usize, LogError> {
+        let stores = self.client.admin().stores(false).await?;
+        let limits = stores.iter().map(|store| store.entry_bytes_max as usize);
+        Ok(limits
+            .filter(|bytes| *bytes != 0)
+            .min()
+            .unwrap_or(DEFAULT_ENTRY_BYTES))
     }
 
     pub(crate) async fn exists(&self) -> Result<bool, LogError> {
@@ -214,8 +226,18 @@ impl Log {
         if let Some(first) = raw_keys.try_next().await? {
             return Err(Fatal::OtherData(quote(&first.key)).into());
         }
+        // A new log would use the lost one's revisions again, and have none of its users. The scans are older than this
+        // answer, so another front may just have created the log.
+        if self.is_marked().await? {
+            if self.exists().await? {
+                return Ok(());
+            }
+            return Err(Fatal::Lost.into());
+        }
         let start = transaction.start().await?;
-        let head = Head::first(start, self.home, secret);
+        let mut head = Head::first(start, self.home, secret);
+        let (_, epoch) = self.versions_of(head.key).await?;
+        head.region_version = epoch.version;
         // A log that was created after the scan has written this key, even if it has deleted it again.
         transaction.insert(RowKey::of_head(head.key), head.encode_value(start))?;
         match transaction.commit().await {

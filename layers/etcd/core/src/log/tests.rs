@@ -4,6 +4,7 @@
 use super::*;
 use crate::error::Fatal;
 use crate::ids::{LeaseId, Position, Revision, Term};
+use crate::proto::frontpb::TokenUses;
 use crate::proto::frontpb::{AuthRecord, User, auth_record};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -43,6 +44,8 @@ fn head_key(position: u64, term: u64) -> HeadKey {
 fn head(position: u64) -> Head {
     Head {
         key: head_key(position, 9),
+        format: 1,
+        region_version: 0,
         log_id: 7,
         home: 1,
         digest: 2,
@@ -99,7 +102,17 @@ fn rows_keep_their_bytes() {
         revision: 3,
         kind: Some(auth_record::Kind::User(user)),
     }));
+    let uses = TokenUses {
+        tokens: vec![1],
+        until_ms: 5,
+        now_ms: 4,
+    };
+    let uses = Record::Auth(Box::new(AuthRecord {
+        revision: 3,
+        kind: Some(auth_record::Kind::TokenUses(uses)),
+    }));
     let cases = [
+        (uses, "61", "08033a0e0a08010000000000000010051804"),
         (auth, "61", "0803120b0a01751201721a01682802"),
         (
             put(1).row.record,
@@ -151,7 +164,15 @@ fn the_head_keeps_its_bytes_and_a_later_format_is_refused() {
     );
     assert_eq!(RowKey::decode(&key), Ok(RowKey::Head(head.key)));
     assert_eq!(Head::decode(head.key, &value).as_ref(), Ok(&head));
-    assert_eq!(Head::decode(head.key, &[8, 2]), Err(Fatal::NewerFormat(2)));
+    let newer = Head {
+        format: 2,
+        region_version: 5,
+        ..head.clone()
+    };
+    let newer_value = newer.encode_value(Timestamp::from_version(3));
+    assert_eq!(hex(&newer_value), format!("0802{}b00105", hex(&value[2..])));
+    assert_eq!(Head::decode(head.key, &newer_value), Ok(newer));
+    assert_eq!(Head::decode(head.key, &[8, 3]), Err(Fatal::NewerFormat(3)));
     assert!(matches!(
         Head::decode(head.key, &[]),
         Err(Fatal::Corrupt(_))

@@ -5,15 +5,17 @@
 use super::queue::{Answer, Outcome, Work};
 use super::requester::Requester;
 use super::shared::Node;
-use crate::error::{Error, Result};
+use crate::config::Config;
+use crate::error::{Code, Error, Result};
 use crate::ids::{Position, Term};
 use crate::kv::{estimate, validate};
-use crate::limits::{LEASE_TTL_MAX, REQUEST_BYTES_MAX};
+use crate::limits::LEASE_TTL_MAX;
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::reply::Body;
 use crate::proto::frontpb::{Command, Identity, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The pause before a command is sent again, in which the fronts find a new leader.
@@ -40,7 +42,12 @@ pub(crate) async fn execute(
             node.wait_until_applied(Position(reply.position)).await;
             Ok(reply)
         })
-        .await?;
+        .await
+        .inspect_err(|error| {
+            if error.code() == Code::UNAVAILABLE {
+                node.failed_writes.fetch_add(1, Ordering::Relaxed);
+            }
+        })?;
     match reply.body {
         Some(Body::Failure(failure)) => Err(failure.into()),
         _ => Ok(reply),
@@ -77,15 +84,15 @@ pub(super) async fn announce(node: &Node) -> Result<()> {
 }
 
 /// Validates a command, and returns its size.
-fn check(kind: &Kind) -> Result<usize> {
+fn check(config: &Config, kind: &Kind) -> Result<usize> {
     match kind {
-        Kind::Txn(txn) => validate::txn(txn)?,
+        Kind::Txn(txn) => validate::txn(txn, config.txn_operations_max)?,
         Kind::Grant(grant) if grant.ttl > LEASE_TTL_MAX => return Err(Error::LeaseTtlTooLarge),
         Kind::Announce(url) if url.len() > URL_BYTES_MAX => return Err(Error::RequestTooLarge),
         _ => {}
     }
     let bytes = kind.encoded_len();
-    if bytes > REQUEST_BYTES_MAX {
+    if bytes > config.request_bytes_max {
         return Err(Error::RequestTooLarge);
     }
     Ok(bytes)
@@ -106,7 +113,7 @@ async fn submit(
     kind: Kind,
     only_in: Option<Term>,
 ) -> Result<Reply> {
-    let bytes = check(&kind)?;
+    let bytes = check(&node.config, &kind)?;
     let kind = Arc::new(kind);
     let mut values: Option<Arc<BTreeMap<_, _>>> = None;
     loop {

@@ -135,12 +135,12 @@ async fn take_over(
         Ok(append) => append,
         Err(error) => return Ok(Err(error)),
     };
-    // A restore may have put back the very head that this front has applied last.
-    match node.log.check_original(last.key, append.start).await {
-        Ok(()) => {}
+    // A restore or a recovery may have put back the very head that this front has applied last.
+    let region_version = match node.log.check_original(&last, append.start).await {
+        Ok(version) => version,
         Err(LogError::Fatal(fatal)) => return Err(fatal),
         Err(LogError::Stores(error)) => return Ok(Err(AppendError::before_commit(error))),
-    }
+    };
     // PD never issues a timestamp twice, so no two leaders share a term, even across restores and keyspaces.
     let term = Term(append.start.version());
     let replaced = last.key;
@@ -152,6 +152,7 @@ async fn take_over(
         rows: Vec::new(),
         head: last.taken_over(term, Some(node.config.url.clone()), capacity),
     };
+    batch.head.region_version = region_version;
     batch.head.is_out_of_space = when_full == WhenFull::UseReserve;
     // Silence proves nothing, and need not. If the old leader has committed another batch, this commit fails. If not,
     // the old leader's next one does.

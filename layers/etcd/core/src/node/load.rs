@@ -42,7 +42,7 @@ pub(super) async fn load(runtime: &dyn Runtime, log: &Log, member_id: u64) -> Re
             return Err(Fatal::Importing.into());
         }
         // Clients may have seen revisions that a restored log lacks. It must be advanced before any front serves it.
-        log.check_original(head.key, timestamp).await?;
+        log.check_original(&head, timestamp).await?;
         let mut index = Index::new(head.cleaned);
         let mut policy = Policy::default();
         let scan = log.scan(timestamp, head.key, |row| match &row.record {

@@ -16,6 +16,7 @@ mod replication;
 mod requester;
 mod roles;
 mod shared;
+mod token_uses;
 
 pub(crate) use command::{execute, execute_forwarded, not_leader};
 pub use forwarding::Peers;

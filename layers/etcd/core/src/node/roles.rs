@@ -4,9 +4,10 @@ use super::command::announce;
 use super::forwarding::Peers;
 use super::load::{load, patiently};
 use super::shared::{Node, member_id};
-use super::{follower, leader};
+use super::{follower, leader, token_uses};
 use crate::config::Config;
 use crate::error::Fatal;
+use crate::limits::REQUEST_BYTES_DEFAULT;
 use crate::log::{Log, LogError, Secret};
 use crate::tasks::{race, until};
 use std::convert::Infallible;
@@ -30,6 +31,15 @@ pub(crate) async fn open(
     runtime: Arc<dyn Runtime>,
 ) -> Result<Node, Fatal> {
     let log = Log::new(client, &config.keyspace);
+    if config.request_bytes_max > REQUEST_BYTES_DEFAULT {
+        // The stores would refuse the whole batch of a larger value, with the other clients' writes in it.
+        let stored_max = patiently(&*runtime, || log.value_bytes_max()).await?;
+        if config.request_bytes_max > stored_max {
+            return Err(Fatal::Refused(format!(
+                "etcd.request_size exceeds the stores' region.entry_size of {stored_max} bytes: raise that on every store first"
+            )));
+        }
+    }
     patiently(&*runtime, || log.create(Secret(config.secret))).await?;
     let state = load(&*runtime, &log, member_id(&config.url)).await?;
     Ok(Node::new(config, runtime, log, state))
@@ -41,7 +51,10 @@ pub(crate) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Fatal {
     let chores = async {
         match race(
             race(tick(node), stay_listed(node)),
-            race(sweep(node), stay_readable(node)),
+            race(
+                sweep(node),
+                race(stay_readable(node), token_uses::run(node)),
+            ),
         )
         .await {}
     };

@@ -4,6 +4,7 @@ use super::barrier::Barriers;
 use super::queue::Queue;
 use super::recent::Recent;
 use super::requester::{Requester, Turns};
+use crate::auth::token::TokenId;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::ids::{Position, Revision};
@@ -11,13 +12,16 @@ use crate::index::Entry;
 use crate::limits::REQUEST_TIMEOUT;
 use crate::log::{Batch, Log, Record};
 use crate::proto::etcdserverpb::ResponseHeader;
+use crate::proto::frontpb::auth_record::Kind;
 use crate::state::{State, Values};
 use crate::tasks::{until, within};
 use crate::wake::Hub;
 use bytes::Bytes;
 use event_listener::Event;
 use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use yadkv_client::Timestamp;
 use yadkv_client::runtime::Runtime;
@@ -42,6 +46,7 @@ pub(crate) struct Node {
     pub(crate) flags_changed: Event,
     /// The last known reason why writes get nowhere. A successful announcement clears it.
     pub(crate) obstacle: Mutex<Option<Obstacle>>,
+    pub(crate) failed_writes: AtomicU64,
     pub(super) log: Log,
     /// The front itself, on behalf of its tasks and its followers.
     pub(super) own: Requester,
@@ -49,6 +54,9 @@ pub(crate) struct Node {
     pub(crate) turns: Turns,
     pub(super) barriers: Barriers,
     pub(super) recent: Mutex<Recent>,
+    /// The tokens whose use this front has not recorded yet.
+    pub(super) used_tokens: Mutex<BTreeSet<TokenId>>,
+    pub(super) token_used: Event,
     /// The last time at which the stores had no room for a batch that used their reserve.
     pub(super) reserve_refused_at: Mutex<Option<Moment>>,
 }
@@ -89,10 +97,13 @@ impl Node {
             flags: Mutex::default(),
             flags_changed: Event::new(),
             obstacle: Mutex::default(),
+            failed_writes: AtomicU64::new(0),
             own: Requester::default(),
             queue: Queue::default(),
             barriers: Barriers::default(),
             recent: Mutex::default(),
+            used_tokens: Mutex::default(),
+            token_used: Event::new(),
             reserve_refused_at: Mutex::default(),
             config,
             runtime,
@@ -174,15 +185,15 @@ impl Node {
             let changed = || state.index.changed_keys(state.head.revision.next());
             self.hub.publish(head.revision, changed);
         }
-        let mut has_auth_rows = false;
+        let mut changes_rights = false;
         for written in &batch.rows {
             if let Record::Auth(record) = &written.row.record {
                 Arc::make_mut(&mut state.policy).apply(written.row.position, record);
-                has_auth_rows = true;
+                changes_rights |= !matches!(record.kind, Some(Kind::TokenUses(_)));
             }
         }
         // A watcher whose permission is gone must be cancelled, even if its keys never change again.
-        if has_auth_rows {
+        if changes_rights {
             self.hub.publish_unknown(head.revision);
         }
         // The index forgets only rows that are known to be deleted. If this front takes over, its cleaner finds the
@@ -219,6 +230,15 @@ impl Node {
 
     pub(super) fn report(&self, reason: String, is_lasting: bool) {
         *self.obstacle.lock() = Some(Obstacle { reason, is_lasting });
+    }
+
+    /// Keeps GC from passing a snapshot for as long as this is polled.
+    pub(crate) async fn hold_back_gc(&self, timestamp: Timestamp) {
+        let name = format!("etcd-snapshot-{}", timestamp.version());
+        let for_ever = std::future::pending();
+        self.log
+            .protect(&*self.runtime, &name, timestamp, for_ever)
+            .await
     }
 
     /// Returns the entries' values in their order. `timestamp` is the state's snapshot from when the entries were taken.

@@ -1,4 +1,4 @@
-//! Moves a restored log past every revision that clients can have seen.
+//! Moves a restored or recovered log past every revision that clients can have seen.
 //!
 //! A fixed step is not enough. If the same backup is restored twice, the second step would lead to revisions that were
 //! served after the first. The new revision therefore depends only on the log's age, and grows faster than a leader can
@@ -43,12 +43,14 @@ pub async fn advance(
     if last.import.is_some_and(|import| !import.is_complete) {
         return Err(Fatal::Importing.into());
     }
+    let (_, epoch) = log.versions_of(last.key).await?;
     let append = log.begin(WhenFull::Wait).await?;
     let now = append.start.version();
     let revision = advanced(&last, Ts(now).physical_ms());
     // The restored head may name the leader of the original log, to which this log's fronts would forward their writes.
     let mut head = last.clone().taken_over(Term(now), None, last.capacity);
     head.adopt(log.home);
+    head.region_version = epoch.version;
     head.secret = Secret(secret);
     head.revision = revision;
     // A watcher that resumes from an earlier revision is cancelled, and its client lists again.

@@ -6,7 +6,7 @@ mod advance;
 mod import;
 
 pub use advance::{Advanced, advance};
-pub use import::{ImportOptions, Imported, Phase, Progress, Source, SourceLogin, import};
+pub use import::{ImportOptions, Imported, Needs, Phase, Progress, Source, SourceLogin, import};
 
 use crate::error::{Error, Fatal};
 use crate::log::{AppendError, Head, Log, LogError};

@@ -19,18 +19,15 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use objects::{Malformed, Objects};
 use prost::Message;
 use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
+    DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::LazyLock;
 use tonic::body::Body;
-use yadkv_etcd_core::limits::MESSAGE_BYTES_MAX;
 use yadkv_etcd_core::proto::DESCRIPTORS;
 use yadkv_etcd_core::{Code, Error, Result};
 
-/// The size of one request's JSON. Base64 makes the largest message a third longer.
-const OBJECT_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
 /// The part of a parser's message that is returned. It can quote the request.
 const REASON_CHARACTERS_MAX: usize = 300;
 
@@ -48,7 +45,13 @@ pub(crate) async fn serve(
     method: &Method,
     request: hyper::Request<Incoming>,
 ) -> hyper::Response<Body> {
-    let mut requests = requests(descriptor(&method.request_name), request.into_body());
+    // Base64 makes the largest message a third longer.
+    let bytes_max = 2 * call.front.config().message_bytes_max();
+    let mut requests = requests(
+        descriptor(&method.request_name),
+        request.into_body(),
+        bytes_max,
+    );
     if !method.streams_requests {
         // An empty body is a request with all defaults, and etcd ignores what follows the first object.
         let only = requests.next().await.unwrap_or(Ok(Bytes::new()));
@@ -134,11 +137,11 @@ struct Reader {
     objects: Objects,
 }
 
-fn requests(kind: MessageDescriptor, body: Incoming) -> Requests {
+fn requests(kind: MessageDescriptor, body: Incoming, bytes_max: usize) -> Requests {
     let reader = Reader {
         kind,
         body,
-        objects: Objects::new(OBJECT_BYTES_MAX),
+        objects: Objects::new(bytes_max),
     };
     let requests = stream::try_unfold(reader, |mut reader| async move {
         Ok(reader.next().await?.map(|request| (request, reader)))
@@ -174,14 +177,42 @@ impl Reader {
 
 fn from_json(kind: &MessageDescriptor, object: &[u8]) -> Result<Bytes> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut parser = serde_json::Deserializer::from_slice(object);
-    match DynamicMessage::deserialize_with_options(kind.clone(), &mut parser, &options) {
+    let parsed = serde_json::from_slice(object).and_then(|mut object| {
+        join_base64_lines(&Kind::Message(kind.clone()), &mut object);
+        DynamicMessage::deserialize_with_options(kind.clone(), object, &options)
+    });
+    match parsed {
         Ok(message) => Ok(message.encode_to_vec().into()),
         // Only transactions nest. The parser has no kind of error for this.
         Err(error) if error.to_string().starts_with("recursion limit") => {
             Err(Error::TooManyOperations)
         }
         Err(error) => Err(malformed(error)),
+    }
+}
+
+/// Removes the line breaks that the `base64` command and MIME encoders insert, and that etcd ignores.
+fn join_base64_lines(kind: &Kind, value: &mut Value) {
+    match (kind, value) {
+        (Kind::Bytes, Value::String(text)) if text.contains('\n') || text.contains('\r') => {
+            text.retain(|character| character != '\n' && character != '\r');
+        }
+        (_, Value::Array(items)) => {
+            for item in items {
+                join_base64_lines(kind, item);
+            }
+        }
+        (Kind::Message(message), Value::Object(fields)) => {
+            for (name, value) in fields {
+                if let Some(field) = message
+                    .get_field_by_name(name)
+                    .or_else(|| message.get_field_by_json_name(name))
+                {
+                    join_base64_lines(&field.kind(), value);
+                }
+            }
+        }
+        _ => {}
     }
 }
 

@@ -132,6 +132,14 @@ impl Plan {
             &spec.into
         };
         let existing = cluster.keyspaces.iter().find(|one| one.name == *name);
+        let is_etcd = keyspace.is_etcd || existing.is_some_and(|one| one.is_etcd);
+        if is_etcd && self.range != KeyRange::default() {
+            return Err(Error::Refused(format!(
+                "a key range has no meaning in the log of etcd fronts, whose rows are not named after etcd's keys: \
+                 restore keyspace {} whole, with --into to keep the live one",
+                source.wanted.name
+            )));
+        }
         let state = |txn| {
             let keyspace = Some(id);
             self.state(source, Space { keyspace, txn })

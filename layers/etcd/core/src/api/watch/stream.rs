@@ -28,6 +28,8 @@ use yadkv_planted::{self as planted, Planted};
 const NO_WATCHER: WatchId = WatchId(-1);
 const REVISION_TOO_LARGE: &str =
     "yadkv: the events of one revision exceed the size of a response: allow fragments";
+const RIGHTS_CHANGED: &str =
+    "yadkv: the login or a permission of this watch stream has ended: log in and watch again";
 /// A pass with this many watchers is crowded.
 const CROWD: usize = 16;
 /// A stream with many watchers collects events between passes. After the start of a crowded pass it waits this long per
@@ -59,9 +61,12 @@ pub(super) struct WatchStream {
     progress: Progress,
 }
 
-/// The connection has no room for a response.
-struct NoRoom {
-    bytes: usize,
+/// The reason why a watcher was not served.
+enum Unserved {
+    /// The connection has no room for a response.
+    NoRoom { bytes: usize },
+    /// The stream's login or the watcher's permission has ended.
+    Denied,
 }
 
 /// The progress notifications that the stream owes.
@@ -149,7 +154,12 @@ impl WatchStream {
             }
             if let Some(id) = self.pass.pop_front() {
                 // The page is read again afterwards, because the wait may be long.
-                while let Err(NoRoom { bytes }) = self.serve(id) {
+                while let Err(unserved) = self.serve(id) {
+                    // Go's client hides the cancellation of a running watcher. After this code, clients log in again and
+                    // resume, and report the refusal of a watcher that has really lost its permission.
+                    let Unserved::NoRoom { bytes } = unserved else {
+                        return Err(Error::relayed(Code::UNAVAILABLE, RIGHTS_CHANGED));
+                    };
                     self.requester.pause_stream().await;
                     self.requester.reservation.reserve(bytes).await;
                 }
@@ -178,7 +188,14 @@ impl WatchStream {
                 return Ok(None);
             }
             Err(Error::ResponseTooLarge) => {
-                self.cancel(delivery.id, REVISION_TOO_LARGE.into());
+                self.remove(delivery.id);
+                // Go's client reports a cancellation only as a compaction, after which its application lists again.
+                self.ready.push_back(WatchResponse {
+                    canceled: true,
+                    cancel_reason: REVISION_TOO_LARGE.into(),
+                    compact_revision: Revision(delivery.header.revision).next().0,
+                    ..self.response(delivery.id, Revision(0))
+                });
                 return Ok(None);
             }
             Err(_) => {}
@@ -252,15 +269,6 @@ impl WatchStream {
         });
     }
 
-    fn cancel(&mut self, id: WatchId, cancel_reason: String) {
-        self.remove(id);
-        self.ready.push_back(WatchResponse {
-            canceled: true,
-            cancel_reason,
-            ..self.response(id, Revision(0))
-        });
-    }
-
     fn create(&mut self, request: &WatchCreateRequest) {
         let (id, watcher) = match self.watchers.add(request) {
             Ok(added) => added,
@@ -327,7 +335,7 @@ impl WatchStream {
     }
 
     /// Prepares a watcher's next response, if it has events before the horizon.
-    fn serve(&mut self, id: WatchId) -> Result<(), NoRoom> {
+    fn serve(&mut self, id: WatchId) -> Result<(), Unserved> {
         let (Some(watcher), Some(&from)) = (self.watchers.by_id.get_mut(&id), self.behind.get(&id))
         else {
             return Ok(());
@@ -338,10 +346,8 @@ impl WatchStream {
         }
         let state = self.node.state.read();
         // The policy is at least as new as the events, so none that follows a revocation is sent.
-        if let Some(reason) = denial(&state, &self.identity, &watcher.interest.span) {
-            drop(state);
-            self.cancel(id, reason);
-            return Ok(());
+        if denial(&state, &self.identity, &watcher.interest.span).is_some() {
+            return Err(Unserved::Denied);
         }
         // The cleaner may have deleted rows of these events. Skipping them would leave the client with a wrong cache,
         // whereas a cancellation makes it list again.
@@ -373,7 +379,7 @@ impl WatchStream {
             Some(page) => {
                 let bytes = page.changes.iter().map(Change::response_bytes).sum();
                 if !self.requester.reservation.try_reserve(bytes) {
-                    return Err(NoRoom { bytes });
+                    return Err(Unserved::NoRoom { bytes });
                 }
                 let changes = page.changes.into();
                 Some(Source::Page {

@@ -8,7 +8,7 @@ use crate::ids::{LeaseId, Position, Revision, Term};
 use crate::index::{Entry, Index};
 use crate::kv::{self, Blocked, Staged, View};
 use crate::limits::{LEASE_TTL_MIN, LEASES_MAX, QUEUED_REQUESTS_MAX};
-use crate::log::{Batch, Head, Record, RowKey};
+use crate::log::{Batch, FORMAT, Head, Record, RowKey};
 use crate::node::queue::{Answer, CleaningStep, Lane, Outcome, Queued, Responder, Work};
 use crate::node::shared::Node;
 use crate::proto::etcdserverpb::{
@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::time::Moment;
 
-/// A batch ends with the command that reaches one of these limits. With the largest request it then has 4 MiB, which the
-/// SDK commits in one phase.
+/// A batch ends with the command that reaches one of these limits. With the largest request of the default limit it then
+/// has 4 MiB, which the SDK commits in one phase.
 const BATCH_BYTES: usize = 5 << 19;
 const BATCH_ROWS: usize = 4096;
 const BATCH_COMMANDS: usize = 8192;
@@ -52,6 +52,9 @@ pub(super) struct Leadership {
     began: Moment,
     pub(super) deadlines: Deadlines,
     members: Members,
+    /// The version of the head's region, and the time at which it was read.
+    pub(super) region_version: u64,
+    pub(super) checked_at: Moment,
     /// The last lease id that this leader has chosen. It counts up from the term, which is a timestamp, and so stays
     /// below the ids that later leaders choose.
     last_lease: i64,
@@ -71,6 +74,8 @@ impl Leadership {
             term,
             began: now,
             deadlines,
+            region_version: state.head.region_version,
+            checked_at: now,
             members: Members::inherit(&state.head.members, now),
             last_lease: (term.0 & i64::MAX as u64) as i64,
         }
@@ -157,6 +162,10 @@ impl<'a> Evaluation<'a> {
         head.revision = this.staged.revision;
         head.digest = node.state.read().index.digest() ^ this.policy.digest;
         head.members = this.leadership.members.current(this.now);
+        if this.leadership.members.all_read(FORMAT) {
+            head.format = FORMAT;
+        }
+        head.region_version = this.leadership.region_version;
         let rows = this.staged.into_rows();
         Prepared {
             batch: Batch { rows, head },
@@ -248,7 +257,9 @@ impl<'a> Evaluation<'a> {
                 }))
             }
             Kind::Announce(url) => {
-                self.leadership.members.on_announcement(url, self.now);
+                self.leadership
+                    .members
+                    .on_announcement(url, identity.format, self.now);
                 None
             }
         };

@@ -38,6 +38,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A takeover and a restore together take longer than this, so a leader that has committed within it need not check for
 /// a restore.
 const SHORT_GAP_MS: u64 = 1000;
+/// The leader also checks this often, so that the splits and merges of a long term do not add up to look like a recovery.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Leads until a batch fails or the front resigns, and returns the reason.
 pub(super) async fn lead(node: &Node, term: Term) -> Result<String, Fatal> {
@@ -57,7 +59,7 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
         if node.state.read().head.is_out_of_space {
             when_full = WhenFull::UseReserve;
             if node.runtime.now().since(probed_at) >= PROBE_INTERVAL {
-                match probe_for_space(node).await? {
+                match probe_for_space(node, &mut leadership).await? {
                     Ok(()) => tracing::info!("the stores have space again"),
                     Err(AppendError::NoSpace(_)) => {}
                     Err(error) => return Ok(error.to_string()),
@@ -70,7 +72,7 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
         // The transaction begins before there is work, so that a request does not wait for its start timestamp.
         let append = match unused.take() {
             Some(append) => append,
-            None => match begin(node, when_full).await? {
+            None => match begin(node, &mut leadership, when_full).await? {
                 Ok(append) => append,
                 Err(error) => return Ok(error.to_string()),
             },
@@ -136,8 +138,11 @@ async fn append_batches(node: &Node, term: Term) -> Result<String, Fatal> {
 }
 
 /// Commits a batch without the reserve. It has no commands, so its refusal need not end the term.
-async fn probe_for_space(node: &Node) -> Result<Result<(), AppendError>, Fatal> {
-    let append = match begin(node, WhenFull::Fail).await? {
+async fn probe_for_space(
+    node: &Node,
+    leadership: &mut Leadership,
+) -> Result<Result<(), AppendError>, Fatal> {
+    let append = match begin(node, leadership, WhenFull::Fail).await? {
         Ok(append) => append,
         Err(error) => return Ok(Err(error)),
     };
@@ -149,20 +154,26 @@ async fn probe_for_space(node: &Node) -> Result<Result<(), AppendError>, Fatal> 
     Ok(commit(node, append, last, Batch { rows, head }, &[]).await)
 }
 
-async fn begin(node: &Node, when_full: WhenFull) -> Result<Result<Append, AppendError>, Fatal> {
+async fn begin(
+    node: &Node,
+    leadership: &mut Leadership,
+    when_full: WhenFull,
+) -> Result<Result<Append, AppendError>, Fatal> {
     let append = match node.log.begin(when_full).await {
         Ok(append) => append,
         Err(error) => return Ok(Err(error)),
     };
-    let (head, committed_ms) = {
-        let state = node.state.read();
-        (state.head.key, state.wall_ms())
-    };
+    let committed_ms = node.state.read().wall_ms();
     // A restore after this transaction's start conflicts with it. But one during a pause before that may have put this
     // very head back, which would pass the fence and use revisions again.
-    if Ts(append.start.version()).physical_ms() > committed_ms + SHORT_GAP_MS {
-        match node.log.check_original(head, append.start).await {
-            Ok(()) => {}
+    let has_paused = Ts(append.start.version()).physical_ms() > committed_ms + SHORT_GAP_MS;
+    if has_paused || node.runtime.now().since(leadership.checked_at) >= CHECK_INTERVAL {
+        let head = node.state.read().head.clone();
+        match node.log.check_original(&head, append.start).await {
+            Ok(version) => {
+                leadership.region_version = version;
+                leadership.checked_at = node.runtime.now();
+            }
             Err(LogError::Fatal(fatal)) => return Err(fatal),
             Err(LogError::Stores(error)) => return Ok(Err(AppendError::before_commit(error))),
         }

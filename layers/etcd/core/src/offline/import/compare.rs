@@ -32,7 +32,7 @@ pub(super) async fn run(
             Err(error) if is_compacted(&error) => return Ok(false),
             Err(error) => return Err(error.into()),
         };
-        observe(pages.progress(Phase::Comparing));
+        observe(pages.progress(Phase::Comparing, target.needs));
         for expected in page.kvs.chunks(READ_ROWS) {
             let stored = target.read_back(expected).await?;
             for (expected, stored) in expected.iter().zip(stored) {

@@ -2,9 +2,10 @@
 //!
 //! 1. **Copy.** Walk etcd's keys page by page, each at the latest revision, and apply the events of a watch between the
 //!    pages. No step needs an old revision, so etcd may go on compacting.
-//! 2. **Follow.** Apply events until the applications have been quiet for a while.
-//! 3. **Compare** all stored rows with etcd's keys at one revision, and copy the leases, users and roles.
-//! 4. If the applications have written meanwhile, follow again. Otherwise mark the log as complete.
+//! 2. **Follow.** Apply events until the import is interrupted. Silence does not prove that the applications have stopped,
+//!    so only the operator's **final** import goes on. It fails if they still write.
+//! 3. **Compare** all stored rows with etcd's keys at one revision, copy the leases, users and roles, and mark the log as
+//!    complete.
 //!
 //! The log has no history during an import: each key is one row, which a change replaces. Fronts refuse it until it is
 //! complete. A repeated import starts at step 1, and writes only what differs.
@@ -20,17 +21,19 @@ pub use users::SourceLogin;
 use super::CommandError;
 use crate::error::Error;
 use crate::ids::Revision;
+use crate::limits::TXN_OPERATIONS_DEFAULT;
+use crate::log::quote;
 use crate::proto::etcdserverpb::WatchResponse;
 use crate::proto::mvccpb::event::EventType;
 use crate::tasks::within;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use source::Pages;
+use std::convert::Infallible;
 use std::time::Duration;
 use target::Target;
 use yadkv_client::Client;
 use yadkv_client::runtime::Runtime;
-use yadkv_proto::time::Moment;
 
 /// The longest wait for an event, and the pause after a failed watch.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,8 +46,8 @@ const WATCHES_MAX: usize = 20;
 
 pub struct ImportOptions {
     pub keyspace: String,
-    /// The time without a write after which the applications count as stopped.
-    pub quiet_time: Duration,
+    /// Whether the operator has stopped the applications.
+    pub is_final: bool,
     pub login: Option<SourceLogin>,
     /// Whether the cluster has TLS, so that its fronts can know users by their certificates.
     pub has_tls: bool,
@@ -67,6 +70,14 @@ pub struct Progress {
     /// The keys that this phase has visited, of about `total`.
     pub keys: u64,
     pub total: u64,
+    pub needs: Needs,
+}
+
+/// The limits that fronts need for what the applications have written. Each is absent if the default is enough.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Needs {
+    pub request_bytes: Option<usize>,
+    pub txn_operations: Option<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -83,6 +94,7 @@ pub struct Imported {
     pub is_auth_enabled: bool,
     /// The users who need a new password.
     pub users_without_password: usize,
+    pub needs: Needs,
 }
 
 enum Interruption {
@@ -97,7 +109,7 @@ impl<E: Into<CommandError>> From<E> for Interruption {
     }
 }
 
-/// Runs until the log equals etcd, and etcd's applications are quiet.
+/// A final import runs until the log equals etcd, and any other until it fails or is dropped.
 pub async fn import(
     runtime: &dyn Runtime,
     client: Client,
@@ -126,8 +138,8 @@ pub async fn import(
             watch: source::watch_after(source, through).await?,
             failed_watches: 0,
             through,
-            written_at: runtime.now(),
-            writes: 0,
+            last: through,
+            puts: 0,
         };
         match round.run().await {
             Ok(imported) => return Ok(imported),
@@ -150,30 +162,29 @@ struct Round<'a> {
     failed_watches: usize,
     /// All events up to this revision are applied.
     through: Revision,
-    /// The time of the last event that cannot be the expiry of a lease, and the number of such events.
-    written_at: Moment,
-    writes: u64,
+    /// The revision of the last event, and the number of its puts so far.
+    last: Revision,
+    puts: usize,
 }
 
 impl Round<'_> {
     async fn run(&mut self) -> Result<Imported, Interruption> {
         self.copy().await?;
+        if !self.options.is_final {
+            match self.follow().await? {}
+        }
         loop {
-            self.follow().await?;
-            let writes = self.writes;
-            if !compare::run(self.source, self.target, self.through, self.observe).await? {
-                continue;
-            }
-            let leases = source::leases(self.source).await?;
-            let users = users::read(self.source, self.options.login.as_ref()).await?;
-            // Leases go on expiring after the applications have stopped, which must not keep the import from ending.
             self.catch_up().await?;
-            // The leases and users were read after the comparison. They fit the compared keys only if no application
-            // has written since.
-            if self.writes == writes {
-                return Ok(self.target.finish(self.through, leases, users).await?);
+            if compare::run(self.source, self.target, self.through, self.observe).await? {
+                break;
             }
         }
+        let leases = source::leases(self.source).await?;
+        let users = users::read(self.source, self.options.login.as_ref()).await?;
+        // The leases and users were read after the comparison. They fit the compared keys only if no application has
+        // written since, which would make this fail.
+        self.catch_up().await?;
+        Ok(self.target.finish(self.through, leases, users).await?)
     }
 
     async fn copy(&mut self) -> Result<(), Interruption> {
@@ -181,33 +192,24 @@ impl Round<'_> {
         // A page is read after all applied events, and so never undoes one. An older event may undo a page, but the
         // events that follow it put that right.
         while let Some(page) = pages.next(self.source).await? {
-            (self.observe)(pages.progress(Phase::Copying));
+            (self.observe)(pages.progress(Phase::Copying, self.target.needs));
             self.target.replace(page).await?;
             self.apply_events(Duration::ZERO).await?;
         }
         Ok(self.target.flush().await?)
     }
 
-    async fn follow(&mut self) -> Result<(), Interruption> {
+    async fn follow(&mut self) -> Result<Infallible, Interruption> {
         loop {
             let keys = self.target.len() as u64;
             (self.observe)(Progress {
                 phase: Phase::Following,
                 keys,
                 total: keys,
+                needs: self.target.needs,
             });
             self.apply_events(POLL_INTERVAL).await?;
-            if self.is_quiet() {
-                self.catch_up().await?;
-                if self.is_quiet() {
-                    return Ok(());
-                }
-            }
         }
-    }
-
-    fn is_quiet(&self) -> bool {
-        self.runtime.now().since(self.written_at) >= self.options.quiet_time
     }
 
     /// Applies the events up to etcd's current revision. Every revision has one.
@@ -232,6 +234,8 @@ impl Round<'_> {
         }
         tracing::warn!(%error, "the watch on etcd has failed: starting another");
         self.runtime.sleep(POLL_INTERVAL).await;
+        // The new watch repeats the fragments of an incomplete revision.
+        self.last = self.through;
         // A watch would not report an expired login as an error, whereas this call renews it.
         source::header(self.source).await?;
         self.watch = source::watch_after(self.source, self.through).await?;
@@ -270,15 +274,26 @@ impl Round<'_> {
             let reason = format!("etcd has cancelled the watch: {}", response.cancel_reason);
             return Err(CommandError::Refused(reason).into());
         }
-        let mut last = self.through;
         for event in response.events {
             let is_put = event.r#type() == EventType::Put;
             let kv = event.kv.unwrap_or_default();
-            last = Revision(kv.mod_revision);
+            if Revision(kv.mod_revision) != self.last {
+                self.puts = 0;
+            }
+            self.last = Revision(kv.mod_revision);
             self.failed_watches = 0;
-            if is_put || !self.target.has_lease(&kv.key) {
-                self.written_at = self.runtime.now();
-                self.writes += 1;
+            // Leases go on expiring after the applications have stopped, which must not keep the import from ending.
+            if self.options.is_final && (is_put || !self.target.has_lease(&kv.key)) {
+                let reason = format!(
+                    "an application still writes to etcd, such as the key \"{}\": stop all of them, and repeat the import",
+                    quote(&kv.key)
+                );
+                return Err(CommandError::Refused(reason).into());
+            }
+            self.puts += usize::from(is_put);
+            if self.puts > TXN_OPERATIONS_DEFAULT {
+                let needed = &mut self.target.needs.txn_operations;
+                *needed = Some(self.puts).max(*needed);
             }
             if is_put {
                 self.target.put(kv).await?;
@@ -288,7 +303,7 @@ impl Round<'_> {
         }
         // The next fragment may have more events of the same revision.
         if !response.fragment {
-            self.through = last;
+            self.through = self.last;
         }
         Ok(())
     }

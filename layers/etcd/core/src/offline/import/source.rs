@@ -1,6 +1,6 @@
 //! Reads the etcd that is imported, with calls that 3.4 and all later releases have.
 
-use super::{Phase, Progress};
+use super::{Needs, Phase, Progress};
 use crate::error::{Code, Error, Result};
 use crate::ids::{LeaseId, Revision};
 use crate::proto::etcdserverpb::{
@@ -17,11 +17,14 @@ use std::collections::BTreeMap;
 
 /// The lowest key. As the end of a range, it stands for all keys.
 const ZERO: Bytes = Bytes::from_static(&[0]);
-/// A page has twice as many keys as the last while that was smaller than this, and half as many if it was four times larger.
-const PAGE_BYTES: usize = 8 << 20;
-const PAGE_KEYS_FIRST: i64 = 16;
-/// etcd counts all remaining keys for each page, so few large pages are much cheaper than many small ones.
-const PAGE_KEYS_MAX: i64 = 32_768;
+/// etcd limits a response only by its number of keys, and builds it in memory. Large values can follow small ones
+/// anywhere, so no request asks for more than this many, and for fewer while they are large.
+const REQUEST_KEYS_MAX: usize = 32;
+/// A page ends with the response that reaches either limit.
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_KEYS: usize = 1024;
+/// etcd counts the whole range of each request. The walk therefore narrows its range while that has more keys than this.
+const COUNTED_KEYS_MAX: i64 = 2048;
 /// The leases whose TTL is requested at once.
 const LEASE_CALLS_MAX: usize = 32;
 
@@ -108,7 +111,9 @@ pub(super) struct Pages {
     /// Without one, each page is read at the latest revision.
     revision: Option<Revision>,
     next: Option<Bytes>,
-    limit: i64,
+    /// The next request ends with the last key that has this prefix. `next` has it too.
+    prefix: Vec<u8>,
+    limit: usize,
     visited: u64,
     total: u64,
 }
@@ -118,17 +123,19 @@ impl Pages {
         Self {
             revision,
             next: Some(ZERO),
-            limit: PAGE_KEYS_FIRST,
+            prefix: Vec::new(),
+            limit: 1,
             visited: 0,
             total: 0,
         }
     }
 
-    pub(super) fn progress(&self, phase: Phase) -> Progress {
+    pub(super) fn progress(&self, phase: Phase, needs: Needs) -> Progress {
         Progress {
             phase,
             keys: self.visited,
-            total: self.total,
+            total: self.total.max(self.visited),
+            needs,
         }
     }
 
@@ -136,42 +143,69 @@ impl Pages {
         let Some(start) = self.next.clone() else {
             return Ok(None);
         };
-        let response = self.read(source, &start).await?;
-        let bytes = response.encoded_len();
-        if bytes < PAGE_BYTES {
-            self.limit = PAGE_KEYS_MAX.min(self.limit * 2);
-        } else if bytes > 4 * PAGE_BYTES {
-            self.limit = (self.limit / 2).max(1);
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
+        while kvs.len() < PAGE_KEYS
+            && bytes < PAGE_BYTES
+            && let Some(from) = self.next.clone()
+        {
+            let response = self.read(source, &from).await?;
+            bytes += response.encoded_len();
+            self.advance(&response);
+            kvs.extend(response.kvs);
         }
-        self.total = self.visited + response.count.unsigned_abs();
+        let end = self.next.clone();
+        Ok(Some(Page { start, end, kvs }))
+    }
+
+    fn advance(&mut self, response: &RangeResponse) {
+        if self.prefix.is_empty() {
+            self.total = self.visited + response.count.unsigned_abs();
+        }
         self.visited += response.kvs.len() as u64;
-        let last = response.kvs.last().filter(|_| response.more);
-        self.next = last.map(|last| [&last.key[..], &[0]].concat().into());
-        Ok(Some(Page {
-            start,
-            end: self.next.clone(),
-            kvs: response.kvs,
-        }))
+        if let Some(largest) = response.kvs.iter().map(Message::encoded_len).max() {
+            self.limit = (PAGE_BYTES / largest.max(1)).clamp(1, REQUEST_KEYS_MAX);
+        }
+        if let Some(last) = response.kvs.last().filter(|_| response.more) {
+            self.next = Some([&last.key[..], &[0]].concat().into());
+            if response.count > COUNTED_KEYS_MAX {
+                self.prefix.extend(last.key.get(self.prefix.len()));
+            }
+            return;
+        }
+        self.next = prefix_end(&self.prefix);
+        while !self
+            .next
+            .as_deref()
+            .unwrap_or_default()
+            .starts_with(&self.prefix)
+        {
+            self.prefix.pop();
+        }
     }
 
     async fn read(&mut self, source: &dyn Source, start: &Bytes) -> Result<RangeResponse> {
         loop {
             let request = RangeRequest {
                 key: start.clone(),
-                range_end: ZERO,
-                limit: self.limit,
+                range_end: prefix_end(&self.prefix).unwrap_or(ZERO),
+                limit: self.limit as i64,
                 revision: self.revision.map_or(0, |revision| revision.0),
                 ..RangeRequest::default()
             };
             match range(source, request).await {
-                // Large values have followed small ones.
-                Err(error) if is_too_large(&error) && self.limit > 1 => {
-                    self.limit = (self.limit / 16).max(1);
-                }
+                // Very large values have followed small ones.
+                Err(error) if is_too_large(&error) && self.limit > 1 => self.limit = 1,
                 result => return result,
             }
         }
     }
+}
+
+/// Returns the first key after all that have a prefix, if there is one.
+fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat().into())
 }
 
 pub(super) fn is_compacted(error: &Error) -> bool {
@@ -180,4 +214,82 @@ pub(super) fn is_compacted(error: &Error) -> bool {
 
 fn is_too_large(error: &Error) -> bool {
     [Code::OUT_OF_RANGE, Code::RESOURCE_EXHAUSTED].contains(&error.code()) && !is_compacted(error)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a failure ends the test")]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use parking_lot::Mutex;
+    use proptest::prelude::*;
+
+    /// Sorted keys, and the number of keys that the requests have made it count.
+    struct Keys(Vec<Bytes>, Mutex<usize>);
+
+    impl Source for Keys {
+        fn call(&self, _: &'static str, request: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+            let request = RangeRequest::decode(request).unwrap();
+            let first = self.0.partition_point(|key| *key < request.key);
+            let is_before_end = |key: &Bytes| request.range_end == ZERO || *key < request.range_end;
+            let keys = &self.0[first..self.0.partition_point(is_before_end)];
+            *self.1.lock() += keys.len();
+            assert!((1..=32).contains(&request.limit));
+            let kv = |key: &Bytes| KeyValue {
+                key: key.clone(),
+                ..KeyValue::default()
+            };
+            let response = RangeResponse {
+                kvs: keys.iter().take(request.limit as usize).map(kv).collect(),
+                more: keys.len() > request.limit as usize,
+                count: keys.len() as i64,
+                header: None,
+            };
+            std::future::ready(Ok(response.encode_to_vec().into())).boxed()
+        }
+
+        fn watch(
+            &self,
+            _: WatchCreateRequest,
+        ) -> BoxFuture<'_, Result<BoxStream<'static, Result<WatchResponse>>>> {
+            unreachable!("a walk does not watch")
+        }
+    }
+
+    /// Checks that the pages have all keys and adjoin. Returns how often etcd has counted each key.
+    fn walk(mut keys: Vec<Bytes>) -> usize {
+        keys.sort();
+        keys.dedup();
+        let source = Keys(keys, Mutex::default());
+        let mut pages = Pages::new(None);
+        let mut found = Vec::new();
+        let mut end = Some(ZERO);
+        while let Some(page) = pages.next(&source).now_or_never().unwrap().unwrap() {
+            assert_eq!(Some(page.start), end);
+            end = page.end;
+            found.extend(page.kvs.into_iter().map(|kv| kv.key));
+        }
+        assert!(found == source.0 && end.is_none());
+        source.1.into_inner() / found.len()
+    }
+
+    #[test]
+    fn the_work_of_etcd_grows_with_the_number_of_keys() {
+        for count in [20_000, 200_000] {
+            let key = |number| format!("/registry/pods/space-{}/pod-{number}", number % 50).into();
+            let times = walk((0..count).map(key).collect());
+            assert!(times < 100, "{count} keys are counted {times} times");
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(8))]
+
+        #[test]
+        fn a_walk_finds_every_key(
+            keys in prop::collection::vec(prop::collection::vec(prop::sample::select(vec![0, 7, 255]), 1..14), 20_000),
+        ) {
+            walk(keys.into_iter().map(Bytes::from).collect());
+        }
+    }
 }

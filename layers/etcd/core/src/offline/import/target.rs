@@ -2,12 +2,12 @@
 
 use super::source::Page;
 use super::users::Users;
-use super::{ImportOptions, Imported};
+use super::{ImportOptions, Imported, Needs};
 use crate::auth::Policy;
 use crate::error::Fatal;
 use crate::ids::{LeaseId, Position, Revision, Term};
 use crate::index::{Index, Version, checksum};
-use crate::limits::{KEY_BYTES_MAX, LEASE_TTL_MIN};
+use crate::limits::{KEY_BYTES_MAX, LEASE_TTL_MIN, REQUEST_BYTES_DEFAULT};
 use crate::log::{
     Batch, Head, Import, Log, LogError, Origin, Put, Record, Row, RowKey, Secret, Written, quote,
 };
@@ -26,6 +26,8 @@ use yadkv_proto::ts::Ts;
 /// A batch is committed once it reaches either limit, with which it still takes one phase.
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_ROWS: usize = 4096;
+/// The bytes of an operation besides its key and value.
+const REQUEST_OVERHEAD_BYTES: usize = 32;
 /// The source of an import that has not reached its etcd yet.
 const UNKNOWN_SOURCE: u64 = 0;
 
@@ -49,6 +51,9 @@ pub(super) struct Target {
     /// The size of all keys and values, and the limit on it.
     stored_bytes: u64,
     storage_quota: Option<u64>,
+    /// The largest value that the stores accept.
+    value_bytes_max: usize,
+    pub(super) needs: Needs,
     rows: Vec<Written>,
     replaced: Vec<Bytes>,
     bytes: usize,
@@ -87,14 +92,14 @@ impl Target {
             return refuse(USED);
         }
         let timestamp = log.now().await.map_err(LogError::from)?;
-        match log.check_original(last.key, timestamp).await {
+        let region_version = match log.check_original(&last, timestamp).await {
             Err(LogError::Fatal(Fatal::RolledBack)) => {
                 return refuse(
-                    "it was restored from a backup, so an import cannot go on there: name a new keyspace",
+                    "it was restored or recovered, so an import cannot go on there: name a new keyspace",
                 );
             }
             checked => checked?,
-        }
+        };
         let mut keys = BTreeMap::new();
         let mut grants = BTreeMap::new();
         let mut policy = Policy::default();
@@ -126,11 +131,14 @@ impl Target {
         let mut next = last
             .clone()
             .taken_over(Term(timestamp.version()), None, last.capacity);
+        next.region_version = region_version;
         next.import = Some(last.import.unwrap_or(Import {
             source: UNKNOWN_SOURCE,
             is_complete: false,
         }));
         let mut target = Self {
+            value_bytes_max: log.value_bytes_max().await?,
+            needs: Needs::default(),
             log,
             last,
             next,
@@ -205,6 +213,19 @@ impl Target {
                 quote(&kv.key),
                 kv.key.len()
             ));
+        }
+        if kv.value.len() > self.value_bytes_max {
+            return refuse(format!(
+                "the value of the key \"{}\" has {} bytes, and the stores' region.entry_size is {}: raise that on every store, or delete the key in etcd",
+                quote(&kv.key),
+                kv.value.len(),
+                self.value_bytes_max
+            ));
+        }
+        if kv.key.len() + kv.value.len() > REQUEST_BYTES_DEFAULT - REQUEST_OVERHEAD_BYTES {
+            // A transaction that replaces the value also compares its key, and reads it if that fails.
+            let bytes = kv.value.len() + 3 * (kv.key.len() + REQUEST_OVERHEAD_BYTES);
+            self.needs.request_bytes = Some(bytes).max(self.needs.request_bytes);
         }
         let put = put_of(&kv);
         if self.keys.get(&kv.key[..]).is_some_and(|old| old.put == put) {
@@ -335,6 +356,7 @@ impl Target {
             leases: self.grants.len(),
             users: self.policy.users().count(),
             roles: self.policy.roles().count(),
+            needs: self.needs,
             is_auth_enabled: self.policy.is_enabled(),
             users_without_password: users.filter(|user| user.password_hash.is_empty()).count(),
         }
