@@ -41,6 +41,7 @@ impl FrontRegistry {
         ctx: &mut Context<'_>,
         request: ReportFrontRequest,
     ) -> ReportFrontResponse {
+        let is_from_front = request.status.is_some();
         let status = request.status.unwrap_or_default();
         let is_known = ctx
             .cluster
@@ -55,6 +56,13 @@ impl FrontRegistry {
         }
         if request.wants_mark {
             mark(ctx, request.keyspace_id);
+        }
+        // An import and `advance` ask only for the mark.
+        if !is_from_front {
+            return ReportFrontResponse {
+                header: ctx.query().header(),
+                ..ReportFrontResponse::default()
+            };
         }
         let now = ctx.now.moment;
         self.by_keyspace.retain(|_, reports| {

@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use rustix::process::Signal;
 use serde_json::json;
 use tonic::Code;
-use yadkv_client::{Api, Client, Options, ScanOptions, WhenFull};
+use yadkv_client::{Api, Client, Options, ScanOptions, TransactionClient, WhenFull};
 use yadkv_etcd_core::proto::etcdserverpb::DeleteRangeRequest;
 use yadkv_etcd_core::proto::etcdserverpb::request_op::Request;
 use yadkv_test_kit::doctor::Diagnosis;
@@ -67,23 +67,22 @@ async fn the_fronts_of_a_restored_copy_leave_the_original_alone() {
     );
 }
 
-/// Deletes the first rows of a log, as only a front may.
-async fn delete_rows(cluster: &Cluster, keyspace: &str, count: usize) {
+/// Returns a client that the mark of a keyspace does not stop.
+pub(super) async fn as_front(cluster: &Cluster, keyspace: &str) -> TransactionClient {
     let api = Api::V2 {
         keyspace: keyspace.into(),
     };
-    let client = Client::connect(
-        cluster.endpoints.clone(),
-        Options {
-            api,
-            ..Options::default()
-        },
-    );
-    let transactions = client
-        .await
-        .unwrap()
-        .transactions()
-        .of_etcd_front(WhenFull::Wait);
+    let options = Options {
+        api,
+        ..Options::default()
+    };
+    let client = Client::connect(cluster.endpoints.clone(), options).await;
+    client.unwrap().transactions().of_etcd_front(WhenFull::Wait)
+}
+
+/// Deletes the first rows of a log.
+async fn delete_rows(cluster: &Cluster, keyspace: &str, count: usize) {
+    let transactions = as_front(cluster, keyspace).await;
     let transaction = transactions.begin().await.unwrap();
     let first = ScanOptions {
         limit: Some(count),
@@ -134,6 +133,14 @@ async fn only_fronts_and_whole_restores_write_to_their_keyspace() {
     ] {
         assert_has(&run(&line).expect_err(&line), &[REFUSAL]);
     }
+    // A copy is protected before its first front starts.
+    run(&format!("{restore} --into marked")).unwrap();
+    cluster.command("etcd advance --keyspace marked").unwrap();
+    let refusal = eventually("a write to the copy is refused", TIMEOUT, || {
+        cluster.command("txn put stray 1 --keyspace marked").err()
+    });
+    assert_has(&refusal, &[REFUSAL]);
+
     let keyspace = fronts.keyspace.clone();
     let front = &mut fronts.processes[0];
     front.kill();

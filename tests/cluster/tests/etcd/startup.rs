@@ -37,11 +37,13 @@ async fn old_history_is_cleaned_and_a_restarted_front_has_the_rest() {
     });
     let before = etcd.all().await.unwrap();
 
-    // Keys that someone adds by mistake lie outside the log, or are skipped.
-    for key in ["stray", r"\x00"] {
-        let stray = format!("txn put --keyspace {} {key} 1", fronts.keyspace);
-        cluster.command(&stray).unwrap();
+    // Keys that someone has added before the keyspace was marked lie outside the log, or are skipped.
+    let writer = super::mistakes::as_front(&cluster, &fronts.keyspace).await;
+    let transaction = writer.begin().await.unwrap();
+    for key in ["stray", "\0"] {
+        transaction.put(key, "1").unwrap();
     }
+    transaction.commit().await.unwrap();
     fronts.processes[0].kill();
     fronts.processes[0].start();
     fronts.wait_until_healthy();

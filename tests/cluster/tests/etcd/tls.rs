@@ -93,11 +93,7 @@ async fn under_enforcement_a_front_admits_only_the_etcd_role_and_its_users() {
         .await
         .unwrap();
     client("app-1", 1).put("key", "secret").await.unwrap();
-    let response = watch.next().await.unwrap();
-    assert!(
-        response.canceled && response.events.is_empty(),
-        "{response:?}"
-    );
+    assert_refused(watch.next().await, Code::Unavailable, "has ended");
     assert_refused(root.all().await, denied, "lacks the etcd role");
 
     let app = client("app-1", 0);

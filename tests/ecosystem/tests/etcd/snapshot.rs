@@ -69,7 +69,7 @@ async fn etcd_3_7_starts_from_a_snapshot() {
 
 async fn save_and_restore(release: &Release) {
     let cluster = CLUSTER.get();
-    let fronts = Fronts::start_with(&cluster, 1, &["etcd.cache=1MiB"]);
+    let mut fronts = Fronts::start_with(&cluster, 1, &["etcd.cache=1MiB"]);
     let url = fronts.url(0);
     let front = Etcd::of(&fronts, 0);
     // The keys need two levels of branches.
@@ -118,6 +118,26 @@ async fn save_and_restore(release: &Release) {
     etcd.compact(etcd.delete(key(2000), key(19_000)).await)
         .await;
     assert_eq!(etcd.all().await.unwrap().len(), 3003);
+
+    // No key has the revision that follows `advance`, but `--bump-revision` must count from it.
+    fronts.processes[0].kill();
+    let advance = format!("etcd advance --keyspace {}", fronts.keyspace);
+    cluster.command(&advance).unwrap();
+    fronts.processes[0].start();
+    fronts.wait_until_healthy();
+    let advanced = restore_snapshot(&url, "", release);
+    let mut status = (release.etcdutl)();
+    status.args(["snapshot", "status", "-w", "json"]);
+    let status = status.arg(advanced.folder.path().join("saved.db")).output();
+    let status: Value = serde_json::from_slice(&status.unwrap().stdout).unwrap();
+    assert!(advanced.revision() > revision as u64);
+    assert_eq!(status["revision"], advanced.revision());
+    let channel = tonic::transport::Channel::from_shared(advanced.url.clone()).unwrap();
+    let etcd = Etcd::over(channel.connect_lazy());
+    let mut watch = etcd.watch(advanced.revision() as i64).await;
+    let next = etcd.put("next", "").await.unwrap();
+    assert_eq!(watch.events_through(next).await.len(), 1);
+    etcd.compact(next).await;
 
     for line in ["user add root:secret", "user add app:secret", "auth enable"] {
         etcdctl(&url, line).unwrap();

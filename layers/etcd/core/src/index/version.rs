@@ -22,7 +22,7 @@ pub(crate) struct Version {
 }
 
 impl Version {
-    pub(super) fn tombstone(position: Position, revision: Revision) -> Self {
+    pub(crate) fn tombstone(position: Position, revision: Revision) -> Self {
         let put = Put {
             revision,
             ..Put::default()

@@ -6,7 +6,7 @@
 //! A disaster recovery leaves the original, and loses the heads after it. But a head also records the version of its
 //! region, and a rebuilt region has a far higher one.
 
-use super::head::{Head, HeadKey};
+use super::head::{FORMAT, Head, HeadKey};
 use super::row::RowKey;
 use super::storage::{Log, LogError};
 use crate::error::Fatal;
@@ -15,7 +15,9 @@ use yadkv_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse, keyspac
 use yadkv_proto::kvrpcpb::{MvccInfo, Op};
 use yadkv_proto::metapb::RegionEpoch;
 use yadkv_proto::recovery::was_rebuilt;
-use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
+use yadkv_proto::yadkvpb::{
+    GetMetadataRequest, GetMetadataResponse, ReportFrontRequest, ReportFrontResponse,
+};
 
 impl Log {
     /// Fails if a head is a copy, or may have had successors that are lost. Returns the version of its region.
@@ -53,6 +55,27 @@ impl Log {
             .admin()
             .versions_with_epoch(stored_key.into())
             .await?)
+    }
+
+    /// Asks PD to reserve the keyspace for fronts before one runs. A front of 0.4.0 may still use a log of an older format.
+    pub(crate) async fn mark(&self, head: &Head) -> Result<(), LogError> {
+        if head.format < FORMAT {
+            return Ok(());
+        }
+        let keyspace_id = self.keyspace_id().await?;
+        let request = |header| {
+            ReportFrontRequest {
+                header,
+                keyspace_id,
+                status: None,
+                is_stopping: true,
+                wants_mark: true,
+            }
+            .into()
+        };
+        let admin = self.client.admin();
+        admin.ask::<ReportFrontResponse>("mark", request).await?;
+        Ok(())
     }
 
     /// Returns whether PD knows that fronts have used the keyspace.

@@ -13,8 +13,8 @@
 mod bolt;
 
 use crate::auth::Policy;
-use crate::ids::{LeaseId, Revision};
-use crate::index::Entry;
+use crate::ids::{LeaseId, Position, Revision};
+use crate::index::{Entry, Key, Version};
 use crate::proto::authpb::UserAddOptions;
 use crate::proto::frontpb::{SavedLease, SavedRole, SavedUser};
 use bolt::{FIRST_DATA_PAGE, Leaf, PAGE_BYTES, Pair, Tree};
@@ -105,6 +105,15 @@ impl File {
         }
         let entries = &mut contents.entries;
         entries.sort_unstable_by_key(|entry| (entry.version.put.revision, entry.version.position));
+        // `etcdutl` takes the revision from the last entry, and would add `--bump-revision` to an older one. After an import or
+        // `advance` no key has the current revision, so the deletion of the empty key, which no watcher matches, carries it.
+        let newest = entries
+            .last()
+            .map_or(Revision::FIRST, |entry| entry.version.put.revision);
+        if newest < contents.revision {
+            let version = Version::tombstone(Position::default(), contents.revision);
+            entries.push(Entry::new(&Key::default(), &version));
+        }
         let sizes = entries.iter().enumerate();
         let tree = Tree::plan(
             end,
