@@ -166,6 +166,39 @@ fn replicas_spread_over_zones_and_follow_placement_rules() {
     });
 }
 
+#[test]
+fn a_new_store_gets_voters_of_regions_that_have_a_learner() {
+    let mut cluster = Cluster::start(&[&presplit_setting(6), "schedule.interval=200ms"]);
+    let place = cluster.add_store();
+    let remote = cluster.store_id(place);
+    cluster.stores[place].kill();
+    cluster.stores[place].set("store.labels=zone=c");
+    cluster.stores[place].start();
+    let rule = "rule set far --learners 1 --learner-stores zone=c";
+    eventually("the rule is accepted", TIMEOUT, || {
+        cluster.rows(&Vec::from_iter(rule.split(' ')))
+    });
+    let count = |cluster: &Cluster, store: u64, role: &str| {
+        let regions = cluster.ctl(&["region"]);
+        let peers = regions
+            .iter()
+            .flat_map(|one| one["peers"].as_array().unwrap());
+        let there = peers.filter(|peer| peer["store_id"] == store && peer["role"] == role);
+        there.count()
+    };
+    let regions = cluster.ctl(&["region"]).len();
+    eventually("every region has its learner", TIMEOUT, || {
+        (count(&cluster, remote, "Learner") == regions).then_some(())
+    });
+
+    let place = cluster.add_store();
+    let new = cluster.store_id(place);
+    eventually("the new store has its share", TIMEOUT, || {
+        (count(&cluster, new, "Voter") >= regions * 3 / 4 - 1).then_some(())
+    });
+    assert_eq!(count(&cluster, remote, "Learner"), regions);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn hot_region_is_split_and_its_load_balanced() {
     let cluster = Cluster::start(&["schedule.interval=200ms"]);

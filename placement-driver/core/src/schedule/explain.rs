@@ -3,7 +3,9 @@
 //! It calls the same functions as the balancers and the replica checker, so the explanation matches
 //! their decisions. It examines every store and reports the best [`MOVES_MAX`] moves.
 
-use super::balance::{Rejection, filter_move, filter_transfer, score_move, score_transfer};
+use super::balance::{
+    Rejection, choose_transferee, filter_move, filter_transfer, score_move, score_transfer,
+};
 use super::checker::replica::{CheckResult, check};
 use super::score::Score;
 use super::{RegionView, View};
@@ -107,7 +109,7 @@ pub fn explain(view: &View<'_>, id: RegionId, now: Moment) -> Option<Explanation
 fn describe_replica_move(view: &View<'_>, region: &RegionView, from: StoreId, to: StoreId) -> Move {
     let id = RegionId(region.region.id);
     let projected = view.inputs.projected;
-    let score = score_move(view, id, from, to);
+    let score = score_move(view, id, from, to, choose_transferee(view, region, from));
     let size = projected
         .region(id)
         .map(|projection| projected.weight(projection));

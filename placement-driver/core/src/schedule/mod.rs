@@ -191,6 +191,12 @@ impl RegionView {
         let peers = self.region.peers.iter();
         peers.map(|peer| StoreId(peer.store_id)).collect()
     }
+
+    /// Returns the stores of the peers that have a role.
+    pub fn stores_with(&self, role: PeerRole) -> Vec<StoreId> {
+        let peers = self.region.peers.iter().filter(|peer| peer.role() == role);
+        peers.map(|peer| StoreId(peer.store_id)).collect()
+    }
 }
 
 /// The stores as of the start of a scheduler pass.

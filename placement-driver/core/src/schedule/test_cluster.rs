@@ -1,5 +1,6 @@
 //! A model cluster for scheduler unit tests.
 
+use super::operator::step::Step;
 use super::operator::{Operator, Operators};
 use super::projected_load::{ProjectedLoad, ProjectedRegion};
 use super::{Inputs, Stores, View};
@@ -16,7 +17,7 @@ use yadkv_proto::metapb::{
 };
 use yadkv_proto::pdpb::{PeerStats, RegionHeartbeatRequest, StoreStats};
 use yadkv_proto::placementpb::{Tune, tune};
-use yadkv_proto::storagepb::Rule;
+use yadkv_proto::storagepb::{Place, Rule};
 use yadkv_proto::time::Moment;
 use yadkv_proto::work::Counts;
 
@@ -81,6 +82,22 @@ impl TestCluster {
             seen: Stores::default(),
             tuning: Tuning::default(),
         }
+    }
+
+    /// Creates a cluster whose rule wants a learner on the last store, and the voters on the others.
+    pub(crate) fn with_remote_learner(stores: u64) -> Self {
+        let mut cluster = Self::new(stores);
+        cluster.label(stores, "zone", "remote");
+        cluster.rules.push(Rule {
+            name: "far".into(),
+            learners: 1,
+            learner_stores: vec![Place {
+                level: "zone".into(),
+                values: vec!["remote".into()],
+            }],
+            ..Rule::default()
+        });
+        cluster
     }
 
     /// Adds a region with voters on `stores`, led by the first.
@@ -251,9 +268,23 @@ impl TestCluster {
             Some(StoreId(self.leaders[at].0)),
             Some(operator),
         );
+        let mut roles =
+            BTreeMap::from_iter(region.peers.iter().map(|peer| (peer.store_id, peer.role())));
+        for step in &operator.steps {
+            match step {
+                Step::AddLearner(peer) => roles.extend([(peer.store_id, PeerRole::Learner)]),
+                Step::Promote(peer) => roles.extend([(peer.store_id, PeerRole::Voter)]),
+                Step::Exchange { add, remove } => roles.extend([
+                    (add.store_id, PeerRole::Voter),
+                    (remove.store_id, PeerRole::Learner),
+                ]),
+                _ => {}
+            }
+        }
         let peer = |store: &StoreId| Peer {
             id: store.0 + 10,
             store_id: store.0,
+            role: roles[&store.0] as i32,
             ..Peer::default()
         };
         region.peers = projection.stores.iter().map(peer).collect();

@@ -5,9 +5,7 @@
 //! Leadership moves to another replica or, if all replicas are on busy stores, moves with the
 //! leader's replica to a new store.
 
-use super::{
-    can_receive, filter_move, filter_transfer, is_healthy, reason, score_data, score_transfer,
-};
+use super::{can_receive, filter_move, filter_transfer, reason, score_data, score_transfer};
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::learner;
 use crate::schedule::operator::step::{Step, replacement};
@@ -107,8 +105,9 @@ fn best_leader_move(
     targets: &[StoreId],
     new_id: u64,
 ) -> Option<Operator> {
-    let well = regions.iter().filter(|region| is_healthy(view, region));
-    let moves = well.flat_map(|region| targets.iter().map(move |to| (region, *to)));
+    let moves = regions
+        .iter()
+        .flat_map(|region| targets.iter().map(move |to| (region, *to)));
     let ratio = |region: &RegionView, to: StoreId| {
         let id = RegionId(region.region.id);
         let work = view.inputs.projected.region(id)?.leader_load as f64;
@@ -136,7 +135,7 @@ fn best_leader_move(
         };
         fullness(one).total_cmp(&fullness(other))
     });
-    if transferee.is_none() && region.region.peers.len() > 1 {
+    if transferee.is_none() && region.stores_with(PeerRole::Voter).len() > 1 {
         return None;
     }
     let mut steps = replacement(&region.region, remove, add, transferee);

@@ -1,8 +1,8 @@
 //! Selects hot regions for a load-based split.
 //!
-//! This runs after balancing has no moves left. A region qualifies if its store's load exceeds its
-//! share by a quarter, it is the hottest region that the store leads, and moving it would only
-//! overload another store. There is no threshold to tune, and no region is split when a move would
+//! This runs after balancing has no moves left. A region qualifies if it is the hottest that its store
+//! leads, that store's load exceeds by a quarter that of the average store which may lead it, and moving
+//! it would only overload another of those. There is no threshold to tune, and no region is split when a move would
 //! do. The region's leader chooses the split keys, and balancing then spreads the new regions.
 
 use crate::schedule::{StoreView, View};
@@ -14,15 +14,24 @@ const OVERLOADED: f64 = 1.25;
 /// Returns the region to split, among those that `may` accepts.
 pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionId> {
     let stores = view.load.by_fullness();
-    let accepts = |store: &StoreId| view.store(*store).is_some_and(StoreView::accepts_leaders);
-    let idlest = stores.iter().map(|(_, store)| *store).find(accepts)?;
     let full = stores
         .iter()
         .rev()
         .take_while(|(fullness, _)| *fullness > OVERLOADED);
-    full.map(|(_, store)| *store).find_map(|store| {
+    full.copied().find_map(|(fullness, store)| {
         let projected = view.inputs.projected;
         let (_, busiest) = *projected.store(store).hot_regions.last()?;
+        // The idle stores that a rule excludes would make all others look overloaded, however often they split.
+        let rule = view.rule(view.inputs.map.by_id(busiest)?);
+        let is_allowed =
+            |(_, id): &&(f64, StoreId)| rule.is_none_or(|rule| rule.prefers_leader(*id));
+        let allowed = Vec::from_iter(stores.iter().filter(is_allowed).copied());
+        let mean = allowed.iter().map(|(fullness, _)| fullness).sum::<f64>() / allowed.len() as f64;
+        let accepts = |id: &StoreId| view.store(*id).is_some_and(StoreView::accepts_leaders);
+        let idlest = allowed.iter().map(|(_, id)| *id).find(accepts)?;
+        if fullness <= OVERLOADED * mean {
+            return None;
+        }
         let work = projected.region(busiest)?.transferable_load();
         let is_free = !view.in_flight.has_operator(busiest) && may(busiest);
         let is_counted = view.inputs.reports.region(busiest)?.load.has_sample();
@@ -37,7 +46,10 @@ mod tests {
     use crate::schedule::test_cluster::TestCluster;
 
     fn found(loads: &[(u64, u64)]) -> Option<u64> {
-        let mut cluster = TestCluster::new(3);
+        found_in(TestCluster::new(3), loads)
+    }
+
+    fn found_in(mut cluster: TestCluster, loads: &[(u64, u64)]) -> Option<u64> {
         for (leader, gets) in loads {
             let others = (1..=3).filter(|store| store != leader);
             let stores: Vec<_> = [*leader].into_iter().chain(others).collect();
@@ -55,5 +67,13 @@ mod tests {
         // The load is balanced, or too light to matter.
         assert_eq!(found(&[(1, 9000), (2, 9000), (3, 9000)]), None);
         assert_eq!(found(&[(1, 900), (2, 0), (3, 0)]), None);
+    }
+
+    #[test]
+    fn a_store_that_may_not_lead_is_no_relief() {
+        let found = |loads| found_in(TestCluster::with_remote_learner(4), loads);
+        assert_eq!(found(&[(1, 9000), (2, 9000), (3, 9000)]), None);
+        let uneven = [(1, 7000), (1, 6000), (2, 7000), (3, 7000)];
+        assert_eq!(found(&uneven), Some(1));
     }
 }

@@ -6,8 +6,8 @@
 //! becomes an operator. The scheduler adds that operator to the projected load and repeats until no
 //! move is worthwhile. [`super::explain`] calls the same functions, so explanations match decisions.
 //!
-//! A move never reduces the isolation of replicas, and a region of unknown size is never moved. A
-//! pass examines at most [`REGIONS_PER_PASS`] regions, and the next resumes where it stopped.
+//! A replica keeps its role and obeys its rule. A move never reduces the isolation of the voters or of
+//! all replicas, and a region of unknown size is never moved. A pass examines at most [`REGIONS_PER_PASS`] regions, and the next resumes where it stopped.
 
 pub mod hot_leader;
 pub mod hot_split;
@@ -17,6 +17,7 @@ use super::operator::rates::PeerChange;
 use super::operator::step::learner;
 use super::operator::step::{Step, replacement};
 use super::projected_load::rotate_after;
+use super::rules::ResolvedRule;
 use super::score::{Distribution, Score};
 use super::{LOAD_COST, RegionView, StoreView, View};
 use crate::cluster::reports::StoreStatus;
@@ -45,8 +46,10 @@ pub enum Rejection {
     UnhealthyPeer,
     HasReplica,
     Full,
-    /// Too many regions have not reported yet.
-    Unreported,
+    /// The region lacks a voter, or one of its replicas is unhealthy, surplus or changing its role.
+    NeedsRepair,
+    /// Too many regions of this store, the source or the target, have not reported yet.
+    Unreported(StoreId),
     /// The move would put replicas into the same failure domain.
     Isolation(String),
     /// This placement rule forbids the move.
@@ -75,9 +78,11 @@ impl fmt::Display for Rejection {
             Self::UnhealthyPeer => write!(f, "its replica is lagging, down or not a voter"),
             Self::HasReplica => write!(f, "it already has a replica"),
             Self::Full => write!(f, "its disk has too little free space"),
-            Self::Unreported => write!(
+            Self::NeedsRepair => write!(f, "the region must be repaired first"),
+            Self::Unreported(store) => write!(
                 f,
-                "not all of its regions have reported their size and leader yet"
+                "not all regions of store {} have reported their size and leader yet",
+                store.0
             ),
             Self::Isolation(shared) => write!(f, "{shared}"),
             Self::Rule(name) => write!(f, "rule {name} does not allow it"),
@@ -285,26 +290,21 @@ fn best_target(
     for to in targets {
         // The remaining stores are fuller and score lower.
         score_data(view, id, from, *to).filter(|score| score.beats(ratio))?;
-        let score = score_move(view, id, from, *to).filter(|score| score.beats(ratio));
+        let score = score_move(view, id, from, *to, None).filter(|score| score.beats(ratio));
         after[place] = *to;
         let outgoing = !projection.stores.contains(to) && topology.colocation(&after) <= current;
-        let Some(score) = score.filter(|_| outgoing) else {
+        if score.is_none() || !outgoing {
             continue;
-        };
+        }
         let region = match &region {
             Some(region) => region,
-            None => region.insert(view.region(id).filter(|one| is_healthy(view, one))?),
+            None => region.insert(view.region(id).filter(|one| !needs_repair(view, one))?),
         };
         if filter_move(view, region, from, *to).is_some() {
             continue;
         }
         let transferee = choose_transferee(view, region, from);
-        let score = match &transferee {
-            Some(transferee) => {
-                score_leader_move(view, id, from, StoreId(transferee.store_id), *to)?
-            }
-            None => score,
-        };
+        let score = score_move(view, id, from, *to, transferee)?;
         let region = region.clone();
         let to = *to;
         return score.beats(ratio).then_some((
@@ -321,7 +321,11 @@ fn best_target(
 
 /// Chooses the next leader when the replica on `from` moves. Returns `None` if that replica does
 /// not lead or no other can; a sole replica waits for the new one.
-fn choose_transferee(view: &View<'_>, region: &RegionView, from: StoreId) -> Option<Peer> {
+pub(super) fn choose_transferee(
+    view: &View<'_>,
+    region: &RegionView,
+    from: StoreId,
+) -> Option<Peer> {
     if region.leader != from {
         return None;
     }
@@ -344,17 +348,22 @@ fn choose_transferee(view: &View<'_>, region: &RegionView, from: StoreId) -> Opt
     best.map(|(_, transferee)| transferee)
 }
 
-/// Returns whether a region needs no repair.
-pub(super) fn is_healthy(view: &View<'_>, region: &RegionView) -> bool {
+/// Returns whether the replica checker has, or may soon have, something to do for a region. A missing learner does not
+/// count, because its zone may be down for long.
+fn needs_repair(view: &View<'_>, region: &RegionView) -> bool {
     let peers = &region.region.peers;
-    let votes = |peer: &Peer| peer.role() == PeerRole::Voter;
-    let is_live = |store: StoreId| {
-        view.store(store)
+    let count = |role: PeerRole| peers.iter().filter(|peer| peer.role() == role).count();
+    let voters = count(PeerRole::Voter);
+    let learners = count(PeerRole::Learner);
+    let is_up = |peer: &Peer| {
+        view.store(StoreId(peer.store_id))
             .is_some_and(|store| store.status == StoreStatus::Up)
     };
-    let is_whole = peers.len() >= view.replicas(&region.region);
-    let all_healthy = region.unhealthy.is_empty() && peers.iter().all(votes);
-    is_whole && all_healthy && region.stores().into_iter().all(is_live)
+    voters < view.replicas(&region.region)
+        || learners > view.learners(&region.region)
+        || voters + learners < peers.len()
+        || !region.unhealthy.is_empty()
+        || !peers.iter().all(is_up)
 }
 
 /// Scores a leader transfer.
@@ -364,8 +373,17 @@ pub fn score_transfer(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId)
     Some(count + view.score_load(from, to, work))
 }
 
-/// Scores the move of a follower or a sole replica. Returns `None` if the size is unknown.
-pub fn score_move(view: &View<'_>, id: RegionId, from: StoreId, to: StoreId) -> Option<Score> {
+/// Scores a replica move, and the transfer to `transferee` that precedes it. Returns `None` if the size is unknown.
+pub(super) fn score_move(
+    view: &View<'_>,
+    id: RegionId,
+    from: StoreId,
+    to: StoreId,
+    transferee: Option<Peer>,
+) -> Option<Score> {
+    if let Some(transferee) = transferee {
+        return score_leader_move(view, id, from, StoreId(transferee.store_id), to);
+    }
     let projection = view.inputs.projected.region(id)?;
     let work = match projection.stores.len() {
         1 => projection.leader_load,
@@ -414,6 +432,9 @@ pub fn filter_transfer(view: &View<'_>, region: &RegionView, to: StoreId) -> Opt
     let store = view.store(to)?;
     let mut busy = [region.leader, to].into_iter();
     let busy = busy.find(|store| !view.in_flight.allows_transfer(*store, config));
+    let unreported = [region.leader, to]
+        .into_iter()
+        .find(|store| !inputs.projected.store(*store).knows_leaders());
     Some(match () {
         () if store.status != StoreStatus::Up => Rejection::State(store.status),
         () if store.is_busy => Rejection::Busy,
@@ -424,7 +445,7 @@ pub fn filter_transfer(view: &View<'_>, region: &RegionView, to: StoreId) -> Opt
         () if let Some(rule) = view.forbids_leader(region, to) => {
             Rejection::Rule(rule.name.clone())
         }
-        () if !inputs.projected.store(to).knows_leaders() => Rejection::Unreported,
+        () if let Some(store) = unreported => Rejection::Unreported(store),
         () => return busy.map(Rejection::StoreLimit),
     })
 }
@@ -445,13 +466,6 @@ pub fn filter_move(
         .region(RegionId(region.region.id))?
         .bytes
         .unwrap_or(0);
-    let topology = &inputs.stores.topology;
-    let after: Vec<_> = stores
-        .iter()
-        .filter(|one| **one != from)
-        .chain([&to])
-        .copied()
-        .collect();
     let nearly_full = view.store(from)?.is_nearly_full;
     let mut senders = [region.leader, to].into_iter();
     let busy = senders.find(|store| {
@@ -459,25 +473,65 @@ pub fn filter_move(
             .in_flight
             .allows_move(*store, bytes, nearly_full, config)
     });
-    let is_learner = |peer: Peer| peer.role() == PeerRole::Learner;
+    let unreported = [from, to]
+        .into_iter()
+        .find(|store| !inputs.projected.store(*store).knows_data());
     Some(match () {
-        () if region.peer_on(from).is_ok_and(is_learner) => Rejection::UnhealthyPeer,
+        () if needs_repair(view, region) => Rejection::NeedsRepair,
         () if stores.contains(&to) => Rejection::HasReplica,
         () if store.status != StoreStatus::Up => Rejection::State(store.status),
         () if store.is_busy => Rejection::Busy,
-        () if let Some(rule) = view.forbids(&region.region, to) => {
+        () if let Some(rule) = rule_against(view, region, from, to) => {
             Rejection::Rule(rule.name.clone())
         }
         () if store.free_bytes <= bytes.saturating_add(view.in_flight.bytes(to)) => Rejection::Full,
-        () if !inputs.projected.store(to).knows_data() => Rejection::Unreported,
-        () if topology.colocation(&after) > topology.colocation(&stores) => {
-            let shared = topology.closest(&after);
-            Rejection::Isolation(shared.map(|shared| shared.to_string()).unwrap_or_default())
+        () if let Some(store) = unreported => Rejection::Unreported(store),
+        () if let Some(shared) = lost_isolation(view, region, from, to) => {
+            Rejection::Isolation(shared)
         }
         () if !view.is_within_rate(to, PeerChange::Add) => Rejection::RateLimit(to),
         () if !view.is_within_rate(from, PeerChange::Remove) => Rejection::RateLimit(from),
         () => return busy.map(Rejection::StoreLimit),
     })
+}
+
+/// Returns the region's rule if moving the replica on `from` to `to` would violate it.
+fn rule_against<'a>(
+    view: &View<'a>,
+    region: &RegionView,
+    from: StoreId,
+    to: StoreId,
+) -> Option<&'a ResolvedRule> {
+    let rule = view.rule(&region.region)?;
+    let voters = region.stores_with(PeerRole::Voter);
+    if !voters.contains(&from) {
+        return Some(rule).filter(|rule| !rule.allows_learner(to));
+    }
+    // The replica checker only transfers leadership, so it could not undo the loss of the last preferred store.
+    let mut others = voters.iter().filter(|store| **store != from).chain([&to]);
+    let keeps_leader =
+        !rule.prefers_leader(from) || others.any(|store| rule.prefers_leader(*store));
+    Some(rule).filter(|rule| !rule.allows_voter(to) || !keeps_leader)
+}
+
+/// Describes the failure domain that more replicas would share after a move.
+fn lost_isolation(
+    view: &View<'_>,
+    region: &RegionView,
+    from: StoreId,
+    to: StoreId,
+) -> Option<String> {
+    let topology = &view.inputs.stores.topology;
+    // A voter that leaves a learner's zone for another voter's keeps the count of all pairs, but risks the quorum.
+    [region.stores_with(PeerRole::Voter), region.stores()]
+        .into_iter()
+        .find_map(|before| {
+            let moved = |store: &StoreId| if *store == from { to } else { *store };
+            let after = Vec::from_iter(before.iter().map(moved));
+            let is_worse = topology.colocation(&after) > topology.colocation(&before);
+            let shared = topology.closest(&after).filter(|_| is_worse)?;
+            Some(shared.to_string())
+        })
 }
 
 /// Describes the imbalance that motivates an operator.

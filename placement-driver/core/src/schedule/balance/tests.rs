@@ -2,6 +2,7 @@
 
 use super::hot_leader;
 use super::*;
+use crate::schedule::explain::explain;
 use crate::schedule::test_cluster::{DISK_BYTES, TestCluster};
 use proptest::prelude::*;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use yadkv_proto::api::LOG_SYNC;
 use yadkv_proto::pdpb::RecordPair;
 use yadkv_proto::placementpb::tune::Change;
 use yadkv_proto::placementpb::{Rates, Weights};
+use yadkv_proto::storagepb::{Place, Rule};
 use yadkv_proto::time::Moment;
 
 const MIB: u64 = 1 << 20;
@@ -251,6 +253,95 @@ fn a_nearly_full_disk_has_priority_and_a_higher_limit() {
     stats.used_size = DISK_BYTES - stats.available;
     let moves: Vec<_> = std::iter::from_fn(|| from(&mut cluster)).collect();
     assert_eq!(moves, [2, 2, 2, 2, 1]);
+}
+
+/// Adds regions with voters on the first three stores, and a learner on another.
+fn add_with_learner(cluster: &mut TestCluster, learner: u64) {
+    let voters = [1, 2, 3].map(|store| (store, PeerRole::Voter));
+    let peers = [&voters[..], &[(learner, PeerRole::Learner)]].concat();
+    for _ in 0..36 {
+        cluster.add_region_with_roles(&peers, Some(64 * MIB));
+    }
+}
+
+fn replicas_of(cluster: &TestCluster, role: PeerRole) -> Vec<usize> {
+    let peers = cluster.regions.iter().flat_map(|region| &region.peers);
+    let with_role = peers.filter(|peer| peer.role() == role);
+    let count = |id: &StoreId| {
+        with_role
+            .clone()
+            .filter(|peer| peer.store_id == id.0)
+            .count()
+    };
+    cluster.stores.keys().map(count).collect()
+}
+
+#[test]
+fn voters_and_learners_spread_over_the_stores_of_their_role() {
+    let mut cluster = TestCluster::with_remote_learner(6);
+    cluster.label(5, "zone", "remote");
+    add_with_learner(&mut cluster, 6);
+    converge(&mut cluster);
+    let assert_near = |found: Vec<usize>, expected: [usize; 6]| {
+        let mut pairs = found.iter().zip(expected);
+        let is_near = pairs.all(|(found, expected)| found.abs_diff(expected) <= expected / 9);
+        assert!(is_near, "{found:?} is not within a ninth of {expected:?}");
+    };
+    assert_near(
+        replicas_of(&cluster, PeerRole::Voter),
+        [27, 27, 27, 27, 0, 0],
+    );
+    assert_near(
+        replicas_of(&cluster, PeerRole::Learner),
+        [0, 0, 0, 0, 18, 18],
+    );
+    assert_near(leaders_of(&mut cluster), [9, 9, 9, 9, 0, 0]);
+}
+
+#[test]
+fn a_learner_does_not_hide_two_voters_in_one_zone() {
+    let mut cluster = TestCluster::new(5);
+    for (store, zone) in (1..).zip(["a", "b", "c", "a", "b"]) {
+        cluster.label(store, "zone", zone);
+    }
+    cluster.rules.push(Rule {
+        learners: 1,
+        ..Rule::default()
+    });
+    add_with_learner(&mut cluster, 4);
+    let view = cluster.view();
+    let region = view.region(RegionId(1)).expect("it has reported");
+    let rejection = |from| filter_move(&view, &region, StoreId(from), StoreId(5));
+    let shared = Rejection::Isolation("stores 5 and 2 share zone b".into());
+    assert_eq!([1, 2, 4].map(rejection), [Some(shared), None, None]);
+}
+
+#[test]
+fn the_last_voter_that_a_rule_prefers_as_leader_stays() {
+    let mut cluster = scaled_out(4);
+    cluster.label(1, "zone", "near");
+    cluster.rules.push(Rule {
+        leaders: vec![Place {
+            level: "zone".into(),
+            values: vec!["near".into()],
+        }],
+        ..Rule::default()
+    });
+    converge(&mut cluster);
+    let voters = replicas_of(&cluster, PeerRole::Voter);
+    assert!(voters[0] == 40 && voters[3] >= 25, "{voters:?}");
+}
+
+#[test]
+fn the_explanation_names_the_repair_that_blocks_a_move() {
+    let mut cluster = scaled_out(4);
+    cluster.down = vec![3];
+    converge(&mut cluster);
+    let why = explain(&cluster.view(), RegionId(1), Moment(0)).expect("it has reported");
+    let to_empty = why.moves.iter().find(|one| one.to == StoreId(4));
+    let to_empty = to_empty.expect("every store is examined");
+    assert!(to_empty.score.is_some_and(Score::is_worthwhile));
+    assert_eq!(to_empty.rejection, Some(Rejection::NeedsRepair));
 }
 
 /// Generates a store count, and a placement seed and size for each region.
