@@ -140,6 +140,35 @@ async fn small_regions_merge_automatically() {
     );
 }
 
+#[test]
+fn the_regions_of_deleted_keyspaces_merge() {
+    let cluster = Cluster::start(&["schedule.merge_pause=1s", "schedule.interval=200ms"]);
+    let before = regions(&cluster).len();
+    let create = |name: &str| {
+        cluster.ctl(&["keyspace", "create", name]);
+        cluster
+            .command(&format!("raw --keyspace {name} put key {name}"))
+            .unwrap();
+    };
+    let names = Vec::from_iter((0..7).map(|number| format!("tenant{number}")));
+    names.iter().for_each(|name| create(name));
+    assert_eq!(regions(&cluster).len(), before + 2 * 7);
+    for name in names.iter().filter(|name| *name != "tenant3") {
+        cluster.ctl(&["keyspace", "disable", name]);
+        cluster.ctl(&["keyspace", "delete", name]);
+    }
+    // Of each kind of keys, the live keyspace has a region, and so have the deleted ones on either side of it.
+    eventually("the deleted keyspaces merge", TIMEOUT, || {
+        (regions(&cluster).len() == before + 2 * 3).then_some(())
+    });
+    create("later");
+    assert_eq!(regions(&cluster).len(), before + 2 * 4);
+    for name in ["tenant3", "later"] {
+        let value = cluster.command(&format!("raw --keyspace {name} get key"));
+        assert_eq!(value.unwrap().trim(), name);
+    }
+}
+
 /// Returns the replicas of all stores.
 fn replicas(cluster: &Cluster) -> Option<Vec<Value>> {
     let mut all = Vec::new();

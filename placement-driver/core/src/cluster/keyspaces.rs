@@ -17,9 +17,28 @@ impl Cluster {
             .find(|keyspace| keyspace.id == id && !keyspace.deleted)
     }
 
+    /// Returns whether a region boundary separates two deleted keyspaces, so that no client will need it again.
+    ///
+    /// The end of the last keyspace does not, because a new one may begin there while a merge is under way.
+    pub fn is_between_deleted_keyspaces(&self, boundary: &[u8]) -> bool {
+        let Ok(key) = codec::decode(boundary) else {
+            return false;
+        };
+        let [b'r' | b'x', high, middle, low] = key[..] else {
+            return false;
+        };
+        let deleted = &self.deleted_keyspaces;
+        // Keyspace 0 is never deleted.
+        let id = u32::from_be_bytes([0, high, middle, low]);
+        deleted.contains(&id) && deleted.contains(&id.saturating_sub(1))
+    }
+
     pub(super) fn save_keyspace(&mut self, keyspace: KeyspaceRecord, batch: &mut WriteBatch) {
         let key = Bytes::copy_from_slice(&keyspace.id.to_be_bytes());
         batch.put(record::KEYSPACE, key, record::encode(&keyspace));
+        if keyspace.deleted {
+            self.deleted_keyspaces.insert(keyspace.id);
+        }
         self.keyspaces.insert(keyspace.name.clone(), keyspace);
     }
 

@@ -56,7 +56,9 @@ impl Cluster {
         let stores = stores.into_iter().filter_map(|record| record.store);
         let stores = stores.map(|store| (StoreId(store.id), store)).collect();
         let leaders = leaders.into_iter().filter_map(|record| record.leader);
+        let deleted = keyspaces.iter().filter(|keyspace| keyspace.deleted);
         Ok(Self {
+            deleted_keyspaces: deleted.map(|keyspace| keyspace.id).collect(),
             meta: cluster.ok_or_else(missing)?,
             entry_level: min_entry_level(&stores),
             stores,

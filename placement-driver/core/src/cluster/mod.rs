@@ -47,7 +47,7 @@ use crate::cluster::jobs::Jobs;
 use crate::cluster::region_map::RegionMap;
 use crate::cluster::tuning::Tuning;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 use yadkv_access::Table;
 use yadkv_proto::codec;
@@ -74,6 +74,7 @@ pub struct Cluster {
     protected_until: BTreeMap<RegionId, u64>,
     leaders: BTreeMap<RegionId, LeaderHint>,
     keyspaces: BTreeMap<String, KeyspaceRecord>,
+    deleted_keyspaces: BTreeSet<u32>,
     rules: BTreeMap<String, Rule>,
     jobs: Jobs,
     access: AccessRecord,

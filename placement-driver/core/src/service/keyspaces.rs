@@ -26,7 +26,7 @@ use yadkv_proto::yadkvpb::{MakeKeyspaceRequest, MakeKeyspaceResponse};
 /// Ensures that every keyspace has its own regions.
 #[derive(Default)]
 pub(crate) struct KeyspaceSplitter {
-    /// The number of keyspaces when all were last found split. Their boundaries never merge.
+    /// The number of keyspaces when all were last found split. Their boundaries merge only once they are deleted.
     verified: usize,
 }
 
@@ -43,7 +43,7 @@ impl KeyspaceSplitter {
             return;
         }
         let mut all = ctx.cluster.keyspaces();
-        match all.find(|keyspace| !ctx.cluster.has_own_regions(keyspace)) {
+        match all.find(|keyspace| !keyspace.deleted && !ctx.cluster.has_own_regions(keyspace)) {
             None => self.verified = count,
             Some(keyspace) => {
                 let boundaries = keyspace_boundaries(keyspace).to_vec();

@@ -159,7 +159,8 @@ fn plan_merge(
     };
     let mut keyspaces = ctx.cluster.keyspaces();
     let is_theirs = keyspaces.any(|keyspace| keyspace_boundaries(keyspace).contains(&boundary));
-    if is_theirs || fixed_boundaries().contains(&boundary) {
+    let is_needed = is_theirs && !ctx.cluster.is_between_deleted_keyspaces(&boundary);
+    if is_needed || fixed_boundaries().contains(&boundary) {
         return Err(format!(
             "regions {id} and {} cannot be merged across a keyspace boundary",
             target.0

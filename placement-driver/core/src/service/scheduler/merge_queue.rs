@@ -100,10 +100,15 @@ impl MergeQueue {
                 at.is_some_and(|at| ctx.now.moment.since(*at) < ctx.config.schedule.merge_pause)
             },
             is_start_protected: &|id| {
-                let region = ctx.cluster.regions().by_id(id);
-                let jobs = ctx.cluster.jobs();
-                ctx.cluster.protected_until_ms(id) > ctx.now.wall_ms
-                    || region.is_some_and(|region| jobs.is_fenced_boundary(&region.start_key))
+                let Some(region) = ctx.cluster.regions().by_id(id) else {
+                    return true;
+                };
+                let start = &region.start_key;
+                // The splits of a new keyspace count as manual ones.
+                let is_kept =
+                    merge::is_fixed(start) || ctx.cluster.protected_until_ms(id) > ctx.now.wall_ms;
+                (is_kept && !ctx.cluster.is_between_deleted_keyspaces(start))
+                    || ctx.cluster.jobs().is_fenced_boundary(start)
             },
         };
         regions.find_map(|id| merge::propose(view, id, constraints))

@@ -6,7 +6,7 @@
 //! known size, not recently split, and without recent load, so that a briefly idle hot range stays
 //! split.
 //!
-//! Merges never cross keyspace boundaries, which clients rely on, or placement rule boundaries.
+//! Merges never cross the boundaries of placement rules, or of keyspaces that clients can still use.
 //! Manual split keys are protected for `schedule.keep_borders`, and fenced regions while their job
 //! lasts. Manual merges use the same [`steps`].
 
@@ -63,12 +63,12 @@ pub struct MergeConstraints<'a> {
     pub split_size: RegionSize,
     /// Returns whether a region was split too recently to be merged.
     pub is_recently_split: &'a dyn Fn(RegionId) -> bool,
-    /// Returns whether a region's start key is protected from merges.
+    /// Returns whether a region's start key is protected from merges, because [`is_fixed`] or for another reason.
     pub is_start_protected: &'a dyn Fn(RegionId) -> bool,
 }
 
 /// Returns whether a key is a keyspace boundary or the sentinel.
-fn is_fixed(boundary: &[u8]) -> bool {
+pub fn is_fixed(boundary: &[u8]) -> bool {
     codec::decode(boundary).is_ok_and(|key| {
         let of_keyspace = key.len() == PREFIX_BYTES && matches!(key[0], b'r' | b'x');
         of_keyspace || key.iter().all(|byte| *byte == 0xFF)
@@ -91,9 +91,7 @@ pub fn propose(
             other
         };
         let resolved = view.inputs.stores.rules.at(&behind.start_key).is_some();
-        let remains = resolved
-            || is_fixed(&behind.start_key)
-            || (constraints.is_start_protected)(RegionId(behind.id));
+        let remains = resolved || (constraints.is_start_protected)(RegionId(behind.id));
         let other = RegionId(other.id);
         let both = amount.plus(self::region_size(view, other)?);
         let is_idle =
