@@ -1,6 +1,6 @@
 //! The result buffer and the errors of reads.
 //!
-//! A result that grows beyond [`SMALL_RESPONSE_BYTES_MAX`] waits for its turn. Beyond [`RESPONSE_BYTES_MAX`] it must
+//! A result that grows beyond [`SMALL_RESPONSE_BYTES_MAX`] waits for its turn. Beyond `RESPONSE_BYTES_MAX` it must
 //! reserve memory from its [`Caller`], and fails if it cannot.
 
 use super::responder::{Caller, ReserveError};
