@@ -1,6 +1,6 @@
 //! The log of etcd fronts after a recovery.
 
-use super::fixture::{QUICK, json, store_ids};
+use super::fixture::{QUICK, json, store_ids, wait_for_replicas};
 use super::lost_stores::dry_run;
 use yadkv_test_kit::etcd::Etcd;
 use yadkv_test_kit::fronts::Fronts;
@@ -14,6 +14,8 @@ async fn a_front_uses_no_revision_again_that_a_recovery_has_lost() {
     let mut fronts = Fronts::start(&cluster, 1);
     let etcd = Etcd::of(&fronts, 0);
     etcd.fill(1000, 0).await;
+    // Two stores acknowledge a write, so the survivor may have none of the log yet.
+    wait_for_replicas(&cluster);
     cluster.stores[0].kill();
     let lost = yadkv_test_kit::poll::wait_for("two stores take a write", async || {
         etcd.put("lost", "1").await.ok()
