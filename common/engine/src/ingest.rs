@@ -3,7 +3,7 @@
 //! A store uses it to install a Raft snapshot:
 //!
 //! 1. [`Ingest::stage`] starts a named set, and [`IngestWriter::put`] adds pairs as they arrive.
-//! 2. [`IngestWriter::finish`] makes the set durable. Readers do not see it yet.
+//! 2. [`IngestWriter::finish`] verifies the set and makes it durable. Readers do not see it yet.
 //! 3. [`Ingest::ingest`] durably adds the pairs to the data, where they supersede all earlier
 //!    writes. This step can be repeated, and it never accepts an unfinished set.
 //! 4. [`Ingest::discard`] removes the set and frees the extra disk space that it occupied.
@@ -35,7 +35,7 @@ pub trait IngestWriter {
     /// server, so a violation returns [`crate::Error::Read`] instead of panicking.
     fn put(&mut self, family: ColumnFamily, key: &[u8], value: &[u8]) -> Result<()>;
 
-    /// Makes the set durable.
+    /// Verifies the set and makes it durable.
     fn finish(self: Box<Self>) -> Result<()>;
 }
 

@@ -486,6 +486,28 @@ fn ingested_files_are_placed_below_level_0() {
 }
 
 #[test]
+fn a_staged_file_with_a_corrupt_block_is_not_ingested() {
+    use yadkv_engine::Ingest;
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Rocks::open(&directory.path().join("kv"), &small_memtables()).unwrap();
+    let mut stage = engine.stage("set").unwrap();
+    for number in 0..4000 {
+        stage.put(A, key(number).as_bytes(), &[7; 100]).unwrap();
+    }
+    // This completes the file of the first family.
+    stage.put(ColumnFamily(1), b"key", b"value").unwrap();
+    let table = directory.path().join("kv.staged/set/0");
+    flip(
+        &table,
+        (table.metadata().unwrap().len() / 2).try_into().unwrap(),
+    );
+    let error = stage.finish().unwrap_err().to_string();
+    assert!(error.contains("checksum mismatch"), "{error}");
+    assert!(engine.ingest("set").is_err());
+    assert_eq!(engine.get(A, key(0).as_bytes()).unwrap(), None);
+}
+
+#[test]
 fn range_size_is_estimated_from_sst_metadata() {
     let directory = tempfile::tempdir().unwrap();
     let mut options = small_memtables();

@@ -8,11 +8,14 @@
 //!
 //! To ingest a file, the engine creates a hard link and lets RocksDB move the link into the
 //! database. RocksDB does not modify the file (see `IngestExternalFileOptions`), so nothing is
-//! copied and the set can be ingested again. RocksDB first flushes any overlapping memtables, and
-//! rejects a file if it finds a checksum mismatch.
+//! copied and the set can be ingested again. RocksDB first flushes any overlapping memtables.
+//!
+//! Every block is read back and verified before a set counts as finished. RocksDB's own
+//! `verify_checksums_before_ingest` would be too late, because the caller deletes its old data before it ingests.
+//! Later corruption is detected like that of any other file.
 
-use super::Rocks;
 use super::error_location::corruption_error;
+use super::{Rocks, files};
 use crate::ingest::{Ingest, IngestWriter, OrderCheck};
 use crate::{ColumnFamily, Error, Result};
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
@@ -156,6 +159,12 @@ impl IngestWriter for SstIngestWriter<'_> {
 
     fn finish(mut self: Box<Self>) -> Result<()> {
         self.close()?;
+        for number in 0..self.engine.families.len() {
+            let table = self.folder.join(number.to_string());
+            if table.exists() {
+                files::verify_table(&table).map_err(|reason| Rocks::corrupt(&table, reason))?;
+            }
+        }
         sync(&self.folder)?;
         let ready = self.engine.finished_dir(&self.name);
         std::fs::rename(&self.folder, &ready).map_err(|error| io_error(&ready, &error))?;

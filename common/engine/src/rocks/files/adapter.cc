@@ -1,9 +1,11 @@
-// A RocksDB file system wrapper, which `mod.rs` describes.
+// The parts of RocksDB that have no C interface, which `mod.rs` describes.
 
 #include <chrono>
+#include <cstdio>
 #include <cstring>
 
 #include "rocksdb/file_system.h"
+#include "rocksdb/sst_file_reader.h"
 #include "rocksdb/utilities/object_registry.h"
 
 namespace yadkv {
@@ -89,6 +91,17 @@ class Files final : public FileSystemWrapper {
 extern "C" FileReads yadkv_thread_reads() { return thread_reads; }
 
 extern "C" void yadkv_set_prefetching(bool is_on) { is_prefetching = is_on; }
+
+extern "C" bool yadkv_verify_table(const char* path, size_t path_bytes, char* reason, size_t reason_bytes) {
+  SstFileReader reader{Options()};
+  ReadOptions options;
+  options.fill_cache = false;
+  options.readahead_size = 1 << 20;
+  Status status = reader.Open(std::string(path, path_bytes));
+  if (status.ok()) status = reader.VerifyChecksum(options);
+  std::snprintf(reason, reason_bytes, "%s", status.ToString().c_str());
+  return status.ok();
+}
 
 extern "C" void yadkv_register_files(decltype(allocate) allocate_fn, decltype(release) release_fn) {
   allocate = allocate_fn;

@@ -4,10 +4,13 @@
 //! - A direct write is copied into a [`Buffer`], which is backed by huge pages.
 //! - Reads are counted for each thread ([`FileReads`]).
 //! - A lookup can start its read without waiting for it ([`prefetching`]).
+//! - An SST file can be checked before it belongs to a database ([`verify_table`]).
 
 #![allow(unsafe_code)]
 
 use crate::direct::Buffer;
+use std::ffi::CStr;
+use std::path::Path;
 use std::sync::Once;
 
 /// Registers the file system and returns the database option that selects it.
@@ -24,6 +27,12 @@ unsafe extern "C" {
         allocate: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
         release: extern "C" fn(Box<Buffer>),
     );
+    fn yadkv_verify_table(
+        path: *const u8,
+        path_bytes: usize,
+        reason: *mut u8,
+        reason_bytes: usize,
+    ) -> bool;
     safe fn yadkv_thread_reads() -> FileReads;
     safe fn yadkv_set_prefetching(is_on: bool);
 }
@@ -51,6 +60,18 @@ pub(super) fn prefetching(lookup: impl FnOnce()) {
     yadkv_set_prefetching(true);
     lookup();
     yadkv_set_prefetching(false);
+}
+
+/// Reads every block of an SST file and compares its checksum. The error is RocksDB's message.
+pub(super) fn verify_table(path: &Path) -> Result<(), String> {
+    let path = path.as_os_str().as_encoded_bytes();
+    let mut reason = [0; 1024];
+    // SAFETY: Both buffers have the lengths that are passed, and the function keeps neither.
+    if unsafe { yadkv_verify_table(path.as_ptr(), path.len(), reason.as_mut_ptr(), reason.len()) } {
+        return Ok(());
+    }
+    let reason = CStr::from_bytes_until_nul(&reason).unwrap_or_default();
+    Err(reason.to_string_lossy().into_owned())
 }
 
 /// Allocates a buffer and stores its address in `start`. The address is valid until the buffer is
