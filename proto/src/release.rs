@@ -59,12 +59,14 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 /// | level | release | adds |
 /// |---|---|---|
 /// | 7 | 0.4.0 | all entries up to that release |
-/// | 8 | 0.5.0 | the ids of raw writes, cursors that begin with `3-`, and the mark of etcd keyspaces |
+/// | 8 | 0.5.0 | the ids of raw writes, cursors that begin with `3-`, the mark of etcd keyspaces, and merges of regions with learners |
 pub const ENTRIES: u32 = 8;
 /// The entry level from which PD tells clients to send ids with their raw writes.
 pub const WRITE_IDS: u32 = 8;
 /// The entry level of the stores that refuse foreign writes to the keyspace of etcd fronts.
 pub const ETCD_MARK_ENTRIES: u32 = 8;
+/// The entry level from which PD merges regions that have learners.
+pub const LEARNER_MERGES: u32 = 8;
 
 /// The feature level of the commands that PD can apply, which members exchange. The leader persists
 /// it with a `RaiseLevel` once all members have it, and proposes no command above the persisted level.

@@ -12,6 +12,12 @@ const BYTES: f64 = 4096.0;
 const LEADER_WRITE_COST: f64 = 3.0;
 const FOLLOWER_WRITE_COST: f64 = 1.5;
 
+/// Returns whether a load has changed by so much that its earlier samples say nothing about it. A store reports such a
+/// change within seconds, and PD then starts a new average.
+pub fn is_sharp_change(before: f64, after: f64) -> bool {
+    before.max(after) > 1.5 * before.min(after)
+}
+
 /// A region's request counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -60,17 +66,20 @@ impl Counts {
     pub fn tell(self, heartbeat: &mut RegionHeartbeatRequest, since: Duration, now_ms: u64) {
         let end = now_ms / 1000;
         let seconds = (since.as_secs_f64().round() as u64).max(1);
+        // The interval has whole seconds, so the counters are scaled to keep their rates.
+        let factor = seconds as f64 / since.as_secs_f64();
+        let scaled = |count: u64| (count as f64 * factor).round() as u64;
         heartbeat.interval = Some(TimeInterval {
             start_timestamp: end.saturating_sub(seconds),
             end_timestamp: end,
         });
         heartbeat.query_stats = Some(QueryStats {
-            get: self.reads,
-            put: self.writes,
+            get: scaled(self.reads),
+            put: scaled(self.writes),
             ..QueryStats::default()
         });
-        heartbeat.bytes_read = self.read_bytes;
-        heartbeat.bytes_written = self.written_bytes;
+        heartbeat.bytes_read = scaled(self.read_bytes);
+        heartbeat.bytes_written = scaled(self.written_bytes);
     }
 
     /// Reads the counters and the length of their interval from a heartbeat, if it has them.
@@ -116,11 +125,7 @@ mod tests {
         };
         let mut heartbeat = RegionHeartbeatRequest::default();
         assert_eq!(Counts::told(&heartbeat), None);
-        counts.tell(
-            &mut heartbeat,
-            Duration::from_millis(9900),
-            1_700_000_000_999,
-        );
+        counts.tell(&mut heartbeat, Duration::from_secs(10), 1_700_000_000_999);
         let told = Counts::told(&heartbeat);
         assert_eq!(told, Some((counts, Duration::from_secs(10))));
         let work = counts.work();
@@ -128,5 +133,8 @@ mod tests {
             (work.reads, work.writes, work.follows),
             (5002.0, 3001.0, 1501.0)
         );
+        counts.tell(&mut heartbeat, Duration::from_millis(1250), 5000);
+        let (scaled, interval) = Counts::told(&heartbeat).expect("it has counters");
+        assert_eq!((scaled.reads, interval.as_secs()), (4000, 1));
     }
 }

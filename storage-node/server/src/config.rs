@@ -98,11 +98,11 @@ pub struct StoreSection {
     /// RocksDB compaction threads. Defaults to half the CPU cores, at least 2 and at most 16; 1 to
     /// 64. Too few cause throttled writes.
     pub compaction_threads: usize,
-    /// Maximum concurrent snapshots in each direction. Default 4; 1 to 64. A small value slows
+    /// Maximum concurrent snapshots in each direction, and as many again for repairs. Default 4; 1 to 64. A small value slows
     /// re-replication; a large one takes disk bandwidth and memory from requests.
     pub snapshots: usize,
-    /// Total snapshot bytes sent per second. Default 100 MiB; at least 1 MiB. While Raft log writes
-    /// take more than twice as long as usual, the rate falls to as little as a sixteenth.
+    /// Total snapshot bytes sent per second. Default 100 MiB; at least 1 MiB. While requests or Raft log
+    /// syncs are slower than usual, the store sends and receives as little as a sixteenth of it, and repairs keep half.
     #[serde(with = "yadkv_settings::size")]
     pub snapshot_rate: ByteSize,
     /// Bytes per second that RocksDB flushes and compactions may write. Default 64 MiB per core; at

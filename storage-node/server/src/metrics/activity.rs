@@ -108,7 +108,7 @@ impl Reading {
 }
 
 /// Interpolates within a bucket as Prometheus does, so that the console agrees with the dashboards.
-fn p99(buckets: &[(f64, f64)]) -> Option<f64> {
+pub fn p99(buckets: &[(f64, f64)]) -> Option<f64> {
     let rank = 0.99 * buckets.last().filter(|(_, all)| *all > 0.0)?.1;
     let mut lower = (0.0, 0.0);
     for &(bound, count) in buckets.iter().filter(|(bound, _)| bound.is_finite()) {

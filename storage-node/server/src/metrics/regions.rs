@@ -47,7 +47,7 @@ impl RegionMetrics {
             snapshot_rate: meters.gauge(about(
                 "snapshot_rate_bytes",
                 "Current snapshot rate limit in bytes per second: store.snapshot_rate, or less \
-                 while Raft log writes are slow.",
+                 while requests or log syncs are slow.",
                 "Are snapshots being throttled?",
             ))?,
             active_snapshots: meters.gauges(

@@ -83,8 +83,8 @@ impl RequestMetrics {
         self.transactions.record(response);
     }
 
-    /// Returns the recent rates of the data requests.
-    pub fn rates(&self) -> Option<Rates> {
+    /// Returns the latency histogram of all data requests since the start.
+    pub fn data_buckets(&self) -> Vec<(f64, u64)> {
         let calls = StoreRequest::NAMES.iter().zip(&self.seconds);
         let calls = calls.filter(|(name, _)| is_data_call(name));
         let sum = calls
@@ -95,12 +95,17 @@ impl RequestMetrics {
                     .for_each(|(sum, one)| sum.1 += one.1);
                 sum
             });
+        sum.unwrap_or_default()
+    }
+
+    /// Returns the recent rates of the data requests.
+    pub fn rates(&self) -> Option<Rates> {
         let errors = KINDS
             .iter()
             .map(|kind| (*kind, self.errors.with_label_values(&[kind]).get()));
         self.activity.rates(Reading {
             at: clock::moment(),
-            buckets: sum?,
+            buckets: self.data_buckets(),
             errors: errors.collect(),
         })
     }

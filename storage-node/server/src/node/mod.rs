@@ -25,6 +25,7 @@ use crate::standby;
 use crate::status::resources;
 use crate::threads::Failure;
 use crate::transport::AddressResolver;
+use crate::transport::snapshot::pace::Pace;
 use crate::transport::snapshot::send::SnapshotProgress;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -236,6 +237,7 @@ struct Node {
     /// Keeps the sources of the scrape-time gauges alive.
     sources: Option<Arc<resources::Sources>>,
     snapshot_progress: SnapshotProgress,
+    snapshot_pace: Arc<Pace>,
     lifecycle: Lifecycle,
     settings: Settings,
     recovery: RecoveryService,

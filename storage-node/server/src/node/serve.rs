@@ -99,6 +99,7 @@ impl Node {
                 ingester: self.data.ingester.clone(),
                 router: self.router.clone(),
                 slots: Slots::new(self.settings.watch()),
+                pace: self.snapshot_pace.clone(),
                 regions: Arc::default(),
                 metrics: self.handler.metrics.clone(),
             },

@@ -29,6 +29,7 @@ use crate::threads::{Failure, digests, peer_lifecycle, size_check};
 use crate::timing::Timing;
 use crate::transport::AddressResolver;
 use crate::transport::raft::RaftClient;
+use crate::transport::snapshot::pace::Pace;
 use crate::transport::snapshot::send::{OutgoingSnapshots, SendContext, SnapshotProgress};
 use crate::{clock, metrics, online_config};
 use crossbeam::channel::{self, Receiver, Sender};
@@ -157,6 +158,7 @@ impl Node {
             stop: failure.stop.clone(),
         };
         let (feed, feed_thread, scans) = feed::new(&handler.dispatcher, &data.kv, config);
+        let settings = online_config::settings(config);
         let mut node = Self {
             feed,
             lifecycle: Lifecycle::new(handler.dispatcher.clone(), router.clone()),
@@ -171,7 +173,8 @@ impl Node {
             meters,
             sources: None,
             snapshot_progress: SnapshotProgress::default(),
-            settings: online_config::settings(config),
+            snapshot_pace: Arc::new(Pace::new(settings.watch())),
+            settings,
             failure,
             pd_channels: Mutex::new(Some(PdChannels {
                 reports: reported,
@@ -296,6 +299,11 @@ impl Node {
     }
 
     fn snapshots(&self, resolver: Arc<dyn AddressResolver>) -> OutgoingSnapshots {
+        tokio::spawn(self.snapshot_pace.clone().adjust(
+            self.handler.metrics.clone(),
+            self.handler.dispatcher.clone(),
+            self.failure.stop.clone(),
+        ));
         let parts = SendContext {
             cluster: ClusterId(self.record.cluster_id),
             kv: self.data.kv.clone(),
@@ -303,7 +311,7 @@ impl Node {
             resolver,
             router: self.router.clone(),
             metrics: self.handler.metrics.clone(),
-            dispatcher: self.handler.dispatcher.clone(),
+            pace: self.snapshot_pace.clone(),
             runtime: Handle::current(),
             snapshot_progress: self.snapshot_progress.clone(),
             stop: self.failure.stop.clone(),

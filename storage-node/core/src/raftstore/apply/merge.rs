@@ -24,8 +24,9 @@ use super::history;
 use super::replica::{Change, MergeResult, Replica};
 use super::staged::Staged;
 use crate::region::layout;
+use std::collections::BTreeSet;
 use yadkv_proto::id::{Index, RegionId};
-use yadkv_proto::metapb::{PeerRole, Region};
+use yadkv_proto::metapb::{Peer, PeerRole, Region};
 use yadkv_proto::storagepb::{Merging, PeerState};
 use yadkv_proto::yadkvpb::{PrepareMerge, RollbackMerge};
 
@@ -43,17 +44,17 @@ pub(crate) fn merge_obstacle(source: &Region, target: &Region) -> Option<&'stati
     if !neighbours(source, target) && !neighbours(target, source) {
         return Some("the regions are not adjacent");
     }
-    let voters = |region: &Region| {
+    // Each store joins its own two replicas. PD asks for a merge with learners only once all stores accept one, because
+    // 0.4.0 would reject the entry where others apply it.
+    let layout = |region: &Region| {
         let peers = region.peers.iter();
-        let all = peers.map(|peer| (peer.role() == PeerRole::Voter).then_some(peer.store_id));
-        let mut stores = all.collect::<Option<Vec<_>>>();
-        stores.iter_mut().for_each(|stores| stores.sort_unstable());
-        stores
+        BTreeSet::from_iter(peers.map(|peer| (peer.store_id, peer.role())))
     };
-    match (voters(source), voters(target)) {
-        (Some(here), Some(there)) if here == there => None,
-        _ => Some("the regions must have only voters, on the same stores"),
+    let is_settled = |peer: &Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::Learner);
+    if layout(source) != layout(target) || !source.peers.iter().all(is_settled) {
+        return Some("the regions must have their voters and their learners on the same stores");
     }
+    None
 }
 
 /// Puts the source into the `Merging` state.

@@ -1,29 +1,23 @@
 //! Load reporting and load-based splitting on the leader.
 //!
-//! Each reported interval lies within one term and epoch version. When PD requests a split, the
+//! [`super::load_report`] decides when the counters are reported. When PD requests a split, the
 //! leader samples requests until the sample is full or [`SAMPLING_TIMEOUT`] passes. If it finds no
 //! useful split key, the region stays whole, which PD observes.
 
+use super::load_report::{LoadReport, Reading};
 use super::peer_core::PeerCore;
 use crate::raftstore::message::LoadSplitTask;
 use crate::raftstore::split::load_split;
 use crate::raftstore::task::WriteTask;
 use crate::raw::write;
-use crate::region::load::{ReadLoad, RequestKeys, SAMPLE_INTERVAL};
+use crate::region::load::{RequestKeys, SAMPLE_INTERVAL};
 use crate::region::view::RegionView;
 use bytes::Bytes;
 use std::time::Duration;
-use yadkv_proto::id::Term;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
 use yadkv_proto::work::Counts;
 
-/// Minimum reporting interval, because the heartbeat's interval is in whole seconds.
-const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// Minimum time before a load change triggers a heartbeat.
-const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum load per second for a change to trigger a heartbeat.
-const CHANGE_RATE_MIN: f64 = 1000.0;
 const SAMPLING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Minimum keys per child region. Smaller regions cost more than they help.
 const CHILD_KEYS_MIN: u64 = 64;
@@ -32,19 +26,9 @@ const CHILD_KEYS_MIN: u64 = 64;
 pub(crate) struct Load {
     writes: u64,
     written_bytes: u64,
-    reported: Option<Reported>,
-    /// The load per second in the last report.
-    rate: f64,
+    pub(super) report: LoadReport,
     /// The time at which sampling started.
     sampling_since: Option<Moment>,
-}
-
-/// The counters at the time of a report.
-struct Reported {
-    at: Moment,
-    counts: Counts,
-    term: Term,
-    version: u64,
 }
 
 impl Load {
@@ -62,13 +46,18 @@ impl Load {
         self.sampling_since.is_some()
     }
 
-    fn counts(&self, reads: &ReadLoad) -> Counts {
-        let (reads, read_bytes) = reads.totals();
-        Counts {
-            reads,
-            read_bytes,
-            writes: self.writes,
-            written_bytes: self.written_bytes,
+    fn reading(&self, core: &PeerCore) -> Reading {
+        let (reads, read_bytes) = core.view.read_load().totals();
+        Reading {
+            at: core.last_tick.moment,
+            counts: Counts {
+                reads,
+                read_bytes,
+                writes: self.writes,
+                written_bytes: self.written_bytes,
+            },
+            term: core.node.term(),
+            version: core.view.version(),
         }
     }
 
@@ -76,43 +65,16 @@ impl Load {
     pub(super) fn add_to_heartbeat(
         &mut self,
         core: &PeerCore,
-        report: &mut RegionHeartbeatRequest,
+        heartbeat: &mut RegionHeartbeatRequest,
     ) {
-        let clock = core.last_tick;
-        let current = Reported {
-            at: clock.moment,
-            counts: self.counts(core.view.read_load()),
-            term: core.node.term(),
-            version: core.view.version(),
-        };
-        let before = self.reported.as_ref();
-        let same = |reported: &&Reported| {
-            reported.term == current.term && reported.version == current.version
-        };
-        if let Some(reported) = before.filter(same) {
-            let since = current.at.since(reported.at);
-            if since < REPORT_INTERVAL_MIN {
-                return;
-            }
-            let counts = current.counts - reported.counts;
-            counts.tell(report, since, clock.wall_ms);
-            self.rate = counts.work().leads() / since.as_secs_f64();
+        if let Some((counts, interval)) = self.report.take(self.reading(core)) {
+            counts.tell(heartbeat, interval, core.last_tick.wall_ms);
         }
-        self.reported = Some(current);
     }
 
-    /// Returns whether the load differs by more than half from the last report.
-    pub(super) fn has_changed(&self, core: &PeerCore) -> bool {
-        let now = core.last_tick.moment;
-        let reported = self.reported.as_ref();
-        let Some(reported) = reported.filter(|reported| now.since(reported.at) >= CHANGE_INTERVAL)
-        else {
-            return false;
-        };
-        let counts = self.counts(core.view.read_load()) - reported.counts;
-        let rate = counts.work().leads() / now.since(reported.at).as_secs_f64();
-        let before = self.rate;
-        rate.max(before) >= CHANGE_RATE_MIN && (rate - before).abs() > before / 2.0
+    /// Returns whether PD must learn of the load now.
+    pub(super) fn is_report_due(&mut self, core: &PeerCore) -> bool {
+        self.report.observe(self.reading(core))
     }
 
     /// Starts sampling for a load-based split.

@@ -27,6 +27,7 @@ pub(super) mod hibernate;
 mod inspect;
 mod lease;
 mod load;
+mod load_report;
 mod merge;
 mod park;
 mod pd_heartbeat;

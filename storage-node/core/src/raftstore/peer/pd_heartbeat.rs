@@ -139,9 +139,11 @@ impl Peer {
                 .ne(self.heartbeats.down.iter().copied())
     }
 
-    /// Returns the time of the next periodic heartbeat.
+    /// Returns the time at which a heartbeat may be due although nothing happens until then.
     pub(super) fn next_pd_heartbeat(&self, config: &Config) -> Moment {
-        self.heartbeats.last.after(config.region_heartbeat)
+        let periodic = self.heartbeats.last.after(config.region_heartbeat);
+        let load = self.load.report.deadline().filter(|_| self.is_leader());
+        load.map_or(periodic, |load| load.min(periodic))
     }
 
     pub(super) fn heartbeat_pd_if_due(&mut self, now: Now, config: &Config, effects: &mut Effects) {
@@ -149,13 +151,13 @@ impl Peer {
         let may_report = now.moment.since(self.heartbeats.changed) >= CHANGE_INTERVAL;
         if now.moment.since(self.heartbeats.last) >= config.region_heartbeat {
             self.heartbeats.last = now.moment;
+            self.load.report.on_periodic_heartbeat();
+            self.heartbeat_pd(effects);
+        } else if self.is_leader() && self.load.is_report_due(&self.core) {
             self.heartbeat_pd(effects);
         } else if self.is_leader()
             && may_report
-            && (self.has_size_changed()
-                || self.has_changed_peers()
-                || self.load.has_changed(&self.core)
-                || self.has_fence_changed())
+            && (self.has_size_changed() || self.has_changed_peers() || self.has_fence_changed())
         {
             self.heartbeats.changed = now.moment;
             self.heartbeat_pd(effects);

@@ -9,7 +9,8 @@ use crate::raftstore::message::Effects;
 use crate::raftstore::snapshot::send::SendTask;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use yadkv_proto::id::{Index, PeerId};
+use yadkv_proto::id::{Index, PeerId, StoreId};
+use yadkv_proto::metapb::{Peer, PeerRole};
 use yadkv_proto::time::Moment;
 
 /// The time after which a snapshot counts as failed. The largest region needs a fraction of it at
@@ -62,6 +63,7 @@ impl OutgoingSnapshots {
                 term: core.node.term(),
                 // An older snapshot could predate a merge whose source the receiver has already destroyed.
                 min_index: self.commit_at_election,
+                is_repair: lacks_voter(core, to, now),
             });
         }
     }
@@ -90,4 +92,17 @@ impl OutgoingSnapshots {
             self.on_sent(core, contacts, peer, false);
         }
     }
+}
+
+/// Returns whether a voter needs the snapshot itself, has lost its store, or has been removed. The leader does not know
+/// the region's placement rule, and takes an even number of voters as a sign of the last case.
+fn lacks_voter(core: &PeerCore, receiver: Peer, now: Moment) -> bool {
+    let peers = core.view.region().peers.iter();
+    let mut voters = peers.filter(|peer| peer.role() != PeerRole::Learner);
+    let is_lost = |peer: &Peer| {
+        peer.id != core.view.peer().id && !core.liveness.is_alive(StoreId(peer.store_id), now)
+    };
+    receiver.role() != PeerRole::Learner
+        || voters.clone().count().is_multiple_of(2)
+        || voters.any(is_lost)
 }

@@ -27,6 +27,8 @@ pub struct SendTask {
     pub term: Term,
     /// The minimum applied index: the commit index when the sender was elected.
     pub min_index: Index,
+    /// True if the region lacks a healthy voter until the snapshot has arrived.
+    pub is_repair: bool,
 }
 
 /// Target chunk size; a chunk has at least one pair. Smaller chunks mean more messages, and larger
@@ -109,6 +111,7 @@ impl<'a> SnapshotSender<'a> {
             applied: Some(applied),
             merged: record.merged,
             marks: record.marks,
+            is_repair: task.is_repair,
         };
         Ok(Self {
             view,

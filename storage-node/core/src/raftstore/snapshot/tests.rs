@@ -51,6 +51,7 @@ fn source(value_bytes: usize) -> (Memory, SendTask) {
     }
     kv.write(batch, Durability::Synced).expect("memory");
     let task = SendTask {
+        is_repair: false,
         region: RegionId(2),
         from: peer(21, 1),
         to: peer(22, 2),

@@ -1,9 +1,10 @@
 //! Receives snapshots: admits one, stages it on a blocking thread and passes it to the region's
 //! worker.
 //!
-//! At most `store.snapshots` arrive concurrently, one per region. The staged files are discarded if
+//! [`Slots`] limits how many arrive concurrently, and a region has at most one. The staged files are discarded if
 //! the stream breaks or the snapshot is rejected.
 
+use super::pace::{Direction, Pace};
 use super::slots::{Slot, Slots};
 use crate::metrics::Metrics;
 use crate::router::Router;
@@ -30,6 +31,7 @@ pub struct IncomingSnapshots {
     pub ingester: Arc<dyn Ingest>,
     pub router: Router,
     pub slots: Slots,
+    pub pace: Arc<Pace>,
     /// Regions whose snapshot is arriving.
     pub regions: Arc<Mutex<BTreeSet<RegionId>>>,
     pub metrics: Metrics,
@@ -62,8 +64,8 @@ impl IncomingSnapshots {
     }
 
     /// Reserves a slot and the region, or returns the reason for rejection.
-    pub fn admit(&self, region: RegionId) -> Result<(Slot, RegionGuard), String> {
-        let Some(slot) = self.slots.try_acquire() else {
+    pub fn admit(&self, region: RegionId, is_repair: bool) -> Result<(Slot, RegionGuard), String> {
+        let Some(slot) = self.slots.try_acquire(is_repair) else {
             return Err("too many snapshots are being received".into());
         };
         if self.dispatcher.log_full.load(Ordering::Relaxed) {
@@ -82,13 +84,14 @@ impl IncomingSnapshots {
         chunks: Streaming<SnapshotChunk>,
     ) -> Result<SnapshotOutcome, String> {
         let region = RegionId(head.region.as_ref().map_or(0, |region| region.id));
-        let (_slot, guard) = self.admit(region)?;
+        let is_repair = head.is_repair;
+        let (_slot, guard) = self.admit(region, is_repair)?;
         let StoreId(store) = self.dispatcher.store;
         let head = Header::check(head, self.cluster, StoreId(store)).map_err(text)?;
         head.check_conflicts(&self.dispatcher.store_state.regions, crate::clock::moment())
             .map_err(text)?;
         let receiving = self.metrics.regions.snapshot("receive");
-        self.stage(&head, chunks).await?;
+        self.stage(&head, is_repair, chunks).await?;
         drop(receiving);
         let installing = self.metrics.regions.snapshot("install");
         // Spawn a task, so that this finishes even if the sender disconnects.
@@ -113,6 +116,7 @@ impl IncomingSnapshots {
     async fn stage(
         &self,
         head: &Header,
+        is_repair: bool,
         mut chunks: Streaming<SnapshotChunk>,
     ) -> Result<(), String> {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
@@ -129,6 +133,13 @@ impl IncomingSnapshots {
             match chunks.message().await {
                 // A closed channel means that staging has already ended.
                 Ok(Some(chunk)) => {
+                    // Flow control passes the delay on to the sender.
+                    let wait = self
+                        .pace
+                        .reserve(Direction::Receive, is_repair, chunk.pairs.len());
+                    if !wait.is_zero() {
+                        tokio::time::sleep(wait).await;
+                    }
                     if sender.send(chunk).await.is_err() {
                         break None;
                     }

@@ -4,7 +4,7 @@
 //! one engine snapshot. After any failure, including a lack of slots, Raft requests the snapshot
 //! again.
 
-use super::rate_limit::RateLimiter;
+use super::pace::{Direction, Pace};
 use super::slots::Slots;
 use crate::config::Config;
 use crate::metrics::Metrics;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,7 +24,6 @@ use yadkv_engine::Engine;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId};
 use yadkv_proto::yadkvpb::transport_client::TransportClient;
 use yadkv_proto::yadkvpb::{SnapshotChunk, SnapshotOffer};
-use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::raftstore::message::{AdminInput, Input};
 use yadkv_storage_core::raftstore::snapshot::send::{SendError, SendTask, SnapshotSender};
 use yadkv_tls::{Tls, error_text};
@@ -46,8 +45,7 @@ pub struct SendContext {
     pub resolver: Arc<dyn AddressResolver>,
     pub router: Router,
     pub metrics: Metrics,
-    /// Holds the disk stall detector.
-    pub dispatcher: Arc<Dispatcher>,
+    pub pace: Arc<Pace>,
     pub runtime: Handle,
     pub snapshot_progress: SnapshotProgress,
     pub stop: CancellationToken,
@@ -101,23 +99,13 @@ impl Drop for ProgressGuard {
 pub struct OutgoingSnapshots {
     context: Arc<SendContext>,
     slots: Slots,
-    limiter: Arc<RateLimiter>,
 }
 
 impl OutgoingSnapshots {
-    /// Creates the sender and starts its rate limiter.
     pub fn new(context: SendContext, settings: watch::Receiver<Config>) -> Self {
-        let pace = Arc::new(RateLimiter::new(settings.clone()));
-        let adjust = pace.clone().adjust(
-            context.metrics.clone(),
-            context.dispatcher.clone(),
-            context.stop.clone(),
-        );
-        context.runtime.spawn(adjust);
         Self {
             context: Arc::new(context),
             slots: Slots::new(settings),
-            limiter: pace,
         }
     }
 
@@ -176,7 +164,7 @@ impl OutgoingSnapshots {
     }
 
     async fn run(&self, task: &SendTask) -> Result<(), String> {
-        let Some(_slot) = self.slots.try_acquire() else {
+        let Some(_slot) = self.slots.try_acquire(task.is_repair) else {
             return Err("too many snapshots are being sent".into());
         };
         let _counted = self.context.metrics.regions.snapshot("send");
@@ -207,6 +195,7 @@ impl OutgoingSnapshots {
         let mut client = TransportClient::new(channel);
         let offer = SnapshotOffer {
             region_id: task.region.0,
+            is_repair: task.is_repair,
         };
         let offered = client.offer_snapshot(offer).await;
         let refusal = offered
@@ -245,8 +234,8 @@ impl OutgoingSnapshots {
         let mut sending = SnapshotSender::begin(&*view, self.context.cluster, task)?;
         while let Some(chunk) = sending.next_chunk()? {
             let bytes = chunk.pairs.len();
-            let wait = self.limiter.reserve(bytes);
-            std::thread::sleep(wait.saturating_duration_since(Instant::now()));
+            let pace = &self.context.pace;
+            std::thread::sleep(pace.reserve(Direction::Send, task.is_repair, bytes));
             self.context
                 .metrics
                 .regions

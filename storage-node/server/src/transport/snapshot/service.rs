@@ -19,8 +19,11 @@ impl Transport for SnapshotService {
         &self,
         request: Request<SnapshotOffer>,
     ) -> Result<Response<SnapshotEnd>, Status> {
-        let region = RegionId(request.into_inner().region_id);
-        let refusal = self.incoming.admit(region).err().unwrap_or_default();
+        let offer = request.into_inner();
+        let admitted = self
+            .incoming
+            .admit(RegionId(offer.region_id), offer.is_repair);
+        let refusal = admitted.err().unwrap_or_default();
         Ok(Response::new(SnapshotEnd { refusal }))
     }
 

@@ -1,4 +1,5 @@
-//! Limits concurrent snapshots in one direction to `store.snapshots`.
+//! Limits concurrent snapshots in one direction to `store.snapshots`. Repairs have as many again, so that slow moves
+//! cannot keep them waiting.
 //!
 //! If the setting is lowered, running snapshots continue and new ones are rejected until the count
 //! is below it.
@@ -12,7 +13,8 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub struct Slots {
     settings: watch::Receiver<Config>,
-    taken: Arc<AtomicUsize>,
+    repairs: Arc<AtomicUsize>,
+    others: Arc<AtomicUsize>,
 }
 
 /// A permit, released on drop.
@@ -28,17 +30,21 @@ impl Slots {
     pub fn new(settings: watch::Receiver<Config>) -> Self {
         Self {
             settings,
-            taken: Arc::default(),
+            repairs: Arc::default(),
+            others: Arc::default(),
         }
     }
 
-    pub fn try_acquire(&self) -> Option<Slot> {
+    pub fn try_acquire(&self, is_repair: bool) -> Option<Slot> {
         let count_max = self.settings.borrow().store.snapshots;
         let one_more = |taken| (taken < count_max).then_some(taken + 1);
-        let taken = self
-            .taken
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
-        taken.ok().map(|_| Slot(self.taken.clone()))
+        let counter = if is_repair {
+            &self.repairs
+        } else {
+            &self.others
+        };
+        let taken = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+        taken.ok().map(|_| Slot(counter.clone()))
     }
 }
 
@@ -52,15 +58,19 @@ mod tests {
         let set_limit = |count| settings.send_modify(|config| config.store.snapshots = count);
         let slots = Slots::new(watch);
         set_limit(2);
-        let (one, two) = (slots.try_acquire(), slots.try_acquire());
-        assert!(one.is_some() && two.is_some() && slots.try_acquire().is_none());
+        let (one, two) = (slots.try_acquire(false), slots.try_acquire(false));
+        assert!(one.is_some() && two.is_some() && slots.try_acquire(false).is_none());
+        assert!(slots.try_acquire(true).is_some(), "repairs have their own");
         set_limit(3);
-        let three = slots.try_acquire();
+        let three = slots.try_acquire(false);
         assert!(three.is_some());
         set_limit(1);
         drop((one, two));
-        assert!(slots.try_acquire().is_none(), "the third is still running");
+        assert!(
+            slots.try_acquire(false).is_none(),
+            "the third is still running"
+        );
         drop(three);
-        assert!(slots.try_acquire().is_some());
+        assert!(slots.try_acquire(false).is_some());
     }
 }
