@@ -258,6 +258,8 @@ bugs! {
     /// Replicas on lost or draining stores count for isolation, which blocks repairs that would
     /// share a zone.
     LostReplicasIsolate = "lost-replicas-isolate",
+    /// A region with a learner counts as being under repair, so that it is never balanced.
+    LearnersStopBalancing = "learners-stop-balancing",
     /// Voters stay on stores that their placement rule forbids.
     RulesForgetVoters = "rules-forget-voters",
     /// A tenant's lookup of a foreign key returns the id of the region that has the key.

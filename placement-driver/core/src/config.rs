@@ -93,6 +93,9 @@ pub struct Timing {
     pub stable_after: Duration,
     /// The backoff for a region that could not be split by load, for example because of a single hot key.
     pub split_retry_after: Duration,
+    /// The time without a moved replica after which a rebalance counts as stopped. The largest region needs less at the
+    /// lowest pace of a store.
+    pub stopped_after: Duration,
 }
 
 impl Timing {
@@ -101,6 +104,7 @@ impl Timing {
         Self {
             stable_after: Duration::from_secs(30) / speed.get(),
             split_retry_after: Duration::from_secs(600) / speed.get(),
+            stopped_after: Duration::from_secs(180) / speed.get(),
         }
     }
 }

@@ -65,7 +65,8 @@ pub use replica::incarnation::MemberStatus;
 pub use replica::ready::Round;
 pub use replica::snapshot::SnapshotStats;
 pub use service::call::{
-    AdminCommand, AdminReply, ExplainReply, OverviewReply, RegionsReply, Reply, StoreCommand,
+    AdminCommand, AdminReply, DryRunReply, ExplainReply, OverviewReply, RegionsReply, Reply,
+    StoreCommand,
 };
 pub use service::query::overview::Overview;
 pub use yadkv_planted as planted;

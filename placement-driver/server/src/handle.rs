@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use yadkv_fair::Held;
+use yadkv_placement_core::schedule::dry_run::{Command, DryRun};
 use yadkv_placement_core::schedule::explain::Explanation;
 use yadkv_placement_core::service::query::overview::{RegionOverview, append};
 use yadkv_placement_core::{
@@ -162,6 +163,17 @@ impl Handle {
     /// Explains a region's placement. Returns `None` if it is unknown or has not reported.
     pub async fn explain(&self, region: RegionId) -> Result<Option<Explanation>, RequestError> {
         self.call(|reply| Input::Explain(region, reply)).await
+    }
+
+    /// Predicts the moves of a command, one page of regions at a time.
+    pub async fn dry_run(&self, command: Command) -> Result<DryRun, RequestError> {
+        let mut run = DryRun::new(command);
+        while run.next.is_some() {
+            run = self
+                .call(|reply| Input::DryRun(Box::new(run), reply))
+                .await?;
+        }
+        Ok(run)
     }
 
     pub async fn admin(&self, command: AdminCommand) -> Result<(), RequestError> {

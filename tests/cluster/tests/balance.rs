@@ -60,6 +60,8 @@ async fn replicas_move_to_new_stores_and_off_drained_ones() {
     let first = cluster.store_id(0).to_string();
     let refused = ctl_text(&cluster, &["store", "drain", &first]);
     assert!(refused.contains("add a store first"), "{refused}");
+    let refused = cluster.command(&format!("ctl store drain {first} --dry-run"));
+    assert!(refused.unwrap_err().contains("add a store first"));
 
     let new: Vec<usize> = (0..2).map(|_| cluster.add_store()).collect();
     let new: Vec<String> = new
@@ -80,6 +82,15 @@ async fn replicas_move_to_new_stores_and_off_drained_ones() {
     );
     assert!(why.contains("benefit/cost "), "{why}");
 
+    eventually_ok("a dry run counts the store's replicas", TIMEOUT, || {
+        let plan = cluster
+            .ctl(&["store", "remove", &first, "--dry-run"])
+            .swap_remove(0);
+        let store = store(&cluster, &first);
+        assert_eq!(store["state"], "Up");
+        let is_right = plan["replicas"] == store["region_count"] && plan["bytes"] != 0;
+        is_right.then_some(()).ok_or(format!("{plan} for {store}"))
+    });
     cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "drain", &first]);
     eventually("the drained store is empty", TIMEOUT, || {
         let store = store(&cluster, &first);
@@ -145,6 +156,14 @@ fn replicas_spread_over_zones_and_follow_placement_rules() {
     // A placement rule overrides the default for a key range.
     let refused = ctl_text(&cluster, &["rule", "set", "far", "--stores", "zone=z"]);
     assert!(refused.contains("only 0 stores match"), "{refused}");
+    let blocked = "rule set far --from k --to m --stores zone=z --anyway --dry-run";
+    eventually_ok("a dry run names what blocks the rule", TIMEOUT, || {
+        let shown = ctl_text(&cluster, &Vec::from_iter(blocked.split(' ')));
+        let is_named = shown.contains("is blocked: rule far: voter not allowed");
+        is_named.then_some(()).ok_or(shown)
+    });
+    assert!(cluster.command(&format!("ctl {blocked}")).is_err());
+    assert!(cluster.ctl(&["rule"]).is_empty());
     let near = "rule set near --from k --to m --replicas 1 --stores zone=b";
     cluster.ctl(&near.split(' ').collect::<Vec<_>>());
     eventually("their only replica is in zone b", TIMEOUT, || {
@@ -167,7 +186,7 @@ fn replicas_spread_over_zones_and_follow_placement_rules() {
 }
 
 #[test]
-fn a_new_store_gets_voters_of_regions_that_have_a_learner() {
+fn regions_with_a_learner_are_balanced_and_merge() {
     let mut cluster = Cluster::start(&[&presplit_setting(6), "schedule.interval=200ms"]);
     let place = cluster.add_store();
     let remote = cluster.store_id(place);
@@ -197,6 +216,70 @@ fn a_new_store_gets_voters_of_regions_that_have_a_learner() {
         (count(&cluster, new, "Voter") >= regions * 3 / 4 - 1).then_some(())
     });
     assert_eq!(count(&cluster, remote, "Learner"), regions);
+
+    let [source, target] =
+        ["a", "\\x90"].map(|key| cluster.ctl(&["region", "--key", key]).swap_remove(0));
+    assert_eq!(source["end_key"], target["start_key"]);
+    let [source, target] = [source, target].map(|region| region["id"].to_string());
+    eventually("two regions merge", TIMEOUT, || {
+        // PD refuses this while either region has an operator.
+        cluster.rows(&["region", "merge", &source, &target]);
+        (cluster.ctl(&["region"]).len() == regions - 1).then_some(())
+    });
+    assert_eq!(count(&cluster, remote, "Learner"), regions - 1);
+}
+
+#[test]
+fn a_rebalance_shows_its_progress_and_the_doctor_notices_its_stop() {
+    let regions = presplit_setting(12);
+    let mut cluster = Cluster::start_with_short_timers(&[
+        &regions,
+        "schedule.interval=200ms",
+        "schedule.balance_data=false",
+    ]);
+    let shows = |cluster: &Cluster, command: &str, expected: &str| {
+        eventually_ok(&format!("{command} shows {expected}"), TIMEOUT, || {
+            let shown = ctl_text(cluster, &[command]);
+            shown.contains(expected).then_some(()).ok_or(shown)
+        });
+    };
+    cluster.add_store();
+    shows(&cluster, "cluster", "balancing of data is switched off");
+    let rebalance = || cluster.ctl(&["cluster"])[0]["rebalance"].clone();
+    let replicas = 3 * cluster.ctl(&["region"]).len() as u64;
+    let left = rebalance()["replicas_left"].as_u64().unwrap();
+    assert!(
+        (replicas / 8..=replicas / 4 + 1).contains(&left),
+        "{left} of {replicas}"
+    );
+    shows(&cluster, "doctor", "rebalancing has stopped");
+
+    cluster.ctl(&["config", "set", "schedule.balance_data=true"]);
+    eventually_ok("the new store has its share", TIMEOUT, || {
+        check_balance(&cluster, 4)
+    });
+    eventually("the rebalance ends", TIMEOUT, || {
+        rebalance().is_null().then_some(())
+    });
+    assert!(!ctl_text(&cluster, &["doctor"]).contains("rebalancing"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pd_learns_that_a_range_is_hot_and_that_it_has_cooled_down() {
+    let cluster = Cluster::start(&["schedule.balance_load=false"]);
+    let client = Client::connect(cluster.endpoints.clone(), Options::default());
+    let readers = Readers::start(&client.await.unwrap().raw(), 4, 500).await;
+    let region = cluster.ctl(&["region", "--key", "hot"])[0]["id"].to_string();
+    let load = || cluster.rows(&["region", "why", &region])?[0]["load"].as_u64();
+    // The periodic heartbeat would be too late for this limit.
+    let limit = Duration::from_secs(30);
+    eventually("the region is hot", limit, || {
+        load().filter(|load| *load > 100)
+    });
+    readers.stop().await;
+    eventually("the region is idle", limit, || {
+        load().filter(|load| *load == 0)
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,14 +5,14 @@ use super::pd_api;
 use crate::connection::Endpoints;
 use crate::connection::http::{QueryError, query_status};
 use crate::error::CliResult;
-use crate::table::{Output, columns, optional, percent, whole_duration};
+use crate::table::{Output, bytes, columns, duration, optional, percent, whole_duration};
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::collections::BTreeMap;
 use yadkv_admin_api::backup::{BackupStatus, Fence};
-use yadkv_admin_api::balance::Balance;
+use yadkv_admin_api::balance::{Balance, Rebalance};
 use yadkv_admin_api::member::{Members, V1Owner};
 use yadkv_admin_api::operator::{OperatorStatus, Operators};
 use yadkv_admin_api::store::{StoreInfo, StoreStatus};
@@ -46,6 +46,7 @@ struct Summary {
     backup_age_s: Option<u64>,
     backup_overdue: bool,
     running_operators: usize,
+    rebalance: Option<Rebalance>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fences: Vec<Fence>,
 }
@@ -93,6 +94,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         backup_age_s: backup.age_s,
         backup_overdue: backup.overdue,
         running_operators: running.count(),
+        rebalance: balance.rebalance.clone(),
         fences: backup.fences.clone(),
     };
     let warnings = warnings(&row, &balance, &backup);
@@ -198,6 +200,10 @@ fn describe(row: &Summary) -> Vec<String> {
         ("undersized", row.undersized_regions.to_string()),
         ("unrepairable", row.stuck_regions.to_string()),
         ("running operators", row.running_operators.to_string()),
+        (
+            "rebalance",
+            row.rebalance.as_ref().map_or("none".into(), progress),
+        ),
         ("leader imbalance", percent(row.leaders_deviation)),
         ("data imbalance", percent(row.data_deviation)),
         ("load imbalance", percent(row.load_deviation)),
@@ -207,4 +213,25 @@ fn describe(row: &Summary) -> Vec<String> {
     let mut shown = columns(&["", ""], &rows);
     shown.remove(0);
     shown
+}
+
+fn progress(rebalance: &Rebalance) -> String {
+    let outlook = match (&rebalance.obstacle, rebalance.seconds_left) {
+        (Some(obstacle), _) if rebalance.has_stopped => {
+            format!(
+                "stopped for {}: {obstacle}",
+                duration(rebalance.idle_seconds)
+            )
+        }
+        (Some(obstacle), _) => format!("waiting: {obstacle}"),
+        (None, Some(seconds)) => format!("ends in about {}", duration(seconds)),
+        (None, None) => "no estimate of its end yet".into(),
+    };
+    format!(
+        "{} replicas moved ({}), about {} left ({}); {outlook}",
+        rebalance.replicas_moved,
+        bytes(rebalance.bytes_moved),
+        rebalance.replicas_left,
+        bytes(rebalance.bytes_left)
+    )
 }

@@ -11,6 +11,7 @@ mod cluster;
 mod config;
 mod contention;
 mod diagnose;
+mod dry_run;
 mod gc;
 mod key_encoding;
 mod keyspace;
@@ -196,12 +197,18 @@ enum StoreAction {
     Remove {
         /// Specify the store id.
         id: u64,
+        /// Show the replicas that would move and what would block them, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Move all replicas off a store for maintenance. It stays in the cluster, empty, until
     /// `store keep`.
     Drain {
         /// Specify the store id.
         id: u64,
+        /// Show the replicas that would move and what would block them, and change nothing.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Succeed if every region keeps a caught-up quorum without a store. Run it before you stop one.
     CanStop {
@@ -355,8 +362,10 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
             action: Some(action),
             ..
         } => match *action {
-            StoreAction::Remove { id } => store::set_state(pd, id, "Offline").await,
-            StoreAction::Drain { id } => store::set_state(pd, id, "Draining").await,
+            StoreAction::Remove { id, dry_run: true }
+            | StoreAction::Drain { id, dry_run: true } => dry_run::store(pd, id, args.json).await,
+            StoreAction::Remove { id, .. } => store::set_state(pd, id, "Offline").await,
+            StoreAction::Drain { id, .. } => store::set_state(pd, id, "Draining").await,
             StoreAction::Keep { id } => store::set_state(pd, id, "Up").await,
             StoreAction::CanStop { id, wait } => {
                 can_stop::run(pd, id, wait.unwrap_or_default(), args.json).await
@@ -404,7 +413,7 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
         CtlCommand::DebugBundle { output } => diagnose::bundle::write(pd, output.as_deref()).await,
         CtlCommand::Access { action } => access::run(pd, action.as_ref()).await,
         CtlCommand::Keyspace { action } => keyspace::run(pd, action.as_ref()).await,
-        CtlCommand::Rule { action } => rule::run(pd, action.as_ref()).await,
+        CtlCommand::Rule { action } => rule::run(pd, action.as_ref(), args.json).await,
         CtlCommand::Gc { action } => gc::run(pd, action.as_ref()).await,
         CtlCommand::Unfence => unfence::run(pd).await,
         CtlCommand::Watch => watch::show(pd).await,

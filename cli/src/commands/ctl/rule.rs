@@ -1,7 +1,7 @@
 //! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
 use super::key_encoding::{KeyspaceNames, SpaceArgs};
-use super::{pd_api, region};
+use super::{dry_run, pd_api, region};
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
 use crate::table::{Output, amended, cell, columns};
@@ -59,15 +59,28 @@ pub(super) struct RuleArgs {
     /// Force the rule even if too few stores match it.
     #[arg(long)]
     anyway: bool,
+    /// Show the replicas that would move and what would block them, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
 }
 
-pub(super) async fn run(pd: &Endpoints, action: Option<&RuleAction>) -> CliResult<Output> {
+pub(super) async fn run(
+    pd: &Endpoints,
+    action: Option<&RuleAction>,
+    json: bool,
+) -> CliResult<Output> {
     let path = |name: &str| format!("{PATH}/{}", pd_api::encoded(name));
     match action {
         None | Some(RuleAction::List) => list(pd).await,
         Some(RuleAction::Set(args)) => {
             let range = args.range(pd).await?;
             let wanted = args.wanted(&range)?;
+            if args.dry_run {
+                let run = pd_api::send(pd, Method::POST, &(path(&args.name) + "/dry-run"), &wanted)
+                    .await?;
+                let lines = coverage(&args.name, &range, &KeyspaceNames::load(pd).await);
+                return dry_run::show(&run, lines, json);
+            }
             let set: Verbatim<RuleName> =
                 pd_api::send(pd, Method::PUT, &path(&args.name), &wanted).await?;
             Ok(Output::both(

@@ -39,6 +39,11 @@ fn describe(region: &Region, why: &Why) -> Vec<String> {
         ("rule", &why.rule),
         ("operator", &why.running),
         ("repair blocked", &why.stuck),
+        (
+            "merge",
+            &why.merges_into.map(|id| format!("due, into region {id}")),
+        ),
+        ("not merged", &why.merge_barred),
     ] {
         if let Some(value) = value {
             add_line(name, cell(value));
@@ -79,7 +84,12 @@ fn describe_move(one: &Move) -> String {
         None => String::new(),
         Some(reason) => format!("; blocked: {reason}"),
     };
-    format!("  {what} {from} → {to}: {worth}{lacks}{barred}")
+    let purpose = match (one.purpose.as_deref(), one.exchanged_region_id) {
+        (Some("load"), Some(id)) => format!(" for load, in exchange for region {id}"),
+        (Some("load"), None) => " for load".into(),
+        _ => String::new(),
+    };
+    format!("  {what} {from} → {to}{purpose}: {worth}{lacks}{barred}")
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ macro_rules! types {
 types! {
     access: Change ChangeBody Changed Enforcement Explanation Grant Log Policy Refusal Servers;
     backup: BackupStatus;
-    balance: Balance Why;
+    balance: Balance DryRun Why;
     contention: Contention;
     front: Fronts;
     gc: Gc;

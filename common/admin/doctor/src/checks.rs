@@ -380,6 +380,22 @@ fn replication(cluster: &ClusterFacts, report: &mut Report) -> String {
             "See `yadkv ctl region why ID`.",
         );
     }
+    if let Some(balance) = &cluster.balance
+        && let Some(rebalance) = balance
+            .rebalance
+            .as_ref()
+            .filter(|rebalance| rebalance.has_stopped)
+    {
+        report.warn(
+            format!(
+                "rebalancing has stopped for {} with about {} replicas left; {}",
+                duration(rebalance.idle_seconds),
+                rebalance.replicas_left,
+                rebalance.obstacle.as_deref().unwrap_or_default()
+            ),
+            "See `yadkv ctl region why ID` and `yadkv ctl operator list`.",
+        );
+    }
     redundancy(cluster, report);
     format!(
         "all {} regions have a leader and their replicas",

@@ -149,16 +149,22 @@ impl Cluster {
         );
     }
 
-    pub(super) fn set_rule(&mut self, rule: Rule, batch: &mut WriteBatch) -> ApplyResult {
+    /// Checks that the other rules leave room for a rule.
+    pub(crate) fn admit_rule(&self, rule: &Rule) -> ApplyResult {
         let range = |rule: &Rule| KeyRange::new(rule.start_key.clone(), rule.end_key.clone());
         let mut others = self.rules.values().filter(|other| other.name != rule.name);
-        let overlaps = |other: &&Rule| !range(other).intersect(&range(&rule)).is_empty();
+        let overlaps = |other: &&Rule| !range(other).intersect(&range(rule)).is_empty();
         if let Some(other) = others.find(overlaps) {
             return Err(CommandError::RulesOverlap(other.name.clone()));
         }
         if self.rules.len() >= RULES_MAX && !self.rules.contains_key(&rule.name) {
             return Err(CommandError::TooManyRules);
         }
+        Ok(())
+    }
+
+    pub(super) fn set_rule(&mut self, rule: Rule, batch: &mut WriteBatch) -> ApplyResult {
+        self.admit_rule(&rule)?;
         let record = RuleRecord {
             format: FORMAT,
             rule: Some(rule.clone()),

@@ -1,16 +1,18 @@
 //! The moving average of a region's load, computed from the counters in its heartbeats.
 //!
 //! The counters restart after a leader change, split or merge. The previous average stays in use
-//! until the first new sample arrives.
+//! until the first new sample arrives. A sample that differs sharply from the average replaces it.
 
 use std::time::Duration;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
-use yadkv_proto::work::{Counts, Work};
+use yadkv_proto::work::{Counts, Work, is_sharp_change};
 
-/// The averaging window. A shorter one moves regions after every burst; a longer one leaves stores
+/// The averaging window. A shorter one moves regions because of noise; a longer one leaves stores
 /// imbalanced.
 const WINDOW: Duration = Duration::from_secs(120);
+/// The time after which a load is no longer a burst, so that it may move data and delay merges.
+const LASTING_AFTER: Duration = Duration::from_secs(30);
 /// The minimum time for which a region's peak load is remembered.
 const PEAK_PERIOD: Duration = Duration::from_secs(150);
 
@@ -50,10 +52,13 @@ impl RegionLoad {
         let Some((counts, over)) = Counts::told(heartbeat) else {
             return self;
         };
-        self.window = (self.window + over).min(WINDOW.max(over));
-        let part = over.as_secs_f64() / self.window.as_secs_f64();
         let all = counts.work();
         let seconds = over.as_secs_f64();
+        if is_sharp_change(self.mean.leads(), all.leads() / seconds) {
+            self.window = Duration::ZERO;
+        }
+        self.window = self.window.saturating_add(over).min(WINDOW.max(over));
+        let part = seconds / self.window.as_secs_f64();
         for (mean, now) in [
             (&mut self.mean.reads, all.reads),
             (&mut self.mean.writes, all.writes),
@@ -69,13 +74,20 @@ impl RegionLoad {
         ] {
             *mean += ((count as f64 / seconds) as f32 - *mean) * part as f32;
         }
-        self.peaks[0] = self.peaks[0].max(self.mean.leads());
+        if self.is_lasting() {
+            self.peaks[0] = self.peaks[0].max(self.mean.leads());
+        }
         self
     }
 
     /// Returns whether there is a sample for the current boundaries.
     pub fn has_sample(&self) -> bool {
         self.window > Duration::ZERO
+    }
+
+    /// Returns whether the load has been about the same for a while.
+    pub fn is_lasting(&self) -> bool {
+        self.window >= LASTING_AFTER
     }
 
     /// Returns the load on the leader.
@@ -99,7 +111,7 @@ impl RegionLoad {
 
     /// Returns the leader's recent peak load.
     pub fn peak(&self) -> f64 {
-        self.peaks[0].max(self.peaks[1])
+        self.peaks[0].max(self.peaks[1]).max(self.mean.leads())
     }
 }
 
@@ -125,15 +137,24 @@ mod tests {
     fn samples_are_averaged() {
         let first = RegionLoad::default().updated(&heartbeat_with(1000, 10), true, at(10));
         assert_eq!(first.leader_load(), 1000);
-        let second = first.updated(&heartbeat_with(4000, 20), true, at(30));
-        assert_eq!(second.leader_load(), 3000);
-        assert_eq!(second.flow().read_keys.round(), 3000.0);
-        let long = second.updated(&heartbeat_with(0, 60), true, at(90));
-        assert_eq!(long.leader_load(), 1000);
-        let later = (0..20).fold(long, |load, turn| {
-            load.updated(&heartbeat_with(500, 60), true, at(150 + 60 * turn))
+        assert!(!first.is_lasting());
+        let second = first.updated(&heartbeat_with(1300, 20), true, at(30));
+        assert_eq!(second.leader_load(), 1200);
+        assert_eq!(second.flow().read_keys.round(), 1200.0);
+        assert!(second.is_lasting());
+        let later = (0..20).fold(second, |load, turn| {
+            load.updated(&heartbeat_with(900, 60), true, at(90 + 60 * turn))
         });
-        assert_eq!(later.leader_load(), 500);
+        assert_eq!(later.leader_load(), 900);
+    }
+
+    #[test]
+    fn a_sharp_change_replaces_the_average() {
+        let idle = RegionLoad::default().updated(&heartbeat_with(10, 60), true, at(60));
+        let hot = idle.updated(&heartbeat_with(9000, 2), true, at(64));
+        assert_eq!((hot.leader_load(), hot.is_lasting()), (9000, false));
+        let cold = hot.updated(&heartbeat_with(0, 2), true, at(70));
+        assert_eq!((cold.leader_load(), cold.peak()), (0, 10.0));
     }
 
     #[test]

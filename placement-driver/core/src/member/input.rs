@@ -1,8 +1,9 @@
 //! The events that a driver delivers to a member.
 
 use crate::config::{ConfigError, OnlineConfig};
+use crate::schedule::dry_run::DryRun;
 use crate::service::call::{
-    AdminCommand, AdminReply, ExplainReply, OverviewReply, RegionsReply, Reply,
+    AdminCommand, AdminReply, DryRunReply, ExplainReply, OverviewReply, RegionsReply, Reply,
 };
 use bytes::Bytes;
 use yadkv_proto::api::PdRequest;
@@ -32,6 +33,8 @@ pub enum Input {
     Regions(Bytes, RegionsReply),
     /// A request to explain a region's placement.
     Explain(RegionId, ExplainReply),
+    /// A request for the next page of a dry run.
+    DryRun(Box<DryRun>, DryRunReply),
     /// An admin command.
     Admin(AdminCommand, AdminReply),
     /// An adjustment of scheduling.

@@ -98,6 +98,7 @@ impl Member {
             Input::Overview(reply) => self.serve(Call::Overview(reply), now),
             Input::Regions(from, reply) => self.serve(Call::Regions(from, reply), now),
             Input::Explain(region, reply) => self.serve(Call::Explain(region, reply), now),
+            Input::DryRun(run, reply) => self.serve(Call::DryRun(run, reply), now),
             Input::Admin(command, reply) => self.serve(Call::Admin(command, reply), now),
             Input::Tune(tune, reply) => self.serve(Call::Tune(tune, reply), now),
             Input::Unreachable(member) => self.replica.report_unreachable(member),

@@ -5,7 +5,9 @@ use crate::error::RequestError;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
 use crate::schedule::View;
+use crate::schedule::dry_run::DryRun;
 use crate::service::access;
+use crate::service::admin::dry_run;
 use crate::service::call::{Call, ReadResponse};
 use crate::service::context::Context;
 use crate::service::query::overview::{self, Imbalance, Overview, RuleOverview};
@@ -70,6 +72,11 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
         Call::Pd(request, _) => ReadResponse::Pd(Box::new(query::read(&ctx.query(), request)?)),
         Call::Admin(..) | Call::Tune(..) => return None,
         Call::Explain(id, _) => ReadResponse::Explanation(Box::new(scheduler.explain(ctx, *id))),
+        Call::DryRun(run, _) => ReadResponse::DryRun(Box::new(dry_run::advance(
+            ctx,
+            scheduler,
+            DryRun::clone(run),
+        ))),
         Call::Regions(from, _) => {
             let page = |view: Option<&View<'_>>| {
                 overview::regions(&ctx.query(), scheduler.projected(), view, from)
@@ -101,6 +108,7 @@ fn cluster_overview(ctx: &Context<'_>, services: &Services) -> Overview {
         members: ctx.config.members.clone(),
         stores,
         imbalance,
+        rebalance: scheduler.rebalance(),
         waits: services.deadlocks.longest(ctx.now.moment),
         deadlocks: services.deadlocks.deadlocks(ctx.now.moment),
         rules: rules.cloned().map(RuleOverview::new).collect(),

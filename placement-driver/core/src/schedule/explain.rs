@@ -1,17 +1,21 @@
 //! Explains a region's placement for the `region/id/ID/why` endpoint.
 //!
-//! It calls the same functions as the balancers and the replica checker, so the explanation matches
-//! their decisions. It examines every store and reports the best [`MOVES_MAX`] moves.
+//! The moves, their scores and their rejections are those of the balancers, and the repair and the merge are those of the
+//! checkers. It examines every store and reports the best [`MOVES_MAX`] moves.
 
-use super::balance::{
-    Rejection, choose_transferee, filter_move, filter_transfer, score_move, score_transfer,
-};
+use super::View;
+use super::balance::change::{Change, Purpose};
+use super::balance::hot_leader;
+use super::balance::moves::Move;
+use super::balance::rejection::Rejection;
+use super::checker::merge::Obstacle;
 use super::checker::replica::{CheckResult, check};
+use super::layout::Layout;
 use super::score::Score;
-use super::{RegionView, View};
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::time::Duration;
-use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
 
 const MOVES_MAX: usize = 16;
@@ -33,21 +37,18 @@ pub struct Explanation {
     pub load: u64,
     /// The time since a load-based split was requested, if no split key was found.
     pub unsplittable_for: Option<Duration>,
+    /// The neighbour into which a small region is about to merge, or the reason why it does not.
+    pub merge: Option<Result<RegionId, Obstacle>>,
     /// Leader transfers and replica moves, best first.
-    pub moves: Vec<Move>,
+    pub moves: Vec<ExplainedMove>,
 }
 
 #[derive(Clone, Debug)]
-pub struct Move {
-    /// True for a leader transfer, false for a replica move.
-    pub transfer: bool,
-    pub from: StoreId,
-    pub to: StoreId,
-    /// The score, if it can be computed.
-    pub score: Option<Score>,
+pub struct ExplainedMove {
+    pub candidate: Move,
     /// The reason why the move is not allowed now.
     pub rejection: Option<Rejection>,
-    /// The leaders or bytes that `to` would have to lose for the move to be worthwhile.
+    /// The leaders or bytes that its target would have to lose for the move to be worthwhile.
     pub shortfall: Option<f64>,
 }
 
@@ -56,35 +57,35 @@ pub fn explain(view: &View<'_>, id: RegionId, now: Moment) -> Option<Explanation
     let region = view.region(id)?;
     let inputs = view.inputs;
     let stuck = match check(view, id, Some(0)) {
+        CheckResult::Healthy => None,
+        _ if !inputs.config.check_replicas => Some("schedule.check_replicas is off".into()),
         CheckResult::Stuck(reason) => Some(reason),
         CheckResult::Throttled => Some("waiting for other operators to finish".into()),
-        CheckResult::Healthy | CheckResult::Repair(_) => None,
+        CheckResult::Repair(_) => None,
     };
     let stores = region.stores();
-    let others = stores.iter().filter(|store| **store != region.leader);
-    let transfers = others.map(|to| {
-        let score = score_transfer(view, id, region.leader, *to);
-        let rejection = filter_transfer(view, &region, *to);
-        let shortfall = score.and_then(|score| view.leaders.shortfall(*to, 1.0, score));
-        describe_move(true, region.leader, *to, score, rejection, shortfall)
-    });
-    let live = inputs
-        .stores
-        .by_id
-        .iter()
-        .filter(|(_, store)| !store.is_lost());
-    let copies = live
-        .filter(|(id, _)| !stores.contains(id))
-        .filter_map(|(to, _)| {
-            let all = stores
-                .iter()
-                .map(|from| describe_replica_move(view, &region, *from, *to));
-            all.min_by(better)
-        });
-    let mut moves: Vec<_> = transfers.chain(copies).collect();
+    let mut candidates = hot_leader::moves(view, id, region.leader);
+    for to in Layout::of(&region.region).voters {
+        if to != region.leader {
+            candidates.push(Move::transfer(view, id, region.leader, to));
+        }
+    }
+    for (to, store) in &inputs.stores.by_id {
+        if !store.is_lost() && !stores.contains(to) {
+            candidates.extend(
+                stores
+                    .iter()
+                    .map(|from| Move::replica(view, &region, *from, *to)),
+            );
+        }
+    }
+    let mut moves = Vec::from_iter(candidates.into_iter().map(|one| describe(view, one)));
     moves.sort_by(better);
+    let mut targets = BTreeSet::new();
+    moves.retain(|one| targets.insert(one.candidate.change.to));
     moves.truncate(MOVES_MAX);
     let placed = inputs.operators.last_placement(id);
+    let projection = inputs.projected.region(id);
     Some(Explanation {
         running: inputs
             .operators
@@ -93,60 +94,43 @@ pub fn explain(view: &View<'_>, id: RegionId, now: Moment) -> Option<Explanation
         placed: placed.map(|placed| (placed.reason.clone(), now.since(placed.at))),
         rule: view.rule(&region.region).map(|rule| rule.name.clone()),
         stuck,
-        bytes: inputs
-            .projected
-            .region(id)
-            .and_then(|projection| projection.bytes),
-        load: inputs
-            .projected
-            .region(id)
-            .map_or(0, |projection| projection.leader_load),
+        bytes: projection.and_then(|projection| projection.bytes),
+        load: projection.map_or(0, |projection| projection.leader_load),
         unsplittable_for: None,
+        merge: None,
         moves,
     })
 }
 
-fn describe_replica_move(view: &View<'_>, region: &RegionView, from: StoreId, to: StoreId) -> Move {
-    let id = RegionId(region.region.id);
-    let projected = view.inputs.projected;
-    let score = score_move(view, id, from, to, choose_transferee(view, region, from));
-    let size = projected
-        .region(id)
-        .map(|projection| projected.weight(projection));
-    let shortfall = score
-        .zip(size)
-        .and_then(|(score, size)| view.data.shortfall(to, size, score));
-    describe_move(
-        false,
-        from,
-        to,
-        score,
-        filter_move(view, region, from, to),
-        shortfall,
-    )
-}
-
-fn describe_move(
-    transfer: bool,
-    from: StoreId,
-    to: StoreId,
-    score: Option<Score>,
-    rejection: Option<Rejection>,
-    shortfall: Option<f64>,
-) -> Move {
-    Move {
-        transfer,
-        from,
-        to,
-        score,
-        rejection,
+fn describe(view: &View<'_>, candidate: Move) -> ExplainedMove {
+    let Change { region, to, .. } = candidate.change;
+    let shortfall = candidate.score.and_then(|score| match candidate.purpose {
+        Purpose::Data => view
+            .data
+            .shortfall(to, view.inputs.projected.weight_of(region), score),
+        Purpose::Leaders => view.leaders.shortfall(to, 1.0, score),
+        Purpose::Load => None,
+    });
+    ExplainedMove {
+        candidate,
+        rejection: candidate.rejection(view),
         shortfall: shortfall.filter(|shortfall| *shortfall > 0.0),
     }
 }
 
-/// Orders allowed moves first, then by gain per cost.
-fn better(one: &Move, other: &Move) -> Ordering {
-    let ratio = |one: &Move| one.score.map_or(f64::MIN, Score::ratio);
-    let barred = one.rejection.is_some().cmp(&other.rejection.is_some());
-    barred.then_with(|| ratio(other).total_cmp(&ratio(one)))
+/// Orders the moves that will be made first, then those that wait, then the other allowed ones, and each kind by gain
+/// per cost.
+fn better(one: &ExplainedMove, other: &ExplainedMove) -> Ordering {
+    let kind = |one: &ExplainedMove| {
+        let is_wrong = one.rejection.as_ref().is_some_and(Rejection::is_final);
+        (
+            is_wrong,
+            !one.candidate.is_worthwhile(),
+            one.rejection.is_some(),
+        )
+    };
+    let ratio = |one: &ExplainedMove| one.candidate.score.map_or(f64::MIN, Score::ratio);
+    kind(one)
+        .cmp(&kind(other))
+        .then_with(|| ratio(other).total_cmp(&ratio(one)))
 }

@@ -16,7 +16,9 @@
 
 pub mod balance;
 pub mod checker;
+pub mod dry_run;
 pub mod explain;
+pub mod layout;
 pub mod operator;
 pub mod projected_load;
 pub mod rules;
@@ -30,12 +32,13 @@ use crate::cluster::region_map::RegionMap;
 use crate::cluster::reports::{Reports, StoreReport, StoreStatus};
 use crate::cluster::tuning::Tuning;
 use crate::config::{ScheduleConfig, Timing};
+use layout::{Layout, Misfit};
 use operator::rates::{PeerChange, peer_changes};
 use operator::{Operator, Operators};
 use projected_load::ProjectedLoad;
 use rules::{ResolvedRule, Rules};
 use score::{Distribution, Score};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 use store_limit::InFlight;
@@ -191,12 +194,6 @@ impl RegionView {
         let peers = self.region.peers.iter();
         peers.map(|peer| StoreId(peer.store_id)).collect()
     }
-
-    /// Returns the stores of the peers that have a role.
-    pub fn stores_with(&self, role: PeerRole) -> Vec<StoreId> {
-        let peers = self.region.peers.iter().filter(|peer| peer.role() == role);
-        peers.map(|peer| StoreId(peer.store_id)).collect()
-    }
 }
 
 /// The stores as of the start of a scheduler pass.
@@ -205,6 +202,14 @@ pub struct Stores {
     pub by_id: BTreeMap<StoreId, StoreView>,
     pub topology: Topology,
     pub rules: Rules,
+    /// The schedulers that an operator has paused.
+    pub paused: BTreeSet<Scheduler>,
+    /// True if the cluster's total load has just changed, so that some regions have yet to report theirs.
+    pub is_load_changing: bool,
+    /// True if some repairs have yet to start, so that the projected data of the stores is not final.
+    pub has_waiting_repairs: bool,
+    /// True once every store can merge regions that have learners.
+    pub merges_learners: bool,
 }
 
 impl Stores {
@@ -223,13 +228,18 @@ impl Stores {
             by_id: stores.iter().map(view).collect(),
             topology: Topology::new(stores.values(), &config.levels),
             rules: Rules::new(rules, stores, config),
+            ..Self::default()
         }
     }
 
     /// Applies an operator's adjustments.
     #[must_use]
     pub fn tuned(mut self, tuning: &Tuning, now_ms: u64) -> Self {
-        let evicts = tuning.pause(Scheduler::EvictLeaders, now_ms).is_none();
+        use Scheduler::{BalanceData, BalanceLeaders, BalanceLoad, EvictLeaders};
+        self.paused = [BalanceData, BalanceLeaders, BalanceLoad, EvictLeaders].into();
+        self.paused
+            .retain(|scheduler| tuning.pause(*scheduler, now_ms).is_some());
+        let evicts = !self.paused.contains(&EvictLeaders);
         for (id, store) in &mut self.by_id {
             store.is_evicted = evicts && tuning.evicts_leaders(*id);
             [store.leader_weight, store.data_weight] =
@@ -252,7 +262,7 @@ pub struct Inputs<'a> {
 }
 
 /// Aggregates of the inputs, valid until an operator starts or finishes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Totals {
     pub leaders: Distribution,
     pub data: Distribution,
@@ -324,6 +334,16 @@ impl<'a> View<'a> {
 
     pub fn store(&self, id: StoreId) -> Option<&'a StoreView> {
         self.inputs.stores.by_id.get(&id)
+    }
+
+    /// Returns whether a scheduler is enabled and not paused.
+    pub fn is_running(&self, scheduler: Scheduler) -> bool {
+        self.inputs.config.enables(scheduler) && !self.inputs.stores.paused.contains(&scheduler)
+    }
+
+    /// Rates a layout for a region.
+    pub fn misfit(&self, region: &Region, layout: &Layout) -> Misfit {
+        layout.misfit(self.rule(region), &self.inputs.stores.topology)
     }
 
     /// Returns whether a store's rate limit allows one more change. Nothing delays the removal of replicas
@@ -401,8 +421,20 @@ impl<'a> View<'a> {
         (!stores.contains(&store)).then_some(rule)
     }
 
-    /// Checks that `store` may receive a new replica of the region.
+    /// Checks that `store` may receive a new voter of the region.
     pub fn check_target(&self, region: &RegionView, store: StoreId) -> Result<(), String> {
+        self.check_receiver(region, store)?;
+        match self.forbids(&region.region, store) {
+            Some(rule) => Err(format!(
+                "rule {} does not allow region {} on store {}: change the rule first",
+                rule.name, region.region.id, store.0
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that `store` can take a new replica of the region, whatever its rule says.
+    pub fn check_receiver(&self, region: &RegionView, store: StoreId) -> Result<(), String> {
         let Some(target) = self.store(store) else {
             return Err(format!("store {} does not exist: list the stores", store.0));
         };
@@ -420,14 +452,6 @@ impl<'a> View<'a> {
                 store.0
             ));
         }
-        if let Some(rule) = self.forbids(&region.region, store) {
-            let id = region.region.id;
-            let name = &rule.name;
-            return Err(format!(
-                "rule {name} does not allow region {id} on store {}: change the rule first",
-                store.0
-            ));
-        }
         if target.accepts_replicas() {
             Ok(())
         } else {
@@ -438,10 +462,13 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Filters out lost stores, whose replicas do not count for isolation.
-    pub fn live_stores(&self, stores: &[StoreId]) -> Vec<StoreId> {
-        let is_live = |id: &&StoreId| self.store(**id).is_some_and(|store| !store.is_lost());
-        stores.iter().filter(is_live).copied().collect()
+    /// Returns a region's layout without the lost stores, whose replicas do not count for isolation.
+    pub fn live_layout(&self, region: &Region) -> Layout {
+        let is_live = |id: &StoreId| self.store(*id).is_some_and(|store| !store.is_lost());
+        let mut layout = Layout::of(region);
+        layout.voters.retain(is_live);
+        layout.learners.retain(is_live);
+        layout
     }
 }
 

@@ -70,7 +70,7 @@ impl ProjectedRegion {
                 Step::Remove(peer) => stores.retain(|store| store.0 != peer.store_id),
                 Step::TransferLeader { to, .. } => leader = Some(StoreId(to.store_id)),
                 // These steps neither add nor remove a replica.
-                Step::Exchange { .. } | Step::LeaveJoint | Step::Merge(_) => {}
+                Step::Demote(_) | Step::Exchange { .. } | Step::LeaveJoint | Step::Merge(_) => {}
             }
         }
         // A leader transfers leadership before it is removed.
@@ -297,7 +297,7 @@ impl ProjectedLoad {
     }
 
     /// Returns the mean region size, which stands in for unknown sizes.
-    fn mean_bytes(&self) -> f64 {
+    pub fn mean_bytes(&self) -> f64 {
         match self.measured_regions {
             0 => 0.0,
             regions => self.measured_bytes as f64 / regions as f64,

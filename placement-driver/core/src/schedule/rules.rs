@@ -324,6 +324,30 @@ mod tests {
         assert_eq!((stores(&model).len(), model.leaders[1].0), (5, 2));
     }
 
+    #[test]
+    fn a_voter_moves_to_the_stores_that_are_preferred_for_leaders() {
+        let mut model = cluster(|rule| rule.leaders = vec![place("host", &["h5"])]);
+        let expected = [
+            "rule near: no voter is on a preferred store",
+            "rule near: leader is not on a preferred store",
+        ];
+        assert_eq!(done(&mut model), expected);
+        assert_eq!((stores(&model), model.leaders[1].0), (vec![1, 3, 5], 5));
+    }
+
+    #[test]
+    fn a_voter_becomes_the_learner_instead_of_being_copied_twice() {
+        let mut model = cluster(|rule| {
+            rule.learners = 1;
+            rule.learner_stores = vec![place("host", &["h3"])];
+        });
+        assert_eq!(
+            done(&mut model),
+            ["rule near: voter not allowed on store 3"]
+        );
+        assert_eq!(stores(&model), [1, 2, 3, 6]);
+    }
+
     /// Describes the next operator for region 2.
     fn next(cluster: &mut TestCluster) -> String {
         match check(&cluster.view(), RegionId(2), Some(99)) {
@@ -368,9 +392,12 @@ mod tests {
         assert_eq!(having(&with(&[6])), (true, "Healthy".into()));
         let moved = "add learner 99 on store 6, remove 14 on store 4";
         assert_eq!(having(&with(&[4])), (false, moved.into()));
-        let left = "remove 14 on store 4";
-        assert_eq!(having(&with(&[4, 6])), (false, left.into()));
-        having(&with(&[]));
+        // Store 1 is fuller than store 4, which has the data already.
+        let kept = "promote 14 on store 4, demote 11 on store 1, leave the joint state, remove 11 on store 1";
+        assert_eq!(having(&with(&[4, 6])), (false, kept.into()));
+        model.config.balance_data = false;
+        assert_eq!(next(&mut model), "remove 14 on store 4");
+        model.regions[1].peers.truncate(3);
         // Without a voter selector, voters avoid the learner stores.
         model.rules[0].stores.clear();
         assert!(next(&mut model).starts_with("add learner 99 on store 4"));

@@ -1,7 +1,7 @@
 //! The balancing objective. A move is made only if it reduces the imbalance by more than it costs.
 //!
-//! A [`Distribution`] describes one resource: leaders, data or load. The [`Score`] of a move sums its
-//! gains and costs over all three. With `x` a store's amount, `T` the total and `w` its fair
+//! A [`Distribution`] describes one resource: leaders, data or load. [`super::balance::moves`] combines
+//! the three. With `x` a store's amount, `T` the total and `w` its fair
 //! fraction:
 //!
 //! ```text
@@ -16,7 +16,7 @@
 //!   and `U` is never negative.
 //! - No move is undone, because the reverse move loses what it gained.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use yadkv_proto::id::StoreId;
 
 /// The cost of a move, as a fraction of a fair share.
@@ -33,6 +33,7 @@ pub struct Distribution {
     /// Each store's amount and weight. The weights sum to 1.
     shares: BTreeMap<StoreId, (f64, f64)>,
     total: f64,
+    weight_max: f64,
 }
 
 /// The gain and cost of a move, in units of imbalance.
@@ -53,22 +54,6 @@ impl Score {
     pub fn ratio(self) -> f64 {
         self.gain / self.cost
     }
-
-    /// Returns whether the move is worthwhile and has a higher ratio.
-    pub fn beats(self, ratio: f64) -> bool {
-        self.is_worthwhile() && self.ratio() > ratio
-    }
-}
-
-impl std::ops::Add for Score {
-    type Output = Self;
-
-    fn add(self, other: Self) -> Self {
-        Self {
-            gain: self.gain + other.gain,
-            cost: self.cost + other.cost,
-        }
-    }
 }
 
 impl Distribution {
@@ -83,7 +68,13 @@ impl Distribution {
             *weight /= all;
         }
         let total = shares.values().map(|(amount, _)| amount).sum();
-        Self { shares, total }
+        let weights = shares.values().map(|(_, weight)| *weight);
+        let weight_max = weights.fold(0.0, f64::max);
+        Self {
+            shares,
+            total,
+            weight_max,
+        }
     }
 
     /// Raises the total to `least`, so that negligible amounts cause no moves.
@@ -176,24 +167,29 @@ impl Distribution {
     }
     // ANCHOR_END: worth
 
-    /// Scores a set of changes that sum to zero, charging `cost`.
-    pub fn shift(&self, changes: &[(StoreId, f64)], cost: f64) -> Score {
-        let mut all: BTreeMap<StoreId, f64> = BTreeMap::new();
-        for (store, change) in changes {
-            *all.entry(*store).or_default() += change;
+    /// Returns the reduction in imbalance by a set of changes that sum to zero.
+    pub fn gain(&self, changes: &[(StoreId, f64)]) -> f64 {
+        if self.total <= 0.0 {
+            return 0.0;
         }
-        let rise = |(store, change): (&StoreId, &f64)| {
-            let (amount, weight) = self.shares.get(store)?;
-            Some(change * (2.0 * amount + change) / (weight * self.total * self.total))
-        };
-        if self.total > 0.0 {
-            Score {
-                gain: -all.iter().filter_map(rise).sum::<f64>(),
-                cost: self.cost(cost),
-            }
-        } else {
-            Score::default()
+        let mut gain = 0.0;
+        for (at, (store, change)) in changes.iter().enumerate() {
+            let Some((amount, weight)) = self.shares.get(store) else {
+                continue;
+            };
+            let earlier = changes[..at].iter().filter(|(other, _)| other == store);
+            let amount = amount + earlier.map(|(_, change)| change).sum::<f64>();
+            gain -= change * (2.0 * amount + change) / (weight * self.total * self.total);
         }
+        gain
+    }
+
+    /// Returns a bound on the gain of moving `size` to any store that is at least as full as `to`.
+    pub fn gain_max(&self, from: StoreId, to: StoreId, size: f64) -> Option<f64> {
+        let part = size / self.total;
+        let gap = self.fullness(from)? - self.fullness(to)?;
+        let from_weight = self.shares.get(&from)?.1;
+        Some(2.0 * part * gap - part * part * (1.0 / from_weight + 1.0 / self.weight_max))
     }
 
     /// Returns the ideal amount to move between two stores, and its net gain. `cost` is charged per
@@ -209,17 +205,24 @@ impl Distribution {
         (part * self.total, gap * part)
     }
 
-    /// Returns whether a replica of any size could be worth moving, given the `mean` size. The
-    /// ratio of gain to cost peaks at an intermediate size.
-    pub fn may_be_worthwhile(&self, from: StoreId, to: StoreId, mean: f64) -> bool {
-        let fullness = self.fullness(from).zip(self.fullness(to));
-        let weights = self.shares.get(&from).zip(self.shares.get(&to));
-        let Some(((full, empty), ((_, one), (_, other)))) = fullness.zip(weights) else {
+    /// Returns whether a replica of any size could be worth moving between `store` and any other whose fullness is
+    /// within `gap` of its own, given the `mean` size. The ratio of gain to cost peaks at an intermediate size.
+    pub fn may_be_worthwhile(&self, store: StoreId, gap: f64, mean: f64) -> bool {
+        let Some((_, weight)) = self.shares.get(&store) else {
             return false;
         };
-        let least =
-            MOVE_COST + (2.0 * MOVE_COST * mean * (1.0 / one + 1.0 / other) / self.total).sqrt();
-        self.total > 0.0 && full - empty > least
+        let steepness = (1.0 / weight + 1.0 / self.weight_max) / self.total;
+        self.total > 0.0 && gap > MOVE_COST + (2.0 * MOVE_COST * mean * steepness).sqrt()
+    }
+
+    /// Returns the amount that would have to move for these stores to be equally full.
+    pub fn excess_among(&self, stores: &BTreeSet<StoreId>) -> f64 {
+        let shares = stores.iter().filter_map(|store| self.shares.get(store));
+        let amounts: f64 = shares.clone().map(|(amount, _)| amount).sum();
+        let weights: f64 = shares.clone().map(|(_, weight)| weight).sum();
+        shares
+            .map(|(amount, weight)| (amount - amounts * weight / weights).max(0.0))
+            .sum()
     }
 
     /// Returns how much emptier `to` would have to be for a move to be worthwhile.
@@ -229,17 +232,17 @@ impl Distribution {
         Some(gap * weight * self.total)
     }
 
-    /// Records a move.
-    pub fn moved(&mut self, from: StoreId, to: StoreId, size: f64) {
-        for (store, change) in [(from, -size), (to, size)] {
-            if let Some((amount, _)) = self.shares.get_mut(&store) {
-                *amount += change;
-            }
+    /// Changes a store's amount.
+    pub fn add(&mut self, store: StoreId, change: f64) {
+        if let Some((amount, _)) = self.shares.get_mut(&store) {
+            *amount += change;
+            self.total += change;
         }
     }
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
@@ -280,8 +283,6 @@ mod tests {
             loop {
                 let stores = weights.len();
                 let all = (0..regions.len()).flat_map(|region| (0..stores).map(move |to| (region, to)));
-                let mut may = (0..stores).flat_map(|from| (0..stores).map(move |to| (from, to)));
-                let may = may.any(|(from, to)| distribution.may_be_worthwhile(StoreId(from as u64), StoreId(to as u64), mean));
                 let paying: Vec<_> = all
                     .filter(|(region, to)| {
                         let (from, size) = regions[*region];
@@ -292,14 +293,17 @@ mod tests {
                 if paying.is_empty() {
                     break;
                 }
-                prop_assert!(may, "a worthwhile move exists");
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let (region, to) = paying[(random >> 33) as usize % paying.len()];
                 let (from, size) = regions[region];
                 let (a, b) = (StoreId(from as u64), StoreId(to as u64));
                 let score = distribution.score(a, b, size, cost(size)).expect("both have a share");
+                let gap = distribution.fullness(a).unwrap() - distribution.fullness(b).unwrap();
+                prop_assert!([a, b].iter().all(|store| distribution.may_be_worthwhile(*store, gap, mean)));
+                prop_assert!(distribution.gain_max(a, b, size).unwrap() >= score.gain - 1e-9);
                 let before = distribution.imbalance();
-                distribution.moved(a, b, size);
+                distribution.add(a, -size);
+                distribution.add(b, size);
                 regions[region].0 = to;
                 let fell = before - distribution.imbalance();
                 prop_assert!((fell - score.gain).abs() < 1e-9, "{fell} {score:?}");
@@ -312,13 +316,13 @@ mod tests {
 
         /// Both scoring methods agree, and neither exceeds the ideal move.
         #[test]
-        fn shift_and_move_scores_agree((weights, regions) in clusters(), factor in 0.0f64..6.0) {
+        fn gains_and_scores_agree((weights, regions) in clusters(), factor in 0.0f64..6.0) {
             let distribution = distribution(&weights, &regions).at_least(500.0);
             for (from, size) in &regions {
                 let (a, b) = (StoreId(*from as u64), StoreId(((from + 1) % weights.len()) as u64));
                 let score = distribution.score(a, b, *size, factor * size).expect("both have a share");
-                let shift = distribution.shift(&[(a, -size), (b, *size)], factor * size);
-                prop_assert!((score.gain - shift.gain).abs() < 1e-9 && (score.cost - shift.cost).abs() < 1e-9);
+                let gain = distribution.gain(&[(a, -size / 2.0), (b, *size), (a, -size / 2.0)]);
+                prop_assert!((score.gain - gain).abs() < 1e-9);
                 let (weight, most) = distribution.ideal_move(a, b, factor);
                 let best = distribution.score(a, b, weight, factor * weight).expect("both have a share");
                 prop_assert!((best.gain - best.cost - most).abs() < 1e-9);

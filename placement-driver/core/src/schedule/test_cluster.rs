@@ -1,6 +1,5 @@
 //! A model cluster for scheduler unit tests.
 
-use super::operator::step::Step;
 use super::operator::{Operator, Operators};
 use super::projected_load::{ProjectedLoad, ProjectedRegion};
 use super::{Inputs, Stores, View};
@@ -232,6 +231,7 @@ impl TestCluster {
             now,
         )
         .tuned(&self.tuning, 0);
+        self.seen.merges_learners = true;
         View::new(Inputs {
             map: &self.map,
             reports: &self.reports,
@@ -268,26 +268,12 @@ impl TestCluster {
             Some(StoreId(self.leaders[at].0)),
             Some(operator),
         );
-        let mut roles =
-            BTreeMap::from_iter(region.peers.iter().map(|peer| (peer.store_id, peer.role())));
         for step in &operator.steps {
-            match step {
-                Step::AddLearner(peer) => roles.extend([(peer.store_id, PeerRole::Learner)]),
-                Step::Promote(peer) => roles.extend([(peer.store_id, PeerRole::Voter)]),
-                Step::Exchange { add, remove } => roles.extend([
-                    (add.store_id, PeerRole::Voter),
-                    (remove.store_id, PeerRole::Learner),
-                ]),
-                _ => {}
-            }
+            step.apply(&mut region.peers);
         }
-        let peer = |store: &StoreId| Peer {
-            id: store.0 + 10,
-            store_id: store.0,
-            role: roles[&store.0] as i32,
-            ..Peer::default()
-        };
-        region.peers = projection.stores.iter().map(peer).collect();
+        for peer in &mut region.peers {
+            peer.id = peer.store_id + 10;
+        }
         self.leaders[at].0 = projection.leader.expect("the region has a leader").0;
     }
 }

@@ -4,6 +4,7 @@ use super::query::overview::{Overview, RegionOverview};
 use crate::error::RequestError;
 use crate::replica::read::Read;
 use crate::replica::write::Callback;
+use crate::schedule::dry_run::DryRun;
 use crate::schedule::explain::Explanation;
 use bytes::Bytes;
 use yadkv_proto::api::{PdRequest, PdResponse};
@@ -19,6 +20,8 @@ pub type RegionsReply = Box<dyn FnOnce(Result<Vec<RegionOverview>, RequestError>
 
 /// The callback for an explanation, which is `None` if the region is unknown or has not reported.
 pub type ExplainReply = Box<dyn FnOnce(Result<Option<Explanation>, RequestError>) + Send>;
+
+pub type DryRunReply = Box<dyn FnOnce(Result<DryRun, RequestError>) + Send>;
 
 /// The callback that learns whether an admin command was accepted.
 pub type AdminReply = Box<dyn FnOnce(Result<(), RequestError>) + Send>;
@@ -76,6 +79,7 @@ pub(crate) enum Call {
     Overview(OverviewReply),
     Regions(Bytes, RegionsReply),
     Explain(RegionId, ExplainReply),
+    DryRun(Box<DryRun>, DryRunReply),
     Admin(AdminCommand, AdminReply),
     Tune(Tune, AdminReply),
 }
@@ -86,6 +90,7 @@ pub(crate) enum ReadResponse {
     Overview(Box<Overview>),
     Regions(Vec<RegionOverview>),
     Explanation(Box<Option<Explanation>>),
+    DryRun(Box<DryRun>),
 }
 
 impl Callback for Call {
@@ -95,6 +100,7 @@ impl Callback for Call {
             Self::Overview(reply) => reply(Err(error)),
             Self::Regions(_, reply) => reply(Err(error)),
             Self::Explain(_, reply) => reply(Err(error)),
+            Self::DryRun(_, reply) => reply(Err(error)),
             Self::Admin(_, reply) | Self::Tune(_, reply) => reply(Err(error)),
         }
     }
@@ -109,6 +115,7 @@ impl Read for Call {
             (Self::Overview(reply), ReadResponse::Overview(overview)) => reply(Ok(*overview)),
             (Self::Regions(_, reply), ReadResponse::Regions(regions)) => reply(Ok(regions)),
             (Self::Explain(_, reply), ReadResponse::Explanation(why)) => reply(Ok(*why)),
+            (Self::DryRun(_, reply), ReadResponse::DryRun(run)) => reply(Ok(*run)),
             _ => unreachable!("a response has the same kind as its call"),
         }
     }

@@ -26,13 +26,7 @@ const REPLICAS_MAX: u32 = 9;
 /// Handles `SetRule`.
 pub(crate) fn set(ctx: &mut Context<'_>, request: SetRuleRequest, reply: Reply) {
     let rule = request.rule.unwrap_or_default();
-    let checked = check_rule(ctx, &rule);
-    let lacks = unsatisfiable_reason(ctx, &rule).filter(|_| !request.anyway);
-    let checked = checked.and(lacks.map_or(Ok(()), |lacks| {
-        let reason = format!("rule {} cannot be satisfied: {lacks}", rule.name);
-        Err(reason + ". Add matching stores, or force it with --anyway")
-    }));
-    if let Err(reason) = checked {
+    if let Err(reason) = validate(ctx, &rule, request.anyway) {
         return reply(Err(RequestError::Invalid(reason)));
     }
     let response = Box::new(PdResponse::SetRule(SetRuleResponse {}));
@@ -50,6 +44,18 @@ pub(crate) fn remove(ctx: &mut Context<'_>, name: String, reply: Reply) {
     let response = Box::new(PdResponse::RemoveRule(RemoveRuleResponse {}));
     let remove = Operation::RemoveRule(RemoveRule { name });
     ctx.propose(remove, Completion::Rule(reply, response));
+}
+
+/// Checks that a rule is well formed and, unless it is set `anyway`, that the stores can satisfy it.
+pub(super) fn validate(ctx: &Context<'_>, rule: &Rule, anyway: bool) -> Result<(), String> {
+    check_rule(ctx, rule)?;
+    match unsatisfiable_reason(ctx, rule).filter(|_| !anyway) {
+        Some(reason) => Err(format!(
+            "rule {} cannot be satisfied: {reason}. Add matching stores, or force it with --anyway",
+            rule.name
+        )),
+        None => Ok(()),
+    }
 }
 
 fn check_rule(ctx: &Context<'_>, rule: &Rule) -> Result<(), String> {

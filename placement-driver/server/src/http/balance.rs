@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use yadkv_admin_api::balance::{self as api, Balance, MoveKind, Placed, StuckRegion, Why};
 use yadkv_admin_api::store;
-use yadkv_placement_core::schedule::explain::{Explanation, Move};
-use yadkv_placement_core::service::query::overview::{DrainProgress, StoreOverview};
+use yadkv_placement_core::schedule::explain::{ExplainedMove, Explanation};
+use yadkv_placement_core::service::query::overview::{DrainProgress, Rebalance, StoreOverview};
 use yadkv_placement_core::{Overview, RequestError};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
@@ -26,8 +26,23 @@ pub(super) async fn balance(http: Http, headers: HeaderMap, uri: Uri) -> Respons
         load_deviation: Some(overview.imbalance.load),
         stuck_count: overview.stuck.len(),
         stuck: stuck(overview, |_| true),
+        rebalance: overview.rebalance.as_ref().map(show_rebalance),
     })
     .await
+}
+
+fn show_rebalance(rebalance: &Rebalance) -> api::Rebalance {
+    api::Rebalance {
+        seconds: rebalance.duration.as_secs_f64(),
+        replicas_moved: rebalance.moved.count,
+        bytes_moved: rebalance.moved.bytes,
+        replicas_left: rebalance.left.count,
+        bytes_left: rebalance.left.bytes,
+        seconds_left: rebalance.remaining().map(|left| left.as_secs_f64()),
+        idle_seconds: rebalance.idle_for.as_secs_f64(),
+        has_stopped: rebalance.has_stopped,
+        obstacle: rebalance.obstacle.clone(),
+    }
 }
 
 fn stuck(overview: &Overview, wanted: impl Fn(RegionId) -> bool) -> Vec<StuckRegion> {
@@ -100,22 +115,35 @@ fn show(id: u64, why: &Explanation) -> Why {
         approximate_bytes: why.bytes,
         load: why.load,
         whole_seconds: why.unsplittable_for.map(|whole| whole.as_secs_f64()),
+        merges_into: why
+            .merge
+            .clone()
+            .and_then(Result::ok)
+            .map(|target| target.0),
+        merge_barred: why
+            .merge
+            .clone()
+            .and_then(Result::err)
+            .map(|obstacle| obstacle.to_string()),
         moves: why.moves.iter().map(show_move).collect(),
     }
 }
 
-fn show_move(one: &Move) -> api::Move {
+fn show_move(one: &ExplainedMove) -> api::Move {
+    let candidate = &one.candidate;
     api::Move {
-        kind: if one.transfer {
-            MoveKind::TransferLeader
-        } else {
+        kind: if candidate.change.is_copy {
             MoveKind::TransferPeer
+        } else {
+            MoveKind::TransferLeader
         },
-        from_store_id: one.from.0,
-        to_store_id: one.to.0,
-        gain: one.score.map(|score| score.gain),
-        price: one.score.map(|score| score.cost),
-        pays: one.score.map(|score| score.is_worthwhile()),
+        purpose: Some(candidate.purpose.name().into()),
+        exchanged_region_id: candidate.exchange.map(|exchange| exchange.region.0),
+        from_store_id: candidate.change.from.0,
+        to_store_id: candidate.change.to.0,
+        gain: candidate.score.map(|score| score.gain),
+        price: candidate.score.map(|score| score.cost),
+        pays: candidate.score.map(|score| score.is_worthwhile()),
         barred: one.rejection.as_ref().map(ToString::to_string),
         lacks: one.shortfall.map(|lacks| lacks.ceil() as u64),
     }

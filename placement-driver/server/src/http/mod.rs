@@ -15,6 +15,7 @@
 //! | `/balance`, `/region/id/ID/why` | see [`balance`] |
 //! | `/operators`, `/store/ID`, `/members/id/ID`, `/leader/transfer/NAME` | see [`admin`] |
 //! | `/rules` | see [`rules`] |
+//! | `/store/ID/dry-run`, `/rules/NAME/dry-run` | see [`dry_run`] |
 //! | `/access`, `/quotas` | see [`access`] and [`quotas`] |
 //! | `/glance`, `/map`, `/activity` | see [`console`] |
 //!
@@ -36,6 +37,7 @@ mod balance;
 mod cells;
 mod compat;
 pub(crate) mod console;
+mod dry_run;
 mod forward;
 mod fronts;
 mod gc;
@@ -156,6 +158,8 @@ pub fn routes(http: Http) -> Router {
             "/pd/api/v1/rules/{name}",
             put(rules::set).delete(rules::remove),
         )
+        .route("/pd/api/v1/rules/{name}/dry-run", post(dry_run::rule))
+        .route("/pd/api/v1/store/{store}/dry-run", get(dry_run::store))
         .route("/pd/api/v1/stores", get(stores::list))
         .route("/pd/api/v1/stores/check", get(stores::check))
         .route(

@@ -38,27 +38,35 @@ pub(super) async fn list(http: Http, headers: HeaderMap, uri: Uri) -> Response {
 
 pub(super) async fn set(http: Http, Path(name): Path<String>, body: Bytes) -> Response {
     let set = async {
-        let wanted: RuleBody = parse_json(&body, EXAMPLE)?;
-        let rule = Rule {
-            name: name.clone(),
-            start_key: parse_key(&wanted.start_key)?,
-            end_key: parse_key(&wanted.end_key)?,
-            replicas: wanted.replicas,
-            stores: selectors(wanted.stores),
-            leaders: selectors(wanted.leaders),
-            learners: wanted.learners,
-            learner_stores: selectors(wanted.learner_stores),
-            origin: String::new(),
-        };
         let request = SetRuleRequest {
             header: http.header(),
-            rule: Some(rule),
-            anyway: wanted.anyway,
+            ..parse(name.clone(), &body)?
         };
         let SetRuleResponse {} = http.call(request).await?;
         Ok(json_response(RuleName { name }))
     };
     set.await.unwrap_or_else(|page: Box<Response>| *page)
+}
+
+/// Converts a body to a request without a header.
+pub(super) fn parse(name: String, body: &Bytes) -> HttpResult<SetRuleRequest> {
+    let wanted: RuleBody = parse_json(body, EXAMPLE)?;
+    let rule = Rule {
+        name,
+        start_key: parse_key(&wanted.start_key)?,
+        end_key: parse_key(&wanted.end_key)?,
+        replicas: wanted.replicas,
+        stores: selectors(wanted.stores),
+        leaders: selectors(wanted.leaders),
+        learners: wanted.learners,
+        learner_stores: selectors(wanted.learner_stores),
+        origin: String::new(),
+    };
+    Ok(SetRuleRequest {
+        header: None,
+        rule: Some(rule),
+        anyway: wanted.anyway,
+    })
 }
 
 pub(super) async fn remove(http: Http, Path(name): Path<String>) -> Response {

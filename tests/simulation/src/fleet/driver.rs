@@ -86,12 +86,22 @@ impl Driver {
     }
 
     pub(super) fn order(&mut self, order: AdminCommand, now_ms: u64) -> Result<(), RequestError> {
-        let outcome = Arc::new(Mutex::new(Ok(())));
+        self.call(|reply| Input::Admin(order, reply), now_ms)
+    }
+
+    /// Delivers an input that PD answers without waiting for stores.
+    pub(super) fn call<T: Send + 'static>(
+        &mut self,
+        input: impl FnOnce(Box<dyn FnOnce(Result<T, RequestError>) + Send>) -> Input,
+        now_ms: u64,
+    ) -> Result<T, RequestError> {
+        let outcome = Arc::new(Mutex::new(None));
         let slot = outcome.clone();
-        let reply = Box::new(move |answer| *slot.lock() = answer);
-        self.member.handle(Input::Admin(order, reply), at(now_ms));
+        let reply = Box::new(move |answer| *slot.lock() = Some(answer));
+        self.member.handle(input(reply), at(now_ms));
         self.turn(now_ms);
-        outcome.lock().clone()
+        let answer = outcome.lock().take();
+        answer.unwrap_or(Err(RequestError::Unavailable("PD has not answered")))
     }
 
     /// Runs the server's Ready loop with instantaneous disks.

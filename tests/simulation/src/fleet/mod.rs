@@ -5,26 +5,30 @@
 //! A [`Fleet`] sends PD the heartbeats of its regions, and executes operators after a modelled
 //! delay. A snapshot takes its size divided by its share of both stores' bandwidth, and any other
 //! step takes [`STEP_MS`]. Each [`scenario::Scenario`] is deterministic and produces a [`Report`].
+//! [`random::run`] draws a cluster and its changes from a seed, and compares the result with an offline optimum.
 
 mod driver;
+mod optimum;
+pub mod random;
 pub mod scenario;
+mod steps;
+mod verdict;
 
 use driver::Driver;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt;
 use std::time::Duration;
-use yadkv_placement_core::{AdminCommand, Config, MemberAddress, StoreCommand};
+use yadkv_placement_core::{AdminCommand, Config, MemberAddress, ScheduleConfig, StoreCommand};
 use yadkv_proto::api::PdResponse;
-use yadkv_proto::eraftpb::ConfChangeType;
 use yadkv_proto::id::{PeerId, StoreId};
-use yadkv_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel};
+use yadkv_proto::metapb::{Peer, Region, RegionEpoch, Store, StoreLabel};
 use yadkv_proto::pdpb::{
-    self, ChangePeer, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader,
-    StoreStats,
+    self, PeerStats, RegionHeartbeatRequest, RegionHeartbeatResponse, RequestHeader, StoreStats,
 };
 use yadkv_proto::release;
-use yadkv_proto::work::Counts;
+use yadkv_proto::work::{Counts, is_sharp_change};
+use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
 /// The duration of an operator step that copies no data.
 const STEP_MS: u64 = 50;
@@ -35,16 +39,13 @@ const REPORT_MS: u64 = 60_000;
 const STORE_HEARTBEAT_MS: u64 = 3000;
 const TICK_MS: u64 = 100;
 /// The minimum interval over which a leader reports load.
-const COUNT_MS: u64 = 5000;
+const COUNT_MS: u64 = 2000;
 /// A store's snapshot bandwidth per millisecond.
 const BYTES_PER_MS: u64 = 100 * MIB / 1000;
 const MIB: u64 = 1 << 20;
 const ZONES: u64 = 3;
-/// The gets per second of a hot region. One region in [`HOT`] is hot, so hot regions get half of
-/// the load.
-const HOT_GETS: u64 = 10_000;
-const GETS: u64 = HOT_GETS / HOT;
-const HOT: u64 = 100;
+/// The size at which stores split regions, from which PD derives the size of those that merge.
+const SPLIT_BYTES: u64 = 256 * MIB;
 /// In a large fleet, each bootstrap region is split into this many regions.
 const PARTS: u64 = 3;
 const FIRST_REGIONS_MAX: u64 = 4000;
@@ -53,6 +54,7 @@ const FIRST_REGIONS_MAX: u64 = 4000;
 #[derive(Clone, Debug)]
 struct MockStore {
     zone: u64,
+    rack: Option<u64>,
     capacity: u64,
     is_alive: bool,
     /// The total size of the store's replicas.
@@ -74,12 +76,18 @@ struct MockRegion {
     left: BTreeSet<u64>,
     /// The start of the current load interval.
     counted_ms: u64,
+    /// The requests per second.
+    gets: u64,
+    puts: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     StoreHeartbeat(u64),
+    /// A region's periodic heartbeat is due.
     Report(u64),
+    /// A leader has measured a new load.
+    Measured(u64),
     /// A leader executes the operator step at this index of [`Fleet::steps`].
     Do(usize),
     /// A snapshot has arrived: region, peer and source store.
@@ -92,6 +100,8 @@ enum Event {
 struct Counted {
     copies: u64,
     bytes: u64,
+    /// The part of `bytes` that was copied for a merge or for load.
+    optional_bytes: u64,
     back: u64,
     transfers: u64,
     /// The time of the last snapshot or leader transfer.
@@ -107,8 +117,6 @@ pub struct Fleet {
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     sent: u64,
     steps: Vec<RegionHeartbeatResponse>,
-    /// The seed that selects the hot regions, or 0 for no load.
-    heat: u64,
     counted: Counted,
     /// The first invariant violation.
     violation: Option<String>,
@@ -206,7 +214,7 @@ fn boundary(number: u64, count: u64) -> bytes::Bytes {
 impl Fleet {
     /// Creates stores in three zones, and evenly spread regions of 8 to 256 MiB with one replica
     /// per zone.
-    pub fn new(stores: u64, regions: u64) -> Self {
+    pub fn new(stores: u64, regions: u64, schedule: ScheduleConfig) -> Self {
         let url = "http://pd:2379".to_owned();
         let member = MemberAddress {
             id: PeerId(1),
@@ -224,6 +232,7 @@ impl Fleet {
         let count = regions.div_ceil(parts) * parts;
         let first = (1..count / parts).map(|number| boundary(number * parts, count));
         config.bootstrap.borders = first.collect();
+        config.schedule = schedule;
         config.schedule.store_dead_time = Duration::from_secs(60);
         let mut fleet = Self {
             now_ms: 0,
@@ -233,7 +242,6 @@ impl Fleet {
             events: BinaryHeap::new(),
             sent: 0,
             steps: Vec::new(),
-            heat: 0,
             counted: Counted::default(),
             violation: None,
         };
@@ -293,6 +301,7 @@ impl Fleet {
         self.pd.request(request, self.now_ms);
         let machine = MockStore {
             zone,
+            rack: None,
             capacity,
             is_alive: true,
             used: 0,
@@ -387,6 +396,8 @@ impl Fleet {
             empty: BTreeSet::new(),
             left: BTreeSet::new(),
             counted_ms: self.now_ms,
+            gets: 0,
+            puts: 0,
         };
         self.regions.insert(id, row);
         self.after(mix(id) % 1000, Event::Report(id));
@@ -418,9 +429,12 @@ impl Fleet {
         match event {
             Event::StoreHeartbeat(store) => self.store_heartbeat(store),
             Event::Report(region) => {
-                self.after(REPORT_MS, Event::Report(region));
-                self.report(region);
+                if self.regions.contains_key(&region) {
+                    self.after(REPORT_MS, Event::Report(region));
+                    self.report(region);
+                }
             }
+            Event::Measured(region) => self.report(region),
             Event::Do(at) => {
                 let asked = std::mem::take(&mut self.steps[at]);
                 self.execute_step(&asked);
@@ -448,6 +462,13 @@ impl Fleet {
             store_report: None,
         };
         self.pd.request(request, self.now_ms);
+        let sizes = ReportResolvedRequest {
+            header: store_header(self.cluster_id(), id),
+            split_bytes: SPLIT_BYTES,
+            split_keys: u64::MAX,
+            ..ReportResolvedRequest::default()
+        };
+        self.pd.request(sizes, self.now_ms);
         self.after(STORE_HEARTBEAT_MS, Event::StoreHeartbeat(id));
     }
 
@@ -455,27 +476,42 @@ impl Fleet {
         self.stores.get(&store).is_some_and(|store| store.is_alive)
     }
 
-    /// Returns a region's gets per second.
-    fn gets(&self, id: u64) -> u64 {
-        match (self.heat, mix(id ^ mix(self.heat)) % HOT) {
-            (0, _) => 0,
-            (_, 0) => HOT_GETS,
-            _ => GETS,
+    /// Gives every region the gets and puts per second that `load` returns for its id. As real leaders do, they report
+    /// a sharp change one to two windows later.
+    fn set_load(&mut self, load: impl Fn(u64) -> [u64; 2]) {
+        let mut changed = Vec::new();
+        for (id, row) in &mut self.regions {
+            let before = row.gets;
+            [row.gets, row.puts] = load(*id);
+            if is_sharp_change(before as f64, row.gets as f64) {
+                changed.push(*id);
+            }
+        }
+        for id in changed {
+            self.measure(id, mix(id) % COUNT_MS);
+        }
+    }
+
+    /// Restarts a region's counters after a delay, and has its leader report them one window later.
+    fn measure(&mut self, id: u64, delay_ms: u64) {
+        if let Some(row) = self.regions.get_mut(&id) {
+            row.counted_ms = self.now_ms + delay_ms;
+            self.after(delay_ms + COUNT_MS, Event::Measured(id));
         }
     }
 
     /// Returns a region's request counts since its last report, with ±10 % of noise.
     fn counts(&mut self, id: u64) -> Option<(Counts, Duration)> {
-        let gets = self.gets(id);
         let (now_ms, row) = (self.now_ms, self.regions.get_mut(&id)?);
-        let since = now_ms - row.counted_ms;
+        let since = now_ms.saturating_sub(row.counted_ms);
         if since < COUNT_MS {
             return None;
         }
         row.counted_ms = now_ms;
-        let reads = gets * since / 1000 * (90 + mix(id ^ now_ms) % 21) / 100;
+        let count = |rate: u64| rate * since / 1000 * (90 + mix(id ^ now_ms) % 21) / 100;
         let counts = Counts {
-            reads,
+            reads: count(row.gets),
+            writes: count(row.puts),
             ..Counts::default()
         };
         Some((counts, Duration::from_millis(since)))
@@ -502,7 +538,7 @@ impl Fleet {
             leader: Some(row.leader),
             term: row.term,
             approximate_size: row.bytes,
-            approximate_kv_size: row.bytes,
+            approximate_kv_size: row.bytes.max(1),
             pending_peers: peers
                 .filter(|peer| row.empty.contains(&peer.id))
                 .copied()
@@ -516,168 +552,6 @@ impl Fleet {
         if let Some(PdResponse::RegionHeartbeat(asked)) = self.pd.request(request, self.now_ms) {
             self.schedule_step(asked);
         }
-    }
-
-    fn schedule_step(&mut self, asked: RegionHeartbeatResponse) {
-        if asked.region_id != 0 {
-            self.steps.push(asked);
-            self.after(STEP_MS, Event::Do(self.steps.len() - 1));
-        }
-    }
-
-    fn execute_step(&mut self, asked: &RegionHeartbeatResponse) {
-        let id = asked.region_id;
-        let successor = asked
-            .transfer_leader
-            .as_ref()
-            .and_then(|transfer| transfer.peer);
-        let successor_is_alive =
-            successor.is_some_and(|successor| self.is_alive(successor.store_id));
-        let Some(row) = self.regions.get_mut(&id) else {
-            return;
-        };
-        // Ignore a step that is stale or was already executed.
-        if row.region.region_epoch != asked.region_epoch
-            || asked
-                .target_peer
-                .is_none_or(|peer| peer.id != row.leader.id)
-        {
-            return;
-        }
-        if let Some(to) = asked
-            .transfer_leader
-            .as_ref()
-            .and_then(|transfer| transfer.peer)
-        {
-            let successor = row
-                .region
-                .peers
-                .iter()
-                .find(|peer| peer.id == to.id)
-                .copied();
-            let Some(successor) = successor
-                .filter(|successor| successor_is_alive && !row.empty.contains(&successor.id))
-            else {
-                return;
-            };
-            (row.leader, row.term, row.counted_ms) = (successor, row.term + 1, self.now_ms);
-            self.counted.transfers += 1;
-            self.counted.last_ms = self.now_ms;
-        }
-        if let Some(changes) = &asked.change_peer_v2 {
-            self.change(id, &changes.changes);
-        }
-        self.report(id);
-    }
-
-    fn change(&mut self, id: u64, changes: &[ChangePeer]) {
-        let Some(row) = self.regions.get_mut(&id) else {
-            return;
-        };
-        let (joint, mut new, mut gone) = (changes.len() > 1, None, None);
-        for peer in row.region.peers.iter_mut().filter(|_| changes.is_empty()) {
-            match peer.role() {
-                PeerRole::IncomingVoter => peer.set_role(PeerRole::Voter),
-                PeerRole::DemotingVoter => peer.set_role(PeerRole::Learner),
-                _ => {}
-            }
-        }
-        for change in changes {
-            let Some(wanted) = change.peer else { continue };
-            let known = row
-                .region
-                .peers
-                .iter_mut()
-                .find(|peer| peer.id == wanted.id);
-            match (change.change_type(), known) {
-                (ConfChangeType::AddNode, Some(peer)) if joint => {
-                    peer.set_role(PeerRole::IncomingVoter)
-                }
-                (ConfChangeType::AddNode, Some(peer)) => peer.set_role(PeerRole::Voter),
-                (ConfChangeType::AddLearnerNode, Some(peer)) => {
-                    peer.set_role(PeerRole::DemotingVoter)
-                }
-                (ConfChangeType::AddLearnerNode, None) => new = Some(wanted),
-                (ConfChangeType::RemoveNode, Some(peer)) => gone = Some(*peer),
-                _ => {}
-            }
-        }
-        let epoch = row.region.region_epoch.get_or_insert_default();
-        epoch.conf_ver += changes.len().max(1) as u64;
-        let bytes = row.bytes;
-        if let Some(gone) = gone {
-            row.region.peers.retain(|peer| peer.id != gone.id);
-            row.left.insert(gone.store_id);
-            if let Some(store) = self.stores.get_mut(&gone.store_id) {
-                store.used -= bytes;
-            }
-        }
-        let Some(mut new) = new else { return };
-        new.set_role(PeerRole::Learner);
-        row.region.peers.push(new);
-        row.empty.insert(new.id);
-        self.counted.back += u64::from(row.left.contains(&new.store_id));
-        self.counted.copies += 1;
-        self.counted.bytes += bytes;
-        self.counted.last_ms = self.now_ms;
-        let from = row.leader.store_id;
-        let mut most = 0;
-        for store in [from, new.store_id] {
-            if let Some(store) = self.stores.get_mut(&store) {
-                store.copies += 1;
-                most = most.max(store.copies);
-            }
-        }
-        if let Some(store) = self.stores.get_mut(&new.store_id) {
-            store.used += bytes;
-        }
-        self.after(bytes * most / BYTES_PER_MS, Event::Copied(id, new.id, from));
-    }
-
-    fn copied(&mut self, id: u64, peer: u64, from: u64) {
-        let Some(row) = self.regions.get_mut(&id) else {
-            return;
-        };
-        row.empty.remove(&peer);
-        let to = row
-            .region
-            .peers
-            .iter()
-            .find(|one| one.id == peer)
-            .map(|one| one.store_id);
-        for store in to.into_iter().chain([from]) {
-            if let Some(store) = self.stores.get_mut(&store) {
-                store.copies = store.copies.saturating_sub(1);
-            }
-        }
-        self.report(id);
-    }
-
-    fn elect(&mut self, id: u64) {
-        let lives: BTreeSet<u64> = self
-            .stores
-            .iter()
-            .filter(|(_, store)| store.is_alive)
-            .map(|(id, _)| *id)
-            .collect();
-        let Some(row) = self.regions.get_mut(&id) else {
-            return;
-        };
-        let voters = row
-            .region
-            .peers
-            .iter()
-            .filter(|peer| peer.role() != PeerRole::Learner);
-        let living: Vec<Peer> = voters
-            .clone()
-            .filter(|peer| lives.contains(&peer.store_id))
-            .copied()
-            .collect();
-        if lives.contains(&row.leader.store_id) || 2 * living.len() <= voters.count() {
-            return;
-        }
-        (row.leader, row.term) = (living[mix(id) as usize % living.len()], row.term + 1);
-        self.report(id);
     }
 
     /// Kills a store and schedules elections for the regions that it leads.
@@ -702,11 +576,11 @@ impl Fleet {
         self.after(0, Event::StoreHeartbeat(id));
     }
 
-    fn remove(&mut self, id: u64) {
-        let order = AdminCommand::Store(StoreId(id), StoreCommand::Remove);
+    fn command(&mut self, id: u64, command: StoreCommand) {
+        let order = AdminCommand::Store(StoreId(id), command);
         if let Err(refusal) = self.pd.order(order, self.now_ms) {
             self.violation
-                .get_or_insert(format!("removing store {id} failed: {refusal}"));
+                .get_or_insert(format!("{command:?} of store {id} failed: {refusal}"));
         }
     }
 }

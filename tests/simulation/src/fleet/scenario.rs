@@ -1,12 +1,16 @@
 //! The scenarios of the scheduling simulator, and the metrics that rate PD's response.
 
-use super::{Counted, Fleet, Report, ZONES};
+use super::{Counted, Fleet, Report, ZONES, mix};
 use std::collections::{BTreeMap, BTreeSet};
+use yadkv_placement_core::{ScheduleConfig, StoreCommand};
 use yadkv_proto::metapb::PeerRole;
 
 /// A fleet has settled when no operator has run for this long.
 const STABLE_MS: u64 = 70_000;
 const AFTER_MS: u64 = 300_000;
+/// The gets per second of a hot region. One region in [`HOT`] is hot, so hot regions get half of the load.
+const HOT_GETS: u64 = 10_000;
+const HOT: u64 = 100;
 /// The time after which other regions become hot.
 const HEAT_MS: u64 = 600_000;
 /// A fleet that has not settled after this time fails.
@@ -65,9 +69,9 @@ impl Scenario {
 
     /// Runs the scenario on a new fleet.
     pub fn run(self, stores: u64, regions: u64) -> Report {
-        let mut fleet = Fleet::new(stores, regions);
+        let mut fleet = Fleet::new(stores, regions, ScheduleConfig::default());
         // The initial placement is not perfectly balanced.
-        fleet.run_until_stable();
+        fleet.run_until_stable(STABLE_MS);
         let started = fleet.now_ms;
         fleet.counted = Counted::default();
         let ids: Vec<u64> = fleet.stores.keys().copied().collect();
@@ -85,7 +89,7 @@ impl Scenario {
             }
             Self::Drain => {
                 for id in ids.iter().take((stores / 10).max(1) as usize) {
-                    fleet.remove(*id);
+                    fleet.command(*id, StoreCommand::Remove);
                 }
             }
             Self::Loss => fleet.kill(ids[0]),
@@ -104,9 +108,15 @@ impl Scenario {
                 }
             }
             Self::Hot => {
-                fleet.heat = 1;
+                let load = |seed: u64| {
+                    move |id: u64| {
+                        let is_hot = mix(id ^ mix(seed)).is_multiple_of(HOT);
+                        [if is_hot { HOT_GETS } else { HOT_GETS / HOT }, 0]
+                    }
+                };
+                fleet.set_load(load(1));
                 fleet.pass(HEAT_MS);
-                fleet.heat = 2;
+                fleet.set_load(load(2));
             }
         }
         let least = fleet.minimum_bytes();
@@ -114,7 +124,7 @@ impl Scenario {
             fleet.pass(20_000);
             fleet.pd.restart(fleet.now_ms);
         }
-        fleet.run_until_stable();
+        fleet.run_until_stable(STABLE_MS);
         let counted = fleet.counted;
         fleet.pass(AFTER_MS);
         let after =
@@ -133,10 +143,7 @@ impl Scenario {
             after,
             data: fleet.deviation(|row| row.bytes as f64, true),
             leaders: fleet.deviation(|_| 1.0, false),
-            load: (fleet.heat > 0).then(|| {
-                let gets = |row: &super::MockRegion| fleet.gets(row.region.id) as f64;
-                fleet.deviation(gets, false)
-            }),
+            load: (self == Self::Hot).then(|| fleet.deviation(|row| row.gets as f64, false)),
             faults: fleet.faults(),
             violation: fleet.violation,
         }
@@ -144,11 +151,11 @@ impl Scenario {
 }
 
 impl Fleet {
-    /// Runs until PD stops scheduling.
-    fn run_until_stable(&mut self) {
+    /// Runs until PD has not scheduled anything for `quiet_ms`.
+    pub(super) fn run_until_stable(&mut self, quiet_ms: u64) {
         let started = self.now_ms;
         let mut quiet_since = self.now_ms;
-        while self.now_ms - quiet_since < STABLE_MS {
+        while self.now_ms - quiet_since < quiet_ms {
             self.pass(1000);
             if !self.pd.running().is_empty() || self.counted.last_ms > quiet_since {
                 quiet_since = self.now_ms;
@@ -166,7 +173,7 @@ impl Fleet {
     }
 
     /// Returns the zone and capacity of each store that should hold data.
-    fn sharing(&self) -> BTreeMap<u64, (u64, f64)> {
+    pub(super) fn sharing(&self) -> BTreeMap<u64, (u64, f64)> {
         let cluster = self.pd.member().cluster();
         let stays = |id: &u64| {
             let store = cluster.stores().get(&yadkv_proto::id::StoreId(*id));

@@ -29,6 +29,15 @@ impl World {
                 at += self.millis(20, 900);
             }
             let left = self.chance(500);
+            // The merge proceeds if both learners happen to be on the same store.
+            if self.chance(200)
+                && let Some((source, target)) = self.sides(boundary, left)
+            {
+                for id in [source.id, target.id] {
+                    self.later(at, Action::ConfChange(id, PeerChange::AddLearner));
+                }
+                at += self.millis(100, 600);
+            }
             self.later(at, Action::Merge(boundary, left));
             let soon = at + self.millis(0, 12);
             self.disturb_merge((boundary, left), at, soon);

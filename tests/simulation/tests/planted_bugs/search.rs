@@ -15,7 +15,7 @@ use yadkv_simulation::run::{
     caches, copies, hot_key_races, hot_keys, late_commit, outcomes, races, run_untraced,
     transaction_model, watches,
 };
-use yadkv_simulation::{backup, etcd, recovery, seed, tenants};
+use yadkv_simulation::{backup, etcd, fleet, recovery, seed, tenants};
 
 /// The number of seeds tried per bug.
 const SEEDS_MAX: u64 = 200;
@@ -62,6 +62,7 @@ pub(crate) const MISTAKES: Seeds = Seeds::of(Scenario::Mistakes);
 pub(crate) const TENANTS: Seeds = Seeds::of(Scenario::Tenants);
 pub(crate) const ETCD: Seeds = Seeds::of(Scenario::Etcd);
 pub(crate) const DEPOSED_LEADER: Seeds = Seeds::of(Scenario::DeposedLeader);
+pub(crate) const FLEET: Seeds = Seeds::of(Scenario::Fleet);
 pub(crate) const MISSING_VALUE: Seeds = Seeds::of(Scenario::MissingValue);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +97,7 @@ enum Scenario {
     Etcd,
     DeposedLeader,
     MissingValue,
+    Fleet,
 }
 
 impl Scenario {
@@ -131,6 +133,7 @@ impl Scenario {
             Self::Tenants => tenants::run(seed).err(),
             Self::Etcd => etcd::run(seed).err(),
             Self::DeposedLeader => etcd::deposed_leader(seed).err(),
+            Self::Fleet => fleet::random::run(seed).err(),
             Self::MissingValue => etcd::missing_value(seed).err(),
         };
         set(None);

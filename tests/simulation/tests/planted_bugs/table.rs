@@ -95,6 +95,7 @@ table! {
     restart_unnoticed: 6, IDLE, ["followers wait for it"];
     moves_uncounted: 0, ANY, ["wrong scheduler counts"];
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
+    learners_stop_balancing: 0, FLEET, ["the balance of data is"];
     rules_forget_voters: 173, RULES, ["violates its rule on"];
     // A read at a timestamp that has gone back misses the client's own last write.
     tso_bound_read_too_early: 20, ANY, ["timestamp", "was written last"];

@@ -10,6 +10,7 @@ mod fleet;
 mod hot_keys;
 mod races;
 mod random;
+mod random_fleets;
 mod scenarios;
 mod seeds;
 mod serializable;

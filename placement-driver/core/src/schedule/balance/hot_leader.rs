@@ -1,153 +1,142 @@
-//! The hot-leader scheduler, which moves leaders off overloaded stores.
+//! The hot-leader scheduler, which moves the leaders of hot regions off overloaded stores.
 //!
-//! It runs after leader and data balancing, whose scores also include load. The ideal load to move
-//! between two stores has a closed form, so only regions with about that load are considered.
-//! Leadership moves to another replica or, if all replicas are on busy stores, moves with the
-//! leader's replica to a new store.
+//! Leadership goes to another voter, or with the leader's replica to an idle store. If that would make leaders or data
+//! uneven, a cold region of the target makes the opposite change at the same time.
 
-use super::{can_receive, filter_move, filter_transfer, reason, score_data, score_transfer};
-use crate::schedule::operator::Operator;
-use crate::schedule::operator::step::learner;
-use crate::schedule::operator::step::{Step, replacement};
-use crate::schedule::projected_load::ProjectedStore;
-use crate::schedule::score::Score;
-use crate::schedule::{LOAD_COST, RegionView, StoreView, View};
+use super::can_receive;
+use super::change::{Change, Purpose};
+use super::moves::Move;
+use super::search::Search;
+use crate::schedule::projected_load::ProjectedRegion;
+use crate::schedule::{LOAD_COST, StoreView, View};
+use std::collections::BTreeSet;
 use yadkv_proto::id::{RegionId, StoreId};
-use yadkv_proto::metapb::{Peer, PeerRole};
 
-/// The number of candidate regions per store, half of them below the ideal load.
-const CANDIDATES: usize = 16;
-/// The number of candidate targets for a replica move.
+/// The limit on regions per pass. Each costs far more than one of the other balancers.
+pub(super) const REGIONS_PER_PASS: usize = 512;
+/// The number of a store's hottest regions that move for its load.
+const HOTTEST: usize = 32;
+/// The number of the idlest stores to which a replica may move.
 const TARGETS: usize = 8;
+/// The number of a target's regions among which one is sought for an exchange, and the number of those that are scored.
+const COLD_SOUGHT: usize = 256;
+const COLD_SCORED: usize = 8;
 
-/// Returns the next worthwhile move off an overloaded store. A replica move requires `new_id`.
-pub fn load(view: &View<'_>, new_id: Option<u64>) -> Option<Operator> {
-    let stores = view.load.by_fullness();
-    let leads = |store: &StoreId| view.store(*store).is_some_and(StoreView::accepts_leaders);
-    let targets: Vec<_> = stores
-        .iter()
-        .map(|(_, store)| *store)
-        .filter(leads)
-        .collect();
-    let idlest = *targets.first()?;
-    for (_, from) in stores.iter().rev() {
-        let (work, most) = view.load.ideal_move(*from, idlest, LOAD_COST);
-        // The remaining stores have less load and would gain less.
-        if most <= view.leaders.cost(1.0) {
-            return None;
-        }
-        let totals = view.inputs.projected.store(*from);
-        let within_limit = view.in_flight.allows_transfer(*from, view.inputs.config);
-        if !totals.knows_leaders() || !within_limit {
-            continue;
-        }
-        let regions = regions_near_load(totals, work as u64);
-        let free = regions
-            .into_iter()
-            .filter(|id| !view.in_flight.has_operator(*id));
-        let regions: Vec<_> = free
-            .filter_map(|id| view.region(id))
-            .filter(|region| region.leader == *from)
-            .collect();
-        let found = best_transfer(view, &regions, *from).or_else(|| {
-            // Disabling data balancing also disables replica moves for load.
-            view.inputs.config.balance_data.then_some(())?;
-            let targets = targets
-                .iter()
-                .filter(|store| can_receive(view, **store, false));
-            let targets: Vec<_> = targets.take(TARGETS).copied().collect();
-            best_leader_move(view, &regions, *from, &targets, new_id?)
-        });
-        if found.is_some() {
-            return found;
-        }
-    }
-    None
-}
-
-/// Returns the regions led by a store whose load is closest to `work`.
-fn regions_near_load(totals: &ProjectedStore, work: u64) -> Vec<RegionId> {
-    let middle = (work, RegionId(u64::MAX));
-    let below = totals
-        .hot_regions
-        .range(..=middle)
-        .rev()
-        .take(CANDIDATES / 2);
-    let above = totals.hot_regions.range(middle..).take(CANDIDATES / 2);
-    below.chain(above).map(|(_, id)| *id).collect()
-}
-
-/// Returns the best leader transfer to an existing replica.
-fn best_transfer(view: &View<'_>, regions: &[RegionView], from: StoreId) -> Option<Operator> {
-    let moves = regions.iter().flat_map(|region| {
-        let others = region.stores().into_iter().filter(|store| *store != from);
-        others.map(move |to| (region, to))
-    });
-    let score = |(region, to): (&'_ RegionView, StoreId)| {
-        let id = RegionId(region.region.id);
-        let score = score_transfer(view, id, from, to).filter(|score| score.is_worthwhile())?;
-        filter_transfer(view, region, to).is_none().then_some(())?;
-        Some((score.ratio(), id, region.transferee(to)?))
-    };
-    let best = moves.filter_map(score);
-    let (_, id, to) = best.max_by(|one, other| one.0.total_cmp(&other.0))?;
-    let region = view.inputs.map.by_id(id)?;
-    let reason = reason("load", &view.load, from, StoreId(to.store_id));
-    let steps = vec![Step::TransferLeader { from, to }];
-    Some(Operator::new(id, region, steps, reason))
-}
-
-/// Returns the best move of a leader's replica together with its leadership.
-fn best_leader_move(
-    view: &View<'_>,
-    regions: &[RegionView],
-    from: StoreId,
-    targets: &[StoreId],
-    new_id: u64,
-) -> Option<Operator> {
-    let moves = regions
-        .iter()
-        .flat_map(|region| targets.iter().map(move |to| (region, *to)));
-    let ratio = |region: &RegionView, to: StoreId| {
-        let id = RegionId(region.region.id);
-        let work = view.inputs.projected.region(id)?.leader_load as f64;
-        let score = score_data(view, id, from, to)? + view.leaders.score(from, to, 1.0, 1.0)?;
-        let score = Some(score + view.score_load(from, to, work))
-            .filter(|score| Score::is_worthwhile(*score))?;
-        let resolved = view
-            .rule(&region.region)
-            .is_some_and(|rule| !rule.prefers_leader(to));
-        (!resolved && filter_move(view, region, from, to).is_none()).then_some(())?;
-        Some(score.ratio())
-    };
-    let best = moves.filter_map(|(region, to)| Some((ratio(region, to)?, region, to)));
-    let (_, region, to) = best.max_by(|one, other| one.0.total_cmp(&other.0))?;
-    let remove = region.peer_on(from).ok()?;
-    let add = learner(new_id, to);
-    // Another voter leads during the move. A sole replica transfers directly to the new one.
-    let others = region.stores().into_iter().filter(|store| *store != from);
-    let fit = others.filter_map(|store| region.transferee(store));
-    let transferee = fit.min_by(|one, other| {
-        let fullness = |peer: &Peer| {
-            view.load
-                .fullness(StoreId(peer.store_id))
-                .unwrap_or(f64::MAX)
-        };
-        fullness(one).total_cmp(&fullness(other))
-    });
-    if transferee.is_none() && region.stores_with(PeerRole::Voter).len() > 1 {
+/// Returns the next move off an overloaded store.
+pub(super) fn load(view: &View<'_>, search: &mut Search) -> Option<Move> {
+    if view.inputs.stores.is_load_changing {
         return None;
     }
-    let mut steps = replacement(&region.region, remove, add, transferee);
-    steps.extend(transferee.map(|transferee| {
-        let mut to = add;
-        to.set_role(PeerRole::Voter);
-        let from = StoreId(transferee.store_id);
-        Step::TransferLeader { from, to }
+    let stores = view.load.by_fullness();
+    let leads = |store: &StoreId| view.store(*store).is_some_and(StoreView::accepts_leaders);
+    let idlest = stores.iter().map(|(_, store)| *store).find(leads)?;
+    // The stores after the first that fails have less load, and would gain less.
+    let may_gain =
+        |from: &StoreId| view.load.ideal_move(*from, idlest, LOAD_COST).1 > view.leaders.cost(1.0);
+    let mut sources = stores
+        .iter()
+        .rev()
+        .map(|(_, store)| *store)
+        .take_while(may_gain);
+    sources.find_map(|from| {
+        if !search.is_open(from) {
+            return None;
+        }
+        search.best(from, &hottest(view, from), |id, best| {
+            for one in moves_from(view, id, from, &stores) {
+                best.offer(view, one);
+            }
+        })
+    })
+}
+
+/// Returns a region's moves that would even out the load, whatever they do to leaders and data.
+pub fn moves(view: &View<'_>, id: RegionId, leader: StoreId) -> Vec<Move> {
+    if !hottest(view, leader).contains(&id) {
+        return Vec::new();
+    }
+    moves_from(view, id, leader, &view.load.by_fullness())
+}
+
+fn hottest(view: &View<'_>, store: StoreId) -> BTreeSet<RegionId> {
+    let regions = view.inputs.projected.store(store).hot_regions.iter();
+    regions.rev().take(HOTTEST).map(|(_, id)| *id).collect()
+}
+
+/// `stores` are all stores, idlest first.
+fn moves_from(
+    view: &View<'_>,
+    id: RegionId,
+    from: StoreId,
+    stores: &[(f64, StoreId)],
+) -> Vec<Move> {
+    let Some(hot) = view.inputs.projected.region(id) else {
+        return Vec::new();
+    };
+    let helps = |to: StoreId, work: f64| {
+        let score = view.score_load(from, to, work);
+        score.gain > score.cost + view.leaders.cost(1.0)
+    };
+    let others = hot.stores.iter().copied();
+    let transfers = others.filter(|to| helps(*to, hot.transferable_load()));
+    let stores = stores.iter().map(|(_, store)| *store);
+    let copies = stores
+        .take_while(|to| *to != from && helps(*to, hot.leader_load as f64))
+        .filter(|to| {
+            let leads = view.store(*to).is_some_and(StoreView::accepts_leaders);
+            leads
+                && !hot.stores.contains(to)
+                && may_lead(view, id, *to)
+                && can_receive(view, *to, false)
+        })
+        .take(TARGETS);
+    let transfers = transfers.map(|to| Change::of_leader(id, from, to, false));
+    let changes = transfers.chain(copies.map(|to| Change::of_leader(id, from, to, true)));
+    changes
+        .map(|change| alone_or_exchanged(view, hot, change))
+        .collect()
+}
+
+/// Returns whether the replica checker would leave a region's leader on a store.
+fn may_lead(view: &View<'_>, id: RegionId, store: StoreId) -> bool {
+    let rule = view
+        .inputs
+        .map
+        .by_id(id)
+        .and_then(|region| view.rule(region));
+    rule.is_none_or(|rule| rule.prefers_leader(store))
+}
+
+/// Returns the change alone if that is worthwhile, and otherwise its best exchange, if there is any.
+fn alone_or_exchanged(view: &View<'_>, hot: &ProjectedRegion, change: Change) -> Move {
+    let alone = Move::new(view, Purpose::Load, change, None);
+    if alone.is_worthwhile() || alone.rejection(view).is_some() {
+        return alone;
+    }
+    let projected = view.inputs.projected;
+    let Change {
+        from, to, is_copy, ..
+    } = change;
+    let led = projected.store(to).leaders.iter().take(COLD_SOUGHT);
+    let mut cold = Vec::from_iter(led.filter_map(|id| {
+        let region = projected.region(*id)?;
+        let fits =
+            region.stores.contains(&from) != is_copy && region.leader_load <= hot.leader_load / 2;
+        // The best replica is one of the same size, and the best leader one without load.
+        let distance = if is_copy {
+            region.bytes?.abs_diff(hot.bytes?)
+        } else {
+            region.leader_load
+        };
+        (fits && may_lead(view, *id, from)).then_some((distance, *id))
     }));
-    let id = RegionId(region.region.id);
-    let reason = reason("load", &view.load, from, to);
-    let mut operator = Operator::new(id, &region.region, steps, reason);
-    operator.bytes = view.inputs.projected.region(id)?.bytes?;
-    Some(operator)
+    cold.sort_unstable();
+    let exchanges = cold.into_iter().take(COLD_SCORED).map(|(_, id)| {
+        let exchange = Change::of_leader(id, to, from, is_copy);
+        Move::new(view, Purpose::Load, change, Some(exchange))
+    });
+    let allowed = exchanges.filter(|one| one.is_worthwhile() && one.rejection(view).is_none());
+    allowed
+        .max_by(|one, other| one.rank.total_cmp(&other.rank))
+        .unwrap_or(alone)
 }

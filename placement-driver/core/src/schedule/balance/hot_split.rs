@@ -13,6 +13,9 @@ const OVERLOADED: f64 = 1.25;
 
 /// Returns the region to split, among those that `may` accepts.
 pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionId> {
+    if view.inputs.stores.is_load_changing {
+        return None;
+    }
     let stores = view.load.by_fullness();
     let full = stores
         .iter()

@@ -1,12 +1,14 @@
 //! Tests of single balancing moves and of convergence.
 
-use super::hot_leader;
 use super::*;
+use crate::cluster::reports::StoreStatus;
 use crate::schedule::explain::explain;
+use crate::schedule::operator::Operator;
 use crate::schedule::test_cluster::{DISK_BYTES, TestCluster};
 use proptest::prelude::*;
 use std::time::Duration;
 use yadkv_proto::api::LOG_SYNC;
+use yadkv_proto::metapb::PeerRole;
 use yadkv_proto::pdpb::RecordPair;
 use yadkv_proto::placementpb::tune::Change;
 use yadkv_proto::placementpb::{Rates, Weights};
@@ -15,24 +17,29 @@ use yadkv_proto::time::Moment;
 
 const MIB: u64 = 1 << 20;
 
-fn next(cluster: &mut TestCluster) -> Option<Operator> {
-    cluster.next_id += 1;
-    let id = cluster.next_id;
+fn next_operators(cluster: &mut TestCluster) -> Vec<Operator> {
     let view = cluster.view();
-    let mut search = Search::default();
-    search.begin();
-    leaders(&view, &mut search)
-        .or_else(|| data(&view, &mut search, Some(id)))
-        .or_else(|| hot_leader::load(&view, Some(id)))
+    let mut balancers = Balancers::default();
+    balancers.begin();
+    balancers
+        .next(&view)
+        .map_or(Vec::new(), |next| next.operators(&view))
+}
+
+fn next(cluster: &mut TestCluster) -> Option<Operator> {
+    next_operators(cluster).pop()
 }
 
 /// Executes moves until none is worthwhile, and returns their number.
 fn converge(cluster: &mut TestCluster) -> usize {
     for moves in 0..10_000 {
-        let Some(operator) = next(cluster) else {
+        let operators = next_operators(cluster);
+        if operators.is_empty() {
             return moves;
-        };
-        cluster.execute(&operator);
+        }
+        operators
+            .iter()
+            .for_each(|operator| cluster.execute(operator));
     }
     panic!("balancing does not converge");
 }
@@ -311,8 +318,9 @@ fn a_learner_does_not_hide_two_voters_in_one_zone() {
     add_with_learner(&mut cluster, 4);
     let view = cluster.view();
     let region = view.region(RegionId(1)).expect("it has reported");
-    let rejection = |from| filter_move(&view, &region, StoreId(from), StoreId(5));
-    let shared = Rejection::Isolation("stores 5 and 2 share zone b".into());
+    let rejection =
+        |from| Move::replica(&view, &region, StoreId(from), StoreId(5)).rejection(&view);
+    let shared = Rejection::Isolation("stores 2 and 5 share zone b".into());
     assert_eq!([1, 2, 4].map(rejection), [Some(shared), None, None]);
 }
 
@@ -338,9 +346,12 @@ fn the_explanation_names_the_repair_that_blocks_a_move() {
     cluster.down = vec![3];
     converge(&mut cluster);
     let why = explain(&cluster.view(), RegionId(1), Moment(0)).expect("it has reported");
-    let to_empty = why.moves.iter().find(|one| one.to == StoreId(4));
+    let to_empty = why
+        .moves
+        .iter()
+        .find(|one| one.candidate.change.to == StoreId(4));
     let to_empty = to_empty.expect("every store is examined");
-    assert!(to_empty.score.is_some_and(Score::is_worthwhile));
+    assert!(to_empty.candidate.is_worthwhile());
     assert_eq!(to_empty.rejection, Some(Rejection::NeedsRepair));
 }
 
@@ -397,28 +408,65 @@ fn loads_of(cluster: &mut TestCluster) -> Vec<u64> {
 }
 
 #[test]
-fn leaders_leave_hot_stores() {
+fn hot_leaders_are_exchanged_for_cold_ones() {
     let mut cluster = TestCluster::new(3);
-    for region in 1..=33 {
+    for region in 1..=12 {
         let leader = region % 3;
         let stores: Vec<_> = (0..3).map(|at| (leader + at) % 3 + 1).collect();
         cluster.add_region(&stores, Some(1));
-        // One region has half of the load.
         cluster
             .loads
-            .insert(region, if region == 5 { 32_000 } else { 1000 });
+            .insert(region, if leader == 0 && region < 12 { 30 } else { 0 });
     }
-    assert!(converge(&mut cluster) > 0);
-    let loads = loads_of(&mut cluster);
-    let (least, most) = (loads.iter().min(), loads.iter().max());
-    // Its store sheds other leaders until it has about half as many as the other stores.
-    assert!(most <= Some(&38_000) && least >= Some(&12_000), "{loads:?}");
-    // Light load does not affect placement.
-    cluster.loads.values_mut().for_each(|gets| *gets /= 1000);
-    cluster.loads.insert(1, 300);
+    assert_eq!(
+        converge(&mut cluster),
+        0,
+        "light load does not affect placement"
+    );
+    cluster.loads.values_mut().for_each(|gets| *gets *= 100);
+    assert_eq!(converge(&mut cluster), 2);
+    assert_eq!(loads_of(&mut cluster), [3000; 3]);
+    assert_eq!(leaders_of(&mut cluster), [4; 3]);
+}
+
+#[test]
+fn a_region_with_half_of_the_load_leaves_data_and_leaders_even() {
+    let mut cluster = scaled_out(5);
+    cluster.loads = (1..=40).map(|region| (region, 1000)).collect();
+    cluster.loads.insert(5, 40_000);
     converge(&mut cluster);
-    assert_eq!(leaders_of(&mut cluster), [11, 11, 11]);
-    assert_eq!(converge(&mut cluster), 0);
+    let leaders = leaders_of(&mut cluster);
+    assert!(
+        leaders.iter().all(|count| count.abs_diff(8) <= 1),
+        "{leaders:?}"
+    );
+    let voters = replicas_of(&cluster, PeerRole::Voter);
+    assert!(
+        voters.iter().all(|count| count.abs_diff(24) <= 1),
+        "{voters:?}"
+    );
+}
+
+#[test]
+fn stores_without_a_move_do_not_hide_one_that_has_some() {
+    let mut cluster = TestCluster::new(3);
+    cluster.config.replicas = 1;
+    cluster.config.balance_leaders = false;
+    // The regions of the fullest store are more than one pass examines, and none of them can move.
+    for _ in 0..=REGIONS_PER_PASS {
+        cluster.add_region(&[1], Some(MIB));
+    }
+    for _ in 0..REGIONS_PER_PASS / 2 {
+        cluster.add_region(&[2], Some(MIB));
+    }
+    cluster.down = vec![1];
+    let view = cluster.view();
+    let mut balancers = Balancers::default();
+    let sources = [(); 2].map(|()| {
+        balancers.begin();
+        balancers.next(&view).map(|next| next.change.from.0)
+    });
+    assert_eq!(sources, [None, Some(2)]);
 }
 
 #[test]
@@ -433,8 +481,7 @@ fn replicas_leave_hot_stores() {
     }
     // With data balancing disabled, load moves no replicas either.
     cluster.config.balance_data = false;
-    let view = cluster.view();
-    assert_eq!(hot_leader::load(&view, Some(99)), None);
+    assert_eq!(next(&mut cluster), None);
     cluster.config.balance_data = true;
     converge(&mut cluster);
     let loads = loads_of(&mut cluster);

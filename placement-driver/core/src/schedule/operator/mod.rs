@@ -122,6 +122,12 @@ impl Operator {
             })
     }
 
+    /// Returns whether the operator copies a replica for another reason than a merge.
+    pub fn is_copy(&self) -> bool {
+        let mut steps = self.steps.iter();
+        self.target().is_none() && steps.any(|step| matches!(step, Step::AddLearner(_)))
+    }
+
     /// Returns the store that sends the snapshot: `will_lead`, unless leadership is transferred
     /// only after the learner is added.
     pub fn sender(&self, will_lead: Option<StoreId>) -> Option<StoreId> {
@@ -192,6 +198,20 @@ pub struct FinishedCounts {
     pub timeout: u64,
 }
 
+/// A number of replicas, and their total size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Replicas {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl Replicas {
+    pub fn add_one(&mut self, bytes: u64) {
+        self.count += 1;
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+}
+
 /// The reason and completion time of a region's last successful operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
@@ -207,6 +227,8 @@ pub struct Operators {
     changed: Vec<RegionId>,
     finished: VecDeque<Operator>,
     counts: FinishedCounts,
+    /// What successful operators have copied.
+    copied: Replicas,
     recent: RecentChanges,
     /// True if an operator has finished since this flag was last taken.
     any_finished: bool,
@@ -278,6 +300,10 @@ impl Operators {
 
     pub fn counts(&self) -> FinishedCounts {
         self.counts
+    }
+
+    pub fn copied(&self) -> Replicas {
+        self.copied
     }
 
     /// Returns the finished operators, oldest first.
@@ -403,6 +429,9 @@ impl Operators {
             Status::Success => self.counts.success += 1,
             Status::Timeout => self.counts.timeout += 1,
             Status::Cancel | Status::Running => self.counts.cancel += 1,
+        }
+        if status == Status::Success && operator.is_copy() {
+            self.copied.add_one(operator.bytes);
         }
         if self.finished.len() >= HISTORY_MAX {
             self.finished.pop_front();

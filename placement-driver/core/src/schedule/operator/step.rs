@@ -4,6 +4,7 @@
 //! move a replica     AddLearner, Exchange (enter joint consensus), LeaveJoint, Remove
 //! add a replica      AddLearner, Promote
 //! remove a replica   Remove
+//! make it a learner  Demote (enter joint consensus), LeaveJoint
 //! merge              move the source's replicas to the target's stores, then Merge
 //! ```
 //!
@@ -12,6 +13,7 @@
 //! fixes the form of the responses.
 
 use crate::cluster::region_map::{RegionMap, are_neighbours};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 use yadkv_proto::eraftpb::ConfChangeType;
@@ -27,6 +29,8 @@ pub enum Step {
     },
     AddLearner(Peer),
     Promote(Peer),
+    /// Makes a voter a learner through joint consensus.
+    Demote(Peer),
     /// Promotes the learner `add` and demotes the voter `remove` through joint consensus.
     Exchange {
         add: Peer,
@@ -149,6 +153,14 @@ impl Step {
                 Some(PeerRole::Learner) if reported.is_unhealthy(peer.id) => Progress::Wait,
                 Some(PeerRole::Learner) => change(ConfChangeType::AddNode, *peer),
             },
+            Self::Demote(peer) => match reported.peer(peer.id).map(Peer::role) {
+                None | Some(PeerRole::IncomingVoter) => Progress::Impossible,
+                Some(PeerRole::DemotingVoter | PeerRole::Learner) => Progress::Done,
+                Some(PeerRole::Voter) => {
+                    let demotion = change_peer(ConfChangeType::AddLearnerNode, *peer);
+                    reported.change_or_transfer(peer.id, vec![demotion])
+                }
+            },
             Self::Exchange { add, remove } => exchange(reported, *add, *remove),
             Self::LeaveJoint => {
                 let peers = reported.region.peers.iter();
@@ -179,13 +191,44 @@ impl Step {
                 // A merge moves no data: each store joins its own two replicas. The target may have
                 // moved or split since the operator began.
                 Some(target)
-                    if stores_of(target) == stores_of(reported.region)
+                    if roles_of(target).is_some()
+                        && roles_of(target) == roles_of(reported.region)
                         && are_neighbours(target, reported.region) =>
                 {
                     Progress::Send(Instruction::Merge(Box::new(Region::clone(target))))
                 }
                 _ => Progress::Impossible,
             },
+        }
+    }
+
+    /// Changes a region's peers to what they are once the step and any joint state are over.
+    pub(crate) fn apply(&self, peers: &mut Vec<Peer>) {
+        let mut set = |peer: &Peer, role: Option<PeerRole>| {
+            peers.retain(|other| other.store_id != peer.store_id);
+            peers.extend(role.map(|role| Peer {
+                role: role as i32,
+                ..*peer
+            }));
+        };
+        match self {
+            Self::AddLearner(peer) | Self::Demote(peer) => set(peer, Some(PeerRole::Learner)),
+            Self::Promote(peer) => set(peer, Some(PeerRole::Voter)),
+            Self::Exchange { add, remove } => {
+                set(add, Some(PeerRole::Voter));
+                set(remove, Some(PeerRole::Learner));
+            }
+            Self::Remove(peer) => set(peer, None),
+            Self::LeaveJoint => {
+                for peer in peers {
+                    match peer.role() {
+                        PeerRole::IncomingVoter => peer.set_role(PeerRole::Voter),
+                        PeerRole::DemotingVoter => peer.set_role(PeerRole::Learner),
+                        PeerRole::Voter | PeerRole::Learner => {}
+                    }
+                }
+            }
+            Self::TransferLeader { .. } | Self::Merge(_) => {}
         }
     }
 
@@ -198,7 +241,10 @@ impl Step {
     pub(crate) fn set_peer_id(&mut self, old: u64, id: u64) {
         let peers: &mut [&mut Peer] = match self {
             Self::TransferLeader { to, .. } => &mut [to],
-            Self::AddLearner(peer) | Self::Promote(peer) | Self::Remove(peer) => &mut [peer],
+            Self::AddLearner(peer)
+            | Self::Promote(peer)
+            | Self::Demote(peer)
+            | Self::Remove(peer) => &mut [peer],
             Self::Exchange { add, remove } => &mut [add, remove],
             Self::LeaveJoint | Self::Merge(_) => &mut [],
         };
@@ -208,13 +254,37 @@ impl Step {
     }
 }
 
-/// Returns a region's stores in order, or `None` unless all peers are plain voters.
-pub fn stores_of(region: &Region) -> Option<Vec<StoreId>> {
+/// Returns the role of a region's peer on each store, or `None` during a joint state.
+pub fn roles_of(region: &Region) -> Option<BTreeMap<StoreId, PeerRole>> {
+    let settled = |peer: &Peer| {
+        let is_settled = matches!(peer.role(), PeerRole::Voter | PeerRole::Learner);
+        is_settled.then_some((StoreId(peer.store_id), peer.role()))
+    };
+    region.peers.iter().map(settled).collect()
+}
+
+fn has_sole_voter(region: &Region) -> bool {
     let peers = region.peers.iter();
-    let voters = peers.map(|peer| (peer.role() == PeerRole::Voter).then_some(peer.store_id));
-    let mut stores: Vec<_> = voters.map(|id| id.map(StoreId)).collect::<Option<_>>()?;
-    stores.sort_unstable();
-    Some(stores)
+    peers.filter(|peer| peer.role() == PeerRole::Voter).count() == 1
+}
+
+/// Returns the steps by which a learner and a voter swap their roles.
+pub fn swap(region: &Region, learner: Peer, voter: Peer) -> Vec<Step> {
+    // A leader does not demote itself, and a sole voter has no successor until the learner votes.
+    if has_sole_voter(region) {
+        return vec![
+            Step::Promote(learner),
+            Step::Demote(voter),
+            Step::LeaveJoint,
+        ];
+    }
+    vec![
+        Step::Exchange {
+            add: learner,
+            remove: voter,
+        },
+        Step::LeaveJoint,
+    ]
 }
 
 /// Returns the steps that replace `remove` with `add`, after an optional leader transfer. A sole
@@ -225,11 +295,7 @@ pub fn replacement(
     add: Peer,
     transferee: Option<Peer>,
 ) -> Vec<Step> {
-    let voters = region
-        .peers
-        .iter()
-        .filter(|peer| peer.role() == PeerRole::Voter);
-    if voters.count() == 1 && remove.role() == PeerRole::Voter {
+    if has_sole_voter(region) && remove.role() == PeerRole::Voter {
         let mut to = add;
         to.set_role(PeerRole::Voter);
         let from = StoreId(remove.store_id);
@@ -334,6 +400,7 @@ impl fmt::Display for Step {
                 write!(f, "add learner {} on store {}", peer.id, peer.store_id)
             }
             Self::Promote(peer) => write!(f, "promote {} on store {}", peer.id, peer.store_id),
+            Self::Demote(peer) => write!(f, "demote {} on store {}", peer.id, peer.store_id),
             Self::Exchange { add, remove } => write!(
                 f,
                 "promote {} on store {}, demote {} on store {}",

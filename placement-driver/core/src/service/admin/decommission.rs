@@ -127,7 +127,11 @@ pub(crate) fn remove_lost(ctx: &mut Context<'_>, id: StoreId, reply: Reply) {
 }
 
 /// Returns whether the command changes the store's state, or why it is not allowed.
-fn validate(ctx: &Context<'_>, id: StoreId, command: StoreCommand) -> Result<bool, String> {
+pub(crate) fn validate(
+    ctx: &Context<'_>,
+    id: StoreId,
+    command: StoreCommand,
+) -> Result<bool, String> {
     let config = &ctx.config.schedule;
     let status = |id: &StoreId| {
         let store = ctx.cluster.stores().get(id)?;

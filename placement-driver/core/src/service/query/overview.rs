@@ -14,7 +14,7 @@ use crate::cluster::reports::StoreStatus;
 use crate::cluster::tuning::Tuning;
 use crate::config::MemberAddress;
 use crate::schedule::View;
-use crate::schedule::operator::{FinishedCounts, Operator};
+use crate::schedule::operator::{FinishedCounts, Operator, Replicas};
 use crate::schedule::projected_load::ProjectedLoad;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -78,6 +78,32 @@ impl DrainProgress {
     pub fn remaining(&self) -> Option<Duration> {
         let seconds = self.bytes / self.rate;
         Duration::try_from_secs_f64(seconds).ok()
+    }
+}
+
+/// The progress of the replicas that move for balance or repair, since there were last none to move.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Rebalance {
+    pub duration: Duration,
+    pub moved: Replicas,
+    /// An estimate of what has yet to move.
+    pub left: Replicas,
+    /// The time since a replica last arrived.
+    pub idle_for: Duration,
+    /// True if that is too long to be a slow move.
+    pub has_stopped: bool,
+    /// What it waits for, if no replica is moving or it has stopped.
+    pub obstacle: Option<String>,
+}
+
+impl Rebalance {
+    /// Estimates the remaining time from the average pace, if there is any.
+    pub fn remaining(&self) -> Option<Duration> {
+        let seconds =
+            self.duration.as_secs_f64() * self.left.count as f64 / self.moved.count as f64;
+        Duration::try_from_secs_f64(seconds)
+            .ok()
+            .filter(|_| self.obstacle.is_none())
     }
 }
 
@@ -191,6 +217,7 @@ pub struct Overview {
     /// The location labels, widest first.
     pub levels: Vec<String>,
     pub imbalance: Imbalance,
+    pub rebalance: Option<Rebalance>,
     /// The current lock waits, longest first.
     pub waits: Vec<WaitForEntry>,
     /// Recent deadlocks, each with its age.

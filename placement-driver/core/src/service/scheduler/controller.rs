@@ -35,17 +35,6 @@ impl OperatorController {
         started
     }
 
-    /// Starts an operator whose new peer has the next unallocated id, which this consumes.
-    pub(crate) fn start_with_next_id(&mut self, ctx: &mut Context<'_>, operator: Operator) -> bool {
-        let region = operator.region;
-        let started = self.operators.add(operator, ctx.now.moment);
-        if started {
-            ctx.ids.allocate(1);
-            self.push(ctx, region);
-        }
-        started
-    }
-
     pub(crate) fn cancel(&mut self, region: RegionId) {
         self.operators.cancel(region);
     }

@@ -2,25 +2,34 @@
 //!
 //! The region's leader samples requests to choose the split keys. If the region's version is
 //! unchanged after [`SAMPLING_TIME`], no key divides its load, and it is not tried again for
-//! [`Timing::split_retry_after`].
+//! [`Timing::split_retry_after`], or until its load changes sharply.
 
 use crate::cluster::region_map::{RegionMap, epoch_of};
 use crate::config::Timing;
 use crate::schedule::View;
 use crate::schedule::balance::hot_split;
+use crate::schedule::projected_load::ProjectedLoad;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::time::Moment;
+use yadkv_proto::work::is_sharp_change;
 
 /// A generous bound on the time that a leader spends sampling.
 const SAMPLING_TIME: Duration = Duration::from_secs(30);
 
-/// The region version and time of each recent split request.
+/// A recent split request, with the region's version and load at that time.
+#[derive(Debug)]
+struct Request {
+    at: Moment,
+    version: u64,
+    load: f64,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct HotSplits(BTreeMap<RegionId, (u64, Moment)>);
+pub(super) struct HotSplits(BTreeMap<RegionId, Request>);
 
 impl HotSplits {
     /// Returns the time since a split was requested, if the leader found no split key.
@@ -30,20 +39,24 @@ impl HotSplits {
         id: RegionId,
         now: Moment,
     ) -> Option<Duration> {
-        let since = now.since(self.0.get(&id)?.1);
+        let since = now.since(self.0.get(&id)?.at);
         (!self.may_request(map, id) && since >= SAMPLING_TIME).then_some(since)
     }
 
     /// Returns whether no split has been requested for the region's current version.
     fn may_request(&self, map: &RegionMap, id: RegionId) -> bool {
         let version = map.by_id(id).map(|region| epoch_of(region).version);
-        version != self.0.get(&id).map(|(version, _)| *version)
+        version != self.0.get(&id).map(|request| request.version)
     }
 
-    /// Forgets expired requests and regions that no longer exist.
-    pub(super) fn prune(&mut self, map: &RegionMap, timing: Timing, now: Moment) {
-        self.0.retain(|id, (_, at)| {
-            now.since(*at) < timing.split_retry_after && map.by_id(*id).is_some()
+    /// Forgets expired requests, and those for a load that is gone. Otherwise a burst that ends before it is sampled
+    /// would keep a later load from being split.
+    pub(super) fn prune(&mut self, projected: &ProjectedLoad, timing: Timing, now: Moment) {
+        self.0.retain(|id, request| {
+            let region = projected.region(*id);
+            now.since(request.at) < timing.split_retry_after
+                && region
+                    .is_some_and(|region| !is_sharp_change(request.load, region.leader_load as f64))
         });
     }
 
@@ -56,7 +69,12 @@ impl HotSplits {
             region = id.0,
             "requesting a load-based split of a hot region"
         );
-        self.0.insert(id, (epoch_of(region).version, now));
+        let request = Request {
+            at: now,
+            version: epoch_of(region).version,
+            load: view.inputs.projected.region(id)?.leader_load as f64,
+        };
+        self.0.insert(id, request);
         Some(region.clone())
     }
 }

@@ -1,7 +1,7 @@
 //! Selects the regions for the merge checker, and tracks the constraints on merging them.
 
 use super::CHECKS_PER_PASS;
-use crate::schedule::checker::merge::{self, MergeConstraints, RegionSize};
+use crate::schedule::checker::merge::{self, MergeConstraints, Obstacle, RegionSize};
 use crate::schedule::operator::Operator;
 use crate::schedule::projected_load::rotate_after;
 use crate::schedule::{Stores, View};
@@ -74,25 +74,56 @@ impl MergeQueue {
         limits.reduce(|one, other| Some(one?.min(other?))).flatten()
     }
 
-    /// Forgets old splits. Returns the split size if merges are allowed now.
-    pub(super) fn prepare(&mut self, ctx: &Context<'_>, stores: &Stores) -> Option<RegionSize> {
+    /// Forgets old splits.
+    pub(super) fn prune(&mut self, ctx: &Context<'_>) {
         let pause = ctx.config.schedule.merge_pause;
         let now = ctx.now.moment;
         if now.since(self.last_pruned) >= pause / 8 {
             self.last_pruned = now;
             self.recent_splits.retain(|_, at| now.since(*at) < pause);
         }
-        let allowed = ctx.config.schedule.merge_regions && now.since(self.tracked_since) >= pause;
-        self.split_size(stores).filter(|_| allowed)
     }
 
-    pub(super) fn next_merge(
+    /// Returns the split size if merges are allowed now.
+    pub(super) fn permit(
+        &self,
+        ctx: &Context<'_>,
+        stores: &Stores,
+    ) -> Result<RegionSize, Obstacle> {
+        let config = &ctx.config.schedule;
+        if !config.merge_regions {
+            return Err(Obstacle::Disabled);
+        }
+        let knows_splits = ctx.now.moment.since(self.tracked_since) >= config.merge_pause;
+        self.split_size(stores)
+            .filter(|_| knows_splits)
+            .ok_or(Obstacle::TooEarly)
+    }
+
+    /// Returns the target of a small region's merge, or the reason why there is none.
+    pub(super) fn explain(
         &self,
         ctx: &Context<'_>,
         view: &View<'_>,
-        regions: &mut impl Iterator<Item = RegionId>,
+        id: RegionId,
+    ) -> Option<Result<RegionId, Obstacle>> {
+        let permit = self.permit(ctx, view.inputs.stores);
+        let limits = permit.clone().ok().or(self.smallest_split_size())?;
+        let proposed = self.propose(ctx, view, id, limits)?;
+        permit
+            .and(proposed)
+            .map(|operator| operator.target())
+            .transpose()
+    }
+
+    /// See [`merge::propose`].
+    pub(super) fn propose(
+        &self,
+        ctx: &Context<'_>,
+        view: &View<'_>,
+        id: RegionId,
         limits: RegionSize,
-    ) -> Option<Operator> {
+    ) -> Option<Result<Operator, Obstacle>> {
         let constraints = MergeConstraints {
             split_size: limits,
             is_recently_split: &|id| {
@@ -111,6 +142,6 @@ impl MergeQueue {
                     || ctx.cluster.jobs().is_fenced_boundary(start)
             },
         };
-        regions.find_map(|id| merge::propose(view, id, constraints))
+        merge::propose(view, id, constraints)
     }
 }

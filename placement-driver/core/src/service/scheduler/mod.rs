@@ -11,16 +11,20 @@
 //! A pass is divided into short steps, between which the member serves requests.
 
 mod controller;
+mod dry_run;
 mod hot_splits;
+mod load_trend;
 mod merge_queue;
 mod pass;
 mod patrol;
+mod progress;
 mod projection;
 
 use super::context::Context;
+use super::query::overview::Rebalance;
 use crate::cluster::Cluster;
 use crate::cluster::reports::Reports;
-use crate::schedule::balance::Search;
+use crate::schedule::balance::Balancers;
 use crate::schedule::checker::merge::RegionSize;
 use crate::schedule::explain::{Explanation, explain};
 use crate::schedule::operator::Operators;
@@ -28,14 +32,17 @@ use crate::schedule::projected_load::ProjectedLoad;
 use crate::schedule::{Stores, View};
 use controller::OperatorController;
 use hot_splits::HotSplits;
+use load_trend::LoadTrend;
 use merge_queue::MergeQueue;
 use pass::Stage;
 use patrol::Patrol;
+use progress::Progress;
 use projection::Projection;
 use std::collections::BTreeMap;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
+use yadkv_proto::release;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
@@ -51,7 +58,9 @@ pub(crate) struct Scheduler {
     patrol: Patrol,
     merges: MergeQueue,
     hot_splits: HotSplits,
-    search: Search,
+    balancers: Balancers,
+    load_trend: LoadTrend,
+    progress: Progress,
     /// The next stage of the running pass, and the stores as of its start.
     pass: Option<(Stage, Stores)>,
     /// True if the next step should run as soon as no request is waiting.
@@ -67,7 +76,9 @@ impl Scheduler {
             patrol: Patrol::default(),
             merges: MergeQueue::new(first_pass),
             hot_splits: HotSplits::default(),
-            search: Search::default(),
+            balancers: Balancers::default(),
+            load_trend: LoadTrend::default(),
+            progress: Progress::default(),
             pass: None,
             has_work: false,
             next_pass: first_pass,
@@ -141,7 +152,7 @@ impl Scheduler {
         ctx: &Context<'_>,
         inspect: impl FnOnce(&View<'_>) -> T,
     ) -> T {
-        let stores = current_stores(ctx);
+        let stores = self.stores(ctx);
         let inputs = self.projection.inputs(ctx, self.operators(), &stores);
         inspect(&View::new(inputs))
     }
@@ -149,9 +160,17 @@ impl Scheduler {
     pub(crate) fn explain(&self, ctx: &Context<'_>, id: RegionId) -> Option<Explanation> {
         let map = ctx.cluster.regions();
         let now = ctx.now.moment;
-        let mut explanation = self.with_view(ctx, |view| explain(view, id, now))?;
-        explanation.unsplittable_for = self.hot_splits.unsplittable_for(map, id, now);
-        Some(explanation)
+        self.with_view(ctx, |view| {
+            Some(Explanation {
+                unsplittable_for: self.hot_splits.unsplittable_for(map, id, now),
+                merge: self.merges.explain(ctx, view, id),
+                ..explain(view, id, now)?
+            })
+        })
+    }
+
+    pub(crate) fn rebalance(&self) -> Option<Rebalance> {
+        self.progress.rebalance()
     }
 
     pub(crate) fn controller(&mut self) -> &mut OperatorController {
@@ -187,18 +206,20 @@ impl Scheduler {
     ) -> Option<String> {
         self.projection.mismatch(cluster, reports, self.operators())
     }
-}
 
-fn current_stores(ctx: &Context<'_>) -> Stores {
-    let stores = ctx.cluster.stores();
-    let rules = ctx.cluster.rules().values();
-    Stores::of(
-        stores,
-        rules,
-        ctx.reports,
-        &ctx.config.schedule,
-        ctx.config.timing,
-        ctx.now.moment,
-    )
-    .tuned(ctx.cluster.tuning(), ctx.now.wall_ms)
+    /// Returns the stores as they are now.
+    fn stores(&self, ctx: &Context<'_>) -> Stores {
+        let mut stores = Stores::of(
+            ctx.cluster.stores(),
+            ctx.cluster.rules().values(),
+            ctx.reports,
+            &ctx.config.schedule,
+            ctx.config.timing,
+            ctx.now.moment,
+        );
+        stores.is_load_changing = self.load_trend.is_changing(ctx.now.moment);
+        stores.has_waiting_repairs = self.patrol.throttled_count() > 0;
+        stores.merges_learners = ctx.cluster.entry_level() >= release::LEARNER_MERGES;
+        stores.tuned(ctx.cluster.tuning(), ctx.now.wall_ms)
+    }
 }

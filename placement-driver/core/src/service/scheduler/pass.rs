@@ -1,8 +1,8 @@
 //! The stages of one scheduler pass.
 
-use super::{CHECKS_PER_PASS, ENQUEUES_PER_STEP, Scheduler, current_stores};
+use super::{CHECKS_PER_PASS, ENQUEUES_PER_STEP, Scheduler};
 use crate::schedule::Stores;
-use crate::schedule::balance::{self, hot_leader};
+use crate::schedule::balance::change::Purpose;
 use crate::schedule::checker::preempt::blocks_repair;
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::assign_peer_ids;
@@ -56,15 +56,6 @@ pub(super) enum Stage {
     Balance,
 }
 
-fn is_running(ctx: &Context<'_>, scheduler: Kind) -> bool {
-    ctx.config.schedule.enables(scheduler)
-        && ctx
-            .cluster
-            .tuning()
-            .pause(scheduler, ctx.now.wall_ms)
-            .is_none()
-}
-
 impl Scheduler {
     /// Runs one step of a pass, if one is due. In a small cluster that is the whole pass.
     ///
@@ -81,7 +72,7 @@ impl Scheduler {
         }
         let running = self.pass.take();
         let is_new = running.is_none();
-        let Some((mut stage, stores)) = running.or_else(|| self.begin_pass(ctx, before_pass))
+        let Some((mut stage, mut stores)) = running.or_else(|| self.begin_pass(ctx, before_pass))
         else {
             return;
         };
@@ -89,7 +80,7 @@ impl Scheduler {
         let mut yields = is_new && is_large;
         while !yields {
             let before = discriminant(&stage);
-            let Some(next) = self.run_stage(ctx, &stores, stage) else {
+            let Some(next) = self.run_stage(ctx, &mut stores, stage) else {
                 return;
             };
             yields = is_large || discriminant(&next) == before;
@@ -112,7 +103,7 @@ impl Scheduler {
         self.controller.tick(ctx);
         self.refresh(ctx);
         self.projection.invalidate_totals();
-        let stores = current_stores(ctx);
+        let stores = self.stores(ctx);
         if !is_due {
             return Some((Stage::Select, stores));
         }
@@ -121,7 +112,12 @@ impl Scheduler {
     }
 
     /// Runs as much of a stage as fits into a step, and returns the next stage.
-    fn run_stage(&mut self, ctx: &mut Context<'_>, stores: &Stores, stage: Stage) -> Option<Stage> {
+    fn run_stage(
+        &mut self,
+        ctx: &mut Context<'_>,
+        stores: &mut Stores,
+        stage: Stage,
+    ) -> Option<Stage> {
         Some(match stage {
             Stage::WatchStores => {
                 self.patrol
@@ -175,13 +171,23 @@ impl Scheduler {
                 }
             }
             Stage::Totals => {
+                stores.has_waiting_repairs = self.patrol.throttled_count() > 0;
                 let operators = self.controller.operators();
                 self.projection.recompute_totals(ctx, operators, stores);
+                let view = self.projection.view(ctx, operators, stores);
+                self.load_trend.observe(&view.load, ctx.now.moment);
+                stores.is_load_changing = self.load_trend.is_changing(ctx.now.moment);
                 Stage::Balance
             }
             Stage::Balance => {
                 self.balance(ctx, stores);
                 self.split_hot_region(ctx, stores);
+                let view = self
+                    .projection
+                    .view(ctx, self.controller.operators(), stores);
+                let waiting = self.patrol.throttled_count();
+                self.progress
+                    .update(&view, waiting, ctx.config.timing, ctx.now.moment);
                 return None;
             }
         })
@@ -237,72 +243,61 @@ impl Scheduler {
             let Some(operator) = next.find_map(|id| self.patrol.check(&view, id, new_id)) else {
                 break;
             };
+            // The checker has used the next id without allocating it.
+            if operator.new_replica_store().is_some() {
+                ctx.ids.allocate(1);
+            }
             self.start(ctx, operator);
         }
     }
 
     /// Starts merges for the next regions in the queue.
     fn merge(&mut self, ctx: &mut Context<'_>, stores: &Stores, queue: &mut VecDeque<RegionId>) {
-        let mut next = queue.drain(..queue.len().min(CHECKS_PER_STEP));
-        let Some(split_size) = self.merges.prepare(ctx, stores) else {
+        let next = queue.drain(..queue.len().min(CHECKS_PER_STEP));
+        self.merges.prune(ctx);
+        let Ok(split_size) = self.merges.permit(ctx, stores) else {
             return;
         };
-        loop {
+        for id in next {
             let view = self
                 .projection
                 .view(ctx, self.controller.operators(), stores);
-            let Some(mut operator) = self.merges.next_merge(ctx, &view, &mut next, split_size)
-            else {
-                return;
-            };
-            // The patrol queues the region again.
-            if !view.is_within_rates(&operator) {
-                continue;
+            // The patrol queues again a region that cannot merge now.
+            if let Some(Ok(operator)) = self.merges.propose(ctx, &view, id, split_size) {
+                self.start_with_new_ids(ctx, vec![operator]);
             }
-            let new = operator.steps.iter().filter(|step| step.needs_peer_id());
-            let new = new.count() as u64;
-            match ctx.ids.allocate(new) {
-                Some(ids) => assign_peer_ids(&mut operator.steps, ids),
-                None => return ctx.reserve_ids(new),
-            }
-            self.start(ctx, operator);
         }
     }
 
     /// Starts balancing operators until no move is worthwhile.
     fn balance(&mut self, ctx: &mut Context<'_>, stores: &Stores) {
-        let mut search = std::mem::take(&mut self.search);
-        search.begin();
+        self.balancers.begin();
         loop {
-            let new_id = self.next_id(ctx);
             let view = self
                 .projection
                 .view(ctx, self.controller.operators(), stores);
-            let leaders =
-                is_running(ctx, Kind::BalanceLeaders).then(|| balance::leaders(&view, &mut search));
-            let operator = leaders.flatten().or_else(|| {
-                is_running(ctx, Kind::BalanceData)
-                    .then(|| balance::data(&view, &mut search, new_id))?
-            });
-            let operator = operator.or_else(|| {
-                is_running(ctx, Kind::BalanceLoad).then(|| hot_leader::load(&view, new_id))?
-            });
-            if !operator.is_some_and(|operator| self.start(ctx, operator)) {
-                break;
+            let Some(next) = self.balancers.next(&view) else {
+                return;
+            };
+            let operators = next.operators(&view);
+            if !self.start_with_new_ids(ctx, operators) {
+                return;
+            }
+            if next.purpose == Purpose::Data {
+                self.progress.connect(next.change.from, next.change.to);
             }
         }
-        self.search = search;
     }
 
     fn split_hot_region(&mut self, ctx: &Context<'_>, stores: &Stores) {
         self.hot_splits
-            .prune(ctx.cluster.regions(), ctx.config.timing, ctx.now.moment);
-        if !is_running(ctx, Kind::BalanceLoad) {
-            return;
-        }
+            .prune(self.projection.load(), ctx.config.timing, ctx.now.moment);
         let view = self
             .projection
             .view(ctx, self.controller.operators(), stores);
+        if !view.is_running(Kind::BalanceLoad) {
+            return;
+        }
         if let Some(region) = self.hot_splits.select(&view, ctx.now.moment) {
             self.controller.request_split(ctx, &region, Vec::new());
         }
@@ -317,18 +312,29 @@ impl Scheduler {
         next
     }
 
+    /// Gives ids to the new peers of some operators, and starts them. Returns false if not all have started, for example
+    /// because more ids must be reserved first.
+    fn start_with_new_ids(&mut self, ctx: &mut Context<'_>, mut operators: Vec<Operator>) -> bool {
+        for operator in &mut operators {
+            let new = operator.steps.iter().filter(|step| step.needs_peer_id());
+            let Some(ids) = ctx.ids.allocate(new.count() as u64) else {
+                ctx.reserve_ids(ID_RESERVATION);
+                return false;
+            };
+            assign_peer_ids(&mut operator.steps, ids);
+        }
+        !operators.is_empty()
+            && operators
+                .into_iter()
+                .all(|operator| self.start(ctx, operator))
+    }
+
     /// Starts an operator and adds it to the projected load.
     fn start(&mut self, ctx: &mut Context<'_>, operator: Operator) -> bool {
         if ctx.cluster.regions().by_id(operator.region).is_none() {
             return false;
         }
-        // A merge has already allocated its ids.
-        let uses_id = operator.new_replica_store().is_some() && operator.target().is_none();
-        let started = if uses_id {
-            self.controller.start_with_next_id(ctx, operator)
-        } else {
-            self.controller.start(ctx, operator)
-        };
+        let started = self.controller.start(ctx, operator);
         if started {
             self.refresh(ctx);
         }

@@ -1,6 +1,6 @@
 //! Selects the regions for the replica checker.
 //!
-//! A region is queued when it changes or when one of its stores does. In addition, the *patrol*
+//! A region is queued when it changes, or when one of its stores or any rule does. In addition, the *patrol*
 //! queues all regions in rotation, which takes a minute, or several in a large cluster.
 
 use super::{CHECKS_PER_PASS, ENQUEUES_PER_STEP};
@@ -13,6 +13,7 @@ use crate::service::context::Context;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use yadkv_proto::id::{RegionId, StoreId};
+use yadkv_proto::storagepb::Rule;
 use yadkv_proto::time::Moment;
 
 #[derive(Default)]
@@ -25,6 +26,8 @@ pub(super) struct Patrol {
     rotation_cursor: RegionId,
     /// The regions that cannot be repaired, with the reason.
     stuck: BTreeMap<RegionId, String>,
+    /// The regions whose repair waits for a store limit.
+    throttled: BTreeSet<RegionId>,
     /// The stores being emptied, with the time and data size at which that began.
     draining: BTreeMap<StoreId, (Moment, f64)>,
     /// Each store's status in the last pass, and whether it had free space.
@@ -33,6 +36,8 @@ pub(super) struct Patrol {
     changed: BTreeMap<StoreId, RegionId>,
     /// Each store's corrupt regions in the last pass.
     corrupt: BTreeMap<StoreId, Vec<RegionId>>,
+    /// The placement rules in the last pass.
+    rules: Vec<Rule>,
 }
 
 impl Patrol {
@@ -40,13 +45,21 @@ impl Patrol {
         self.to_check.extend(regions);
     }
 
-    /// Detects store changes and queues the affected regions.
+    /// Detects changes of stores and rules, and queues the affected regions.
     pub(super) fn watch_stores(
         &mut self,
         ctx: &Context<'_>,
         projected: &ProjectedLoad,
         stores: &Stores,
     ) {
+        if ctx.cluster.rules().values().ne(&self.rules) {
+            self.rules = ctx.cluster.rules().values().cloned().collect();
+            self.changed
+                .extend(stores.by_id.keys().map(|id| (*id, RegionId(0))));
+        }
+        if !ctx.config.schedule.check_replicas {
+            self.throttled.clear();
+        }
         for (id, store) in &stores.by_id {
             let corrupt = ctx.reports.corrupt_regions(*id);
             if self.corrupt.get(id) != Some(&corrupt) {
@@ -127,7 +140,10 @@ impl Patrol {
         new_id: Option<u64>,
     ) -> Option<Operator> {
         let result = check(view, id, new_id);
-        if result != CheckResult::Throttled {
+        if result == CheckResult::Throttled {
+            self.throttled.insert(id);
+        } else {
+            self.throttled.remove(&id);
             self.to_check.remove(&id);
             self.stuck.remove(&id);
         }
@@ -139,6 +155,10 @@ impl Patrol {
             }
             CheckResult::Repair(operator) => Some(operator),
         }
+    }
+
+    pub(super) fn throttled_count(&self) -> usize {
+        self.throttled.len()
     }
 
     pub(super) fn stuck(&self) -> &BTreeMap<RegionId, String> {

@@ -162,7 +162,8 @@ fn plan_transfers(view: &View<'_>, regions: &[u64]) -> (Vec<Operator>, usize) {
             later += usize::from(!better.is_empty());
             continue;
         };
-        all.moved(from, StoreId(to.store_id), 1.0);
+        all.add(from, -1.0);
+        all.add(StoreId(to.store_id), 1.0);
         *own.entry(from).or_default() -= 1;
         *own.entry(StoreId(to.store_id)).or_default() += 1;
         let steps = vec![Step::TransferLeader { from, to }];

@@ -12,12 +12,12 @@
 
 use super::replica::{CheckResult, check};
 use crate::schedule::operator::Operator;
-use crate::schedule::operator::step::{Step, move_peer, stores_of};
+use crate::schedule::operator::step::{Step, move_peer, roles_of, swap};
 use crate::schedule::{RegionView, View};
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use yadkv_proto::codec;
 use yadkv_proto::id::{RegionId, StoreId};
-use yadkv_proto::metapb::Region;
+use yadkv_proto::metapb::{PeerRole, Region};
 
 /// The limit on concurrent merges per store. Each briefly blocks a region's writes.
 const MERGES_MAX: usize = 4;
@@ -75,54 +75,97 @@ pub fn is_fixed(boundary: &[u8]) -> bool {
     })
 }
 
-/// Returns an operator that merges a small region into a neighbour. New peers have no ids yet.
+/// The reason why a small region does not merge. The later ones are closer to a merge.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum Obstacle {
+    #[error("schedule.merge_regions is off")]
+    Disabled,
+    #[error(
+        "PD's leader is newer than schedule.merge_pause, or not all stores have reported their split size"
+    )]
+    TooEarly,
+    #[error("a keyspace, a placement rule, a manual split or a job keeps its boundaries")]
+    Boundary,
+    #[error("its neighbour is too large, or of unknown size")]
+    Size,
+    #[error("it or its neighbour has had too much load in the last minutes")]
+    Load,
+    #[error("it or its neighbour was split within schedule.merge_pause")]
+    RecentlySplit,
+    #[error("it or its neighbour must be repaired first")]
+    NeedsRepair,
+    #[error("{0}")]
+    Replicas(String),
+    #[error("it waits for other operators, or for a store's limit")]
+    Busy,
+}
+
+/// Returns the operator that merges a region into a neighbour, or `None` if the region is not small. New peers have no
+/// ids yet.
 pub fn propose(
     view: &View<'_>,
     id: RegionId,
     constraints: MergeConstraints<'_>,
-) -> Option<Operator> {
-    let known = view.inputs.map.by_id(id)?;
-    let amount = region_size(view, id)
-        .filter(|amount| amount.is_below(SOURCE_DIVISOR, constraints.split_size))?;
-    let neighbours = view.inputs.map.neighbours(known).filter_map(|other| {
-        let behind = if other.end_key == known.start_key {
-            known
-        } else {
-            other
-        };
-        let resolved = view.inputs.stores.rules.at(&behind.start_key).is_some();
-        let remains = resolved || (constraints.is_start_protected)(RegionId(behind.id));
-        let other = RegionId(other.id);
-        let both = amount.plus(self::region_size(view, other)?);
-        let is_idle =
-            peak_load(view, id) + peak_load(view, other) < view.load.share() / IDLE_DIVISOR;
-        let fits = !remains && is_idle && both.is_below(MERGED_DIVISOR, constraints.split_size);
-        fits.then_some((other, both))
-    });
-    let neighbours: Vec<_> = neighbours.collect();
-    if neighbours.is_empty() {
-        return None;
+) -> Option<Result<Operator, Obstacle>> {
+    let source = view.inputs.map.by_id(id)?;
+    let size = region_size(view, id)
+        .filter(|size| size.is_below(SOURCE_DIVISOR, constraints.split_size))?;
+    let mut obstacle = Obstacle::Boundary;
+    let mut operators = Vec::new();
+    for target in view.inputs.map.neighbours(source) {
+        match merge_into(view, source, size, target, constraints) {
+            Ok(operator) => operators.push(operator),
+            Err(other) => obstacle = obstacle.max(other),
+        }
     }
-    let source = mergeable(view, id, constraints)?;
-    let stores = source.stores();
-    let shared = |region: &RegionView| {
-        let theirs = region.stores();
-        stores.iter().filter(|store| theirs.contains(store)).count()
-    };
-    let targets = neighbours.into_iter().filter_map(|(other, both)| {
-        let region = mergeable(view, other, constraints)?;
-        Some((shared(&region), Reverse(both.bytes), region))
+    let best = operators.into_iter().min_by_key(|operator| {
+        let target = operator.target().and_then(|id| region_size(view, id));
+        (operator.steps.len(), target.map(|size| size.bytes))
     });
-    let (.., into) = targets.max_by_key(|(shared, bytes, _)| (*shared, *bytes))?;
-    let steps = steps(view, &source, &into).ok()?;
+    Some(best.ok_or(obstacle))
+}
+
+fn merge_into(
+    view: &View<'_>,
+    source: &Region,
+    size: RegionSize,
+    target: &Region,
+    constraints: MergeConstraints<'_>,
+) -> Result<Operator, Obstacle> {
+    let id = RegionId(source.id);
+    let other = RegionId(target.id);
+    let right = if target.end_key == source.start_key {
+        source
+    } else {
+        target
+    };
+    let is_ruled = view.inputs.stores.rules.at(&right.start_key).is_some();
+    if is_ruled || (constraints.is_start_protected)(RegionId(right.id)) {
+        return Err(Obstacle::Boundary);
+    }
+    let both = size.plus(region_size(view, other).ok_or(Obstacle::Size)?);
+    if !both.is_below(MERGED_DIVISOR, constraints.split_size) {
+        return Err(Obstacle::Size);
+    }
+    if peak_load(view, id) + peak_load(view, other) >= view.load.share() / IDLE_DIVISOR {
+        return Err(Obstacle::Load);
+    }
+    let steps = steps(
+        view,
+        &mergeable(view, id, constraints)?,
+        &mergeable(view, other, constraints)?,
+    );
     let reason = format!(
         "merge: {} MiB, and below half the split size when merged with region {}",
-        amount.bytes >> 20,
-        into.region.id
+        size.bytes >> 20,
+        target.id
     );
-    let mut operator = Operator::new(id, &source.region, steps, reason);
-    operator.bytes = amount.bytes;
-    Some(operator)
+    let mut operator = Operator::new(id, source, steps.map_err(Obstacle::Replicas)?, reason);
+    operator.bytes = size.bytes;
+    if !view.is_within_rates(&operator) {
+        return Err(Obstacle::Busy);
+    }
+    Ok(operator)
 }
 
 fn region_size(view: &View<'_>, id: RegionId) -> Option<RegionSize> {
@@ -143,50 +186,75 @@ fn mergeable(
     view: &View<'_>,
     id: RegionId,
     constraints: MergeConstraints<'_>,
-) -> Option<RegionView> {
-    if view.in_flight.has_operator(id) || (constraints.is_recently_split)(id) {
-        return None;
+) -> Result<RegionView, Obstacle> {
+    if (constraints.is_recently_split)(id) {
+        return Err(Obstacle::RecentlySplit);
     }
-    let region = view.region(id)?;
-    // A merge blocks the source's writes, and a lagging replica would prolong that.
-    let healthy = region.unhealthy.is_empty() && check(view, id, None) == CheckResult::Healthy;
+    let region = view.region(id).ok_or(Obstacle::Size)?;
     let mut stores = region.stores().into_iter();
-    let within_limit = stores.all(|store| view.in_flight.merges(store) < MERGES_MAX);
-    (healthy && within_limit).then_some(region)
+    if view.in_flight.has_operator(id)
+        || stores.any(|store| view.in_flight.merges(store) >= MERGES_MAX)
+    {
+        return Err(Obstacle::Busy);
+    }
+    // A merge blocks the source's writes, and a lagging replica would prolong that.
+    if !region.unhealthy.is_empty() || check(view, id, None) != CheckResult::Healthy {
+        return Err(Obstacle::NeedsRepair);
+    }
+    Ok(region)
 }
 
-/// Returns the steps that move the source's replicas to the target's stores and then merge. New
-/// peers have no ids yet.
+/// Returns the steps that give the source the target's stores and roles, and then merge. New peers have no ids yet.
 pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<Vec<Step>, String> {
+    use PeerRole::{Learner, Voter};
     let id = source.region.id;
     let target = into.region.id;
-    let stores = |region: &Region| {
-        stores_of(region).ok_or_else(|| {
-            let id = region.id;
-            format!(
-                "region {id} has a learner or a membership change in progress: retry when all \
-                 peers are voters"
-            )
-        })
+    let roles = |region: &Region| {
+        let id = region.id;
+        roles_of(region)
+            .ok_or_else(|| format!("region {id} has a membership change in progress: retry later"))
     };
-    let here = stores(&source.region)?;
-    let there = stores(&into.region)?;
-    if here.len() != there.len() {
-        let here = here.len();
-        let there = there.len();
-        return Err(format!(
-            "region {id} has {here} replicas, region {target} has {there}: give them the same \
-             number first"
-        ));
+    let here = roles(&source.region)?;
+    let there = roles(&into.region)?;
+    for (role, name) in [(Voter, "voters"), (Learner, "learners")] {
+        let [own, other] =
+            [&here, &there].map(|roles| roles.values().filter(|one| **one == role).count());
+        if own != other {
+            return Err(format!(
+                "the number of {name} is {own} in region {id} and {other} in region {target}: make it the same first"
+            ));
+        }
+        if role == Learner && own > 0 && !view.inputs.stores.merges_learners {
+            return Err(format!(
+                "region {id} has a learner: upgrade all stores first"
+            ));
+        }
     }
     // Each store merges its own two replicas, so both regions must be on the same stores first.
-    let leaving = here.iter().filter(|store| !there.contains(store));
-    let coming = there.iter().filter(|store| !here.contains(store));
+    let mut leaving = Vec::from_iter(here.keys().filter(|store| !there.contains_key(store)));
+    let mut coming = Vec::from_iter(there.keys().filter(|store| !here.contains_key(store)));
+    leaving.sort_by_key(|store| here[store]);
+    coming.sort_by_key(|store| there[store]);
+    let destinations: BTreeMap<&StoreId, &StoreId> = leaving.into_iter().zip(coming).collect();
+    let wanted_role = |store: &StoreId| there[destinations.get(store).copied().unwrap_or(store)];
+    let changing = |to: PeerRole| here.keys().filter(move |store| wanted_role(store) == to);
+    let promoted = changing(Voter).filter(|store| here[store] == Learner);
+    let demoted = changing(Learner).filter(|store| here[store] == Voter);
     let mut steps = Vec::new();
-    for (from, to) in leaving.zip(coming) {
-        view.check_target(source, *to)?;
-        let gone = source.peer_on(StoreId(from.0))?;
-        steps.extend(move_peer(&source.region, gone, *to));
+    for (add, remove) in promoted.zip(demoted) {
+        let add = source.peer_on(*add)?;
+        let remove = source.peer_on(*remove)?;
+        steps.extend(swap(&source.region, add, remove));
+    }
+    for (from, to) in &destinations {
+        let mut outgoing = source.peer_on(**from)?;
+        outgoing.set_role(there[to]);
+        if there[to] == Voter {
+            view.check_target(source, **to)?;
+        } else {
+            view.check_receiver(source, **to)?;
+        }
+        steps.extend(move_peer(&source.region, outgoing, **to));
     }
     steps.push(Step::Merge(RegionId(target)));
     Ok(steps)

@@ -21,7 +21,7 @@ fn merges(cluster: &mut TestCluster, remains: &[u64]) -> Vec<Option<(u64, usize)
         is_start_protected: &|_| false,
     };
     let target = |id| {
-        let operator = propose(&view, RegionId(id), constraints)?;
+        let operator = propose(&view, RegionId(id), constraints)?.ok()?;
         Some((operator.target()?.0, operator.steps.len()))
     };
     (1..=regions).map(target).collect()
@@ -64,13 +64,41 @@ fn unmeasured_unhealthy_or_merging_regions_are_skipped() {
         is_recently_split: &|_| false,
         is_start_protected: &|_| false,
     };
-    let operator = propose(&view, RegionId(1), constraints).expect("both are small");
+    let operator = propose(&view, RegionId(1), constraints);
+    let operator = operator.and_then(Result::ok).expect("both are small");
     cluster.start(operator);
     assert_eq!(
         merges(&mut cluster, &[]),
         [None; 2],
         "both are already merging"
     );
+}
+
+#[test]
+fn a_source_takes_over_the_roles_of_its_target() {
+    use PeerRole::{Learner, Voter};
+    let mut cluster = TestCluster::new(5);
+    cluster.add_region_with_roles(
+        &[(1, Voter), (2, Voter), (3, Voter), (4, Learner)],
+        Some(MIB),
+    );
+    cluster.add_region_with_roles(
+        &[(1, Voter), (2, Voter), (4, Voter), (5, Learner)],
+        Some(MIB),
+    );
+    let mut view = cluster.view();
+    let [source, target] = [1, 2].map(|id| view.region(RegionId(id)).expect("it has reported"));
+    let mut merged = Region::clone(&source.region);
+    for step in steps(&view, &source, &target).expect("the counts are equal") {
+        step.apply(&mut merged.peers);
+    }
+    assert_eq!(roles_of(&merged), roles_of(&target.region));
+    // A store of 0.4.0 would reject the entry that the others apply.
+    let mut stores = view.inputs.stores.clone();
+    stores.merges_learners = false;
+    view.inputs.stores = &stores;
+    let refusal = "region 1 has a learner: upgrade all stores first";
+    assert_eq!(steps(&view, &source, &target), Err(refusal.into()));
 }
 
 #[test]
@@ -85,7 +113,8 @@ fn manual_split_keys_are_protected() {
         is_recently_split: &|_| false,
         is_start_protected: &|id| id.0 == 2,
     };
-    let targets = [1, 2, 3].map(|id| Some(propose(&view, RegionId(id), constraints)?.target()?.0));
+    let targets =
+        [1, 2, 3].map(|id| Some(propose(&view, RegionId(id), constraints)?.ok()?.target()?.0));
     assert_eq!(targets, [None, Some(3), Some(2)]);
 }
 

@@ -11,27 +11,28 @@
 //! | voter on a lost store | replace it through a learner |
 //! | corrupt voter, and no store for a replacement | remove it if all others are healthy |
 //! | too few voters | add a learner and promote it |
-//! | too many voters | remove a follower |
-//! | surplus learner | remove it |
-//! | voter on a store that its rule forbids | move it to an allowed store |
-//! | missing or misplaced learner | add one on an allowed store |
-//! | co-located voters, and a better isolated learner | swap their roles |
-//! | co-located replicas, and a better isolated store | move one there |
+//! | too many voters or learners | remove or demote one ([`surplus`]) |
+//! | a better [`Misfit`] is possible | move a voter, add a learner or swap roles ([`improve`]) |
 //!
 //! A corrupt replica counts as lost. A region that has an operator is skipped.
 //!
 //! A new replica goes to a store that is Up, has space and holds no replica of the region. The
-//! checker prefers stores that the rule allows, then the best isolation, then the emptiest store.
+//! checker prefers the lowest [`Misfit`], and then the emptiest store.
+
+mod improve;
+mod surplus;
 
 use crate::cluster::reports::StoreStatus;
 use crate::planted::{self, Planted};
+use crate::schedule::layout::{Layout, Misfit};
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::rates::PeerChange;
-use crate::schedule::operator::step::{Step, learner, replacement};
-use crate::schedule::topology::Colocation;
+use crate::schedule::operator::step::{Step, learner, replacement, swap};
+use crate::schedule::score::Score;
 use crate::schedule::{RegionView, StoreView, View};
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
+use yadkv_proto::placementpb::Scheduler;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CheckResult {
@@ -52,9 +53,15 @@ pub fn check(view: &View<'_>, id: RegionId, new_id: Option<u64>) -> CheckResult 
     let Some(region) = view.region(id) else {
         return CheckResult::Healthy;
     };
+    check_region(view, &region, new_id)
+}
+
+/// Checks a region as it is or may be one day, regardless of its operator.
+pub fn check_region(view: &View<'_>, region: &RegionView, new_id: Option<u64>) -> CheckResult {
+    let id = RegionId(region.region.id);
     let checker = Checker {
         view,
-        region: &region,
+        region,
         new_id,
     };
     match checker.plan() {
@@ -129,7 +136,7 @@ impl Checker<'_, '_> {
     /// replacement once it is clean. A corrupt third replica adds no safety to two healthy ones.
     fn replaces_in_place(&self, peer: &Peer, voters: usize) -> bool {
         let corrupt = self.region.corrupt.contains(&StoreId(peer.store_id));
-        corrupt && voters > 2 && self.targets(None, false).is_empty()
+        corrupt && voters > 2 && self.receivers().is_empty()
     }
 
     fn plan(&self) -> Result<Option<Plan>, CheckResult> {
@@ -157,11 +164,7 @@ impl Checker<'_, '_> {
         let learners: Vec<Peer> = of_role(PeerRole::Learner).copied().collect();
         let spare = self.surplus_learner(&learners);
         // Promote a permanent learner if no other store can take a voter.
-        let only = || {
-            learners
-                .first()
-                .filter(|_| self.targets(None, false).is_empty())
-        };
+        let only = || learners.first().filter(|_| self.receivers().is_empty());
         let learner = spare.or_else(|| only().copied());
         let voters: Vec<Peer> = of_role(PeerRole::Voter).copied().collect();
         let wanted = self.view.replicas(&self.region.region);
@@ -177,32 +180,11 @@ impl Checker<'_, '_> {
             }
             Some((one, reason)) => self.replace(one, reason, learner).map(Some),
             None if voters.len() < wanted => self.add_voter(learner).map(Some),
-            None if voters.len() > wanted => Ok(self.remove_surplus_voter(&voters)),
+            None if voters.len() > wanted => Ok(surplus::of_voters(self, &voters, &learners)),
             None => match spare {
-                Some(learner) => {
-                    let reason = format!("learner {} is not needed", learner.id);
-                    Ok(Some(Plan::new(vec![Step::Remove(learner)], reason)))
-                }
-                None => self.improve_placement(&voters, &learners),
+                Some(learner) => Ok(Some(surplus::of_learners(self, &voters, learner))),
+                None => improve::plan(self, &voters, &learners),
             },
-        }
-    }
-
-    /// Improves the placement of a region that has the right number of healthy voters.
-    fn improve_placement(
-        &self,
-        voters: &[Peer],
-        learners: &[Peer],
-    ) -> Result<Option<Plan>, CheckResult> {
-        if let Some(operator) = self.fix_voters(voters)? {
-            return Ok(Some(operator));
-        }
-        if let Some(operator) = self.fix_learners(learners)? {
-            return Ok(Some(operator));
-        }
-        match self.swap_roles(voters, learners) {
-            Some(operator) => Ok(Some(operator)),
-            None => self.improve_isolation(voters),
         }
     }
 
@@ -234,35 +216,6 @@ impl Checker<'_, '_> {
         }
     }
 
-    /// Moves a voter off a store that its rule forbids.
-    fn fix_voters(&self, voters: &[Peer]) -> Result<Option<Plan>, CheckResult> {
-        let region = &self.region.region;
-        let forbidden = |peer: &&Peer| self.view.forbids(region, StoreId(peer.store_id)).is_some();
-        let outgoing = voters.iter().find(forbidden).copied();
-        let Some(outgoing) = outgoing.filter(|_| !planted::is(Planted::RulesForgetVoters)) else {
-            return Ok(None);
-        };
-        let store = StoreId(outgoing.store_id);
-        let name = self.view.rule(region).map_or("", |rule| &rule.name);
-        let reason = format!("rule {name}: voter not allowed on store {}", store.0);
-        let targets = self.targets(Some(outgoing), true);
-        if targets.is_empty() {
-            let reason = format!("{reason}, but no other matching store has space");
-            return Err(CheckResult::Stuck(reason));
-        }
-        let add = learner(
-            self.new_id.ok_or(CheckResult::Throttled)?,
-            self.first_available(targets)?,
-        );
-        let others = voters.iter().filter(|peer| peer.id != outgoing.id);
-        let transferee = others
-            .filter_map(|peer| self.region.transferee(StoreId(peer.store_id)))
-            .next();
-        let transferee = transferee.filter(|_| store == self.region.leader);
-        let steps = replacement(region, outgoing, add, transferee);
-        Ok(Some(Plan::new(steps, reason)))
-    }
-
     /// Returns a learner in excess of those that the rule requires.
     fn surplus_learner(&self, learners: &[Peer]) -> Option<Peer> {
         let region = &self.region.region;
@@ -272,56 +225,6 @@ impl Checker<'_, '_> {
             |peer: &Peer| rule.is_some_and(|rule| rule.allows_learner(StoreId(peer.store_id)));
         let last = learners.iter().max_by_key(|peer| (!fits(peer), peer.id));
         last.filter(|_| is_many).copied()
-    }
-
-    /// Adds or moves learners to satisfy the rule.
-    fn fix_learners(&self, learners: &[Peer]) -> Result<Option<Plan>, CheckResult> {
-        let region = &self.region.region;
-        let Some(rule) = self.view.rule(region).filter(|rule| rule.learners > 0) else {
-            return Ok(None);
-        };
-        let mut there = learners.iter();
-        let outgoing = there.find(|peer| !rule.allows_learner(StoreId(peer.store_id)));
-        let reason = match outgoing {
-            Some(peer) => format!(
-                "rule {}: learner not allowed on store {}",
-                rule.name, peer.store_id
-            ),
-            None if learners.len() < rule.learners as usize => {
-                format!("rule {}: fewer than {} learners", rule.name, rule.learners)
-            }
-            None => return Ok(None),
-        };
-        let mut targets = self.targets(outgoing.copied(), false);
-        targets.retain(|(_, store)| rule.allows_learner(*store));
-        if targets.is_empty() {
-            let reason = format!("{reason}, but no other matching store has space");
-            return Err(CheckResult::Stuck(reason));
-        }
-        let add = learner(
-            self.new_id.ok_or(CheckResult::Throttled)?,
-            self.first_available(targets)?,
-        );
-        let steps = match outgoing {
-            Some(outgoing) => replacement(region, *outgoing, add, None),
-            None => vec![Step::AddLearner(add)],
-        };
-        Ok(Some(Plan::new(steps, reason)))
-    }
-
-    /// Returns the first target that the store limits allow.
-    fn first_available(&self, targets: Vec<(Colocation, StoreId)>) -> Result<StoreId, CheckResult> {
-        let bytes = self.bytes();
-        let config = self.view.inputs.config;
-        let in_flight = &self.view.in_flight;
-        let within_limit = |store: &StoreId| in_flight.allows_move(*store, bytes, false, config);
-        let to = targets
-            .into_iter()
-            .map(|(_, store)| store)
-            .filter(|store| self.view.is_within_rate(*store, PeerChange::Add))
-            .find(within_limit);
-        to.filter(|_| within_limit(&self.region.leader))
-            .ok_or(CheckResult::Throttled)
     }
 
     /// Transfers leadership off a draining or evicted store. This comes first because it copies no data.
@@ -368,11 +271,9 @@ impl Checker<'_, '_> {
         learner: Option<Peer>,
     ) -> Result<Plan, CheckResult> {
         if let Some(add) = learner {
-            let exchange = Step::Exchange { add, remove: lost };
-            return Ok(Plan::new(
-                vec![exchange, Step::LeaveJoint, Step::Remove(lost)],
-                reason,
-            ));
+            let mut steps = swap(&self.region.region, add, lost);
+            steps.push(Step::Remove(lost));
+            return Ok(Plan::new(steps, reason));
         }
         let add = self.new_peer(Some(lost))?;
         Ok(Plan::new(
@@ -396,156 +297,58 @@ impl Checker<'_, '_> {
         ))
     }
 
-    /// Removes a surplus follower. In order, it prefers one that violates the rule, whose removal
-    /// leaves the best isolation, on the fullest store, and with the newest id.
-    fn remove_surplus_voter(&self, voters: &[Peer]) -> Option<Plan> {
-        let others = voters.iter();
-        let others = others.filter(|peer| peer.store_id != self.region.leader.0);
-        let stores = self.view.live_stores(&self.region.stores());
-        let key = |peer: &&Peer| {
-            let store = StoreId(peer.store_id);
-            let left: Vec<_> = stores
-                .iter()
-                .filter(|one| **one != store)
-                .copied()
-                .collect();
-            let full = self.view.data.fullness(store).unwrap_or(f64::MAX);
-            let allowed = self.view.forbids(&self.region.region, store).is_none();
-            let colocation = self.view.inputs.stores.topology.colocation(&left);
-            ((allowed, colocation), -full, std::cmp::Reverse(peer.id))
-        };
-        let chosen = others.min_by(|one, other| {
-            let one = key(one);
-            let other = key(other);
-            one.0
-                .cmp(&other.0)
-                .then(one.1.total_cmp(&other.1))
-                .then(one.2.cmp(&other.2))
-        })?;
-        let reason = format!(
-            "more than {} replicas",
-            self.view.replicas(&self.region.region)
-        );
-        Some(Plan::new(vec![Step::Remove(*chosen)], reason))
-    }
-
-    /// Improves isolation without moving data, by swapping the roles of a learner and a voter.
-    fn swap_roles(&self, voters: &[Peer], learners: &[Peer]) -> Option<Plan> {
-        let rule = self.view.rule(&self.region.region)?;
-        let topology = &self.view.inputs.stores.topology;
-        let stores = |peers: &mut dyn Iterator<Item = &Peer>| -> Vec<_> {
-            peers.map(|peer| StoreId(peer.store_id)).collect()
-        };
-        let now = stores(&mut voters.iter());
-        let current = topology.colocation(&now);
-        let shared = topology.closest(&now)?;
-        let fits = |add: &Peer, remove: &Peer| {
-            let [add, remove] = [add, remove].map(|peer| StoreId(peer.store_id));
-            rule.allows_voter(add) && rule.allows_learner(remove) && remove != self.region.leader
-        };
-        let pairs = learners.iter().flat_map(|add| {
-            let removed = voters.iter().filter(move |remove| fits(add, remove));
-            removed.map(move |remove| (add, remove))
-        });
-        let colocation = |(add, remove): &(&Peer, &Peer)| {
-            let others = voters.iter().filter(|peer| peer.id != remove.id);
-            topology.colocation(&stores(&mut others.chain([*add])))
-        };
-        let best = pairs.min_by_key(colocation).filter(|pair| {
-            let healthy = self.region.unhealthy.is_empty();
-            healthy && colocation(pair) < current
-        });
-        let (add, remove) = best.map(|(add, remove)| (*add, *remove))?;
-        let reason = format!("{shared}, store {} does not", add.store_id);
-        Some(Plan::new(
-            vec![Step::Exchange { add, remove }, Step::LeaveJoint],
-            reason,
-        ))
-    }
-
-    /// Moves a co-located replica to a better isolated store, within the store limits.
-    fn improve_isolation(&self, voters: &[Peer]) -> Result<Option<Plan>, CheckResult> {
-        let topology = &self.view.inputs.stores.topology;
+    /// Returns the stores that can take a new replica, emptiest first.
+    fn receivers(&self) -> Vec<StoreId> {
         let stores = self.region.stores();
-        let current = topology.colocation(&stores);
-        let Some(shared) = topology
-            .closest(&stores)
-            .filter(|_| self.region.unhealthy.is_empty())
-        else {
-            return Ok(None);
-        };
-        let better = |peer: &Peer| {
-            let best = self.targets(Some(*peer), true).into_iter().next()?;
-            (best.0 < current).then_some((best.0, *peer, best.1))
-        };
-        // Prefer moving a follower.
-        let leads = |peer: &Peer| peer.store_id == self.region.leader.0;
-        let moves = voters.iter().filter_map(better);
-        let best = moves.min_by_key(|(colocation, peer, _)| (colocation.clone(), leads(peer)));
-        let Some((_, remove, to)) = best else {
-            return Ok(None);
-        };
         let bytes = self.bytes();
-        let config = self.view.inputs.config;
-        let ends = [to, self.region.leader];
-        if !ends.iter().all(|store| {
-            self.view
-                .in_flight
-                .allows_move(*store, bytes, false, config)
-        }) {
-            return Err(CheckResult::Throttled);
+        let all = self.view.inputs.stores.by_id.iter();
+        let fit = all.filter(|(id, store)| {
+            store.accepts_replicas() && store.free_bytes > bytes && !stores.contains(id)
+        });
+        let size = self
+            .view
+            .inputs
+            .projected
+            .weight_of(RegionId(self.region.region.id));
+        let mut ranked =
+            Vec::from_iter(fit.map(|(id, _)| (self.view.data.target_rank(*id, size), *id)));
+        ranked.sort_by(|one, other| one.0.total_cmp(&other.0));
+        ranked.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Returns whether the balancer would move this region's replica between two stores.
+    fn is_worth_moving(&self, from: StoreId, to: StoreId) -> bool {
+        let projected = self.view.inputs.projected;
+        let size = projected.weight_of(RegionId(self.region.region.id));
+        let score = self
+            .view
+            .data
+            .score(from, to, size, size + projected.mean_weight());
+        self.view.is_running(Scheduler::BalanceData) && score.is_some_and(Score::is_worthwhile)
+    }
+
+    /// Returns the stores for a new voter that give the lowest misfit, emptiest first.
+    fn targets(&self, outgoing: Option<Peer>) -> Vec<StoreId> {
+        let region = &self.region.region;
+        let mut remaining = self.view.live_layout(region);
+        if let Some(outgoing) = outgoing {
+            remaining = remaining.without(StoreId(outgoing.store_id));
         }
-        let add = learner(self.new_id.ok_or(CheckResult::Throttled)?, to);
-        let steps = replacement(&self.region.region, remove, add, None);
-        Ok(Some(Plan::new(
-            steps,
-            format!("{shared}, store {} does not", to.0),
-        )))
-    }
-
-    /// Returns the candidate stores for a new replica, best first. The arguments are the replica
-    /// that it replaces and whether to enforce the placement rule.
-    fn targets(&self, outgoing: Option<Peer>, enforce_rule: bool) -> Vec<(Colocation, StoreId)> {
-        let stores = self.region.stores();
-        let remains: Vec<_> = stores
-            .iter()
-            .filter(|store| outgoing.is_none_or(|peer| peer.store_id != store.0))
-            .copied()
-            .collect();
-        let remains = self.view.live_stores(&remains);
-        let bytes = self.bytes();
-        let known = &self.view.inputs.stores;
-        let isolation_may_fall = |id: &StoreId| {
-            let with: Vec<_> = remains.iter().chain([id]).copied().collect();
-            let current = known.topology.colocation(&stores);
-            !planted::is(Planted::LostReplicasIsolate)
-                || known.topology.colocation(&with) <= current
+        let rate = |id| {
+            (
+                self.view
+                    .misfit(region, &remaining.clone().with(id, PeerRole::Voter)),
+                id,
+            )
         };
-        let fits = known.by_id.iter().filter(|(id, store)| {
-            let fits = store.accepts_replicas() && store.free_bytes > bytes;
-            let may = !enforce_rule || self.view.forbids(&self.region.region, **id).is_none();
-            fits && may && !stores.contains(id) && isolation_may_fall(id)
-        });
-        let mut targets: Vec<_> = fits
-            .map(|(id, _)| {
-                let with: Vec<_> = remains.iter().chain([id]).copied().collect();
-                let full = self
-                    .view
-                    .data
-                    .target_rank(*id, self.view.inputs.projected.mean_weight());
-                (known.topology.colocation(&with), full, *id)
-            })
-            .collect();
-        targets.sort_by(|one, other| {
-            one.0
-                .cmp(&other.0)
-                .then(one.1.total_cmp(&other.1))
-                .then(one.2.cmp(&other.2))
-        });
-        targets
-            .into_iter()
-            .map(|(colocation, _, id)| (colocation, id))
-            .collect()
+        let mut rated: Vec<(Misfit, StoreId)> = self.receivers().into_iter().map(rate).collect();
+        if planted::is(Planted::LostReplicasIsolate) {
+            let current = self.view.misfit(region, &Layout::of(region));
+            rated.retain(|(misfit, _)| misfit.replicas <= current.replicas);
+        }
+        let lowest = rated.iter().map(|(misfit, _)| misfit).min().cloned();
+        rated.retain(|(misfit, _)| Some(misfit) == lowest.as_ref());
+        rated.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Explains why a replica must stay instead of moving to a store that its rule forbids: it is healthy and correctly placed, and
@@ -565,30 +368,27 @@ impl Checker<'_, '_> {
     }
 
     fn new_peer(&self, outgoing: Option<Peer>) -> Result<Peer, CheckResult> {
-        let mut targets = self.targets(outgoing, true);
-        if targets.is_empty() {
-            if let Some(reason) = outgoing.and_then(|peer| self.must_stay(peer)) {
-                return Err(CheckResult::Stuck(reason));
-            }
-            // Violating the rule is better than staying under-replicated.
-            targets = self.targets(outgoing, false);
+        // A store with a higher misfit is no way around a limit, because the replica would have to move again.
+        let targets = self.targets(outgoing);
+        let is_allowed = |store: &StoreId| self.view.forbids(&self.region.region, *store).is_none();
+        // Otherwise, violating the rule is better than staying under-replicated.
+        if !targets.first().is_some_and(is_allowed)
+            && let Some(reason) = outgoing.and_then(|peer| self.must_stay(peer))
+        {
+            return Err(CheckResult::Stuck(reason));
         }
         if targets.is_empty() {
             return Err(CheckResult::Stuck(self.no_target()));
         }
-        let config = self.view.inputs.config;
-        let free = |(_, store): &(Colocation, StoreId)| {
-            self.view.in_flight.allows_repair(*store, config)
+        let is_free = |store: &StoreId| {
+            self.view
+                .in_flight
+                .allows_repair(*store, self.view.inputs.config)
                 && self.view.is_within_rate(*store, PeerChange::Add)
         };
-        // Wait for a store with the best isolation, or the replica would have to move again.
-        let best = targets[0].0.clone();
-        let as_good = targets
+        let store = targets
             .into_iter()
-            .take_while(|(colocation, _)| *colocation == best);
-        let (_, store) = as_good
-            .into_iter()
-            .find(free)
+            .find(is_free)
             .ok_or(CheckResult::Throttled)?;
         let id = self.new_id.ok_or(CheckResult::Throttled)?;
         Ok(learner(id, store))

@@ -136,6 +136,30 @@ fn repairs_restore_the_replica_count() {
 }
 
 #[test]
+fn the_surplus_voter_is_the_one_that_is_down() {
+    let mut cluster = cluster_with(&[PeerRole::Voter; 3], &[StoreStatus::Up; 3]);
+    cluster.config.replicas = 1;
+    cluster.down = vec![2];
+    assert_eq!(steps(check_first(&mut cluster)), ["remove 12 on store 2"]);
+}
+
+#[test]
+fn a_sole_voter_is_demoted_only_once_the_learner_votes() {
+    use PeerRole::{Learner, Voter};
+    let mut cluster = cluster_with(&[Voter, Learner], &[StoreStatus::Offline, StoreStatus::Up]);
+    cluster.config.replicas = 1;
+    assert_eq!(
+        steps(check_first(&mut cluster)),
+        [
+            "promote 12 on store 2",
+            "demote 11 on store 1",
+            "leave the joint state",
+            "remove 11 on store 1"
+        ]
+    );
+}
+
+#[test]
 fn the_only_replica_stays_until_the_new_one_votes() {
     let mut cluster = cluster_with(&[PeerRole::Voter], &[StoreStatus::Offline, StoreStatus::Up]);
     cluster.config.replicas = 1;
