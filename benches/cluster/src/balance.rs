@@ -1,15 +1,14 @@
-//! Rebalancing time and cost when stores join, are drained or are lost.
+//! Rebalancing time and cost when stores join, are drained or are lost, and when a range becomes hot.
 //!
-//! Two stores join three loaded ones. Once they are balanced, no replica may move for five minutes.
-//! Then one store is drained and returned to service, and another is killed and replaced. Clients
-//! run during each change, and must see no errors or missing records.
+//! Clients run during each change, and must see no errors or missing records.
 
 use crate::Measurement;
-use crate::foreground::{Foreground, Load, TIMEOUT, fill, is_idle, mib};
+use crate::foreground::{Foreground, Load, Pace, TIMEOUT, fill, is_idle, mib};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
-use yadkv_client::{Client, Options};
+use yadkv_client::{Client, Options, RawClient};
+use yadkv_test_kit::hot_region::{Readers, busiest};
 use yadkv_test_kit::{Cluster, NODES, eventually, presplit_setting};
 
 const REGIONS: u32 = 200;
@@ -18,38 +17,53 @@ const RECORDS: u32 = 102_400;
 const LOAD: Load = Load {
     clients: 32,
     records: RECORDS,
-    half: true,
+    pace: Pace::Rate(2000),
 };
-const BASELINE: Duration = Duration::from_secs(10);
+const BASELINE: Duration = Duration::from_secs(20);
 const JOINING: usize = 2;
 const DEAD: f64 = 20.0;
-/// The time after balancing during which no replica may move.
-const STABLE_PERIOD: Duration = Duration::from_secs(300);
-const BALANCE_SECONDS_MAX: f64 = 180.0;
+/// The time after the load during which no replica may move. Every region reports within it.
+const IDLE_PERIOD: Duration = Duration::from_secs(65);
+const BALANCE_SECONDS_MAX: f64 = 82.0;
 /// The time without a moved replica after which PD counts as finished, however uneven the stores are.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 const DATA_PERCENT_MAX: f64 = 5.0;
 const LEADERS_PERCENT_MAX: f64 = 10.0;
-const P99_TIMES_MAX: f64 = 3.0;
-const SURPLUS_MAX: f64 = 1.3;
+const P99_TIMES_MAX: f64 = 2.0;
+const SURPLUS_MAX: f64 = 1.15;
 const DRAINED_SECONDS_MAX: f64 = 120.0;
 const REPAIR_SECONDS_MAX: f64 = 120.0;
+/// Two stores cannot serve the gets with a share this low.
+const BUSIEST_SHARE_MAX: f64 = 0.45;
+const HOT_SECONDS_MAX: f64 = 20.0;
 
-pub(crate) fn measure() -> Vec<Measurement> {
-    let runtime = Runtime::new().expect("a runtime");
-    let dead = [
+/// Starts three stores, and fills them.
+fn loaded_cluster(runtime: &Runtime) -> (Cluster, RawClient) {
+    let cluster = Cluster::start(&[
+        &presplit_setting(REGIONS),
         "schedule.store_disconnect_time=20s",
         "schedule.store_dead_time=20s",
-    ];
-    let mut cluster = Cluster::start(&[&presplit_setting(REGIONS), dead[0], dead[1]]);
-    let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
-    let client = runtime
-        .block_on(connecting)
-        .expect("the cluster is available");
-    runtime.block_on(fill(&client.raw(), RECORDS));
+    ]);
+    let raw = connect(runtime, &cluster);
+    runtime.block_on(fill(&raw, RECORDS));
     cluster.wait_for_leader_balance();
     eventually("compaction has finished", TIMEOUT, || is_idle(&cluster));
-    let load = || Foreground::start(&runtime, &client.raw(), LOAD);
+    (cluster, raw)
+}
+
+fn connect(runtime: &Runtime, cluster: &Cluster) -> RawClient {
+    let connecting = Client::connect(cluster.endpoints.clone(), Options::default());
+    runtime
+        .block_on(connecting)
+        .expect("the cluster is available")
+        .raw()
+}
+
+/// Two stores join three. Once they are balanced, no replica may move, with the load or after it.
+pub(crate) fn grow() -> Vec<Measurement> {
+    let runtime = Runtime::new().expect("a runtime");
+    let (mut cluster, raw) = loaded_cluster(&runtime);
+    let load = || Foreground::start(&runtime, &raw, LOAD);
     let before = load();
     std::thread::sleep(BASELINE);
     let before = before.stop(&runtime);
@@ -60,48 +74,36 @@ pub(crate) fn measure() -> Vec<Measurement> {
         cluster.add_store();
     }
     let grown = wait_for_balance(&cluster);
-    let even = grown.since.duration_since(started).as_secs_f64();
+    let seconds = grown.since.duration_since(started).as_secs_f64();
     let during = during.stop(&runtime);
-    let (copies, sent) = (copies(&cluster), sent(&cluster));
+    let copies_then = copies(&cluster);
+    let sent = sent(&cluster);
     // At least the new stores' share of the data has to be copied.
-    let replicas = NODES as f64 * mib(RECORDS);
-    let least = replicas * JOINING as f64 / (NODES + JOINING) as f64;
+    let least = NODES as f64 * mib(RECORDS) * JOINING as f64 / (NODES + JOINING) as f64;
+    let after = load();
+    std::thread::sleep(BASELINE);
+    let after = after.stop(&runtime);
     eprintln!(
-        "  balanced after {even:.0} s, {copies} copies, {sent:.0} MiB; p99 {before:.2} ms, then {during:.2} ms"
+        "  {copies_then} copies, {sent:.0} MiB; p99 {before:.2} ms before, {during:.2} ms meanwhile, {after:.2} ms after"
     );
-    std::thread::sleep(STABLE_PERIOD);
-    let moved = self::copies(&cluster) - copies;
-
-    let working = load();
-    let drained = drain(&cluster, NODES, "drain");
-    recommission(&cluster, NODES);
-    let refilled = wait_for_balance(&cluster);
-    let killed = Instant::now();
-    cluster.stores[0].kill();
-    // The store's replicas count as live until PD notices that it is down.
-    eventually("three live replicas everywhere", TIMEOUT, || {
-        (up(&cluster)? < NODES + JOINING).then_some(())?;
-        is_healthy(&cluster)
-    });
-    let repaired = killed.elapsed().as_secs_f64() - DEAD;
-    working.stop(&runtime);
+    std::thread::sleep(IDLE_PERIOD);
     vec![
         Measurement::at_most(
             format!("3 → 5 stores, {REGIONS} regions"),
             BALANCE_SECONDS_MAX,
-            even,
+            seconds,
             "s",
         ),
         Measurement::at_most(
             "largest deviation from a fair share of data",
             DATA_PERCENT_MAX,
-            grown.data_percent.max(refilled.data_percent),
+            grown.data_percent,
             "%",
         ),
         Measurement::at_most(
             "largest deviation from a fair share of leaders",
             LEADERS_PERCENT_MAX,
-            grown.leaders_percent.max(refilled.leaders_percent),
+            grown.leaders_percent,
             "%",
         ),
         Measurement::at_most(
@@ -117,11 +119,36 @@ pub(crate) fn measure() -> Vec<Measurement> {
             "times",
         ),
         Measurement::at_most(
-            "copies in the five minutes after that",
+            "copies afterwards",
             0.0,
-            moved,
+            copies(&cluster) - copies_then,
             "copies",
         ),
+    ]
+}
+
+/// One of five stores is drained and returned to service, and another is killed.
+pub(crate) fn shrink() -> Vec<Measurement> {
+    let runtime = Runtime::new().expect("a runtime");
+    let (mut cluster, raw) = loaded_cluster(&runtime);
+    for _ in 0..JOINING {
+        cluster.add_store();
+    }
+    wait_for_balance(&cluster);
+    let working = Foreground::start(&runtime, &raw, LOAD);
+    let drained = drain(&cluster, NODES);
+    recommission(&cluster, NODES);
+    wait_for_balance(&cluster);
+    let killed = Instant::now();
+    cluster.stores[0].kill();
+    // The store's replicas count as live until PD notices that it is down.
+    eventually("three live replicas everywhere", TIMEOUT, || {
+        (up(&cluster)? < NODES + JOINING).then_some(())?;
+        is_healthy(&cluster)
+    });
+    let repaired = killed.elapsed().as_secs_f64() - DEAD;
+    working.stop(&runtime);
+    vec![
         Measurement::at_most("one of 5 stores drained", DRAINED_SECONDS_MAX, drained, "s"),
         Measurement::at_most(
             "lost store: re-replicated after its dead time",
@@ -132,6 +159,27 @@ pub(crate) fn measure() -> Vec<Measurement> {
     ]
 }
 
+/// Readers make one region of an idle cluster hot.
+pub(crate) fn hot_range() -> Vec<Measurement> {
+    let runtime = Runtime::new().expect("a runtime");
+    let cluster = Cluster::start(&[]);
+    let raw = connect(&runtime, &cluster);
+    std::thread::sleep(BASELINE);
+    let readers = runtime.block_on(Readers::start(&raw, 32, 100_000));
+    let started = Instant::now();
+    eventually("three stores share the load", TIMEOUT, || {
+        (busiest(&cluster, Duration::from_secs(1)) <= BUSIEST_SHARE_MAX).then_some(())
+    });
+    let seconds = started.elapsed().as_secs_f64();
+    runtime.block_on(readers.stop());
+    vec![Measurement::at_most(
+        "a hot range is spread over three stores",
+        HOT_SECONDS_MAX,
+        seconds,
+        "s",
+    )]
+}
+
 /// The state in which PD has left the stores, with the largest deviations from a fair share.
 struct Balance {
     since: Instant,
@@ -140,8 +188,6 @@ struct Balance {
 }
 
 /// Waits until all stores are within the targets, or PD has stopped moving replicas.
-///
-/// PD weighs data and leaders against load, so under load it may stop short of the targets.
 fn wait_for_balance(cluster: &Cluster) -> Balance {
     let mut replicas = Vec::new();
     let mut last_move = Instant::now();
@@ -206,10 +252,10 @@ fn is_healthy(cluster: &Cluster) -> Option<()> {
 }
 
 /// Drains a store and returns the seconds until it is empty.
-fn drain(cluster: &Cluster, store: usize, what: &str) -> f64 {
+fn drain(cluster: &Cluster, store: usize) -> f64 {
     let id = id(cluster, store);
     let started = Instant::now();
-    cluster.run(&["ctl", "--pd", &cluster.pd(), "store", what, &id]);
+    cluster.run(&["ctl", "--pd", &cluster.pd(), "store", "drain", &id]);
     eventually("the store is empty", TIMEOUT, || {
         let store = cluster.rows(&["store", &id])?;
         (store[0]["region_count"] == 0 && store[0]["peer_count"] == 0).then_some(())

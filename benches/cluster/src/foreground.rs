@@ -87,8 +87,16 @@ pub(super) async fn fill(raw: &RawClient, records: u32) {
 pub(super) struct Load {
     pub(super) clients: u32,
     pub(super) records: u32,
-    /// Halves the load by sleeping after each request for as long as it took.
-    pub(super) half: bool,
+    pub(super) pace: Pace,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Pace {
+    /// Each client sleeps after a request for as long as it took.
+    Half,
+    /// All clients together send this many requests per second. A request that has to wait for its predecessor counts
+    /// that time too, or a stall would hide the requests that it delays.
+    Rate(u32),
 }
 
 /// Clients that alternate between reads and writes and record their latencies.
@@ -116,8 +124,13 @@ impl Foreground {
 async fn work(raw: RawClient, mut reporter: Reporter, of: Load, client: u32) -> Vec<Duration> {
     let mut calls = Vec::new();
     let mut number = client;
+    let mut due = Instant::now() + Duration::from_micros(u64::from(client) * 500);
     while reporter.is_running() {
-        let started = Instant::now();
+        let mut started = due;
+        if due > Instant::now() {
+            tokio::time::sleep_until(due.into()).await;
+            started = Instant::now();
+        }
         if calls.len() % 2 == 0 {
             let found = raw.get(key(number)).await.expect("no request fails");
             assert!(found.is_some(), "record {number} is lost");
@@ -131,9 +144,10 @@ async fn work(raw: RawClient, mut reporter: Reporter, of: Load, client: u32) -> 
         calls.push(took);
         reporter.responded();
         number = (number + 2063 * of.clients) % of.records;
-        if of.half {
-            tokio::time::sleep(took).await;
-        }
+        due = match of.pace {
+            Pace::Half => Instant::now() + took,
+            Pace::Rate(rate) => due + Duration::from_secs(of.clients.into()) / rate,
+        };
     }
     calls
 }

@@ -66,9 +66,11 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 16] = [
+const BENCHMARKS: [(&str, Measure); 18] = [
     ("hibernation", hibernation::measure),
-    ("balance", balance::measure),
+    ("balance", balance::grow),
+    ("drain", balance::shrink),
+    ("hot-range", balance::hot_range),
     ("fleet", fleet::measure),
     ("pd-scale", pd_scale::measure),
     ("store-kill", store_kill::measure),

@@ -3,7 +3,7 @@
 
 use super::comparison::{Comparison, Quantity, case, compare, comparison};
 use crate::Measurement;
-use crate::foreground::{Foreground, Load, fill};
+use crate::foreground::{Foreground, Load, Pace, fill};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use yadkv_client::{Client, Options};
@@ -81,7 +81,7 @@ const VALUE_BYTES: usize = 1000;
 const LOAD: Load = Load {
     clients: 16,
     records: 2000,
-    half: true,
+    pace: Pace::Half,
 };
 const BASELINE: Duration = Duration::from_secs(5);
 const GROWTH_MIB_MAX: f64 = 500.0;
