@@ -69,7 +69,7 @@ impl Peer {
             tracing::info!(
                 region = self.id().0,
                 to = to.id,
-                "leader transfer rejected: the target is lagging or unresponsive"
+                "leader transfer rejected: the target is lagging, unresponsive or has just started"
             );
             return;
         }

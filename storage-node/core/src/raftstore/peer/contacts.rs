@@ -21,6 +21,8 @@ pub const LEADER_MISSING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time without a message after which a peer is unresponsive: a few heartbeats plus a disk
 /// stall.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(2);
+/// The time after a snapshot's installation in which its peer is reopened, and then holds its vote like a restarted one.
+const REOPENING_TIME: Duration = Duration::from_millis(1500);
 /// The minimum time between the lookups that messages cause.
 const SUSPICION_INTERVAL: Duration = Duration::from_secs(3);
 /// The time for which a follower must have missed a split or merge. Every follower does so for a moment.
@@ -44,6 +46,8 @@ pub(crate) struct Contacts {
     /// The time from which a leader expects messages from each peer: its election, or the peer's
     /// addition. Empty on followers.
     expected: BTreeMap<PeerId, Moment>,
+    /// The peer that has last installed a snapshot from this one, and when.
+    installed: Option<(PeerId, Moment)>,
 }
 
 impl Contacts {
@@ -56,6 +60,7 @@ impl Contacts {
             newer_members: Vec::new(),
             members: Vec::new(),
             expected: BTreeMap::new(),
+            installed: None,
         }
     }
 
@@ -123,8 +128,17 @@ impl Contacts {
     /// Returns whether a peer is up to date and responsive. In an idle region, even a dead peer is
     /// up to date.
     pub(super) fn can_become_leader(&self, core: &PeerCore, peer: PeerId, now: Moment) -> bool {
+        // Such a peer would ignore the transfer, which blocks writes until it times out.
+        let holds_vote = self
+            .installed
+            .is_some_and(|(last, at)| last == peer && now.since(at) < REOPENING_TIME);
         core.node.is_caught_up(peer)
             && self.since_last_message(core, peer, now) < UNRESPONSIVE_AFTER
+            && !holds_vote
+    }
+
+    pub(super) fn record_installation(&mut self, peer: PeerId, now: Moment) {
+        self.installed = Some((peer, now));
     }
 
     /// Returns whether another voter, which is not being demoted, could take over now.

@@ -78,6 +78,9 @@ impl OutgoingSnapshots {
     ) {
         if self.in_flight.remove(&to).is_some() {
             contacts.reset_contact(to, core.last_tick.moment);
+            if arrived {
+                contacts.record_installation(to, core.last_tick.moment);
+            }
             core.node.report_snapshot(to, arrived);
         }
     }
