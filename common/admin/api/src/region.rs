@@ -19,6 +19,9 @@ pub struct Region {
     pub end_key: String,
     pub epoch: Verbatim<Epoch>,
     pub peers: Vec<Peer>,
+    /// The number of voters that the region's placement rule asks for, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u32>,
     pub leader: Option<Peer>,
     pub term: Option<u64>,
     pub reported_seconds_ago: Option<f64>,

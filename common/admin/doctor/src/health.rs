@@ -33,7 +33,7 @@ pub enum RegionProblem {
 pub struct HealthChecker {
     /// States by store id.
     stores: BTreeMap<u64, StoreState>,
-    /// The target number of voters per region.
+    /// The number of voters of a region without a placement rule.
     replicas: u64,
 }
 
@@ -57,7 +57,8 @@ impl HealthChecker {
             RegionProblem::Pending => !region.pending_peers.is_empty(),
             RegionProblem::NoLeader => !self.has_leader(region),
             RegionProblem::Undersized => {
-                self.voters(region, is_live_or_disconnected) < self.replicas
+                self.voters(region, is_live_or_disconnected)
+                    < region.replicas.map_or(self.replicas, u64::from)
             }
         }
     }
@@ -153,6 +154,12 @@ pub(crate) mod tests {
         assert!(undersized(&region(1, &[1, 2, 3])));
         assert!(undersized(&region(1, &[1, 2, 5])));
         assert!(undersized(&region(1, &[1, 2])));
+        let ruled = |replicas, stores| Region {
+            replicas: Some(replicas),
+            ..region(1, stores)
+        };
+        assert!(!undersized(&ruled(1, &[1])));
+        assert!(undersized(&ruled(5, &[1, 2, 4])));
         let mut learner = region(1, &[1, 2, 4]);
         learner.peers[2].role_name = "Learner".into();
         assert!(undersized(&learner));

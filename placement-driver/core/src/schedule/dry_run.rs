@@ -1,7 +1,7 @@
 //! Predicts the replicas that a command would move, by running the replica checker on copies of the regions.
 //!
 //! A dry run advances by pages, between which the leader serves requests. It carries its own state, so PD keeps nothing
-//! and changes nothing. It ignores running operators and the balancing that may follow, and counts a region that
+//! and changes nothing. It leaves out the repairs that are due anyway and the balancing that may follow, and counts a region that
 //! crosses a boundary of the new rule as a whole.
 
 use super::checker::replica::{CheckResult, check_region};
@@ -69,9 +69,14 @@ impl DryRun {
         }
     }
 
-    /// Plans one page. The stores and rules of `inputs` are those after the command, and `replaced` is the range of the
-    /// rule that it replaces.
-    pub(crate) fn advance(&mut self, inputs: Inputs<'_>, replaced: Option<&KeyRange>) {
+    /// Plans one page. The stores and rules of `inputs` are those after the command, and `before` are those without it.
+    /// `replaced` is the range of the rule that it replaces.
+    pub(crate) fn advance(
+        &mut self,
+        inputs: Inputs<'_>,
+        before: &Stores,
+        replaced: Option<&KeyRange>,
+    ) {
         let Some(start) = self.next.take() else {
             return;
         };
@@ -90,7 +95,7 @@ impl DryRun {
                 self.next = Some(region.start_key.clone());
                 return;
             }
-            let Some(region) = self.affected(region, replaced) else {
+            let Some(mut region) = self.affected(region, replaced) else {
                 continue;
             };
             planned += 1;
@@ -103,7 +108,16 @@ impl DryRun {
                 totals.clone(),
             );
             let id = RegionId(region.id);
-            if let Err(reason) = self.plan(&view, region) {
+            let unchanged = View::with(
+                Inputs {
+                    stores: before,
+                    ..inputs
+                },
+                totals.clone(),
+            );
+            // Whatever blocks the earlier repairs is found again below.
+            let _ = Self::new(self.command.clone()).plan(&unchanged, &mut region);
+            if let Err(reason) = self.plan(&view, &mut region) {
                 self.blocked_count += 1;
                 if self.blocked.len() < BLOCKED_MAX {
                     self.blocked.push((id, reason));
@@ -152,10 +166,10 @@ impl DryRun {
     }
 
     /// Repairs a region until it needs no more, or returns the reason why that cannot happen.
-    fn plan(&mut self, view: &View<'_>, mut region: Region) -> Result<(), String> {
+    fn plan(&mut self, view: &View<'_>, region: &mut Region) -> Result<(), String> {
         let id = RegionId(region.id);
         let reported = view.region(id).ok_or("its leader has not reported")?;
-        let voters = Layout::of(&region).voters;
+        let voters = Layout::of(region).voters;
         let responds =
             |store: &&StoreId| view.store(**store).is_some_and(|store| store.is_responsive);
         if 2 * voters.iter().filter(responds).count() <= voters.len() {
@@ -168,6 +182,10 @@ impl DryRun {
         let known_bytes = projected.region(id).and_then(|region| region.bytes);
         let mut leader = reported.leader;
         for repair in 0..REPAIRS_MAX {
+            let voters = Layout::of(region).voters;
+            if !voters.contains(&leader) {
+                leader = voters.first().copied().unwrap_or(leader);
+            }
             let planned = RegionView {
                 region: Arc::new(region.clone()),
                 leader,
@@ -202,10 +220,6 @@ impl DryRun {
                     Step::TransferLeader { to, .. } => leader = StoreId(to.store_id),
                     _ => {}
                 }
-            }
-            let voters = Layout::of(&region).voters;
-            if !voters.contains(&leader) {
-                leader = voters.first().copied().unwrap_or(leader);
             }
         }
         Err("its repairs do not end".into())

@@ -121,6 +121,7 @@ pub(super) mod tests {
             down: Vec::new(),
             weight: 0.0,
             rule: None,
+            replicas: None,
         };
         starts.zip(ends).zip(1..).map(region).collect()
     }

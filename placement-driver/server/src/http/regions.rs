@@ -58,6 +58,7 @@ pub(super) fn show_region(entry: &RegionOverview, keys: KeyFormat) -> Region {
         }
         .into(),
         peers: region.peers.iter().map(show_peer).collect(),
+        replicas: entry.replicas,
         leader: entry.leader.as_ref().map(show_peer),
         term: entry.reported.map(|(term, _)| term.0),
         reported_seconds_ago: entry.reported.map(|(_, ago)| ago.as_secs_f64()),

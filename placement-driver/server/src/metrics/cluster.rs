@@ -261,6 +261,7 @@ mod tests {
             down: Vec::new(),
             weight: 0.0,
             rule: None,
+            replicas: None,
         }
     }
 

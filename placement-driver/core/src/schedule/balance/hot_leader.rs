@@ -22,6 +22,11 @@ const TARGETS: usize = 8;
 const COLD_SOUGHT: usize = 256;
 const COLD_SCORED: usize = 8;
 
+/// The difference between two stores, in fair shares of the load, below which no leader moves, and that below which no
+/// replica does. Smaller ones come and go by chance.
+const TRANSFER_GAP_MIN: f64 = 0.25;
+const COPY_GAP_MIN: f64 = 0.5;
+
 /// Returns the next move off an overloaded store.
 pub(super) fn load(view: &View<'_>, search: &mut Search) -> Option<Move> {
     if view.inputs.stores.is_load_changing {
@@ -73,15 +78,17 @@ fn moves_from(
     let Some(hot) = view.inputs.projected.region(id) else {
         return Vec::new();
     };
-    let helps = |to: StoreId, work: f64| {
+    let helps = |to: StoreId, work: f64, gap_min: f64| {
         let score = view.score_load(from, to, work);
-        score.gain > score.cost + view.leaders.cost(1.0)
+        let fullness = view.load.fullness(from).zip(view.load.fullness(to));
+        fullness.is_some_and(|(from, to)| from - to >= gap_min)
+            && score.gain > score.cost + view.leaders.cost(1.0)
     };
     let others = hot.stores.iter().copied();
-    let transfers = others.filter(|to| helps(*to, hot.transferable_load()));
+    let transfers = others.filter(|to| helps(*to, hot.transferable_load(), TRANSFER_GAP_MIN));
     let stores = stores.iter().map(|(_, store)| *store);
     let copies = stores
-        .take_while(|to| *to != from && helps(*to, hot.leader_load as f64))
+        .take_while(|to| *to != from && helps(*to, hot.leader_load as f64, COPY_GAP_MIN))
         .filter(|to| {
             let leads = view.store(*to).is_some_and(StoreView::accepts_leaders);
             leads

@@ -149,6 +149,8 @@ pub struct RegionOverview {
     pub weight: f64,
     /// The name of the region's placement rule, and whether the region satisfies it.
     pub rule: Option<Box<(String, bool)>>,
+    /// The number of voters that this rule asks for.
+    pub replicas: Option<u32>,
 }
 
 #[derive(Clone, Debug)]
@@ -347,6 +349,7 @@ pub(crate) fn regions(
             down: ctx.down(region),
             weight: projected.weight_of(id),
             rule,
+            replicas: resolved.map(|(view, _)| view.replicas(region) as u32),
         }
     };
     let range = KeyRange::new(from.clone(), Bytes::new());

@@ -12,9 +12,15 @@ impl Scheduler {
     /// Returns a dry run after its next page.
     pub(crate) fn dry_run(&self, ctx: &Context<'_>, mut run: DryRun) -> DryRun {
         let mut stores = self.stores(ctx);
+        let mut before = stores.clone();
         let mut replaced = None;
         match &run.command {
             Command::Store(id, command) => {
+                // The replicas of a store that is already down or leaving count too.
+                before
+                    .by_id
+                    .entry(*id)
+                    .and_modify(|store| store.status = StoreStatus::Up);
                 if let Some(store) = stores.by_id.get_mut(id) {
                     store.status = match command {
                         StoreCommand::Remove => StoreStatus::Offline,
@@ -40,6 +46,7 @@ impl Scheduler {
         }
         run.advance(
             self.projection.inputs(ctx, self.operators(), &stores),
+            &before,
             replaced.as_ref(),
         );
         run
