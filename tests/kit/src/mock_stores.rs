@@ -317,8 +317,9 @@ async fn create_regions(address: &str, stores: u64, regions: u64) -> Layout {
 }
 
 async fn ids(pd: &mut PdClient<Channel>, cluster_id: u64, count: u64) -> u64 {
+    // PD gives ids to a new store before any store has confirmed it.
     let request = AllocIdRequest {
-        header: header(cluster_id),
+        header: store_header(cluster_id, 0),
         count: count as u32,
     };
     pd.alloc_id(request).await.expect("ids").into_inner().id
