@@ -144,7 +144,7 @@ mod tests {
             reading.at = reading.at.after(Duration::from_secs(1));
             reading.counts.reads += gets_in(second);
             if load.observe(reading) {
-                let (counts, interval) = load.take(reading).unwrap();
+                let (counts, interval) = load.take(reading).expect("a report is due");
                 reports.push((second, counts.reads / interval.as_secs()));
             }
         }
