@@ -489,7 +489,7 @@ fn ingested_files_are_placed_below_level_0() {
 fn a_staged_file_with_a_corrupt_block_is_not_ingested() {
     use yadkv_engine::Ingest;
     let directory = tempfile::tempdir().unwrap();
-    let engine = Rocks::open(&directory.path().join("kv"), &small_memtables()).unwrap();
+    let engine = Rocks::open(directory.path().join("kv"), &small_memtables()).unwrap();
     let mut stage = engine.stage("set").unwrap();
     for number in 0..4000 {
         stage.put(A, key(number).as_bytes(), &[7; 100]).unwrap();
