@@ -9,7 +9,6 @@ use super::layout::Layout;
 use super::operator::step::Step;
 use super::operator::{Operators, Replicas};
 use super::{Inputs, RegionView, Stores, Totals, View};
-use crate::StoreCommand;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,9 +27,10 @@ const REPAIRS_MAX: u64 = 64;
 
 #[derive(Clone, Debug)]
 pub enum Command {
-    Store(StoreId, StoreCommand),
-    /// A rule, and whether it is set although too few stores match it.
-    SetRule(Rule, bool),
+    /// Drains or removes a store, which moves the same replicas.
+    EmptyStore(StoreId),
+    /// With `anyway`, the rule is set although too few stores match it.
+    SetRule { rule: Rule, anyway: bool },
 }
 
 #[derive(Clone, Debug)]
@@ -145,11 +145,11 @@ impl DryRun {
     /// Returns the part of a region to which the command applies.
     fn affected(&self, region: &Region, replaced: Option<&KeyRange>) -> Option<Region> {
         match &self.command {
-            Command::Store(store, _) => {
+            Command::EmptyStore(store) => {
                 let is_there = region.peers.iter().any(|peer| peer.store_id == store.0);
                 is_there.then(|| region.clone())
             }
-            Command::SetRule(rule, _) => {
+            Command::SetRule { rule, .. } => {
                 let range = KeyRange::of(region);
                 let ruled = KeyRange::new(rule.start_key.clone(), rule.end_key.clone());
                 if !ruled.overlaps(&range) {

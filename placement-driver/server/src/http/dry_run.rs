@@ -15,8 +15,8 @@ use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use yadkv_admin_api::balance::{self as api, Receiver, StuckRegion};
+use yadkv_placement_core::RequestError;
 use yadkv_placement_core::schedule::dry_run::{Command, DryRun};
-use yadkv_placement_core::{RequestError, StoreCommand};
 use yadkv_proto::id::StoreId;
 
 pub(super) async fn store(
@@ -27,7 +27,7 @@ pub(super) async fn store(
 ) -> Response {
     match parse_id("store", &store) {
         Ok(id) => {
-            let command = Command::Store(StoreId(id), StoreCommand::Drain);
+            let command = Command::EmptyStore(StoreId(id));
             run(&http, command, &headers, (Method::GET, uri, Bytes::new())).await
         }
         Err(error) => *error,
@@ -43,7 +43,10 @@ pub(super) async fn rule(
 ) -> Response {
     match rules::parse(name, &body) {
         Ok(request) => {
-            let command = Command::SetRule(request.rule.unwrap_or_default(), request.anyway);
+            let command = Command::SetRule {
+                rule: request.rule.unwrap_or_default(),
+                anyway: request.anyway,
+            };
             run(&http, command, &headers, (Method::POST, uri, body)).await
         }
         Err(error) => *error,

@@ -2,6 +2,7 @@
 
 use super::decommission;
 use crate::schedule::dry_run::{Command, DryRun};
+use crate::service::call::StoreCommand;
 use crate::service::context::Context;
 use crate::service::rules;
 use crate::service::scheduler::Scheduler;
@@ -18,8 +19,8 @@ pub(crate) fn advance(ctx: &Context<'_>, scheduler: &Scheduler, mut run: DryRun)
 
 fn validate(ctx: &Context<'_>, command: &Command) -> Result<(), String> {
     match command {
-        Command::Store(id, command) => decommission::validate(ctx, *id, *command).map(drop),
-        Command::SetRule(rule, anyway) => {
+        Command::EmptyStore(id) => decommission::validate(ctx, *id, StoreCommand::Drain).map(drop),
+        Command::SetRule { rule, anyway } => {
             rules::validate(ctx, rule, *anyway)?;
             ctx.cluster
                 .admit_rule(rule)

@@ -1,7 +1,6 @@
 //! Builds the stores and rules that the command of a dry run would leave.
 
 use super::Scheduler;
-use crate::StoreCommand;
 use crate::cluster::reports::StoreStatus;
 use crate::schedule::dry_run::{Command, DryRun};
 use crate::schedule::rules::Rules;
@@ -15,21 +14,17 @@ impl Scheduler {
         let mut before = stores.clone();
         let mut replaced = None;
         match &run.command {
-            Command::Store(id, command) => {
+            Command::EmptyStore(id) => {
                 // The replicas of a store that is already down or leaving count too.
                 before
                     .by_id
                     .entry(*id)
                     .and_modify(|store| store.status = StoreStatus::Up);
                 if let Some(store) = stores.by_id.get_mut(id) {
-                    store.status = match command {
-                        StoreCommand::Remove => StoreStatus::Offline,
-                        StoreCommand::Drain => StoreStatus::Draining,
-                        StoreCommand::Recommission => StoreStatus::Up,
-                    };
+                    store.status = StoreStatus::Draining;
                 }
             }
-            Command::SetRule(rule, _) => {
+            Command::SetRule { rule, .. } => {
                 let old = ctx.cluster.rules().get(&rule.name);
                 replaced = old.map(|old| KeyRange::new(old.start_key.clone(), old.end_key.clone()));
                 let others = ctx
