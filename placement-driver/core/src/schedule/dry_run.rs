@@ -1,7 +1,7 @@
 //! Predicts the replicas that a command would move, by running the replica checker on copies of the regions.
 //!
 //! A dry run advances by pages, between which the leader serves requests. It carries its own state, so PD keeps nothing
-//! and changes nothing. It leaves out the repairs that are due anyway and the balancing that may follow, and counts a region that
+//! and changes nothing. It leaves out the balancing that may follow, and counts a region that
 //! crosses a boundary of the new rule as a whole.
 
 use super::checker::replica::{CheckResult, check_region};
@@ -108,15 +108,18 @@ impl DryRun {
                 totals.clone(),
             );
             let id = RegionId(region.id);
-            let unchanged = View::with(
-                Inputs {
-                    stores: before,
-                    ..inputs
-                },
-                totals.clone(),
-            );
-            // Whatever blocks the earlier repairs is found again below.
-            let _ = Self::new(self.command.clone()).plan(&unchanged, &mut region);
+            // Emptying a store cancels no other repair. A rule replaces those of its predecessor, so they all count.
+            if matches!(self.command, Command::EmptyStore(_)) {
+                let unchanged = View::with(
+                    Inputs {
+                        stores: before,
+                        ..inputs
+                    },
+                    totals.clone(),
+                );
+                // Whatever blocks the earlier repairs is found again below.
+                let _ = Self::new(self.command.clone()).plan(&unchanged, &mut region);
+            }
             if let Err(reason) = self.plan(&view, &mut region) {
                 self.blocked_count += 1;
                 if self.blocked.len() < BLOCKED_MAX {
@@ -223,5 +226,54 @@ impl DryRun {
             }
         }
         Err("its repairs do not end".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::reports::StoreStatus;
+    use crate::schedule::test_cluster::TestCluster;
+
+    /// Returns the number of replicas that a command would copy, in a cluster that `apply` changes accordingly.
+    fn copies(
+        mut cluster: TestCluster,
+        command: Command,
+        apply: impl FnOnce(&mut TestCluster),
+    ) -> u64 {
+        cluster.add_region(&[1, 2, 3], Some(1));
+        let before = cluster.view().inputs.stores.clone();
+        apply(&mut cluster);
+        let mut run = DryRun::new(command);
+        run.advance(cluster.view().inputs, &before, None);
+        assert_eq!((&run.next, &run.blocked), (&None, &Vec::new()));
+        run.received.values().map(|replicas| replicas.count).sum()
+    }
+
+    #[test]
+    fn the_moves_of_another_drain_do_not_count() {
+        let mut cluster = TestCluster::new(5);
+        cluster.set_status(2, StoreStatus::Draining);
+        let drain = |cluster: &mut TestCluster| cluster.set_status(1, StoreStatus::Draining);
+        assert_eq!(copies(cluster, Command::EmptyStore(StoreId(1)), drain), 1);
+    }
+
+    #[test]
+    fn a_rule_counts_the_copies_that_its_predecessor_has_yet_to_make() {
+        let rule = |replicas| Rule {
+            name: "all".into(),
+            replicas,
+            ..Rule::default()
+        };
+        let mut cluster = TestCluster::new(5);
+        cluster.rules = vec![rule(5)];
+        let command = Command::SetRule {
+            rule: rule(4),
+            anyway: false,
+        };
+        assert_eq!(
+            copies(cluster, command, |cluster| cluster.rules = vec![rule(4)]),
+            1
+        );
     }
 }
