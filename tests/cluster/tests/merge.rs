@@ -53,7 +53,13 @@ fn spread(writer: u64, number: u64) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_merge_under_load() {
     let borders = presplit_setting(REGIONS);
-    let mut cluster = Cluster::start(&[&borders, "schedule.interval=200ms"]);
+    // PD would split a merged region again if a fast machine makes it hot.
+    let settings = [
+        &borders,
+        "schedule.interval=200ms",
+        "schedule.balance_load=false",
+    ];
+    let mut cluster = Cluster::start(&settings);
     let client = Client::connect(cluster.endpoints.clone(), Options::default());
     let client = client.await.unwrap();
     let load = Load::start(&client.raw(), 16, spread);

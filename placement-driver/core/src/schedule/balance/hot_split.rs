@@ -24,13 +24,15 @@ pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionI
     full.copied().find_map(|(fullness, store)| {
         let projected = view.inputs.projected;
         let (_, busiest) = *projected.store(store).hot_regions.last()?;
-        // The idle stores that a rule excludes would make all others look overloaded, however often they split.
+        // An idle store that gets no leaders would make all others look overloaded, however often they split. A rule
+        // may exclude it, or it may have just restarted.
         let rule = view.rule(view.inputs.map.by_id(busiest)?);
-        let is_allowed =
-            |(_, id): &&(f64, StoreId)| rule.is_none_or(|rule| rule.prefers_leader(*id));
+        let accepts = |id: &StoreId| view.store(*id).is_some_and(StoreView::accepts_leaders);
+        let is_allowed = |(_, id): &&(f64, StoreId)| {
+            (*id == store || accepts(id)) && rule.is_none_or(|rule| rule.prefers_leader(*id))
+        };
         let allowed = Vec::from_iter(stores.iter().filter(is_allowed).copied());
         let mean = allowed.iter().map(|(fullness, _)| fullness).sum::<f64>() / allowed.len() as f64;
-        let accepts = |id: &StoreId| view.store(*id).is_some_and(StoreView::accepts_leaders);
         let idlest = allowed.iter().map(|(_, id)| *id).find(accepts)?;
         if fullness <= OVERLOADED * mean {
             return None;
@@ -47,6 +49,7 @@ pub fn region(view: &View<'_>, may: impl Fn(RegionId) -> bool) -> Option<RegionI
 mod tests {
     use super::*;
     use crate::schedule::test_cluster::TestCluster;
+    use yadkv_proto::placementpb::tune::Change;
 
     fn found(loads: &[(u64, u64)]) -> Option<u64> {
         found_in(TestCluster::new(3), loads)
@@ -70,6 +73,17 @@ mod tests {
         // The load is balanced, or too light to matter.
         assert_eq!(found(&[(1, 9000), (2, 9000), (3, 9000)]), None);
         assert_eq!(found(&[(1, 900), (2, 0), (3, 0)]), None);
+    }
+
+    #[test]
+    fn a_store_that_takes_no_leaders_for_now_is_no_relief() {
+        let found = |loads| {
+            let mut cluster = TestCluster::new(3);
+            cluster.tune(&[3], Change::EvictLeaders(true));
+            found_in(cluster, loads)
+        };
+        assert_eq!(found(&[(1, 9000), (2, 8000)]), None);
+        assert_eq!(found(&[(1, 9000), (2, 10)]), Some(1));
     }
 
     #[test]
