@@ -41,6 +41,7 @@ pub mod proto;
 pub mod raw;
 mod routing;
 pub mod runtime;
+mod spans;
 #[cfg(test)]
 mod testing;
 mod tso;

@@ -83,7 +83,7 @@ impl AdminClient {
             let inside = rest.iter().take_while(|key| range.contains(key));
             let inside = inside.take(CUTS_MAX).count();
             let request = kvrpcpb::SplitRegionRequest {
-                context: Some(self.router.context(&route)),
+                context: Some(self.router.context(&budget, &route)),
                 split_keys: rest[..inside].to_vec(),
                 is_raw_kv: true,
                 ..Default::default()

@@ -38,7 +38,7 @@ impl SpaceClient {
             let count = rest.partition_point(|row| end.is_empty() || row.key < end);
             let count = count.clamp(1, rows_max);
             let request = IngestRequest {
-                context: Some(router.context(&route)),
+                context: Some(router.context(&budget, &route)),
                 token,
                 txn: self.space.txn,
                 start_ts,

@@ -206,13 +206,14 @@ impl Router {
         self.source == MAINTENANCE
     }
 
-    pub(crate) fn context(&self, route: &Route) -> Box<kvrpcpb::Context> {
+    pub(crate) fn context(&self, budget: &RetryBudget, route: &Route) -> Box<kvrpcpb::Context> {
         Box::new(kvrpcpb::Context {
             region_id: route.region.id,
             region_epoch: route.region.region_epoch,
             peer: Some(*route.leader()),
             api_version: self.keyspace.api_version().into(),
             request_source: self.source.into(),
+            trace_id: budget.span.trace_id(),
             disk_full_opt: match self.when_full {
                 WhenFull::Wait | WhenFull::Fail => kvrpcpb::DiskFullOpt::NotAllowedOnFull.into(),
                 WhenFull::UseReserve => kvrpcpb::DiskFullOpt::AllowedOnAlmostFull.into(),
@@ -234,12 +235,21 @@ impl Router {
             .map_err(Failure::Final)?
             .ok_or_else(|| self.unknown_store(route))?;
         let timeout = budget.attempt().map_err(Failure::Final)?;
+        let span = budget
+            .span
+            .attempt(route.region.id, route.leader().store_id);
         match self.runtime.store(&address, request, timeout).await {
             Ok(mut response) => match response.take_region_error() {
                 None => Ok(response),
-                Some(error) => Err(region_error::handle(self, budget, route, *error)),
+                Some(error) => {
+                    span.record("error", &error.message);
+                    Err(region_error::handle(self, budget, route, *error))
+                }
             },
-            Err(error) => Err(self.transport_failure(budget, route, &address, error)),
+            Err(error) => {
+                span.record("error", tracing::field::display(&error));
+                Err(self.transport_failure(budget, route, &address, error))
+            }
         }
     }
 

@@ -207,7 +207,9 @@ impl PdClient {
                     cluster_id,
                     ..Default::default()
                 };
+                let span = budget.span.pd_attempt(&current);
                 let result = self.runtime.pd(&current, make(Some(header)), timeout).await;
+                drop(span);
                 let retry = match result {
                     Ok(response) => return Ok(response),
                     Err(CallError::NotSent(text)) => Retry::not_executed(Backoff::None, text),

@@ -9,6 +9,7 @@ use crate::error::{Error, LOCKED};
 use crate::observer::{CallTimer, Observer};
 use crate::options::Options;
 use crate::runtime::Runtime;
+use crate::spans::CallSpan;
 use futures::future::{Either, select};
 use std::pin::pin;
 use std::sync::Arc;
@@ -128,6 +129,7 @@ pub(crate) struct RetryBudget {
     partly_done: bool,
     last: String,
     observer: Option<Arc<dyn Observer>>,
+    pub(crate) span: CallSpan,
     _timer: CallTimer,
 }
 
@@ -161,6 +163,7 @@ impl RetryBudget {
             partly_done: false,
             last: String::new(),
             observer: options.observer.clone(),
+            span: CallSpan::new(call, started),
             _timer: CallTimer::new(runtime, options.observer.as_ref(), call),
         }
     }
@@ -323,6 +326,7 @@ impl RetryBudget {
 
     /// Records a failed attempt without sleeping.
     pub(crate) fn note(&mut self, retry: &Retry) {
+        self.span.retry(&retry.text);
         if let Some(observer) = &self.observer {
             observer.attempt_failed(self.call);
         }

@@ -80,7 +80,7 @@ impl Router {
         {
             return Ok(response);
         }
-        let mut context = self.context(route);
+        let mut context = self.context(budget, route);
         context.write_id = budget.write_id();
         match self.attempt(budget, route, make(context)).await {
             Err(Failure::Final(error)) => Err(Failure::Final(budget.after_earlier_copies(error))),
@@ -104,10 +104,11 @@ impl Router {
             let Some(address) = self.address(budget, peer.store_id).await? else {
                 continue;
             };
-            let mut context = self.context(route);
+            let mut context = self.context(budget, route);
             context.peer = Some(peer);
             context.stale_read = true;
             let timeout = budget.attempt()?;
+            let _span = budget.span.attempt(route.region.id, peer.store_id);
             let sent = self.runtime.now();
             let response = self
                 .runtime
