@@ -1,6 +1,6 @@
-//! Keys and values in arguments and on the terminal, with the escapes of [`yadkv_import::text`].
+//! Keys and values in arguments and on the terminal, with the escapes of [`yadkv_util::text`].
 
-pub(crate) use yadkv_import::text::{escape, show, unescape_bytes};
+pub(crate) use yadkv_util::text::{escape, show, unescape_bytes};
 
 use crate::error::CliResult;
 use anyhow::anyhow;

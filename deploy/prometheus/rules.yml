@@ -105,7 +105,9 @@ groups:
         other store can take it. Usually there are too few stores, or their disks are full.
       runbook_url: operate/runbooks/regions-stuck.html
   - alert: YadkvOldStatesKept
-    expr: max by (job) (yadkv_pd_safe_point_age_seconds) > 14400
+    expr: >-
+      max by (job) (yadkv_pd_safe_point_age_seconds) > 14400 and max by (job)
+      (yadkv_pd_gc_blocked) == 1
     for: 15m
     labels:
       severity: warning
@@ -151,7 +153,9 @@ groups:
         written since.
       runbook_url: operate/runbooks/backup-overdue.html
   - alert: YadkvBackupStalled
-    expr: max by (job) (yadkv_pd_backup_lag_seconds) > 120
+    expr: >-
+      max by (job) (yadkv_pd_backup_lag_seconds) and max by (job)
+      (yadkv_pd_backup_lagging) == 1
     for: 1m
     labels:
       severity: warning

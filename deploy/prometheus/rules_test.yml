@@ -201,6 +201,12 @@ tests:
         values: "14000+60x60"
       - series: 'yadkv_pd_safe_point_age_seconds{job="fine", instance="0"}'
         values: "700x60"
+      - series: 'yadkv_pd_safe_point_age_seconds{job="long gc.life", instance="0"}'
+        values: "86400x60"
+      - series: 'yadkv_pd_gc_blocked{job="long gc.life", instance="0"}'
+        values: "0x60"
+      - series: 'yadkv_pd_gc_blocked{job="broken", instance="0"}'
+        values: "1x60"
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="YadkvOldStatesKept", alertstate="firing"})
         eval_time: 15m
@@ -265,6 +271,10 @@ tests:
         values: "10x9 70+60x50"
       - series: 'yadkv_pd_backup_lag_seconds{job="fine", instance="0"}'
         values: "10x11 70 10x40"
+      - series: 'yadkv_pd_backup_lagging{job="broken", instance="0"}'
+        values: "0x10 1x50"
+      - series: 'yadkv_pd_backup_lagging{job="fine", instance="0"}'
+        values: "0x60"
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="YadkvBackupStalled", alertstate="firing"})
         eval_time: 10m

@@ -49,6 +49,25 @@ impl Space {
         self.keyspace.map(of).unwrap_or_default()
     }
 
+    /// Returns a user key as requests carry it.
+    pub fn wire_key(self, user_key: &[u8]) -> Bytes {
+        let prefix = self.keyspace.map(|id| {
+            let [_, high, middle, low] = id.to_be_bytes();
+            [if self.txn { b'x' } else { b'r' }, high, middle, low]
+        });
+        prefix.iter().flatten().chain(user_key).copied().collect()
+    }
+
+    /// Returns a user key as region boundaries have it.
+    pub fn routing_key(self, user_key: &[u8]) -> Bytes {
+        let key = self.wire_key(user_key);
+        if self.keyspace.is_none() && (!self.txn || key.is_empty()) {
+            key
+        } else {
+            codec::encode(&key)
+        }
+    }
+
     /// Decodes a routing key of the space. Returns `None` if it is malformed.
     pub fn user_key(self, routing_key: &[u8]) -> Option<Bytes> {
         if self.keyspace.is_none() && !self.txn {

@@ -19,10 +19,10 @@ use super::quoted::{Quoting, content};
 use super::source::Source;
 use super::tsv::{FileFormat, Record, Records};
 use crate::Error;
-use crate::text::show;
 use bytes::Bytes;
 use encoding_rs::Encoding;
 use std::io::BufRead;
+use yadkv_util::text::show;
 
 /// The user's choices, which replace detection.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,7 @@
 //! Recognises the title and the header row of a spreadsheet, which are valid records.
 
-use crate::text::show;
 use crate::tsv::Record;
+use yadkv_util::text::show;
 
 /// The number of records at the start of a file that can be titles.
 const TITLES_MAX: u64 = 5;

@@ -10,7 +10,6 @@ mod error;
 mod heading;
 mod quoted;
 pub mod source;
-pub mod text;
 pub mod tsv;
 
 pub use decode::Charset;

@@ -1,5 +1,5 @@
 //! The import and export format: one `KEY<TAB>VALUE` line per record, with the escapes of
-//! [`crate::text`]. A key that expires has a third field such as `ttl=60`, in seconds. With `--ttl`, the third field
+//! [`yadkv_util::text`]. A key that expires has a third field such as `ttl=60`, in seconds. With `--ttl`, the third field
 //! is a bare number, where 0 or nothing means that the key never expires. A spreadsheet's third column is therefore never
 //! taken for a TTL by default.
 //!
@@ -14,10 +14,10 @@
 use super::decode::Charset;
 use super::quoted::{Quoted, Quoting, content};
 use crate::Error;
-use crate::text::{self, show};
 use bytes::Bytes;
 use encoding_rs_rw::MalformedError;
 use std::io::{self, BufRead, Read};
+use yadkv_util::text::{self, show};
 
 /// Large enough for any key and value that a store accepts, with every byte escaped.
 const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -360,7 +360,7 @@ fn field(text: &[u8], name: &str) -> Result<Bytes, String> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::text::escape;
+    use yadkv_util::text::escape;
 
     fn records(text: &[u8], form: FileFormat) -> Records<'_> {
         Records::new(text, "f.tsv".into(), form)

@@ -41,7 +41,7 @@ pub(crate) struct Endpoints {
     pub(crate) addresses: String,
     /// Certificate files, or `None` for plaintext.
     pub(crate) files: Option<TlsFiles>,
-    tls: Tls,
+    pub(crate) tls: Tls,
     /// The first address that responded over HTTP.
     first: Arc<OnceLock<String>>,
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use yadkv_admin_api::server::System;
-use yadkv_storage_node::machine::Machine;
+use yadkv_storage_node::machine::{DiskSpace, Machine};
 
 /// `memory_setting` is the server's `store.memory` or `pd.memory`, in bytes.
 pub(super) fn routes(data_dir: PathBuf, memory_setting: u64) -> Router {
@@ -23,7 +23,8 @@ pub(super) fn routes(data_dir: PathBuf, memory_setting: u64) -> Router {
 }
 
 fn describe(data_dir: &Path, memory_setting: u64) -> System {
-    let (machine, disk) = (Machine::detect(), rustix::fs::statvfs(data_dir).ok());
+    let machine = Machine::detect();
+    let disk = DiskSpace::of(data_dir).ok();
     let kind = rustix::fs::statfs(data_dir)
         .ok()
         .map(|found| file_system(found.f_type as u32));
@@ -40,14 +41,8 @@ fn describe(data_dir: &Path, memory_setting: u64) -> System {
             .map(|files| files.count() as u64),
         open_files_max: getrlimit(Resource::Nofile).current,
         file_system: kind.map(String::from),
-        // As in `df`, the blocks that are reserved for others do not count.
-        capacity: disk.as_ref().map(|disk| {
-            (disk.f_blocks.saturating_sub(disk.f_bfree) + disk.f_bavail)
-                .saturating_mul(disk.f_frsize)
-        }),
-        available: disk
-            .as_ref()
-            .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+        capacity: disk.map(|disk| disk.capacity),
+        available: disk.map(|disk| disk.available),
     }
 }
 

@@ -19,9 +19,12 @@ pub enum Resource {
     Responses,
 }
 
-/// Learns that a client is held back. It must not use a budget.
+/// Knows who a client is, and learns that it is held back. It must not use a budget.
 pub trait Observer: fmt::Debug + Send + Sync {
     fn on_held_back(&self, resource: Resource);
+
+    /// Returns the client's address, and its certificate's name if there is one.
+    fn describe(&self) -> String;
 }
 
 /// A handle to a connection. It is cheap to clone, and the default stands for the server itself.
@@ -76,6 +79,11 @@ impl Client {
     /// Sets the only observer.
     pub fn observe(&self, observer: impl Observer + 'static) {
         self.0.observer.get_or_init(|| Box::new(observer));
+    }
+
+    /// Says who the client is, or returns `None` for the server itself.
+    pub fn describe(&self) -> Option<String> {
+        Some(self.0.observer.get()?.describe())
     }
 
     /// Reports that a request has waited or failed, because this client has its full share.

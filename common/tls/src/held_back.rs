@@ -64,6 +64,14 @@ pub(crate) struct Origin {
 }
 
 impl Observer for Origin {
+    fn describe(&self) -> String {
+        if self.name.is_empty() {
+            self.address.to_string()
+        } else {
+            format!("{} ({})", self.address, self.name)
+        }
+    }
+
     fn on_held_back(&self, resource: Resource) {
         let now = Instant::now();
         let mut recent = RECENT.lock();

@@ -6,6 +6,7 @@ mod address;
 #[cfg(feature = "frame")]
 pub mod frame;
 mod log_throttle;
+pub mod text;
 
 pub use address::{host_and_port, needs_tls};
 pub use log_throttle::LogThrottle;

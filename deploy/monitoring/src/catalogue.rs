@@ -58,7 +58,10 @@ const PD: &[TopicPrefixes] = &[
             "operators",
         ],
     ),
-    ("MVCC garbage collection", &["safe_point_", "garbage_"]),
+    (
+        "MVCC garbage collection",
+        &["safe_point_", "gc_blocked", "garbage_"],
+    ),
     ("Backups", &["backup_", "stalled_fences"]),
     (
         "Calls",

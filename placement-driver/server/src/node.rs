@@ -174,6 +174,7 @@ pub async fn run(
         dispatcher,
         discovery,
         streams,
+        shows_keys: !config.pd.redact,
         tasks: tasks.clone(),
         stop: stop.clone(),
     };
@@ -372,7 +373,8 @@ async fn serve(
         local_only,
         keys,
         principal: Principal::own(),
-        cache: console::OverviewCache::default(),
+        cache: Default::default(),
+        survey: Default::default(),
         history: history::History::default(),
         activity: Default::default(),
     };

@@ -460,12 +460,12 @@ async fn console_files_and_endpoints() {
             ("/", "<script type=\"module\" src=\"console.js\">"),
             ("/console.js", "pd/api/v1/glance"),
             ("/uplot.LICENSE", "MIT"),
-            ("/handbook/store-down", "## Mitigation"),
+            ("/handbook/store-down", "<h2>Mitigation</h2>"),
         ] {
             let (code, body) = http(address, path).await;
             assert!(code == 200 && body.contains(says), "{path}: {code}");
         }
-        // The cached overview may be two seconds old.
+        // The cached overview may be a second old.
         until("all stores are seen", || async {
             let (code, body) = http(address, "/pd/api/v1/glance").await;
             assert_eq!(code, 200, "{body}");

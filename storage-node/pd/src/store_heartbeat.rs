@@ -24,7 +24,7 @@ pub trait Monitor {
     fn measure(&mut self) -> StoreStats;
 
     /// Records that PD has received the last measurement.
-    fn on_reported(&mut self);
+    fn on_reported(&mut self, response: &StoreHeartbeatResponse);
 }
 
 /// Runs until the store must stop, or until it is dropped.
@@ -58,7 +58,7 @@ pub async fn run(store: &LocalStore, mut monitor: impl Monitor) -> RegisterError
         if logged_failure.take().is_some() {
             tracing::info!("the placement driver responds again");
         }
-        monitor.on_reported();
+        monitor.on_reported(&response);
         if let Some(version) = release::outdated_pd(&response.cluster_version) {
             return RegisterError::OutdatedPd(version.to_owned());
         }

@@ -41,6 +41,7 @@ pub mod online_config;
 pub mod pd;
 pub mod recovery;
 pub mod router;
+pub mod samples;
 pub mod service;
 pub mod standby;
 pub mod status;

@@ -1,4 +1,4 @@
-//! The CPUs and memory available to this process, from which settings take their defaults.
+//! The CPUs, memory and disk space that are available to this process. Settings take their defaults from them.
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -19,6 +19,25 @@ impl Machine {
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory_bytes: memory_bytes(|path| read_to_string(path).ok()),
         }
+    }
+}
+
+/// The size of a file system and its free space, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskSpace {
+    /// As in the percentage of `df`, the blocks that are reserved for others do not count.
+    pub capacity: u64,
+    pub available: u64,
+}
+
+impl DiskSpace {
+    pub fn of(directory: &Path) -> std::io::Result<Self> {
+        let disk = fs4::statvfs(directory)?;
+        let used = disk.total_space().saturating_sub(disk.free_space());
+        Ok(Self {
+            capacity: used.saturating_add(disk.available_space()),
+            available: disk.available_space(),
+        })
     }
 }
 

@@ -117,7 +117,7 @@ async fn console_shows_cluster_health_and_escapes_keys() {
 
     cluster.stores[2].kill();
     let problem = wait_for_text(&browser, "#troubles", |text| {
-        text.contains("has sent no heartbeat for")
+        text.contains("is Disconnected")
     })
     .await;
     assert!(problem.contains("runbook"), "{problem}");

@@ -144,7 +144,10 @@ async fn a_disk_that_hangs() {
             let mut lines = metrics.lines();
             let seconds =
                 lines.find_map(|line| line.strip_prefix("yadkv_store_disk_hung_seconds "))?;
-            let reported = [shown.contains("its disk is stalled"), seconds != "0"];
+            let reported = [
+                shown.contains(&format!("the disk of {name} is stalled")),
+                seconds != "0",
+            ];
             (reported == [hangs; 2]).then_some(())
         });
     };
@@ -182,10 +185,7 @@ async fn a_disk_that_is_slow() {
         recorder.wait_for_progress(1000, "while a disk is slow");
         let pd = cluster.pd();
         let shown = cluster.run(&["ctl", "--pd", &pd, "cluster"]);
-        assert!(
-            shown.contains("leaders evicted: its disk is much slower"),
-            "{shown}"
-        );
+        assert!(shown.contains("is much slower than the others"), "{shown}");
         doctor::assert_names(&cluster, Symptom::SlowDisk, "store");
     });
     let recorded = recorder.stop().await;

@@ -8,6 +8,7 @@ mod baselines;
 mod client_go;
 mod client_rust;
 mod console;
+mod console_outages;
 mod cross_site;
 mod deploy;
 mod disks;

@@ -3,12 +3,13 @@
 use crate::certificates::{Certificates, NODE};
 use crate::{Cluster, Setup, outcome};
 use serde_json::Value;
-use std::fs;
 use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+use std::{fs, io};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::Channel;
 use yadkv_client::{Api, Client, Options, TlsFiles};
-use yadkv_tls::{Settings, Tls};
+use yadkv_tls::Tls;
 
 /// The harness's own commands have a node's certificate.
 pub struct Secured(Cluster);
@@ -119,18 +120,10 @@ impl Secured {
 
     /// Returns the TLS configuration of a principal, or of a client without a certificate.
     pub fn tls(&self, principal: Option<&str>) -> Tls {
-        let files = self.files(principal.unwrap_or(NODE));
-        let (cert, key) = files
-            .identity
-            .filter(|_| principal.is_some())
-            .unwrap_or_default();
-        Tls::client(&Settings {
-            ca: files.ca,
-            cert,
-            key,
-            ..Settings::default()
-        })
-        .expect("usable files")
+        self.certificates
+            .as_ref()
+            .expect("TLS is on")
+            .tls(principal)
     }
 
     pub fn channel(&self, principal: &str, address: &str) -> Channel {
@@ -144,26 +137,46 @@ impl Secured {
 /// Sends an HTTP request without a body, and returns the status code and the body. `request` is the method and
 /// the path, and each of `headers` ends with CRLF.
 pub async fn http(tls: &Tls, address: &str, request: &str, headers: &str) -> (u16, String) {
+    try_http(tls, address, request, headers)
+        .await
+        .expect("a response")
+}
+
+/// Sends a GET request from a thread of its own, so that the caller may be inside a runtime.
+pub(crate) fn blocking_get(tls: &Tls, address: &str, path: &str) -> io::Result<(u16, String)> {
+    let get = || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let request = format!("GET {path}");
+        runtime.block_on(async {
+            tokio::time::timeout(
+                Duration::from_secs(10),
+                try_http(tls, address, &request, ""),
+            )
+            .await?
+        })
+    };
+    std::thread::scope(|scope| scope.spawn(get).join().expect("the request does not panic"))
+}
+
+async fn try_http(
+    tls: &Tls,
+    address: &str,
+    request: &str,
+    headers: &str,
+) -> io::Result<(u16, String)> {
     let mut stream = tls
         .http_connector()
         .dial(address)
         .await
-        .expect("a connection");
+        .map_err(io::Error::other)?;
     let request =
         format!("{request} HTTP/1.0\r\nHost: server\r\nContent-Length: 0\r\n{headers}\r\n");
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .expect("an open connection");
-    stream.flush().await.expect("an open connection");
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut response = Vec::new();
     // A server may close the connection without ending TLS, after the whole response.
     let _ = stream.read_to_end(&mut response).await;
-    let response = String::from_utf8_lossy(&response);
-    let code = response
-        .split(' ')
-        .nth(1)
-        .and_then(|code| code.parse().ok());
-    let (_, body) = response.split_once("\r\n\r\n").expect("a response");
-    (code.expect("a status code"), body.to_owned())
+    crate::http::parse(&String::from_utf8_lossy(&response))
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use yadkv_client::TlsFiles;
 use yadkv_tls::authority::{Authority, Pair, replace};
+use yadkv_tls::{Settings, Tls};
 
 /// Longer than any test.
 const VALID: Duration = Duration::from_secs(24 * 3600);
@@ -21,6 +22,22 @@ pub struct Certificates {
 }
 
 impl Certificates {
+    /// Returns the TLS configuration of a principal, or of a client without a certificate.
+    pub fn tls(&self, principal: Option<&str>) -> Tls {
+        let files = self.of(principal.unwrap_or(NODE));
+        let (cert, key) = files
+            .identity
+            .filter(|_| principal.is_some())
+            .unwrap_or_default();
+        Tls::client(&Settings {
+            ca: files.ca,
+            cert,
+            key,
+            ..Settings::default()
+        })
+        .expect("usable files")
+    }
+
     /// Creates a CA, and a server and a client certificate for `hosts`.
     pub fn new(folder: PathBuf, hosts: Vec<String>) -> Self {
         std::fs::create_dir_all(&folder).expect("a folder");

@@ -1,9 +1,10 @@
-//! Checks that `yadkv ctl doctor` names a fault while it lasts.
+//! Checks that `yadkv ctl doctor` and the console name a fault while it lasts.
 //!
 //! [`Symptom`] lists every lasting kind of fault that the tests inject. A test that injects one calls [`assert_names`]
 //! before it heals the fault, and [`assert_cured`] afterwards.
 
-use crate::Cluster;
+use crate::certificates::NODE;
+use crate::{Cluster, access, http};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
@@ -87,6 +88,25 @@ impl Diagnosis {
         }
     }
 
+    /// Returns the problems that the console of a member lists, or `None` if that member does not serve them.
+    fn of_console(cluster: &Cluster, address: &str) -> Option<Self> {
+        const PATH: &str = "/pd/api/v1/findings";
+        let (_, body) = match &cluster.certificates {
+            None => http::page(address, PATH).ok()?,
+            Some(certificates) => {
+                access::blocking_get(&certificates.tls(Some(NODE)), address, PATH).ok()?
+            }
+        };
+        let page: Value = serde_json::from_str(&body).ok()?;
+        let mut findings = page["findings"].as_array()?.clone();
+        findings.retain(|finding| finding["is_problem"] == true);
+        let has_succeeded = findings.iter().all(|finding| finding["level"] != "error");
+        Some(Self {
+            findings,
+            has_succeeded,
+        })
+    }
+
     /// Returns the warnings and errors of one check as text.
     #[track_caller]
     pub fn problems(&self, check: &str) -> String {
@@ -119,7 +139,7 @@ pub fn member(cluster: &Cluster, place: usize) -> String {
     format!("pd {}", up_to_own.count())
 }
 
-/// Waits until `doctor` reports the symptom with a remedy. `server` is `pd ID` or `store ID`, or only the kind.
+/// Waits until `doctor` and the console report the symptom with a remedy. `server` is `pd ID` or `store ID`, or only the kind.
 #[track_caller]
 pub fn assert_names(cluster: &Cluster, symptom: Symptom, server: &str) {
     wait_until(
@@ -131,6 +151,29 @@ pub fn assert_names(cluster: &Cluster, symptom: Symptom, server: &str) {
             })
         },
     );
+    // PD sees a server from which it is cut off as a silent one.
+    let is_cut_off = matches!(symptom, Symptom::CutOffFromPd | Symptom::IsolatedMember);
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let mut consoles = Vec::new();
+        for console in cluster
+            .endpoints
+            .iter()
+            .filter_map(|address| Diagnosis::of_console(cluster, address))
+        {
+            let silent = console.find(Symptom::Silent, server).filter(|_| is_cut_off);
+            let finding = console.find(symptom, server).or(silent);
+            if finding.is_some_and(|finding| finding["runbook"].is_string()) {
+                return;
+            }
+            consoles.push(console);
+        }
+        assert!(
+            Instant::now() < deadline,
+            "no console names {symptom:?} of {server}: {consoles:#?}"
+        );
+        std::thread::sleep(RETRY);
+    }
 }
 
 /// Waits until `doctor` reports neither an error nor the symptom of any server.

@@ -31,11 +31,16 @@ pub fn send_with(address: &str, request: &str, headers: &str, body: &str) -> Res
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
+    parse(&response)
+}
+
+/// Returns the status code and the body of a response.
+pub(crate) fn parse(response: &str) -> Result<(u16, String)> {
     let code = response
         .split(' ')
         .nth(1)
         .and_then(|code| code.parse().ok());
     let parts = code.zip(response.split_once("\r\n\r\n"));
-    let (code, (_, body)) = parts.ok_or_else(|| std::io::Error::other(response.clone()))?;
+    let (code, (_, body)) = parts.ok_or_else(|| std::io::Error::other(response))?;
     Ok((code, body.to_owned()))
 }

@@ -5,7 +5,7 @@
 //! merge the region that now contains that key is checked. The command fails at the end if any
 //! replicas differ or could not be compared.
 
-use super::key_encoding::KeyspaceNames;
+use super::key_encoding::keyspace_names;
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
 use crate::output::print_line;
@@ -14,6 +14,7 @@ use crate::text::escape;
 use anyhow::anyhow;
 use serde_json::{Value, json};
 use std::time::Duration;
+use yadkv_admin_api::key::KeyspaceNames;
 use yadkv_client::{AdminClient, Api, Options};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::yadkvpb::CheckRegionResponse;
@@ -31,7 +32,7 @@ pub(super) async fn run(pd: &Endpoints, region: Option<u64>, json: bool) -> CliR
         ..Options::default()
     };
     let admin = pd.connect_with(options).await?.admin();
-    let (keyspaces, mut checked, mut bad) = (KeyspaceNames::load(pd).await, 0, 0);
+    let (keyspaces, mut checked, mut bad) = (keyspace_names(pd).await, 0, 0);
     for region in regions(&admin, region).await? {
         let report = admin.check_region(region.start_key).await;
         let report = report.context(format!("region {}", region.id))?;

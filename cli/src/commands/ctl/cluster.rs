@@ -1,27 +1,27 @@
 //! `yadkv ctl cluster`: a one-screen summary of cluster health. It fails if PD has no leader.
 
 use super::operator::OPERATORS;
-use super::pd_api;
+use super::{cluster_facts, pd_api};
 use crate::connection::Endpoints;
 use crate::connection::http::{QueryError, query_status};
 use crate::error::CliResult;
 use crate::table::{Output, bytes, columns, duration, optional, percent, whole_duration};
+use anyhow::bail;
 use futures::future::join_all;
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::collections::BTreeMap;
-use yadkv_admin_api::backup::{BackupStatus, Fence};
-use yadkv_admin_api::balance::{Balance, Rebalance};
+use yadkv_admin_api::backup::Fence;
+use yadkv_admin_api::balance::Rebalance;
 use yadkv_admin_api::member::{Members, V1Owner};
 use yadkv_admin_api::operator::{OperatorStatus, Operators};
 use yadkv_admin_api::store::{StoreInfo, StoreStatus};
-use yadkv_doctor::health::{HealthChecker, RegionProblem};
+use yadkv_doctor::checks;
+use yadkv_doctor::facts::FailedRequest;
+use yadkv_doctor::finding::Finding;
 
-/// The maximum number of unrepairable regions that are listed with their reason.
-const STUCK_MAX: usize = 5;
-
-/// The row of `--json`. A value is `None` if PD runs a release that lacks its route.
+/// The row of `--json`.
 #[derive(Serialize)]
 struct Summary {
     cluster_id: u64,
@@ -49,23 +49,21 @@ struct Summary {
     rebalance: Option<Rebalance>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fences: Vec<Fence>,
+    /// The problems of `yadkv ctl doctor` that PD's leader knows of by itself.
+    problems: Vec<Finding>,
 }
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let members = pd_api::members(pd).await?;
-    let stores = pd_api::stores(pd).await?;
-    let regions = pd_api::regions(pd).await?;
+    let facts = cluster_facts::collect(pd).await?;
+    if let Some(FailedRequest { path, reason }) = facts.failed.first() {
+        bail!("PD's leader has not answered {path}: {reason}");
+    }
     let operators: Operators = pd_api::get(pd, OPERATORS).await?;
-    let balance: Balance = pd_api::get(pd, "/pd/api/v1/balance").await?;
     let v1: V1Owner = pd_api::get(pd, "/pd/api/v1/v1-owner").await?;
-    let backup: BackupStatus = pd_api::get(pd, "/pd/api/v1/backup").await?;
-    let checker = HealthChecker::new(&stores, pd_api::replicas(pd).await?);
-    let count = |problem| {
-        regions
-            .iter()
-            .filter(|region| checker.has(region, problem))
-            .count()
-    };
+    let stores = &facts.stores;
+    let balance = facts.balance.clone().unwrap_or_default();
+    let backup = facts.backup.clone().unwrap_or_default();
     let operators = operators.operators.iter();
     let running = operators.filter(|operator| operator.status == OperatorStatus::Running);
     let ids = |flag: fn(&StoreStatus) -> bool| -> Vec<u64> {
@@ -77,15 +75,15 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         pd_leader: members.leader.as_ref().map(|leader| leader.name.clone()),
         pd_members: members.members.len(),
         pd_unreachable: unreachable(pd, &members).await,
-        stores: states(&stores),
+        stores: states(stores),
         busy_stores: ids(|status| status.is_busy == Some(true)).len(),
         slow_stores: ids(|status| status.is_slow),
         hung_stores: ids(|status| status.is_hung),
-        regions: regions.len(),
-        no_leader_regions: count(RegionProblem::NoLeader),
-        down_regions: count(RegionProblem::Down),
-        pending_regions: count(RegionProblem::Pending),
-        undersized_regions: count(RegionProblem::Undersized),
+        regions: facts.regions.all,
+        no_leader_regions: facts.regions.no_leader,
+        down_regions: facts.regions.down,
+        pending_regions: facts.regions.pending,
+        undersized_regions: facts.regions.undersized,
         stuck_regions: balance.stuck_count,
         leaders_deviation: balance.leaders_deviation,
         data_deviation: balance.data_deviation,
@@ -94,60 +92,20 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         backup_age_s: backup.age_s,
         backup_overdue: backup.overdue,
         running_operators: running.count(),
-        rebalance: balance.rebalance.clone(),
-        fences: backup.fences.clone(),
+        rebalance: balance.rebalance,
+        fences: backup.fences,
+        problems: checks::known_to_pd(&facts),
     };
-    let warnings = warnings(&row, &balance, &backup);
-    let human_lines = [describe(&row), warnings].concat();
-    Ok(Output::both(vec![json!(row)], human_lines))
-}
-
-fn warnings(row: &Summary, balance: &Balance, backup: &BackupStatus) -> Vec<String> {
-    let lagging = backup.lagging.then(|| {
-        let lag = whole_duration(backup.lag_s);
-        format!("a continuous backup is {lag} behind: see `yadkv backup status`")
-    });
-    let stalled = backup.stalled_jobs.iter();
-    let stalled = stalled
-        .map(|id| format!("job {id} has left a key range fenced: see `yadkv backup status`"));
-    let mut human_lines: Vec<String> = stalled.chain(lagging).collect();
-    for schedule in &backup.failing_schedules {
-        human_lines.push(format!(
-            "{}: see `yadkv backup status`",
-            schedule.describe()
+    let mut lines = describe(&row);
+    for problem in &row.problems {
+        let advice = problem.advice.unwrap_or_default();
+        lines.push(format!(
+            "{}: {}. {advice}",
+            problem.level.name(),
+            problem.message
         ));
     }
-    if backup.omitted_key_spaces.is_some() {
-        let problem = "the newest backup leaves out a fenced keyspace: see `yadkv backup list`";
-        human_lines.push(problem.into());
-    }
-    for fence in &backup.fences {
-        let advice = match fence.job {
-            Some(id) if backup.stalled_jobs.contains(&id) => continue,
-            Some(_) => "see `yadkv backup status`",
-            None => "restore them again, or run `yadkv ctl unfence`",
-        };
-        human_lines.push(format!("{}: {advice}", fence.describe()));
-    }
-    if row.regions == 0 {
-        let waiting = "the cluster is not bootstrapped: PD waits for as many stores as bootstrap.stores says; \
-             if it has lost its data, rebuild it with `yadkv pd --recover`";
-        human_lines.push(waiting.into());
-    }
-    let stuck = balance.stuck.iter();
-    human_lines.extend(row.slow_stores.iter().map(|id| {
-        format!("store {id} has its leaders evicted: its disk is much slower than the others")
-    }));
-    let hung = row.hung_stores.iter();
-    human_lines
-        .extend(hung.map(|id| format!("store {id} has its leaders evicted: its disk is stalled")));
-    human_lines.extend(stuck.take(STUCK_MAX).map(|one| {
-        format!(
-            "region {} cannot be repaired: {}",
-            one.region_id, one.reason
-        )
-    }));
-    human_lines
+    Ok(Output::both(vec![json!(row)], lines))
 }
 
 /// Counts the stores in each state.

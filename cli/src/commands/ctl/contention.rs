@@ -1,6 +1,6 @@
 //! `yadkv ctl contention`: collects `/contention` from every store, and lists the most contended keys.
 
-use super::key_encoding::KeyspaceNames;
+use super::key_encoding::keyspace_names;
 use super::pd_api;
 use super::servers::{self, Server};
 use crate::connection::Endpoints;
@@ -12,6 +12,7 @@ use anyhow::bail;
 use futures::future::join_all;
 use serde_json::{Value, json};
 use yadkv_admin_api::contention::{ContendedKey, Contention};
+use yadkv_admin_api::key::KeyspaceNames;
 
 const COLUMNS: [&str; 7] = [
     "KEY",
@@ -89,7 +90,7 @@ impl Row {
 
 pub(super) async fn show(pd: &Endpoints, limit: usize) -> CliResult<Output> {
     let stores = servers::stores(pd).await?;
-    let keyspaces = KeyspaceNames::load(pd).await;
+    let keyspaces = keyspace_names(pd).await;
     let ask = async |store: &Server| {
         let address = store.address.clone().map_err(anyhow::Error::msg)?;
         pd_api::get::<Contention>(&pd.at(&address), "/contention").await

@@ -14,18 +14,14 @@ use super::pd_api;
 use crate::commands::ApiVersion;
 use crate::connection::Endpoints;
 use crate::error::CliResult;
-use crate::text::{show, unescape};
+use crate::text::unescape;
 use anyhow::bail;
 use bytes::Bytes;
 use clap::Args;
-use std::collections::BTreeMap;
-use yadkv_client::DEFAULT_KEYSPACE;
-use yadkv_proto::codec::{ceil, decode, encode, is_encoded, is_legal_border};
+use yadkv_admin_api::key::{KeyspaceNames, begins_default};
+use yadkv_proto::codec::{is_encoded, is_legal_border};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::space::Space;
-
-/// The raw and transactional key prefixes of keyspace DEFAULT.
-const DEFAULT: [&[u8]; 2] = [b"r\0\0\0", b"x\0\0\0"];
 
 /// Flags that say in which key space the keys of a command lie.
 #[derive(Args, Clone, Debug, Default, PartialEq)]
@@ -85,29 +81,16 @@ impl SpaceArgs {
 impl UserSpace {
     /// Returns a key argument as requests carry it.
     pub(super) fn wire_key(&self, typed: &str) -> CliResult<Bytes> {
-        let prefix = self.space.keyspace.map(|id| {
-            let [_, high, middle, low] = id.to_be_bytes();
-            [if self.space.txn { b'x' } else { b'r' }, high, middle, low]
-        });
-        Ok(prefix
-            .into_iter()
-            .flatten()
-            .chain(unescape(typed)?)
-            .collect())
+        Ok(self.space.wire_key(&unescape(typed)?))
     }
 
     /// Returns a key argument as region boundaries have it.
     pub(super) fn routing_key(&self, typed: &str) -> CliResult<Bytes> {
         let key = unescape(typed)?;
-        let is_verbatim = match self.space.keyspace {
-            None => !self.space.txn || key.is_empty(),
-            Some(_) => !self.args.is_given() && is_boundary(&key),
-        };
-        Ok(if is_verbatim {
-            key.into()
-        } else {
-            encode(&self.wire_key(typed)?)
-        })
+        if !self.args.is_given() && is_boundary(&key) {
+            return Ok(key.into());
+        }
+        Ok(self.space.routing_key(&key))
     }
 
     /// Returns the routing keys of a range. An empty end is that of the key space.
@@ -136,77 +119,10 @@ fn is_boundary(key: &[u8]) -> bool {
     begins_default(key) || is_encoded(key) || !is_legal_border(key)
 }
 
-fn begins_default(key: &[u8]) -> bool {
-    DEFAULT.iter().any(|keyspace| key.starts_with(keyspace))
-}
-
-/// The names of the keyspaces by id.
-pub(super) struct KeyspaceNames(BTreeMap<u32, String>);
-
-impl KeyspaceNames {
-    /// Fetches the names. Without them, as from PD's first release, keyspaces are shown by id.
-    pub(super) async fn load(pd: &Endpoints) -> Self {
-        let all = pd_api::keyspaces(pd).await.unwrap_or_default();
-        let named = all.iter().map(|one| (one.id, one.name.clone()));
-        Self(named.chain([(0, DEFAULT_KEYSPACE.to_owned())]).collect())
-    }
-
-    /// Splits a wire key into the name of its keyspace, which is `None` in API V1, and the user key.
-    pub(super) fn split<'a>(&self, key: &'a [u8]) -> (Option<String>, &'a [u8]) {
-        match key {
-            [b'x', 0, high, low, key @ ..] => (
-                Some(self.name(u16::from_be_bytes([*high, *low]).into())),
-                key,
-            ),
-            _ => (None, key),
-        }
-    }
-
-    fn name(&self, id: u32) -> String {
-        self.0
-            .get(&id)
-            .cloned()
-            .unwrap_or_else(|| format!("keyspace {id}"))
-    }
-
-    /// Formats a region boundary for humans. An unbounded end gives the empty string.
-    pub(super) fn describe(&self, boundary: &[u8]) -> String {
-        // A boundary that is not a valid encoding divides the keys exactly as the next valid encoding
-        // does.
-        let whole = if begins_default(boundary) {
-            decode(&ceil(boundary))
-        } else {
-            decode(boundary)
-        };
-        let Ok(key) = whole else {
-            return show(boundary);
-        };
-        let (kind, id, key) = match &key[..] {
-            [b'r', 0, high, low, key @ ..] => ("raw", [*high, *low], key),
-            [b'x', 0, high, low, key @ ..] => ("transactional", [*high, *low], key),
-            key if key.len() > 8 && key.iter().all(|byte| *byte == 0xff) => {
-                return "above all keys".into();
-            }
-            key => return format!("transactional API V1: {}", show(key)),
-        };
-        let id = u32::from(u16::from_be_bytes(id));
-        let previous = id.checked_sub(1).and_then(|previous| self.0.get(&previous));
-        match (key, previous) {
-            ([], Some(name)) if !self.0.contains_key(&id) => format!("{kind} {name} ends"),
-            ([], _) => format!("{kind} {} begins", self.name(id)),
-            _ => format!("{kind} {}: {}", self.name(id), show(key)),
-        }
-    }
-
-    /// Formats a boundary for humans, given its escaped form from `--json`.
-    pub(super) fn describe_escaped(&self, shown: &str) -> String {
-        unescape(shown).map_or_else(|_| shown.to_owned(), |boundary| self.describe(&boundary))
-    }
-
-    /// Formats a row's boundary, which is `None` if PD has redacted it.
-    pub(super) fn boundary(&self, shown: Option<&str>) -> String {
-        shown.map_or("hidden".into(), |boundary| self.describe_escaped(boundary))
-    }
+/// Fetches the names of the keyspaces. If that fails, they are shown by id.
+pub(super) async fn keyspace_names(pd: &Endpoints) -> KeyspaceNames {
+    let all = pd_api::keyspaces(pd).await.unwrap_or_default();
+    KeyspaceNames::new(all.iter().map(|one| (one.id, one.name.clone())))
 }
 
 #[cfg(test)]
@@ -214,6 +130,7 @@ impl KeyspaceNames {
 mod tests {
     use super::*;
     use crate::text::escape;
+    use yadkv_proto::codec::encode;
 
     fn space(keyspace: Option<u32>, txn: bool, api: Option<ApiVersion>) -> UserSpace {
         UserSpace {
@@ -224,14 +141,6 @@ mod tests {
                 txn,
             },
         }
-    }
-
-    fn names() -> KeyspaceNames {
-        KeyspaceNames(
-            [(0, "DEFAULT"), (2, "shop"), (3, "blog")]
-                .map(|(id, name)| (id, name.to_owned()))
-                .into(),
-        )
     }
 
     #[test]
@@ -277,37 +186,5 @@ mod tests {
             range(space(None, true, v1), "", "z"),
             KeyRange::new("", encode(b"z"))
         );
-    }
-
-    #[test]
-    fn redacted_boundary_differs_from_unbounded() {
-        assert_eq!(
-            [None, Some("")].map(|shown| names().boundary(shown)),
-            ["hidden", ""]
-        );
-    }
-
-    #[test]
-    fn boundaries_are_decoded() {
-        for (boundary, expected) in [
-            (&b""[..], ""),
-            (b"m", "m"),
-            (b"run\xff", "run\\xff"),
-            (b"raw-keys", "raw-keys"),
-            (&encode(b"r\0\0\0"), "raw DEFAULT begins"),
-            (&encode(b"r\0\0\x01"), "raw DEFAULT ends"),
-            (&encode(b"x\0\0\0"), "transactional DEFAULT begins"),
-            (&encode("r\0\0\0é\n".as_bytes()), "raw DEFAULT: é\\n"),
-            (&encode(b"r\0\0\x07k"), "raw keyspace 7: k"),
-            (&encode(b"x\0\0\x02k"), "transactional shop: k"),
-            (&encode(b"r\0\0\x03"), "raw blog begins"),
-            (&encode(b"r\0\0\x04"), "raw blog ends"),
-            (&encode(b"dog"), "transactional API V1: dog"),
-            (b"r\0\0\0\x40\0", "raw DEFAULT: @"),
-            (&encode(&[0xff; 32]), "above all keys"),
-        ] {
-            assert_eq!(names().describe(boundary), expected);
-            assert_eq!(names().describe_escaped(&escape(boundary)), expected);
-        }
     }
 }

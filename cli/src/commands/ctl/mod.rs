@@ -8,6 +8,7 @@ mod access;
 mod can_stop;
 mod check;
 mod cluster;
+mod cluster_facts;
 mod config;
 mod contention;
 mod diagnose;
@@ -25,6 +26,7 @@ mod region;
 mod region_detail;
 mod rule;
 mod servers;
+mod slow;
 mod store;
 mod transactions;
 mod unfence;
@@ -137,6 +139,15 @@ enum CtlCommand {
         /// List at most this many keys.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
         limit: u8,
+    },
+    /// List the newest requests that took a store 250 ms or more, with their key, client and cause.
+    Slow {
+        /// List at most this many requests.
+        #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
+        limit: u16,
+        /// List only the requests of the call whose `tracing` span has this id.
+        #[arg(long, value_name = "ID")]
+        trace_id: Option<String>,
     },
     /// Show the lock and the MVCC versions of a transactional key.
     Mvcc {
@@ -409,6 +420,9 @@ async fn show(pd: &Endpoints, args: &CtlArgs) -> CliResult<Output> {
             keyspace, limit, ..
         } => transactions::locks(pd, keyspace.clone(), *limit).await,
         CtlCommand::Contention { limit } => contention::show(pd, usize::from(*limit)).await,
+        CtlCommand::Slow { limit, trace_id } => {
+            slow::show(pd, usize::from(*limit), trace_id.as_deref()).await
+        }
         CtlCommand::Mvcc { key, space } => transactions::mvcc(pd, space, key).await,
         CtlCommand::DebugBundle { output } => diagnose::bundle::write(pd, output.as_deref()).await,
         CtlCommand::Access { action } => access::run(pd, action.as_ref()).await,

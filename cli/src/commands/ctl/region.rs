@@ -4,7 +4,7 @@
 //! `id start_key end_key epoch leader peers[] {id store_id store_state role}`, with region
 //! boundaries as escaped bytes. Human-readable output decodes them ([`super::key_encoding`]).
 
-use super::key_encoding::{KeyspaceNames, SpaceArgs};
+use super::key_encoding::{SpaceArgs, keyspace_names};
 use super::pd_api;
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
@@ -14,6 +14,7 @@ use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use serde::Serialize;
 use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::key::KeyspaceNames;
 use yadkv_admin_api::region::{Epoch, Peer, Region};
 use yadkv_client::Api;
 use yadkv_doctor::health::{HealthChecker, RegionProblem};
@@ -121,7 +122,7 @@ async fn selected(pd: &Endpoints, args: &SpaceArgs) -> CliResult<Vec<Region>> {
 }
 
 async fn table(pd: &Endpoints, rows: Vec<RegionRow>) -> Output {
-    let keyspaces = KeyspaceNames::load(pd).await;
+    let keyspaces = keyspace_names(pd).await;
     let names = [
         "ID", "START", "END", "EPOCH", "LEADER", "SIZE", "KEYS", "PEERS",
     ];
@@ -162,7 +163,7 @@ pub(super) async fn split(
         Ok(regions) => Ok(table(pd, regions.iter().map(split_row).collect()).await),
         Err(error) => {
             // Stores report encoded keys, so decode them in the error message.
-            let keyspaces = KeyspaceNames::load(pd).await;
+            let keyspaces = keyspace_names(pd).await;
             let decode = |text: String, key: &Bytes| {
                 text.replace(&key.escape_ascii().to_string(), &keyspaces.describe(key))
             };

@@ -5,7 +5,7 @@
 //! A failure affects only that store's row: `unreachable` holds the reason if the store does not
 //! respond, and `error` if it responds with an error.
 
-use super::key_encoding::KeyspaceNames;
+use super::key_encoding::keyspace_names;
 use super::pd_api;
 use super::region::{self, Leader, PeerRow, RegionRow};
 use crate::connection::Endpoints;
@@ -16,6 +16,7 @@ use futures::future::join_all;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::key::KeyspaceNames;
 use yadkv_admin_api::replica::{RaftState, Replica, SnapshotTransfer};
 use yadkv_admin_api::store::{Store, StoreInfo};
 use yadkv_doctor::health::HealthChecker;
@@ -80,7 +81,7 @@ pub(super) async fn show(pd: &Endpoints, id: u64) -> CliResult<Output> {
     if let Some(leader) = &leader {
         apply_leader_state(&mut row, leader);
     }
-    let human_lines = describe(&row, &KeyspaceNames::load(pd).await);
+    let human_lines = describe(&row, &keyspace_names(pd).await);
     Ok(Output::both(vec![json!(row)], human_lines))
 }
 
@@ -99,15 +100,8 @@ async fn request_json(pd: &Endpoints, stores: &[StoreInfo], id: u64, region: u64
     }
 }
 
-/// Returns the leader with the highest term, which ignores a deposed leader that has not stepped
-/// down yet.
 fn leader_of(status: &[Status]) -> Option<&RaftState> {
-    let replicas = status
-        .iter()
-        .flatten()
-        .filter_map(|replica| replica.raft.as_ref());
-    let leaders = replicas.filter(|replica| replica.is_leader());
-    leaders.max_by_key(|replica| replica.term)
+    RaftState::leader_among(status.iter().flatten().map(|replica| &**replica))
 }
 
 /// Adds the leader's progress and the replica's own state to a peer's row.

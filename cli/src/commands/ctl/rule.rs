@@ -1,6 +1,6 @@
 //! `yadkv ctl rule`: manages placement rules through PD's `/pd/api/v1/rules`.
 
-use super::key_encoding::{KeyspaceNames, SpaceArgs};
+use super::key_encoding::{SpaceArgs, keyspace_names};
 use super::{dry_run, pd_api, region};
 use crate::connection::{Endpoints, http};
 use crate::error::CliResult;
@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::json;
 use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::key::KeyspaceNames;
 use yadkv_admin_api::rule::{Constraints, Rule, RuleBody, RuleName, Rules};
 use yadkv_proto::key::KeyRange;
 
@@ -78,14 +79,14 @@ pub(super) async fn run(
             if args.dry_run {
                 let run = pd_api::send(pd, Method::POST, &(path(&args.name) + "/dry-run"), &wanted)
                     .await?;
-                let lines = coverage(&args.name, &range, &KeyspaceNames::load(pd).await);
+                let lines = coverage(&args.name, &range, &keyspace_names(pd).await);
                 return dry_run::show(&run, lines, json);
             }
             let set: Verbatim<RuleName> =
                 pd_api::send(pd, Method::PUT, &path(&args.name), &wanted).await?;
             Ok(Output::both(
                 vec![json!(set)],
-                coverage(&args.name, &range, &KeyspaceNames::load(pd).await),
+                coverage(&args.name, &range, &keyspace_names(pd).await),
             ))
         }
         Some(RuleAction::Remove { name }) => {
@@ -181,7 +182,7 @@ async fn list(pd: &Endpoints) -> CliResult<Output> {
         "REGIONS",
         "VIOLATING",
     ];
-    let keyspaces = KeyspaceNames::load(pd).await;
+    let keyspaces = keyspace_names(pd).await;
     let cells: Vec<_> = rules.iter().map(|rule| cells(rule, &keyspaces)).collect();
     Ok(Output::both(rows.collect(), columns(&names, &cells)))
 }

@@ -8,7 +8,7 @@ use crate::error::CliResult;
 use anyhow::anyhow;
 use clap::Args;
 use yadkv_admin_api::member::Member;
-use yadkv_admin_api::store::{Store, StoreInfo, StoreState};
+pub(super) use yadkv_admin_client::survey::{Kind, Server, of_stores};
 use yadkv_util::host_and_port;
 
 /// Flags that select one server.
@@ -22,35 +22,11 @@ pub(super) struct ServerSelector {
     pub(super) member: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Member,
-    Store,
-}
-
-#[derive(Debug)]
-pub(super) struct Server {
-    pub(super) kind: Kind,
-    pub(super) id: u64,
-    /// The server's HTTP address, or the reason why it has none.
-    pub(super) address: Result<String, String>,
-}
-
 impl ServerSelector {
     /// Returns the selected server, or `None` for all servers.
     pub(super) fn only(&self) -> Option<(Kind, u64)> {
         let store = self.store.map(|id| (Kind::Store, id));
         store.or(self.member.map(|id| (Kind::Member, id)))
-    }
-}
-
-impl Server {
-    /// Returns a name such as `store 4` or `pd 1`.
-    pub(super) fn name(&self) -> String {
-        match self.kind {
-            Kind::Member => format!("pd {}", self.id),
-            Kind::Store => format!("store {}", self.id),
-        }
     }
 }
 
@@ -93,22 +69,4 @@ pub(super) async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
 
 pub(super) async fn stores(pd: &Endpoints) -> CliResult<Vec<Server>> {
     Ok(of_stores(&pd_api::stores(pd).await?))
-}
-
-pub(super) fn of_stores(shown: &[StoreInfo]) -> Vec<Server> {
-    let here = shown
-        .iter()
-        .map(|shown| &shown.store)
-        .filter(|store| store.state_name != StoreState::Tombstone);
-    let server = |store: &Store| Server {
-        kind: Kind::Store,
-        id: store.id,
-        address: match store.status_address.as_str() {
-            "" => Err("it has no status address: set store.status_addr".into()),
-            address => Ok(address.to_owned()),
-        },
-    };
-    let mut stores: Vec<_> = here.map(server).collect();
-    stores.sort_by_key(|server| server.id);
-    stores
 }

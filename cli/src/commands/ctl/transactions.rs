@@ -3,7 +3,7 @@
 //! Both commands are read-only and resolve no locks. They print keys in the form that `yadkv txn`
 //! accepts.
 
-use super::key_encoding::{KeyspaceNames, SpaceArgs};
+use super::key_encoding::{SpaceArgs, keyspace_names};
 use crate::connection::Endpoints;
 use crate::error::{CliResult, Context};
 use crate::output::notice;
@@ -12,6 +12,7 @@ use crate::text::{escape, show};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use yadkv_admin_api::key::KeyspaceNames;
 use yadkv_client::{AdminClient, Api};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{LockInfo, MvccInfo, MvccLock, MvccWrite, Op};
@@ -54,7 +55,7 @@ pub(super) async fn locks(
         .await
         .context("locks")?;
     extend_to_primaries(&client.admin(), &mut found.locks, now).await;
-    let keyspaces = KeyspaceNames::load(pd).await;
+    let keyspaces = keyspace_names(pd).await;
     if found.is_incomplete {
         notice!(
             "yadkv: only an admin sees all locks; this principal sees those that its write grants let it resolve"
@@ -154,7 +155,7 @@ pub(super) async fn mvcc(pd: &Endpoints, space: &SpaceArgs, typed: &str) -> CliR
     let key = space.resolve_txn(pd).await?.wire_key(typed)?;
     let admin = pd.connect(Api::V1).await?.admin();
     let info = admin.versions(key).await.context(typed)?;
-    let keyspaces = KeyspaceNames::load(pd).await;
+    let keyspaces = keyspace_names(pd).await;
     let locked = info
         .lock
         .iter()

@@ -1,6 +1,6 @@
 //! `yadkv ctl watch`: collects `/watches` from every store.
 
-use super::key_encoding::KeyspaceNames;
+use super::key_encoding::keyspace_names;
 use super::pd_api;
 use super::servers::{self, Server};
 use crate::connection::Endpoints;
@@ -10,6 +10,7 @@ use crate::text::unescape;
 use futures::future::join_all;
 use serde_json::json;
 use yadkv_admin_api::Verbatim;
+use yadkv_admin_api::key::KeyspaceNames;
 use yadkv_admin_api::watch::{RecordedRegion, Watch, Watches};
 
 const COLUMNS: [&str; 9] = [
@@ -26,7 +27,7 @@ const COLUMNS: [&str; 9] = [
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let stores = servers::stores(pd).await?;
-    let keyspaces = KeyspaceNames::load(pd).await;
+    let keyspaces = keyspace_names(pd).await;
     let ask = async |store: &Server| {
         pd_api::get::<Verbatim<Watches>>(
             &pd.at(&store.address.clone().map_err(anyhow::Error::msg)?),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET /balance`.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Balance {
     /// 0.04 means that the stores are 4 % from their fair shares.
     pub leaders_deviation: Option<f64>,

@@ -17,12 +17,14 @@
 //! `tests/golden` pins each shape.
 
 pub mod access;
+pub mod activity;
 pub mod backup;
 pub mod balance;
 pub mod certificate;
 pub mod contention;
 pub mod front;
 pub mod gc;
+pub mod key;
 pub mod keyspace;
 pub mod member;
 pub mod operator;

@@ -58,6 +58,16 @@ impl RaftState {
     pub fn is_leader(&self) -> bool {
         self.role == "Leader"
     }
+
+    /// Returns the leader with the highest term, which ignores a deposed leader that has not stepped down yet.
+    pub fn leader_among<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Option<&'a Self> {
+        let states = replicas
+            .into_iter()
+            .filter_map(|replica| replica.raft.as_ref());
+        states
+            .filter(|state| state.is_leader())
+            .max_by_key(|state| state.term)
+    }
 }
 
 /// The leader's replication progress for a peer.

@@ -2,6 +2,7 @@
 
 use crate::facts::Facts;
 use crate::finding::Report;
+use crate::runbook::Runbook;
 use yadkv_admin_api::certificate::Certificate;
 use yadkv_admin_api::units::duration;
 
@@ -12,10 +13,13 @@ pub(crate) fn check(facts: &Facts, report: &mut Report) -> String {
             continue;
         };
         if let Some(reason) = &shown.reload_error {
-            report.warn(
-                format!("{} keeps its old certificate files: {reason}", server.name),
-                "Correct the files before the server restarts, because it then has only these.",
-            );
+            report
+                .about(&server.name)
+                .see(Runbook::CertificateExpiring)
+                .warn(
+                    format!("{} keeps its old certificate files: {reason}", server.name),
+                    "Correct the files before the server restarts, because it then has only these.",
+                );
         }
         for certificate in &shown.certificates {
             seconds_left = seconds_left.min(certificate.seconds_left);
@@ -52,10 +56,11 @@ fn check_expiry(server: &str, certificate: &Certificate, all: &[Certificate], re
         )
     };
     let what = format!("{server}: the {kind} {subject:?} in {file}");
+    let finding = report.about(server).see(Runbook::CertificateExpiring);
     match certificate.seconds_left {
-        0 if has_successor => report.warn(format!("{what} has expired"), advice),
-        0 => report.error(format!("{what} has expired"), advice),
-        left => report.warn(
+        0 if has_successor => finding.warn(format!("{what} has expired"), advice),
+        0 => finding.error(format!("{what} has expired"), advice),
+        left => finding.warn(
             format!("{what} expires in {}", duration(left as f64)),
             advice,
         ),

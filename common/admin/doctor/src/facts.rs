@@ -1,12 +1,12 @@
 //! What PD and each server report. A part that is unavailable is recorded as such, because a broken cluster is when
 //! the checks are used.
 
+use crate::health::RegionCounts;
 use yadkv_admin_api::backup::BackupStatus;
 use yadkv_admin_api::balance::Balance;
 use yadkv_admin_api::certificate::Certificates;
 use yadkv_admin_api::front::Front;
 use yadkv_admin_api::gc::Gc;
-use yadkv_admin_api::region::Region;
 use yadkv_admin_api::server::{Problems, System};
 use yadkv_admin_api::store::StoreInfo;
 
@@ -16,10 +16,10 @@ pub struct Facts {
 }
 
 /// The responses of PD's leader. One whose request has failed is `None` or empty.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ClusterFacts {
     pub stores: Vec<StoreInfo>,
-    pub regions: Vec<Region>,
+    pub regions: RegionCounts,
     pub replicas: u64,
     pub balance: Option<Balance>,
     pub gc: Option<Gc>,
@@ -30,6 +30,7 @@ pub struct ClusterFacts {
     pub failed: Vec<FailedRequest>,
 }
 
+#[derive(Clone)]
 pub struct ServerFacts {
     /// A name such as `store 4` or `pd 1`.
     pub name: String,
@@ -50,6 +51,7 @@ pub struct ServerFacts {
 }
 
 /// A request without a usable response, so that a check knows nothing of its subject.
+#[derive(Clone)]
 pub struct FailedRequest {
     pub path: &'static str,
     pub reason: String,

@@ -1,6 +1,7 @@
 //! Checks the etcd fronts of each keyspace.
 
 use crate::finding::Report;
+use crate::runbook::Runbook;
 use yadkv_admin_api::front::Front;
 
 /// `fronts` are ordered by keyspace.
@@ -25,13 +26,18 @@ fn check_keyspace(fronts: &[Front], report: &mut Report) {
             front.url.escape_debug()
         );
         if front.state == Front::SILENT {
-            report.warn(
+            report.see(Runbook::TargetDown).warn(
                 format!("{name} has stopped, or has not reported for {} s", front.report_age_s),
                 "Read its log. It must be running, reach PD, and have the role write on the keyspace. PD forgets it after 10 minutes.",
             );
         } else {
+            let runbook = if front.state == Front::NO_LEADER {
+                Runbook::FrontWithoutLeader
+            } else {
+                Runbook::FrontErrors
+            };
             let reason = front.obstacle.as_ref().unwrap_or(&front.state);
-            report.error(
+            report.see(runbook).error(
                 format!("{name} cannot write: {}", reason.escape_debug()),
                 "Check the network from it to the other fronts and the stores, and the keyspace's state and quotas.",
             );
@@ -39,14 +45,14 @@ fn check_keyspace(fronts: &[Front], report: &mut Report) {
     }
     let serving = Vec::from_iter(fronts.iter().filter(|front| front.serves()));
     let Some(first) = serving.first() else {
-        return report.error(
+        return report.see(Runbook::FrontWithoutLeader).error(
             format!("no front serves keyspace {keyspace}"),
             "Its applications cannot write. Start a front, or remove what the other findings name.",
         );
     };
     let mut obstacles = serving.iter().flat_map(|front| &front.obstacle);
     if obstacles.any(|obstacle| obstacle.ends_with("database space exceeded")) {
-        report.error(
+        report.see(Runbook::FrontFillsUp).error(
             format!("the fronts of keyspace {keyspace} refuse puts, because it is over its storage quota or a disk is full"),
             "Delete keys and compact, raise the quota with `yadkv ctl keyspace quota`, or free disk space.",
         );
@@ -71,15 +77,16 @@ fn check_keyspace(fronts: &[Front], report: &mut Report) {
     let advice =
         "At 100 %, puts fail. Delete keys and compact, set etcd.retention, or raise the limit.";
     if used >= 1.0 {
-        report.error(message, advice);
+        report.see(Runbook::FrontFillsUp).error(message, advice);
     } else if used > Front::USED_MAX {
-        report.warn(message, advice);
+        report.see(Runbook::FrontFillsUp).warn(message, advice);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::finding::Finding;
 
     #[test]
     fn each_problem_is_named_once() {
@@ -119,8 +126,13 @@ mod tests {
         for (fronts, expected) in cases {
             let mut report = Report::default();
             check(&fronts, &mut report);
-            assert_eq!(report.0.len(), expected.len(), "{:?}", report.0);
-            for ((_, message, _), text) in report.0.iter().zip(expected) {
+            assert_eq!(
+                report.findings.len(),
+                expected.len(),
+                "{:?}",
+                report.findings
+            );
+            for (Finding { message, .. }, text) in report.findings.iter().zip(expected) {
                 assert!(
                     message.contains(text) && !message.contains('\x1b'),
                     "{message}"

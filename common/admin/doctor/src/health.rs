@@ -8,7 +8,7 @@
 //! | `undersized` | The region has too few voters, not counting those on Down or removed stores. |
 
 use std::collections::BTreeMap;
-use yadkv_admin_api::region::{Peer, Region};
+use yadkv_admin_api::region::Region;
 use yadkv_admin_api::store::{StoreInfo, StoreState};
 
 /// A region whose last heartbeat is older than this counts as leaderless. Leaders send one every
@@ -27,6 +27,57 @@ pub enum RegionProblem {
     NoLeader,
     /// Match regions with too few voters.
     Undersized,
+}
+
+/// What PD knows of a region, in PD's own form or in that of its API.
+pub trait RegionReport {
+    fn leader_store(&self) -> Option<u64>;
+    /// Returns the stores of the peers that vote, or will after the current membership change.
+    fn voter_stores(&self) -> impl Iterator<Item = u64>;
+    /// Returns the number of voters that its placement rule asks for, if it has one.
+    fn replicas(&self) -> Option<u32>;
+    /// Returns the age of its last heartbeat, or `None` if this PD leader has had none.
+    fn report_age_s(&self) -> Option<f64>;
+    fn has_down_peer(&self) -> bool;
+    fn has_pending_peer(&self) -> bool;
+}
+
+impl RegionReport for Region {
+    fn leader_store(&self) -> Option<u64> {
+        let leader = self.leader.as_ref().filter(|leader| leader.id > 0)?;
+        Some(leader.store_id)
+    }
+
+    fn voter_stores(&self) -> impl Iterator<Item = u64> {
+        let voters = self.peers.iter().filter(|peer| peer.is_voter());
+        voters.map(|peer| peer.store_id)
+    }
+
+    fn replicas(&self) -> Option<u32> {
+        self.replicas
+    }
+
+    fn report_age_s(&self) -> Option<f64> {
+        self.reported_seconds_ago
+    }
+
+    fn has_down_peer(&self) -> bool {
+        !self.down_peers.is_empty()
+    }
+
+    fn has_pending_peer(&self) -> bool {
+        !self.pending_peers.is_empty()
+    }
+}
+
+/// The number of all regions, and of those with each [`RegionProblem`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RegionCounts {
+    pub all: usize,
+    pub no_leader: usize,
+    pub down: usize,
+    pub pending: usize,
+    pub undersized: usize,
 }
 
 /// The cluster state that is needed to classify regions.
@@ -51,35 +102,49 @@ impl HealthChecker {
         self.stores.get(&store)
     }
 
-    pub fn has(&self, region: &Region, problem: RegionProblem) -> bool {
+    pub fn has(&self, region: &impl RegionReport, problem: RegionProblem) -> bool {
         match problem {
-            RegionProblem::Down => !region.down_peers.is_empty(),
-            RegionProblem::Pending => !region.pending_peers.is_empty(),
+            RegionProblem::Down => region.has_down_peer(),
+            RegionProblem::Pending => region.has_pending_peer(),
             RegionProblem::NoLeader => !self.has_leader(region),
             RegionProblem::Undersized => {
                 self.voters(region, is_live_or_disconnected)
-                    < region.replicas.map_or(self.replicas, u64::from)
+                    < region.replicas().map_or(self.replicas, u64::from)
             }
         }
     }
 
-    fn has_leader(&self, region: &Region) -> bool {
-        let Some(leader) = &region.leader else {
+    pub fn count(&self, regions: impl IntoIterator<Item = impl RegionReport>) -> RegionCounts {
+        let mut counts = RegionCounts::default();
+        for region in regions {
+            let has = |problem| usize::from(self.has(&region, problem));
+            counts.all += 1;
+            counts.no_leader += has(RegionProblem::NoLeader);
+            counts.down += has(RegionProblem::Down);
+            counts.pending += has(RegionProblem::Pending);
+            counts.undersized += has(RegionProblem::Undersized);
+        }
+        counts
+    }
+
+    /// A leader that has died with its quorum is never superseded by a newer heartbeat.
+    fn has_leader(&self, region: &impl RegionReport) -> bool {
+        let Some(store) = region.leader_store() else {
             return false;
         };
-        let age = region.reported_seconds_ago.unwrap_or(0.0);
-        let live = self.voters(region, is_live);
-        let all = self.voters(region, |_| true);
-        leader.id > 0
-            && is_live(self.state(leader.store_id))
-            && live * 2 > all
-            && age <= REPORT_AGE_MAX_S
+        is_live(self.state(store))
+            && self.voters(region, is_live) * 2 > region.voter_stores().count() as u64
+            && region.report_age_s().unwrap_or(0.0) <= REPORT_AGE_MAX_S
     }
 
     /// Counts the voters whose store state satisfies `of_store`.
-    fn voters(&self, region: &Region, of_store: impl Fn(Option<&StoreState>) -> bool) -> u64 {
-        let counts = |peer: &&Peer| peer.is_voter() && of_store(self.state(peer.store_id));
-        region.peers.iter().filter(counts).count() as u64
+    fn voters(
+        &self,
+        region: &impl RegionReport,
+        of_store: impl Fn(Option<&StoreState>) -> bool,
+    ) -> u64 {
+        let stores = region.voter_stores();
+        stores.filter(|store| of_store(self.state(*store))).count() as u64
     }
 }
 
@@ -98,7 +163,7 @@ fn is_live_or_disconnected(state: Option<&StoreState>) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use yadkv_admin_api::region::DownPeer;
+    use yadkv_admin_api::region::{DownPeer, Peer};
 
     fn checker() -> HealthChecker {
         use StoreState::{Disconnected, Down, Offline, Tombstone, Up};

@@ -2,6 +2,7 @@
 
 use crate::facts::{Facts, ServerFacts};
 use crate::finding::Report;
+use crate::runbook::Runbook;
 
 /// The number of files or regions that a finding lists.
 const LISTED_MAX: usize = 5;
@@ -9,23 +10,30 @@ const LISTED_MAX: usize = 5;
 /// Reports a server that responds, but does not serve.
 pub(crate) fn readiness(server: &ServerFacts, report: &mut Report) {
     let name = &server.name;
+    let unready_runbook = if server.is_store {
+        Runbook::StoreDown
+    } else {
+        Runbook::PdLeader
+    };
     match (&server.system, &server.unready) {
-        (Err(reason), None) => report.error(
+        (Err(reason), None) => report.about(name).see(Runbook::TargetDown).error(
             format!("{name} cannot be asked: {reason}"),
-            "Start it or read its log, and check that this machine may reach its status port.",
+            "Start it or read its log, and check that its status port is reachable.",
         ),
-        (Ok(_), Some(reason)) if server.is_store => report.warn(
-            format!("{name} is not ready: {reason}"),
-            "Wait for it, and stop no other store until `yadkv ctl store can-stop ID` agrees.",
-        ),
-        (_, Some(reason)) => report.error(
+        (Ok(_), Some(reason)) if server.is_store => {
+            report.about(name).see(Runbook::StoreDown).warn(
+                format!("{name} is not ready: {reason}"),
+                "Wait for it, and stop no other store until `yadkv ctl store can-stop ID` agrees.",
+            )
+        }
+        (_, Some(reason)) => report.about(name).see(unready_runbook).error(
             format!("{name} does not serve: {reason}"),
             "Erase no directory before you have read \"Disaster recovery\" in the manual.",
         ),
         (Ok(_), None) => {}
     }
     if server.problems.is_unconfirmed {
-        report.error(
+        report.about(name).see(Runbook::PdLeader).error(
             format!("no store has confirmed {name}, so it issues no timestamps"),
             "Start the stores. If `yadkv pd --recover` has replaced this PD, stop it and use the new one.",
         );
@@ -42,14 +50,14 @@ pub(crate) fn network(facts: &Facts, report: &mut Report) -> String {
     };
     for ServerFacts { name, problems, .. } in &facts.servers {
         if problems.lacks_pd {
-            report.error(
+            report.about(name).see(Runbook::StoreDown).error(
                 format!("{name} does not reach PD, so it cannot commit transactions"),
                 "Check its --pd, and the network between it and PD.",
             );
         }
         // A store that does not respond here either is already reported.
         for id in problems.silent_stores.iter().filter(responds) {
-            report.warn(
+            report.about(name).see(Runbook::StoreDown).warn(
                 format!("{name} does not hear from store {id}"),
                 "Check the network between the two, and the disk of the second. With TLS, their logs say if one refuses the other's certificate.",
             );
@@ -61,13 +69,13 @@ pub(crate) fn network(facts: &Facts, report: &mut Report) -> String {
 pub(crate) fn data(facts: &Facts, report: &mut Report) -> String {
     for ServerFacts { name, problems, .. } in &facts.servers {
         if !problems.corrupt_files.is_empty() {
-            report.error(
+            report.about(name).see(Runbook::Damage).error(
                 format!("{name} has corrupt files: {}", list(&problems.corrupt_files)),
                 "PD replaces their replicas from intact ones, and may need another store for that. Check the disk, and erase no store. Its log says if it must be removed.",
             );
         }
         if !problems.differing_regions.is_empty() {
-            report.error(
+            report.about(name).see(Runbook::ReplicasDiffer).error(
                 format!("{name} has found replicas that differ, in regions {}", list(&problems.differing_regions)),
                 "Run `yadkv ctl region check`, and replace the deviating replica with `yadkv ctl region move-peer`.",
             );

@@ -344,7 +344,12 @@ impl Node {
     /// Returns the last index that is both committed and durable locally, so that its delivery
     /// waits for nothing.
     pub fn durable_commit(&self) -> Index {
-        self.commit().min(Index(self.raw.raft.raft_log.persisted))
+        self.commit().min(self.durable())
+    }
+
+    /// Returns the last index that is durable locally.
+    pub fn durable(&self) -> Index {
+        Index(self.raw.raft.raft_log.persisted)
     }
 
     pub fn applied_index(&self) -> Index {

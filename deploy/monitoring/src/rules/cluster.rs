@@ -1,5 +1,5 @@
 //! Alerts about the cluster state. Only PD's leader exports it, so `max` selects the leader's
-//! value.
+//! value. PD judges that state by the checks of `yadkv ctl doctor`, and an alert adds only how long a finding must last.
 
 use super::{Alert, Severity};
 
@@ -46,7 +46,7 @@ pub const ALERTS: [Alert; 15] = [
     },
     Alert {
         name: "OldStatesKept",
-        expr: "max by (job) (yadkv_pd_safe_point_age_seconds) > 14400",
+        expr: "max by (job) (yadkv_pd_safe_point_age_seconds) > 14400 and max by (job) (yadkv_pd_gc_blocked) == 1",
         hold: "15m",
         severity: Severity::Warning,
         summary: "The GC safe point is {{ $value | humanizeDuration }} old",
@@ -78,7 +78,7 @@ pub const ALERTS: [Alert; 15] = [
     },
     Alert {
         name: "BackupStalled",
-        expr: "max by (job) (yadkv_pd_backup_lag_seconds) > 120",
+        expr: "max by (job) (yadkv_pd_backup_lag_seconds) and max by (job) (yadkv_pd_backup_lagging) == 1",
         hold: "1m",
         severity: Severity::Warning,
         summary: "A continuous backup is {{ $value | humanizeDuration }} behind",

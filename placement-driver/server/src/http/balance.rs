@@ -20,15 +20,18 @@ use yadkv_proto::metapb::Peer;
 const STUCK_MAX: usize = 100;
 
 pub(super) async fn balance(http: Http, headers: HeaderMap, uri: Uri) -> Response {
-    http.render(&headers, &uri, |overview| Balance {
+    http.render(&headers, &uri, to_json).await
+}
+
+pub(super) fn to_json(overview: &Overview) -> Balance {
+    Balance {
         leaders_deviation: Some(overview.imbalance.leaders),
         data_deviation: Some(overview.imbalance.data),
         load_deviation: Some(overview.imbalance.load),
         stuck_count: overview.stuck.len(),
         stuck: stuck(overview, |_| true),
         rebalance: overview.rebalance.as_ref().map(show_rebalance),
-    })
-    .await
+    }
 }
 
 fn show_rebalance(rebalance: &Rebalance) -> api::Rebalance {

@@ -1,9 +1,10 @@
 //! Groups adjacent regions into equally large cells, so that the cost of a heat map does not depend
 //! on the size of the cluster.
 
-use super::KeyFormat;
+use super::key_text::KeyText;
 use bytes::Bytes;
 use serde_json::{Value, json};
+use yadkv_placement_core::cluster::region_load::Flow;
 use yadkv_placement_core::service::query::overview::RegionOverview;
 
 const CELLS_MAX: usize = 1024;
@@ -27,12 +28,28 @@ impl Cell<'_> {
         self.regions.iter().filter_map(of).sum()
     }
 
-    pub(super) fn reads(&self) -> u64 {
-        self.sum(|region| region.reads)
+    pub(super) fn bytes(&self) -> u64 {
+        self.sum(|region| region.size_bytes)
     }
 
+    /// Returns the estimated number of rows, which includes old versions and overwritten values.
+    pub(super) fn rows(&self) -> u64 {
+        self.sum(|region| region.keys)
+    }
+
+    /// Returns the lookups and scans per second.
+    pub(super) fn reads(&self) -> u64 {
+        self.rate(|flow| flow.read_keys)
+    }
+
+    /// Returns the write commands per second.
     pub(super) fn writes(&self) -> u64 {
-        self.sum(|region| region.load).saturating_sub(self.reads())
+        self.rate(|flow| flow.writes)
+    }
+
+    fn rate(&self, of: fn(Flow) -> f32) -> u64 {
+        let rates = self.regions.iter().map(|region| f64::from(of(region.flow)));
+        rates.sum::<f64>().round() as u64
     }
 
     /// Returns the keyspace in which the cell starts, and whether that part has the transactional keys.
@@ -45,25 +62,42 @@ impl Cell<'_> {
         }
     }
 
-    pub(super) fn show(&self, keys: KeyFormat) -> Value {
+    pub(super) fn show(&self, text: &KeyText) -> Value {
         let only = match self.regions {
             [region] => Some(region),
             _ => None,
         };
         let newest = self.regions.iter().map(|region| region.region.id).max();
         json!({
-            "start_key": keys.show(self.start()),
-            "end_key": keys.show(self.end()),
+            "start_key": text.format.show(self.start()),
+            "end_key": text.format.show(self.end()),
+            "range": text.range(self.start(), self.end()),
             "region_count": self.regions.len(),
             "region_id": only.map(|region| region.region.id),
             "store_id": only.and_then(|region| region.leader).map(|peer| peer.store_id),
-            "bytes": self.sum(|region| region.size_bytes),
-            "keys": self.sum(|region| region.keys),
+            "unavailable": self.regions.iter().filter(|region| region.leader.is_none()).count(),
+            "bytes": self.bytes(),
+            "keys": self.rows(),
             "reads": self.reads(),
             "writes": self.writes(),
             "newest_id": newest,
         })
     }
+}
+
+/// Returns the regions that overlap a range.
+pub(super) fn within<'a>(
+    regions: &'a [RegionOverview],
+    from: &[u8],
+    to: &[u8],
+) -> &'a [RegionOverview] {
+    let ends = |entry: &RegionOverview| {
+        let end = &entry.region.end_key;
+        !end.is_empty() && end <= from
+    };
+    let first = regions.partition_point(ends);
+    let begins = |entry: &RegionOverview| to.is_empty() || entry.region.start_key < to;
+    &regions[first..regions.partition_point(begins).max(first)]
 }
 
 /// Divides the regions of a range into at most `count` cells.
@@ -72,14 +106,7 @@ pub(super) fn cells<'a>(
     (from, to): (&[u8], &[u8]),
     count: usize,
 ) -> Vec<Cell<'a>> {
-    let ends = |entry: &RegionOverview| {
-        let end = &entry.region.end_key;
-        !end.is_empty() && end <= from
-    };
-    let first = regions.partition_point(ends);
-    let begins = |entry: &RegionOverview| to.is_empty() || entry.region.start_key < to;
-    let last = regions.partition_point(begins).max(first);
-    let inside = &regions[first..last];
+    let inside = within(regions, from, to);
     let count = count.clamp(1, CELLS_MAX).min(inside.len());
     let at = |number: usize| number * inside.len() / count.max(1);
     let cell = |number| Cell {
@@ -116,7 +143,10 @@ pub(super) mod tests {
             keys: Some(id),
             load: Some(100 * id),
             reads: Some(60 * id),
-            flow: Default::default(),
+            flow: Flow {
+                writes: 40.0 * id as f32,
+                ..Flow::default()
+            },
             pending: Vec::new(),
             down: Vec::new(),
             weight: 0.0,

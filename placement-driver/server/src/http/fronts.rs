@@ -74,31 +74,3 @@ fn refusal(refusal: &FrontRefusal) -> Refusal {
         enforced: refusal.is_enforced,
     }
 }
-
-/// Reports each problem of the fronts with the name of its runbook.
-pub(super) fn problems(overview: &Overview, mut report: impl FnMut(String, &str)) {
-    for front in to_json(overview).fronts {
-        let name = format!(
-            "the etcd front {} of keyspace {}",
-            front.url, front.keyspace
-        );
-        match front.state.as_str() {
-            Front::SILENT => report(
-                format!(
-                    "{name} has stopped, or has not reported for {} s",
-                    front.report_age_s
-                ),
-                "target-down",
-            ),
-            Front::NO_LEADER => report(format!("{name} has no leader"), "front-without-leader"),
-            Front::CUT_OFF => report(format!("{name} cannot reach its leader"), "front-errors"),
-            Front::LEADER if front.used > Front::USED_MAX => {
-                report(
-                    format!("{name} is {:.0} % full", 100.0 * front.used),
-                    "front-fills-up",
-                );
-            }
-            _ => {}
-        }
-    }
-}

@@ -34,7 +34,7 @@ pub(super) fn to_json(overview: &Overview, keys: KeyFormat) -> Gc {
 
 /// Returns what holds the safe point back beyond `gc.life`: a barrier, unresolved transactions, or
 /// nothing.
-pub(super) fn held_by(gc: &GcOverview) -> Option<HeldBy> {
+fn held_by(gc: &GcOverview) -> Option<HeldBy> {
     // Allow some lag, because the safe point advances in steps and stores report periodically.
     if gc.age <= gc.life * 3 / 2 {
         return None;

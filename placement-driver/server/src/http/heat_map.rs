@@ -1,8 +1,8 @@
-//! The key-space heat map: `GET /pd/api/v1/map?from=HEX&to=HEX&cells=256&history=true`.
+//! The key-space heat map: `GET /pd/api/v1/map?from=HEX&to=HEX&cells=256&history=true&region=ID`.
 //!
 //! ```text
-//! {region_count,
-//!  cells: [{start_key, end_key, region_count, region_id, store_id,
+//! {region_count, selected,
+//!  cells: [{start_key, end_key, range, region_count, region_id, store_id, unavailable,
 //!           bytes, keys, reads, writes, newest_id, keyspace: {id, name, txn}}],
 //!  history: {times, reads, writes, all_reads, all_writes}}
 //! ```
@@ -10,11 +10,13 @@
 //! `region_id` and the leader's `store_id` are set if a cell is one region. Ids increase over time,
 //! so `newest_id` shows recent splits. The history has the load of each cell at each of `times`
 //! (Unix seconds), and in `all_*` that of the whole key space. `keyspace` is that of the cell's first region, or null.
+//! `selected` is the index of the cell with `region`, and `range` has the boundaries as text.
 
+use super::Http;
 use super::cells::{Cell, cells, parse_hex};
 use super::forward::text_error;
 use super::history::History;
-use super::{Http, KeyFormat};
+use super::key_text::KeyText;
 use axum::extract::Query;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
@@ -33,6 +35,7 @@ pub(super) struct Params {
     cells: usize,
     #[serde(default)]
     history: bool,
+    region: Option<u64>,
 }
 
 fn default_cells() -> usize {
@@ -59,7 +62,7 @@ pub(super) async fn show(
             "only an admin may select a key range",
         );
     }
-    let keys = http.keys;
+    let keys = &KeyText::new(&http);
     let history = &http.history;
     let table = &session.table;
     http.render_cached(&headers, &uri, |overview| {
@@ -72,7 +75,7 @@ fn heat_map(
     overview: &Overview,
     range: (&[u8], &[u8]),
     wanted: &Params,
-    keys: KeyFormat,
+    keys: &KeyText,
     history: &History,
     table: &Table,
 ) -> Value {
@@ -86,7 +89,9 @@ fn heat_map(
         }));
         shown
     };
+    let has = |cell: &Cell<'_>, id| cell.regions.iter().any(|entry| entry.region.id == id);
     json!({
+        "selected": wanted.region.and_then(|id| cells.iter().position(|cell| has(cell, id))),
         "region_count": regions,
         "cells": cells.iter().map(show).collect::<Vec<_>>(),
         "history": wanted.history.then(|| history.show(&cells)),

@@ -32,7 +32,7 @@ const BUCKETS_MAX: usize = 512;
 const KEY_BYTES_MAX: usize = 64;
 const LATEST_PATH: &str = "/pd/api/v1/map/latest";
 
-/// The start key, reads and writes of adjacent regions, in get-equivalents per second.
+/// The start key, reads and writes of adjacent regions, per second.
 type Bucket = (Bytes, u64, u64);
 
 #[derive(Clone, Debug)]
@@ -157,13 +157,16 @@ pub(crate) async fn watch(http: Http, stop: CancellationToken) {
 }
 
 async fn take_sample(http: &Http) -> Option<Sample> {
-    if let Ok(overview) = http.cached_overview().await {
-        return Some(Sample::of(&overview));
+    if let Ok(snapshot) = http.snapshot().await {
+        return Some(Sample::of(&snapshot.overview));
     }
     let request = (Method::GET, Uri::from_static(LATEST_PATH), Bytes::new());
     let here = || async {
-        let overview = http.cached_overview().await?;
-        Ok(Json(json!({ "time": Sample::of(&overview).time, "marks": [] })).into_response())
+        let snapshot = http.snapshot().await?;
+        Ok(
+            Json(json!({ "time": Sample::of(&snapshot.overview).time, "marks": [] }))
+                .into_response(),
+        )
     };
     let no_headers = HeaderMap::new();
     let response = http.serve_or_forward(&no_headers, request, here).await;

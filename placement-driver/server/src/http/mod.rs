@@ -17,7 +17,7 @@
 //! | `/rules` | see [`rules`] |
 //! | `/store/ID/dry-run`, `/rules/NAME/dry-run` | see [`dry_run`] |
 //! | `/access`, `/quotas` | see [`access`] and [`quotas`] |
-//! | `/glance`, `/map`, `/activity` | see [`console`] |
+//! | `/glance`, `/findings`, `/find`, `/map`, `/activity` | see [`console`] |
 //!
 //! | path | response |
 //! |---|---|
@@ -35,14 +35,18 @@ mod admin;
 mod backup;
 mod balance;
 mod cells;
+mod cluster_facts;
 mod compat;
 pub(crate) mod console;
 mod dry_run;
+mod find_key;
+mod findings;
 mod forward;
 mod fronts;
 mod gc;
 mod heat_map;
 pub(crate) mod history;
+mod key_text;
 mod keyspaces;
 mod parameters;
 mod pd_ctl;
@@ -50,6 +54,7 @@ mod quotas;
 mod regions;
 mod replicas;
 mod rules;
+mod snapshot;
 mod stores;
 mod summary;
 
@@ -102,7 +107,8 @@ pub struct Http {
     pub keys: KeyFormat,
     /// The caller of the current request.
     pub principal: Principal,
-    pub(crate) cache: console::OverviewCache,
+    pub(crate) cache: snapshot::SnapshotCache,
+    pub(crate) survey: findings::SurveyCache,
     pub(crate) history: history::History,
     pub(crate) activity: activity::ActivityCache,
 }
@@ -328,7 +334,12 @@ async fn live(http: Http) -> (StatusCode, &'static str) {
 async fn metrics(http: Http) -> Result<String, (StatusCode, String)> {
     // Only the leader has an overview.
     let overview = http.dispatcher.handle.overview().await.ok();
-    http.cluster.update(overview.as_ref());
+    match overview {
+        Some(overview) => http
+            .cluster
+            .update(&overview, &cluster_facts::of(&overview)),
+        None => http.cluster.clear(),
+    }
     let text = http.meters.text();
     text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }

@@ -2,44 +2,66 @@
 //!
 //! ```text
 //! {cluster_id, leader, members: [{name, member_id, client_urls, peer_urls}],
-//!  troubles: [{what, page}],                       problems, each with its runbook
+//!  troubles: [{what, page}],                       the findings that are problems, with their runbooks
 //!  stores,                                         as in /pd/api/v1/stores
-//!  total: {regions, bytes, keys, reads, writes},   load in get-equivalents per second
+//!  total: {regions, unavailable, bytes, keys, reads, writes},
+//!  keyspaces, keyspace_count,                      the largest, with their state and quotas
+//!  hot_regions,                                    as cells of /pd/api/v1/map, hottest first
 //!  even: {leaders, data, load},                    0.04: stores are 4 % from their shares
 //!  operators, operator_count,                      running; at most OPERATORS_MAX are listed
 //!  gc,                                             as in /pd/api/v1/gc
 //!  backup,                                         as in /pd/api/v1/backup
 //!  fronts,                                         as in /pd/api/v1/fronts
-//!  waits: [{transaction, waits_for, key, milliseconds}],
-//!  deadlocks: [{seconds_ago, transactions, keys}]}
+//!  waits: [{transaction, waits_for, key, key_text, milliseconds}],
+//!  deadlocks: [{seconds_ago, transactions, keys, key_texts}]}
 //! ```
 
+use super::cells::{Cell, within};
+use super::key_text::KeyText;
 use super::stores::show_store;
-use super::{Http, KeyFormat, admin, backup, fronts, gc, show_member};
-use axum::http::{HeaderMap, Uri};
+use super::{Http, admin, backup, error_response, fronts, gc, show_member};
+use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
+use bytes::Bytes;
 use serde_json::{Value, json};
+use std::cmp::Reverse;
+use yadkv_access::Table;
+use yadkv_doctor::finding::{Finding, Level};
 use yadkv_placement_core::Overview;
-use yadkv_placement_core::cluster::reports::StoreStatus;
 use yadkv_placement_core::schedule::operator::Status;
 use yadkv_placement_core::service::query::overview::RegionOverview;
+use yadkv_proto::space::Space;
 
 const OPERATORS_MAX: usize = 50;
+const KEYSPACES_MAX: usize = 50;
+const HOT_REGIONS_MAX: usize = 10;
 
 pub(super) async fn show(http: Http, headers: HeaderMap, uri: Uri) -> Response {
-    let keys = http.keys;
-    http.render_cached(&headers, &uri, |overview| summary(overview, keys))
-        .await
+    let render = || async {
+        let snapshot = http.snapshot().await?;
+        let findings = http.findings(Ok(snapshot.facts.clone())).await;
+        Ok(http.respond_from(&snapshot, &uri, || {
+            summary(&http, &snapshot.overview, findings)
+        }))
+    };
+    let request = (Method::GET, uri.clone(), Bytes::new());
+    let response = http.serve_or_forward(&headers, request, render).await;
+    response.unwrap_or_else(|error| error_response(&error))
 }
 
-fn summary(overview: &Overview, keys: KeyFormat) -> Value {
+fn summary(http: &Http, overview: &Overview, mut findings: Vec<Finding>) -> Value {
+    let keys = http.keys;
+    let text = KeyText::new(http);
+    let table = http.dispatcher.gate.table();
+    findings.retain(Finding::is_problem);
+    findings.sort_by_key(|finding| finding.level != Level::Error);
+    let troubles = findings
+        .iter()
+        .map(|finding| json!({ "what": finding.message, "page": finding.runbook }));
     let running = overview.operators.iter();
     let running = running.filter(|operator| operator.status == Status::Running);
     let regions = &overview.regions;
-    let sum =
-        |of: fn(&RegionOverview) -> Option<u64>| -> u64 { regions.iter().filter_map(of).sum() };
-    let load = sum(|region| region.load);
-    let reads = sum(|region| region.reads);
+    let all = Cell { regions };
     let leader = overview.members.iter();
     let leader = leader.filter(|member| member.id == overview.leader);
     let waits = overview.waits.iter().map(|wait| {
@@ -47,6 +69,7 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
             "transaction": wait.txn.to_string(),
             "waits_for": wait.wait_for_txn.to_string(),
             "key": keys.show(&wait.key),
+            "key_text": text.key(&wait.key),
             "milliseconds": wait.wait_time,
         })
     });
@@ -56,6 +79,7 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
             "seconds_ago": ago.as_secs_f64(),
             // Timestamps do not fit into JavaScript numbers.
             "transactions": waits.clone().map(|wait| wait.txn.to_string()).collect::<Vec<_>>(),
+            "key_texts": waits.clone().map(|wait| text.key(&wait.key)).collect::<Vec<_>>(),
             "keys": waits.map(|wait| keys.show(&wait.key)).collect::<Vec<_>>(),
         })
     });
@@ -63,15 +87,19 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
         "cluster_id": overview.cluster_id.0.to_string(),
         "leader": leader.map(|member| member.name.clone()).next(),
         "members": overview.members.iter().map(show_member).collect::<Vec<_>>(),
-        "troubles": problems(overview),
+        "troubles": Vec::from_iter(troubles),
         "stores": overview.stores.iter().map(|store| show_store(overview, store)).collect::<Vec<_>>(),
         "total": {
             "regions": regions.len(),
-            "bytes": sum(|region| region.size_bytes),
-            "keys": sum(|region| region.keys),
-            "reads": reads,
-            "writes": load.saturating_sub(reads),
+            "unavailable": regions.iter().filter(|region| region.leader.is_none()).count(),
+            "bytes": all.bytes(),
+            "keys": all.rows(),
+            "reads": all.reads(),
+            "writes": all.writes(),
         },
+        "keyspaces": keyspaces(regions, &table),
+        "keyspace_count": table.keyspaces().filter(|keyspace| !keyspace.deleted).count(),
+        "hot_regions": hot_regions(regions, &text),
         "even": {
             "leaders": overview.imbalance.leaders,
             "data": overview.imbalance.data,
@@ -87,68 +115,47 @@ fn summary(overview: &Overview, keys: KeyFormat) -> Value {
     })
 }
 
-/// Lists the cluster's problems, worst first, each with its runbook.
-fn problems(overview: &Overview) -> Vec<Value> {
-    let mut problems = Vec::new();
-    let mut report =
-        |what: String, page: &str| problems.push(json!({ "what": what, "page": page }));
-    let unresponsive = |status| matches!(status, StoreStatus::Disconnected | StoreStatus::Down);
-    let leaderless = overview.regions.iter();
-    let leaderless = leaderless.filter(|region| region.leader.is_none()).count();
-    if leaderless > 0 {
-        report(
-            format!("{leaderless} regions have no leader"),
-            "regions-without-leader",
-        );
-    }
-    for entry in &overview.stores {
-        let id = entry.store.id;
-        let stats = entry.stats.as_ref();
-        if unresponsive(entry.status) {
-            let seconds = entry.heartbeat_age.as_secs();
-            report(
-                format!("store {id} has sent no heartbeat for {seconds} s"),
-                "store-down",
-            );
-        }
-        if stats.is_some_and(|stats| !stats.damaged_regions_id.is_empty()) {
-            report(format!("data on store {id} is corrupt"), "damage");
-        }
-        if entry.is_hung {
-            report(format!("the disk of store {id} is stalled"), "disk-hangs");
-        } else if stats.is_some_and(|stats| stats.available < stats.capacity / 20) {
-            report(
-                format!("the disk of store {id} is nearly full"),
-                "disk-fills-up",
-            );
-        } else if stats.is_some_and(|stats| stats.is_busy) {
-            report(format!("store {id} is rejecting writes"), "writes-refused");
-        }
-        if entry.is_slow {
-            report(
-                format!("the disk of store {id} is much slower than others"),
-                "slow-disk",
-            );
-        }
-    }
-    if let Some((id, reason)) = overview.stuck.iter().next() {
-        let count = overview.stuck.len();
-        let id = id.0;
-        report(
-            format!("{count} regions cannot be repaired; region {id}: {reason}"),
-            "regions-stuck",
-        );
-    }
-    if gc::held_by(&overview.gc).is_some() {
-        let age = overview.gc.age.as_secs() / 60;
-        report(
-            format!("the GC safe point is {age} minutes old"),
-            "old-states-kept",
-        );
-    }
-    for (what, page) in backup::problems(overview) {
-        report(what, page);
-    }
-    fronts::problems(overview, report);
-    problems
+fn keyspaces(regions: &[RegionOverview], table: &Table) -> Vec<Value> {
+    let bytes = |id| -> u64 {
+        let ranges = [false, true].map(|txn| {
+            Space {
+                keyspace: Some(id),
+                txn,
+            }
+            .routing_range()
+        });
+        let cells = ranges.iter().map(|range| Cell {
+            regions: within(regions, &range.start, &range.end),
+        });
+        cells.map(|cell| cell.bytes()).sum()
+    };
+    let existing = table.keyspaces().filter(|keyspace| !keyspace.deleted);
+    let mut sized = Vec::from_iter(existing.map(|keyspace| (bytes(keyspace.id), keyspace)));
+    sized.sort_by_key(|(bytes, _)| Reverse(*bytes));
+    sized.truncate(KEYSPACES_MAX);
+    Vec::from_iter(sized.into_iter().map(|(bytes, keyspace)| {
+        let quota = table
+            .quotas()
+            .get(&keyspace.id)
+            .copied()
+            .unwrap_or_default();
+        json!({
+            "id": keyspace.id,
+            "name": keyspace.name,
+            "state": keyspace.state().as_str_name(),
+            "bytes": bytes,
+            "storage": Some(quota.storage_bytes).filter(|limit| *limit != 0),
+            "rate": Some(quota.rate).filter(|limit| *limit != 0),
+        })
+    }))
+}
+
+fn hot_regions(regions: &[RegionOverview], text: &KeyText) -> Vec<Value> {
+    let cells = regions.chunks(1).map(|regions| Cell { regions });
+    let mut hot = Vec::from_iter(cells.filter(|cell| cell.reads() + cell.writes() > 0));
+    hot.sort_by_cached_key(|cell| Reverse(cell.reads() + cell.writes()));
+    hot.iter()
+        .take(HOT_REGIONS_MAX)
+        .map(|cell| cell.show(text))
+        .collect()
 }

@@ -11,6 +11,7 @@ pub(super) struct Backup {
     failing: IntGauge,
     omitted: IntGauge,
     lag: IntGauge,
+    lagging: IntGauge,
     gaps: IntGauge,
     stalled: IntGauge,
 }
@@ -44,6 +45,11 @@ impl Backup {
                 "Largest age of the newest restorable time among the continuous backups, or 0 without any.",
                 "Is the continuous backup keeping up?",
             ))?,
+            lagging: meters.gauge(about(
+                "backup_lagging",
+                "1 if a continuous backup is so far behind that it counts as stalled.",
+                "Has the continuous backup stalled?",
+            ))?,
             gaps: meters.gauge(about(
                 "backup_recent_gaps",
                 "Gaps of continuous backups that have ended within the last hour.",
@@ -67,6 +73,7 @@ impl Backup {
         self.omitted.set(backup.omitted.into());
         let lag = backup.lag.unwrap_or_default().as_secs();
         self.lag.set(i64::try_from(lag).unwrap_or(i64::MAX));
+        self.lagging.set(backup.is_lagging().into());
         self.gaps.set(gauge_value(backup.recent_gaps));
         let orphaned = usize::from(backup.orphaned_fence().is_some());
         self.stalled

@@ -3,20 +3,15 @@
 
 use super::backup::Backup;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use yadkv_doctor::facts::ClusterFacts;
+use yadkv_doctor::health::RegionCounts;
 use yadkv_metrics::{
     Error, IntCounterVec, IntGauge, IntGaugeVec, MetricRegistry, about, gauge_value,
 };
 use yadkv_placement_core::Overview;
 use yadkv_placement_core::cluster::reports::StoreStatus;
 use yadkv_placement_core::schedule::operator::{FinishedCounts, Status};
-use yadkv_placement_core::service::query::overview::{RegionOverview, StoreOverview};
-use yadkv_proto::metapb::PeerRole;
-
-/// The heartbeat age at which a region counts as leaderless. Leaders report every minute.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(180);
 
 /// The cluster-wide metrics. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -28,6 +23,7 @@ pub struct Cluster {
     imbalance: IntGaugeVec,
     stuck: IntGauge,
     safe_point_age: IntGauge,
+    gc_blocked: IntGauge,
     garbage: IntGauge,
     backup: Backup,
     running: IntGaugeVec,
@@ -86,6 +82,11 @@ impl Cluster {
                 "Age of the GC safe point. MVCC versions superseded since then are retained.",
                 "Is garbage collection blocked?",
             ))?,
+            gc_blocked: meters.gauge(about(
+                "gc_blocked",
+                "1 if a barrier or a transaction holds the GC safe point back beyond gc.life.",
+                "Is the safe point older than it should be?",
+            ))?,
             garbage: meters.gauge(about(
                 "garbage_rows",
                 "Approximate number of old MVCC versions and other garbage rows in all regions.",
@@ -110,25 +111,32 @@ impl Cluster {
         })
     }
 
-    /// Updates the metrics, or clears them if this member is not the leader.
-    pub fn update(&self, overview: Option<&Overview>) {
-        self.backup.update(overview);
-        let Some(overview) = overview else {
-            for gauges in [
-                &self.stores,
-                &self.regions,
-                &self.replicas,
-                &self.leaders,
-                &self.imbalance,
-                &self.running,
-            ] {
-                gauges.reset();
-            }
-            self.stuck.set(0);
-            self.safe_point_age.set(0);
-            self.garbage.set(0);
-            return;
-        };
+    /// Clears the metrics, because this member is not the leader.
+    pub fn clear(&self) {
+        self.backup.update(None);
+        for gauges in [
+            &self.stores,
+            &self.regions,
+            &self.replicas,
+            &self.leaders,
+            &self.imbalance,
+            &self.running,
+        ] {
+            gauges.reset();
+        }
+        for gauge in [
+            &self.stuck,
+            &self.safe_point_age,
+            &self.gc_blocked,
+            &self.garbage,
+        ] {
+            gauge.set(0);
+        }
+    }
+
+    /// Updates the metrics. Those that judge the cluster's health come from `facts`, as the doctor's findings do.
+    pub fn update(&self, overview: &Overview, facts: &ClusterFacts) {
+        self.backup.update(Some(overview));
         for status in STATUSES {
             let stores = overview.stores.iter();
             let count = stores.filter(|store| store.status == status).count();
@@ -162,27 +170,24 @@ impl Cluster {
         self.safe_point_age.set(age.unwrap_or(i64::MAX));
         let garbage = i64::try_from(overview.gc.garbage);
         self.garbage.set(garbage.unwrap_or(i64::MAX));
-        self.update_regions(overview);
+        let is_held = facts.gc.as_ref().is_some_and(|gc| gc.held_by.is_some());
+        self.gc_blocked.set(is_held.into());
+        self.update_regions(facts.regions);
         self.update_operators(overview);
     }
 
-    fn update_regions(&self, overview: &Overview) {
-        let regions = &overview.regions;
-        let count = |state: &str, count: usize| {
-            let gauge = self.regions.with_label_values(&[state]);
-            gauge.set(gauge_value(count));
-        };
-        count("all", regions.len());
-        let live = live_stores(&overview.stores);
-        let unresponsive = regions.iter().filter(|region| !has_leader(region, &live));
-        count("without_leader", unresponsive.count());
-        let down = regions.iter().filter(|region| !region.down.is_empty());
-        count("with_down_peer", down.count());
-        let lagging = regions.iter().filter(|region| !region.pending.is_empty());
-        count("with_lagging_peer", lagging.count());
-        let short = regions.iter();
-        let short = short.filter(|region| region.region.peers.len() < overview.replicas as usize);
-        count("with_missing_peer", short.count());
+    fn update_regions(&self, regions: RegionCounts) {
+        for (state, count) in [
+            ("all", regions.all),
+            ("without_leader", regions.no_leader),
+            ("with_down_peer", regions.down),
+            ("with_lagging_peer", regions.pending),
+            ("with_missing_peer", regions.undersized),
+        ] {
+            self.regions
+                .with_label_values(&[state])
+                .set(gauge_value(count));
+        }
     }
 
     fn update_operators(&self, overview: &Overview) {
@@ -201,83 +206,5 @@ impl Cluster {
             let new = now.checked_sub(before).unwrap_or(now);
             self.ended.with_label_values(&[status]).inc_by(new);
         }
-    }
-}
-
-/// Returns the ids of the stores that are Up or being emptied.
-fn live_stores(stores: &[StoreOverview]) -> BTreeSet<u64> {
-    let live = |one: &&StoreOverview| one.status == StoreStatus::Up || one.status.is_draining();
-    let live = stores.iter().filter(live);
-    live.map(|one| one.store.id).collect()
-}
-
-/// Returns whether a region has a working leader, by the same test as `yadkv ctl`. A leader that
-/// died with its quorum is never superseded by a newer heartbeat.
-fn has_leader(region: &RegionOverview, heard: &BTreeSet<u64>) -> bool {
-    let reported = region.reported;
-    let reported = reported.is_some_and(|(_, age)| age <= REPORT_AGE_MAX);
-    let leader = region.leader.as_ref();
-    let leads = leader.is_some_and(|leader| heard.contains(&leader.store_id));
-    let voters = region
-        .region
-        .peers
-        .iter()
-        .filter(|peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter));
-    let mut live = 0;
-    let mut all = 0;
-    for peer in voters {
-        all += 1;
-        live += usize::from(heard.contains(&peer.store_id));
-    }
-    reported && leads && 2 * live > all
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-    use yadkv_proto::id::Term;
-    use yadkv_proto::metapb::{Peer, Region};
-
-    fn region(leader: u64, age: u64) -> RegionOverview {
-        let peer = |store_id| Peer {
-            id: store_id,
-            store_id,
-            ..Peer::default()
-        };
-        RegionOverview {
-            region: Arc::new(Region {
-                peers: vec![peer(1), peer(2), peer(3)],
-                ..Region::default()
-            }),
-            leader: Some(peer(leader)),
-            reported: Some((Term(1), Duration::from_secs(age))),
-            size_bytes: None,
-            load: None,
-            reads: None,
-            flow: Default::default(),
-            keys: None,
-            pending: Vec::new(),
-            down: Vec::new(),
-            weight: 0.0,
-            rule: None,
-            replicas: None,
-        }
-    }
-
-    #[test]
-    fn an_unresponsive_leader_does_not_count() {
-        let led = |leader, age, live: &[u64]| {
-            has_leader(&region(leader, age), &live.iter().copied().collect())
-        };
-        assert!(led(1, 60, &[1, 2, 3]) && led(1, 60, &[1, 2]));
-        assert!(!led(3, 60, &[1, 2]), "its store is gone");
-        assert!(!led(1, 60, &[1, 4]), "the majority is gone");
-        assert!(!led(1, 200, &[1, 2, 3]), "its heartbeat is stale");
-        let unknown = RegionOverview {
-            reported: None,
-            ..region(1, 0)
-        };
-        assert!(!has_leader(&unknown, &[1, 2, 3].into()));
     }
 }

@@ -46,6 +46,8 @@ pub struct Service {
     pub dispatcher: LeaderDispatcher,
     pub discovery: Discovery,
     pub streams: heartbeats::Streams,
+    /// False with `pd.redact`.
+    pub shows_keys: bool,
     /// The tasks of open streams.
     pub tasks: TaskTracker,
     /// Ends the streams at shutdown.

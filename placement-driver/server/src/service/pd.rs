@@ -104,7 +104,9 @@ impl Pd for Service {
         &self,
         request: Request<StoreHeartbeatRequest>,
     ) -> RpcResult<StoreHeartbeatResponse> {
-        self.dispatcher.unary(request).await
+        let mut response: Response<StoreHeartbeatResponse> = self.dispatcher.unary(request).await?;
+        response.get_mut().shows_keys = self.shows_keys;
+        Ok(response)
     }
 
     async fn ask_batch_split(

@@ -15,6 +15,7 @@ use crate::bulk::ingest;
 use crate::config::Config;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Input;
+use crate::request::stage::Stage;
 use yadkv_proto::ts::Ts;
 
 use crate::dispatch::v1_owner::{Access, V1Ownership};
@@ -171,11 +172,14 @@ impl Dispatcher {
             }
         };
         match self.choose_lookup(&request, &reply, claim, doubtful, now.moment) {
-            Some(lookup) => Next::AskPd(Box::new(PendingLookup {
-                lookup,
-                request,
-                reply,
-            })),
+            Some(lookup) => {
+                reply.enter(Stage::Pd, Some(now.moment));
+                Next::AskPd(Box::new(PendingLookup {
+                    lookup,
+                    request,
+                    reply,
+                }))
+            }
             None => self.route(request, kind, reply, now),
         }
     }
@@ -414,6 +418,7 @@ impl Dispatcher {
                 .reject(region_error::not_leader(region, None));
             return Next::Done;
         }
+        task.responder.enter_at(Stage::Queue, now);
         Next::Send(region, Input::Read(task))
     }
 

@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::health::disk_space::DiskSpace;
 use crate::region::view::RegionView;
 use crate::request::region_error;
+use crate::request::responder::Responder;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use yadkv_engine::{Engine, WriteBatch};
@@ -262,6 +263,15 @@ pub enum StoreInput {
 }
 
 impl Input {
+    /// Returns the responder of a client's read or write.
+    pub fn responder(&self) -> Option<&Responder> {
+        match self {
+            Self::Write(task) => Some(&task.responder),
+            Self::Read(task) => Some(&task.responder),
+            _ => None,
+        }
+    }
+
     /// Rejects a request because the worker's inbox is full.
     pub fn reject_busy(self) {
         self.reject(region_error::busy("the region's inbox is full"));

@@ -1,22 +1,11 @@
-//! Finds the keys for which transactional requests compete most, in bounded memory.
-//!
-//! Each [`WINDOW`] has a table of at most [`KEYS_MAX`] keys. A new key that finds it full lowers the weight of all
-//! others by one instead, and those without weight leave. A key with more than one in `KEYS_MAX` of the events is
-//! therefore sure to be listed. Its counts begin when it enters the table, so they are never too high.
-//!
-//! See Misra and Gries, "Finding repeated elements", 1982.
+//! Counts the keys for which transactional requests compete most.
 
+use super::frequent_keys::{FrequentKey, FrequentKeys, Tally};
 use bytes::Bytes;
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-use yadkv_proto::id::RegionId;
-use yadkv_proto::time::Moment;
 
-/// A report covers the current window and the one before.
-pub const WINDOW: Duration = Duration::from_secs(10);
-const KEYS_MAX: usize = 256;
+/// The contended keys of a store, in their stored form.
+pub type ContendedKeys = FrequentKeys<Bytes, Counts>;
+pub type ContendedKey = FrequentKey<Bytes, Counts>;
 
 /// The way in which a request has met another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,127 +26,34 @@ pub struct Counts {
     pub queued: u64,
 }
 
-impl Counts {
-    pub fn total(&self) -> u64 {
+impl Tally for Counts {
+    fn add(&mut self, other: &Self) {
+        self.conflicts += other.conflicts;
+        self.locked += other.locked;
+        self.queued += other.queued;
+    }
+
+    fn total(&self) -> u64 {
         self.conflicts + self.locked + self.queued
     }
+}
 
-    fn count(&mut self, kind: Contention) {
-        match kind {
-            Contention::Conflict => self.conflicts += 1,
-            Contention::Locked => self.locked += 1,
-            Contention::Queued => self.queued += 1,
+impl From<Contention> for Counts {
+    fn from(kind: Contention) -> Self {
+        Self {
+            conflicts: u64::from(kind == Contention::Conflict),
+            locked: u64::from(kind == Contention::Locked),
+            queued: u64::from(kind == Contention::Queued),
         }
-    }
-}
-
-/// One key of a [`Report`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ContendedKey {
-    /// The stored key.
-    pub key: Bytes,
-    /// The region of its last event.
-    pub region: RegionId,
-    pub counts: Counts,
-}
-
-/// The most contended keys, with the most events first.
-#[derive(Debug)]
-pub struct Report {
-    /// The time that the counts cover, between one window and two.
-    pub covers: Duration,
-    pub keys: Vec<ContendedKey>,
-}
-
-struct Entry {
-    region: RegionId,
-    counts: Counts,
-    weight: u64,
-}
-
-#[derive(Default)]
-struct Windows {
-    /// The number of the current window since the clock's origin.
-    number: u64,
-    current: BTreeMap<Bytes, Entry>,
-    previous: BTreeMap<Bytes, Entry>,
-}
-
-/// The contended keys of a store.
-#[derive(Default)]
-pub struct ContendedKeys(Mutex<Windows>);
-
-const WINDOW_NS: u64 = WINDOW.as_nanos() as u64;
-
-impl ContendedKeys {
-    /// Returns the tables as of `now`. An event that arrives late counts for the current window.
-    fn at(&self, now: Moment) -> MutexGuard<'_, Windows> {
-        let mut windows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let number = now.0 / WINDOW_NS;
-        if number > windows.number {
-            windows.previous = std::mem::take(&mut windows.current);
-            if number > windows.number + 1 {
-                windows.previous.clear();
-            }
-            windows.number = number;
-        }
-        windows
-    }
-
-    pub(super) fn record(&self, region: RegionId, key: &Bytes, kind: Contention, now: Moment) {
-        let table = &mut self.at(now).current;
-        if table.len() >= KEYS_MAX && !table.contains_key(key) {
-            table.retain(|_, entry| {
-                entry.weight -= 1;
-                entry.weight > 0
-            });
-            return;
-        }
-        let entry = table.entry(key.clone()).or_insert(Entry {
-            region,
-            counts: Counts::default(),
-            weight: 0,
-        });
-        entry.region = region;
-        entry.weight += 1;
-        entry.counts.count(kind);
-    }
-
-    /// Returns up to `count_max` keys.
-    pub fn report(&self, now: Moment, count_max: usize) -> Report {
-        let mut merged = BTreeMap::<Bytes, ContendedKey>::new();
-        let windows = self.at(now);
-        for (key, entry) in windows.previous.iter().chain(&windows.current) {
-            let sum = merged.entry(key.clone()).or_insert(ContendedKey {
-                key: key.clone(),
-                region: entry.region,
-                counts: Counts::default(),
-            });
-            sum.region = entry.region;
-            sum.counts.conflicts += entry.counts.conflicts;
-            sum.counts.locked += entry.counts.locked;
-            sum.counts.queued += entry.counts.queued;
-        }
-        drop(windows);
-        let mut keys = Vec::from_iter(merged.into_values());
-        keys.sort_by_key(|key| Reverse(key.counts.total()));
-        keys.truncate(count_max);
-        Report {
-            covers: WINDOW + Duration::from_nanos(now.0 % WINDOW_NS),
-            keys,
-        }
-    }
-}
-
-impl std::fmt::Debug for ContendedKeys {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("ContendedKeys")
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
+    use yadkv_proto::id::RegionId;
+    use yadkv_proto::time::Moment;
 
     fn second(seconds: u64) -> Moment {
         Moment(0).after(Duration::from_secs(seconds))
@@ -168,13 +64,18 @@ mod tests {
         let keys = ContendedKeys::default();
         for number in 0..100_000 {
             let cold = Bytes::from(format!("cold {number}"));
-            keys.record(RegionId(1), &cold, Contention::Queued, second(1));
+            keys.record(RegionId(1), &cold, Contention::Queued.into(), second(1));
             if number % 100 == 0 {
-                keys.record(RegionId(2), &"hot".into(), Contention::Conflict, second(1));
+                keys.record(
+                    RegionId(2),
+                    &"hot".into(),
+                    Contention::Conflict.into(),
+                    second(1),
+                );
             }
         }
         let report = keys.report(second(2), usize::MAX);
-        assert!(report.keys.len() <= KEYS_MAX);
+        assert!(report.keys.len() <= 256);
         let first = &report.keys[0];
         assert_eq!((&first.key[..], first.region), (&b"hot"[..], RegionId(2)));
         assert_eq!(first.counts.conflicts, 1000);
@@ -183,8 +84,18 @@ mod tests {
     #[test]
     fn a_key_is_forgotten_after_two_windows() {
         let keys = ContendedKeys::default();
-        keys.record(RegionId(1), &"k".into(), Contention::Locked, second(9));
-        keys.record(RegionId(1), &"k".into(), Contention::Queued, second(11));
+        keys.record(
+            RegionId(1),
+            &"k".into(),
+            Contention::Locked.into(),
+            second(9),
+        );
+        keys.record(
+            RegionId(1),
+            &"k".into(),
+            Contention::Queued.into(),
+            second(11),
+        );
         let total = |at| {
             keys.report(second(at), 1)
                 .keys
@@ -193,7 +104,12 @@ mod tests {
         };
         assert_eq!(keys.report(second(15), 1).covers, Duration::from_secs(15));
         assert_eq!([total(19), total(20), total(30)], [Some(2), Some(1), None]);
-        keys.record(RegionId(1), &"k".into(), Contention::Queued, second(31));
+        keys.record(
+            RegionId(1),
+            &"k".into(),
+            Contention::Queued.into(),
+            second(31),
+        );
         assert_eq!(total(50), None);
     }
 }

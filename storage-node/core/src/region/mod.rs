@@ -26,6 +26,7 @@ pub mod differences;
 pub mod expirations;
 pub mod export_snapshots;
 pub mod fence;
+pub mod frequent_keys;
 pub mod history;
 pub mod latch;
 pub mod layout;

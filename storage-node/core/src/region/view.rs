@@ -335,7 +335,7 @@ impl RegionView {
     /// Counts a request that has met another one at a stored key.
     pub(crate) fn record_contention(&self, key: &Bytes, kind: Contention, now: Moment) {
         let keys = &self.shared.contended.keys;
-        keys.record(self.id(), key, kind, now);
+        keys.record(self.id(), key, kind.into(), now);
     }
 
     /// Permanently retires the view, because `successors` replace its key range.

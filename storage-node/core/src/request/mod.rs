@@ -8,6 +8,7 @@ pub(crate) mod prefetch;
 pub mod read_result;
 pub mod region_error;
 pub mod responder;
+pub mod stage;
 pub mod tenant;
 
 use responder::Kind;

@@ -4,6 +4,7 @@
 //! once. If it is dropped first, it reports an unknown outcome, so that no client waits forever.
 
 use super::region_error;
+use super::stage::Stage;
 use crate::config::RESPONSE_BYTES_MAX;
 use bytes::Bytes;
 use yadkv_access::Tenant;
@@ -35,6 +36,9 @@ pub trait Caller: Send {
     fn is_waiting(&self) -> bool {
         true
     }
+
+    /// Records that the request is in a stage since `at`, or from now on.
+    fn enter(&self, _stage: Stage, _at: Option<Moment>) {}
 
     /// Returns the tenant whose grants limit the request, if there is one.
     fn tenant(&self) -> Option<&Tenant> {
@@ -445,6 +449,20 @@ impl Responder {
     /// Returns the connection that has brought the request, if there is one.
     pub fn client(&self) -> Option<&Client> {
         self.caller()?.client()
+    }
+
+    /// Records that the request is in a stage from now on.
+    pub fn enter(&self, stage: Stage) {
+        if let Some(caller) = self.caller() {
+            caller.enter(stage, None);
+        }
+    }
+
+    /// Records that it has been in a stage since `at`, or since it entered its current one.
+    pub fn enter_at(&self, stage: Stage, at: Moment) {
+        if let Some(caller) = self.caller() {
+            caller.enter(stage, Some(at));
+        }
     }
 
     pub fn respond(mut self, response: StoreResponse) {

@@ -14,6 +14,7 @@ use crate::region::lock_wait::{LockWaitEntry, LockWaiter, WaitKind};
 use crate::region::view::RegionView;
 use crate::request::describe;
 use crate::request::responder::Caller;
+use crate::request::stage::Stage;
 use std::sync::Arc;
 use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -66,6 +67,7 @@ impl Leader<'_> {
         {
             context.resolved_locks.push(lock.lock_version);
         }
+        task.responder.enter_at(Stage::Lock, self.now);
         let entry = LockWaitEntry {
             wait,
             kind,

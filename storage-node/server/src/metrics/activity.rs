@@ -1,4 +1,4 @@
-//! The recent throughput, p99 and errors of a store's data requests, and its slowest ones, for the console.
+//! The recent throughput, p99 and errors of a store's data requests, for the console.
 //!
 //! The rates are differences between readings of the Prometheus metrics, which are taken only when the console
 //! asks. The first reading therefore has no rates. Requests that are meant to wait, such as a watch's polls, are
@@ -9,24 +9,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use yadkv_proto::time::Moment;
 
-/// The latency from which a request counts as slow.
-pub const SLOW: Duration = Duration::from_millis(250);
-/// The number of slow requests that are kept. The oldest is dropped.
-const SLOW_MAX: usize = 32;
 /// The longest time that the rates cover.
 const WINDOW: Duration = Duration::from_secs(30);
 /// The shortest one, and the least time between two readings that are kept.
 const SPACING: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Debug)]
-pub struct SlowRequest {
-    pub at: Moment,
-    pub call: &'static str,
-    pub region_id: u64,
-    pub took: Duration,
-    /// The kind of its region error.
-    pub error: Option<&'static str>,
-}
 
 /// The counts since the store has started.
 #[derive(Clone, Debug, Default)]
@@ -50,21 +36,9 @@ pub struct Rates {
 #[derive(Debug, Default)]
 pub struct Activity {
     readings: Mutex<VecDeque<Reading>>,
-    slow: Mutex<VecDeque<SlowRequest>>,
 }
 
 impl Activity {
-    pub(super) fn add_slow(&self, request: SlowRequest) {
-        let mut slow = self.slow.lock();
-        slow.truncate(SLOW_MAX - 1);
-        slow.push_front(request);
-    }
-
-    /// Returns the slow requests, newest first.
-    pub fn slow(&self) -> Vec<SlowRequest> {
-        self.slow.lock().iter().copied().collect()
-    }
-
     /// Adds a reading, and returns the rates since the oldest one in the window.
     pub(super) fn rates(&self, now: Reading) -> Option<Rates> {
         let mut readings = self.readings.lock();

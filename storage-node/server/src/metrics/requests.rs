@@ -1,8 +1,9 @@
 //! Latency and error metrics of client requests.
 
-use super::activity::{Activity, Rates, Reading, SLOW, SlowRequest};
+use super::activity::{Activity, Rates, Reading};
 use super::transactions::TxnMetrics;
 use crate::clock;
+use crate::samples::Samples;
 use std::time::Duration;
 use yadkv_metrics::{Error, Histogram, IntCounter, IntCounterVec, MetricRegistry, about, buckets};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -13,7 +14,8 @@ pub struct RequestMetrics {
     /// Indexed by [`StoreRequest::number`].
     seconds: Vec<Histogram>,
     errors: IntCounterVec,
-    pub activity: Activity,
+    activity: Activity,
+    pub samples: Samples,
     pub transactions: TxnMetrics,
     pub lease_reads: IntCounter,
     pub index_reads: IntCounter,
@@ -52,6 +54,7 @@ impl RequestMetrics {
             seconds: seconds.collect(),
             errors,
             activity: Activity::default(),
+            samples: Samples::default(),
             transactions: TxnMetrics::new(meters)?,
             lease_reads: meters.counter(lease_reads)?,
             index_reads: meters.counter(index_reads)?,
@@ -59,26 +62,13 @@ impl RequestMetrics {
     }
 
     /// Records a response. `call` is the request's [`StoreRequest::number`].
-    pub fn record(&self, call: usize, region_id: u64, took: Duration, response: &StoreResponse) {
+    pub fn record(&self, call: usize, took: Duration, response: &StoreResponse) {
         if let Some(seconds) = self.seconds.get(call) {
             seconds.observe(took.as_secs_f64());
         }
         let error = response.region_error().map(region_error::kind);
         if let Some(kind) = error {
             self.errors.with_label_values(&[kind]).inc();
-        }
-        if took >= SLOW
-            && let Some(call) = StoreRequest::NAMES
-                .get(call)
-                .filter(|name| is_data_call(name))
-        {
-            self.activity.add_slow(SlowRequest {
-                at: clock::moment(),
-                call,
-                region_id,
-                took,
-                error,
-            });
         }
         self.transactions.record(response);
     }
@@ -111,7 +101,8 @@ impl RequestMetrics {
     }
 }
 
-fn is_data_call(name: &str) -> bool {
+/// Returns whether a call reads or writes a client's keys.
+pub fn is_data_call(name: &str) -> bool {
     name.starts_with("Raw") || name.starts_with("Kv")
 }
 
@@ -136,13 +127,13 @@ mod tests {
             region_error: Some(Box::new(region_error::busy("full"))),
             ..Default::default()
         };
-        calls.record(put, 1, took, &StoreResponse::RawPut(busy));
+        calls.record(put, took, &StoreResponse::RawPut(busy));
         let elsewhere = RawScanResponse {
             region_error: Some(Box::new(region_error::not_leader(RegionId(1), None))),
             ..Default::default()
         };
-        calls.record(scan, 1, took, &StoreResponse::RawScan(elsewhere));
-        calls.record(put, 1, took, &StoreResponse::RawPut(Default::default()));
+        calls.record(scan, took, &StoreResponse::RawScan(elsewhere));
+        calls.record(put, took, &StoreResponse::RawPut(Default::default()));
         let locked = KeyError {
             locked: Some(Box::new(LockInfo::default())),
             ..Default::default()
@@ -155,7 +146,7 @@ mod tests {
             pairs: vec![KvPair::default(), pair.clone(), pair],
             ..Default::default()
         };
-        calls.record(scan, 1, took, &StoreResponse::KvScan(locked));
+        calls.record(scan, took, &StoreResponse::KvScan(locked));
         let text = meters.text().expect("text");
         for line in [
             "yadkv_test_request_seconds_count{call=\"RawPut\"} 2",

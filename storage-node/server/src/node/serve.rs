@@ -358,10 +358,12 @@ impl Node {
             return Ok(());
         };
         let split_task = Splits { store };
+        let samples = &self.handler.metrics.requests.samples;
         tokio::select! {
             removed = store_heartbeat::run(store, monitor) => Err(removed),
             () = region_heartbeat::run(store, ReceiverStream::new(reports)) => Ok(()),
             () = split_task.run(ReceiverStream::new(splits)) => Ok(()),
+            () = samples.log_slow_requests(&self.handler.access.gate) => Ok(()),
         }
     }
 }

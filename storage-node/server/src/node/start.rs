@@ -251,6 +251,7 @@ impl Node {
                 settings: self.settings.watch(),
                 metrics: self.handler.metrics.clone(),
                 failure: self.failure.clone(),
+                blocked_since: None,
             };
             threads.push(thread);
         }

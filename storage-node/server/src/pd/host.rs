@@ -11,6 +11,7 @@ use yadkv_proto::yadkvpb::{SweepRequest, SweepResponse};
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::split::measure::SplitLimits;
+use yadkv_storage_core::request::stage::Stage;
 use yadkv_storage_node_pd::Host;
 
 pub struct NodeHost {
@@ -32,6 +33,7 @@ impl Host for NodeHost {
     }
 
     fn resubmit(&self, pending: Box<PendingLookup>) {
+        pending.reply.enter(Stage::Queue, None);
         self.handler
             .dispatch(pending.request, pending.reply, clock::now());
     }

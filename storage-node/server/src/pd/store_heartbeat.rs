@@ -5,6 +5,7 @@
 use crate::clock;
 use crate::config::Config;
 use crate::lifecycle::Lifecycle;
+use crate::machine::DiskSpace;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use yadkv_engine::{Engine, LogEngine};
 use yadkv_proto::api::{LOG_HANG, LOG_SYNC};
+use yadkv_proto::pdpb::StoreHeartbeatResponse;
 use yadkv_proto::pdpb::{RecordPair, StoreStats, TimeInterval};
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_node_pd::store_heartbeat::Monitor;
@@ -126,7 +128,9 @@ impl Monitor for MachineMonitor {
         }
     }
 
-    fn on_reported(&mut self) {
+    fn on_reported(&mut self, response: &StoreHeartbeatResponse) {
+        let samples = &self.sources.metrics.requests.samples;
+        samples.set_pd_shows_keys(response.shows_keys);
         self.reported = self.measured;
     }
 }
@@ -165,9 +169,11 @@ impl Sources {
             u32::try_from(now.get()).unwrap_or(0)
         };
         let log_bytes = self.raft.recent_statistics().disk_bytes;
+        // A disk that cannot be queried counts as full.
+        let disk = DiskSpace::of(&self.data_dir).unwrap_or_default();
         StoreStats {
-            capacity: fs4::total_space(&self.data_dir).unwrap_or(0),
-            available: fs4::available_space(&self.data_dir).unwrap_or(0),
+            capacity: disk.capacity,
+            available: disk.available,
             used_size: log_bytes + self.kv.statistics().disk_bytes,
             sending_snap_count: snapshots("send"),
             receiving_snap_count: snapshots("receive"),

@@ -88,10 +88,7 @@ impl Destroyer {
         };
         let counted = StoreResponse::UnsafeDestroyRange(response.clone());
         let took = clock::moment().since(began);
-        self.handler
-            .metrics
-            .requests
-            .record(call, 0, took, &counted);
+        self.handler.metrics.requests.record(call, took, &counted);
         response
     }
 

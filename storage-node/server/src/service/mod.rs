@@ -44,6 +44,7 @@ use yadkv_proto::time::Now;
 use yadkv_storage_core::dispatch::{Dispatcher, Next, PendingLookup};
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::Reply;
+use yadkv_storage_core::request::stage::Stage;
 
 /// The state that service tasks share, with the shares of one connection or of the store itself. Cheap to clone.
 #[derive(Clone)]
@@ -178,7 +179,9 @@ impl RequestHandler {
             Some(delay) => {
                 let handler = self.clone();
                 tokio::spawn(async move {
+                    reply.enter(Stage::Disk, Some(now.moment));
                     time::sleep(delay).await;
+                    reply.enter(Stage::Queue, None);
                     handler.dispatch(request, reply, clock::now());
                 });
             }
@@ -226,12 +229,12 @@ impl RequestHandler {
         admitted: Option<Held>,
     ) -> (StoreRequest, Reply) {
         let IncomingRequest {
-            request,
+            mut request,
             deliver,
             at,
             terms,
         } = incoming;
-        let waiting = PendingCall::new(&request, deliver, (admitted, terms), self, at.moment);
+        let waiting = PendingCall::new(&mut request, deliver, (admitted, terms), self, at.moment);
         (request, Box::new(waiting))
     }
 

@@ -7,16 +7,23 @@ use super::RequestHandler;
 use super::response_budget::{Charge, LargePermit, ResponseBudget};
 use crate::access::Terms;
 use crate::clock;
-use crate::metrics::requests::RequestMetrics;
+use crate::metrics::requests::{RequestMetrics, is_data_call};
+use crate::samples::Finished;
+use bytes::Bytes;
+use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::oneshot;
+use yadkv_access::store::{FirstKey, first_key};
 use yadkv_access::{Tenant, quota, responses};
 use yadkv_fair::{Client, Held};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
+use yadkv_proto::id::RegionId;
+use yadkv_proto::region_error;
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::config::RESPONSE_BYTES_MAX;
 use yadkv_storage_core::request;
 use yadkv_storage_core::request::responder::{Caller, GrowthLimit, Kind, ReserveError};
+use yadkv_storage_core::request::stage::{Stage, StageTimes};
 use yadkv_storage_core::request::tenant;
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 
@@ -56,27 +63,56 @@ pub(super) struct PendingCall<D> {
     call: usize,
     metrics: Arc<RequestMetrics>,
     at: Moment,
+    key: Option<FirstKey>,
+    trace_id: Bytes,
+    times: RefCell<StageTimes>,
 }
 
 impl<D: Deliver> PendingCall<D> {
     pub(super) fn new(
-        request: &StoreRequest,
+        request: &mut StoreRequest,
         deliver: D,
         (admitted, terms): (Option<Held>, Terms),
         handler: &RequestHandler,
         at: Moment,
     ) -> Self {
+        let key = first_key(request);
+        let described = request::describe(request);
         Self {
             deliver,
             admitted,
+            times: RefCell::new(StageTimes::new(at, terms.delay)),
             terms,
+            key,
+            trace_id: described.map_or(Bytes::new(), |(_, context)| context.trace_id.clone()),
             budget: handler.response_budget.clone(),
             large: OnceLock::new(),
-            routed: request::describe(request).map(|(kind, context)| (kind, context.region_id)),
+            routed: described.map(|(kind, context)| (kind, context.region_id)),
             call: request.number(),
             metrics: handler.metrics.requests.clone(),
             at,
         }
+    }
+
+    fn record(&self, response: &StoreResponse) {
+        let now = clock::moment();
+        self.metrics.record(self.call, now.since(self.at), response);
+        let call = StoreRequest::NAMES[self.call];
+        let Some((kind, region)) = self.routed.filter(|_| is_data_call(call)) else {
+            return;
+        };
+        self.enter(Stage::Queue, Some(now));
+        self.metrics.samples.record(&Finished {
+            at: now,
+            call,
+            is_write: kind.is_write(),
+            region: RegionId(region),
+            key: self.key.as_ref(),
+            client: self.budget.client(),
+            trace_id: &self.trace_id,
+            times: &self.times.borrow(),
+            error: response.region_error().map(region_error::kind),
+        });
     }
 }
 
@@ -89,6 +125,7 @@ impl<D: Deliver> Caller for PendingCall<D> {
                 && let locks = responses::foreign_locks(rights, &response)
                 && !locks.is_empty()
             {
+                self.enter(Stage::Lock, None);
                 let rights = rights.clone();
                 let queue = restriction.blocked.clone();
                 let place = restriction.blocked_share.clone().try_acquire_owned();
@@ -118,16 +155,20 @@ impl<D: Deliver> Caller for PendingCall<D> {
             .routed
             .map(|(kind, _)| kind)
             .filter(|kind| !kind.is_write());
-        let large = self.large.into_inner();
+        let large = self.large.take();
         let (response, held) = self.budget.charge(response, read, large);
-        let time = clock::moment().since(self.at);
-        let region = self.routed.map_or(0, |(_, region)| region);
-        self.metrics.record(self.call, region, time, &response);
+        self.record(&response);
         self.deliver.deliver(response, held);
     }
 
     fn is_waiting(&self) -> bool {
         self.deliver.is_awaited()
+    }
+
+    fn enter(&self, stage: Stage, at: Option<Moment>) {
+        self.times
+            .borrow_mut()
+            .enter(stage, at.unwrap_or_else(clock::moment));
     }
 
     fn tenant(&self) -> Option<&Tenant> {
@@ -144,7 +185,10 @@ impl<D: Deliver> Caller for PendingCall<D> {
 
     fn wait_for_turn(&self) -> Box<dyn Send> {
         let is_scan = self.routed.is_some_and(|(kind, _)| kind.is_scan());
-        Box::new(self.budget.wait_for_turn(is_scan))
+        self.enter(Stage::Queue, None);
+        let turn = self.budget.wait_for_turn(is_scan);
+        self.enter(Stage::Disk, None);
+        Box::new(turn)
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), ReserveError> {

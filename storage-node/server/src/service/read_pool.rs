@@ -17,6 +17,7 @@ use yadkv_storage_core::raftstore::message::Input;
 use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
 use yadkv_storage_core::raftstore::task::ReadTask;
 use yadkv_storage_core::request::region_error;
+use yadkv_storage_core::request::stage::Stage;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work};
 
@@ -52,6 +53,14 @@ impl ReadJob {
         }
     }
 
+    fn enter(&self, stage: Stage) {
+        match self {
+            Self::Lease(_, task) => task.responder.enter(stage),
+            Self::Confirmed(read) => read.responder.enter(stage),
+            Self::Scheduled(work) => work.enter(stage),
+        }
+    }
+
     fn reject_busy(self) {
         let busy = || region_error::busy("the read queue is full");
         match self {
@@ -80,6 +89,7 @@ impl ReadPool {
 
     /// Queues a job. If there is no room, one of the greediest connection gets `ServerIsBusy`. It never blocks.
     pub fn submit(&self, job: ReadJob) {
+        job.enter(Stage::Queue);
         let client = job.client().map_or(ClientId::default(), Client::id);
         let pushed = if job.is_scan() {
             let cost = job.client().map_or(0, Client::last_cost);
@@ -175,6 +185,7 @@ impl ReadThread {
     }
 
     fn run(&self, job: ReadJob) {
+        job.enter(Stage::Disk);
         match job {
             ReadJob::Confirmed(read) if read.is_txn_command() => {
                 let command = self.dispatcher.confirmed_command(read, clock::moment());

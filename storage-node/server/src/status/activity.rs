@@ -1,8 +1,7 @@
-//! `GET /activity`, from which PD fills the console. Keys are hexadecimal routing keys, which only an admin sees.
+//! `GET /activity`, from which PD fills the console. Only an admin sees keys. Those of watches are hexadecimal routing keys.
 
 use super::{StatusState, watches};
 use crate::clock;
-use crate::metrics::activity::SlowRequest;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
@@ -28,15 +27,9 @@ pub(super) async fn show(
             }
         })
     };
-    let slow = |request: &SlowRequest| {
-        json!({
-            "seconds_ago": clock::moment().since(request.at).as_secs_f64(),
-            "call": request.call,
-            "region_id": request.region_id,
-            "seconds": request.took.as_secs_f64(),
-            "error": request.error,
-        })
-    };
+    let table = state.gate.table();
+    let samples = &state.requests.samples;
+    let view = samples.view(&table, !is_restricted);
     let rates = state.requests.rates().map(|rates| {
         let errors = rates
             .errors
@@ -53,7 +46,8 @@ pub(super) async fn show(
         "store_id": state.store.0,
         "protection": state.gate.protection(),
         "rates": rates,
-        "slow": Vec::from_iter(state.requests.activity.slow().iter().map(slow)),
+        "slow": samples.slow(view, clock::moment()),
+        "hot_keys": samples.hot_keys(view, clock::moment()),
         "watch_count": sessions.len(),
         "watches": Vec::from_iter(sessions.iter().take(WATCHES_MAX).map(watch)),
     }))

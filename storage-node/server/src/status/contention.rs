@@ -1,6 +1,6 @@
 //! `GET /contention`: the keys for which transactions compete most. Only an admin sees the keys themselves.
 
-use super::{StatusState, watches};
+use super::StatusState;
 use crate::clock;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -10,6 +10,7 @@ use yadkv_access_server::Principal;
 use yadkv_admin_api::contention::{ContendedKey, Contention};
 use yadkv_proto::codec;
 use yadkv_storage_core::region::contended_keys;
+use yadkv_util::text::escape;
 
 /// The number of keys that are listed.
 const KEYS_MAX: usize = 100;
@@ -26,7 +27,7 @@ pub(super) async fn show(
     let describe = |one: &contended_keys::ContendedKey| {
         let key = codec::decode(&one.key).ok().filter(|_| !is_restricted);
         ContendedKey {
-            key: key.map(|key| watches::escape(&key)),
+            key: key.map(|key| escape(&key)),
             region_id: one.region.0,
             conflicts: one.counts.conflicts,
             locked: one.counts.locked,

@@ -10,7 +10,7 @@
 //! | `GET /regions?from=ID&limit=N` | a page of replicas: `{store_id, count, regions, next}` |
 //! | `GET /watches` | the watches, and the key ranges that record their history |
 //! | `GET /contention` | the keys for which transactions compete most |
-//! | `GET /activity` | recent throughput, p99 and errors, slow requests, and the watches that lag most |
+//! | `GET /activity` | recent throughput, p99 and errors, slow requests, the hottest keys, and the watches that lag most |
 //! | `GET /access` | the version of the access policy, and the refusals |
 //! | `GET /config`, `PUT /config` | reads or changes the effective settings |
 

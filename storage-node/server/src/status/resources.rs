@@ -5,6 +5,7 @@
 
 use crate::clock;
 use crate::config::Config;
+use crate::machine::DiskSpace;
 use crate::metrics::{Metrics, PREFIX};
 use crate::router::Router;
 use crate::service::RequestHandler;
@@ -20,6 +21,7 @@ use yadkv_metrics::{
     Counter, Description, Error, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, MetricRegistry,
     about, catch_up, catch_up_micros, gauge_value,
 };
+use yadkv_storage_core::region::frequent_keys::Tally;
 
 /// Describes all metrics of a store, including those in [`crate::metrics`].
 pub fn describe() -> Result<Vec<Description>, Error> {
@@ -280,10 +282,9 @@ impl Gauges {
         }
         let folder: &PathBuf = &sources.config.store.data_dir;
         // A disk that cannot be queried counts as full.
-        let free = fs4::available_space(folder).unwrap_or(0);
-        self.disk_free.set(gauge_value(free));
-        let size = fs4::total_space(folder).unwrap_or(0);
-        self.disk_size.set(gauge_value(size));
+        let disk = DiskSpace::of(folder).unwrap_or_default();
+        self.disk_free.set(gauge_value(disk.available));
+        self.disk_size.set(gauge_value(disk.capacity));
         let stall = sources
             .handler
             .dispatcher

@@ -11,6 +11,7 @@ use yadkv_engine::Engine;
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::feed::SessionStatus;
 use yadkv_storage_core::region::records::{self, StoreError};
+use yadkv_util::text::escape;
 
 pub(super) async fn list(
     State(state): State<StatusState>,
@@ -81,13 +82,4 @@ fn recorded(kv: &dyn Engine) -> Result<Vec<RecordedRegion>, StoreError> {
         }
     }
     Ok(found)
-}
-
-/// Escapes a key as the command line does, which leaves quotes alone.
-pub(super) fn escape(key: &[u8]) -> String {
-    let one = |byte: &u8| match byte {
-        b'"' | b'\'' => char::from(*byte).to_string(),
-        _ => byte.escape_ascii().to_string(),
-    };
-    key.iter().map(one).collect()
 }

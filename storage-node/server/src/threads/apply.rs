@@ -5,6 +5,7 @@
 //! ascending order. An apply error stops the node.
 
 use super::{Failure, STOP_POLL};
+use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use crossbeam::channel::Sender;
@@ -183,6 +184,7 @@ impl ApplyThread {
         let remaining = std::mem::take(&mut prepared.remaining);
         self.queues.0[self.number].queue.lock().requeue(remaining);
         let entries = prepared.entries;
+        prepared.on_writing(clock::moment());
         self.kv
             .write(std::mem::take(&mut prepared.batch), Durability::Buffered)?;
         let applied = prepared.finish();

@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
 use yadkv_metrics::gauge_value;
-use yadkv_proto::time::Now;
+use yadkv_proto::time::{Moment, Now};
 use yadkv_storage_core::dispatch::Dispatcher;
 use yadkv_storage_core::raftstore::apply::queue::Barrier;
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
@@ -38,6 +38,7 @@ use yadkv_storage_core::raftstore::message::{
 use yadkv_storage_core::raftstore::read::ConfirmedRead;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
+use yadkv_storage_core::request::stage::Stage;
 use yadkv_storage_node_pd::splits::Job;
 
 /// Maximum inputs per round.
@@ -71,6 +72,8 @@ pub struct WorkerThread {
     pub settings: watch::Receiver<Config>,
     pub metrics: Metrics,
     pub failure: Failure,
+    /// The time since which the log has kept this thread from its inbox.
+    pub blocked_since: Option<Moment>,
 }
 
 impl WorkerThread {
@@ -118,6 +121,7 @@ impl WorkerThread {
     /// elect new leaders.
     fn pace_rounds(&mut self, sync: &mut LogSync, last_round: Instant) {
         let Some(since) = sync.since() else { return };
+        self.blocked_since.get_or_insert_with(clock::moment);
         let mut ended = sync.wait_until(last_round + sync.round_interval());
         while ended.is_none() && since.elapsed() > SYNC_STALL_TIMEOUT {
             if self.failure.stop.is_cancelled() {
@@ -220,8 +224,13 @@ impl WorkerThread {
             .take(DRAIN_MAX);
         let mut inputs = messages.filter_map(Message::input);
         let mut taken = Vec::with_capacity(INPUTS_PER_CLOCK_READ);
+        let blocked_since = self.blocked_since.take();
         while let Some(now) = take_some(&mut inputs, &mut taken) {
             for input in taken.drain(..) {
+                if let Some((since, responder)) = blocked_since.zip(input.responder()) {
+                    responder.enter_at(Stage::Fsync, since);
+                    responder.enter_at(Stage::Queue, now.moment);
+                }
                 self.mailbox.taken(&input);
                 self.worker.handle(*input, now)?;
             }
@@ -238,6 +247,7 @@ impl WorkerThread {
         self.execute(effects);
         let batch = std::mem::take(&mut round.batch);
         if !batch.is_empty() {
+            self.blocked_since = Some(clock::moment());
             let regions = &self.metrics.raft.batch_regions;
             regions.observe(round.regions() as f64);
             self.write_log(batch, sync)?;

@@ -3,6 +3,7 @@
 mod diagnose;
 mod keys;
 mod pd_api;
+mod slow;
 mod verify;
 
 use std::time::Duration;

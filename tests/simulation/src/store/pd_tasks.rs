@@ -18,6 +18,7 @@ use yadkv_client::{Client, Options};
 use yadkv_consensus::LogStore;
 use yadkv_engine::memory::Memory;
 use yadkv_proto::metapb::{NodeState, Store, StoreLabel, StoreState};
+use yadkv_proto::pdpb::StoreHeartbeatResponse;
 use yadkv_proto::pdpb::{AllocIdRequest, AllocIdResponse, RegionHeartbeatRequest, StoreStats};
 use yadkv_proto::release;
 use yadkv_proto::storagepb::StoreRecord;
@@ -314,5 +315,5 @@ impl Monitor for Heartbeats<'_> {
     }
 
     /// The statistics have no counters to reset.
-    fn on_reported(&mut self) {}
+    fn on_reported(&mut self, _: &StoreHeartbeatResponse) {}
 }

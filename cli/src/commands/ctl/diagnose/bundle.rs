@@ -23,9 +23,10 @@ use yadkv_doctor::facts::ServerFacts;
 
 const REMOVED: &str = "(removed)";
 /// The fields whose text is an address, a name of the cluster's own parts, or one of a fixed set of words.
-const HARMLESS: [&str; 19] = [
+const HARMLESS: [&str; 20] = [
     "address",
     "call",
+    "cause",
     "client_urls",
     "file_system",
     "kind",

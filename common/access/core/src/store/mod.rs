@@ -13,7 +13,7 @@ mod tests;
 
 use crate::keys;
 use crate::{Refusal, Requirement, Rights};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use spans::KeyOrRange;
 use std::ops::RangeInclusive;
 use yadkv_proto::accesspb::Role;
@@ -250,6 +250,30 @@ pub fn keyspaces(request: &mut StoreRequest) -> Option<RangeInclusive<u32>> {
         }
     });
     first_key.map_or_else(|id| id.map(|id| id..=id), |()| found)
+}
+
+/// The first key of a request, or the lower bound of its first range.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FirstKey {
+    /// The keyspace id, or `None` in API V1.
+    pub keyspace: Option<u32>,
+    pub txn: bool,
+    /// The key without the prefix of its keyspace. It shares the request's buffer.
+    pub key: Bytes,
+}
+
+/// Returns `None` for a request without keys. It does not change the request.
+pub fn first_key(request: &mut StoreRequest) -> Option<FirstKey> {
+    let (kind, mut key) = spans::first(request)?;
+    let keyspace = keys::keyspace_of(keys::kind_of_key(kind, &key), &key);
+    if keyspace.is_some() {
+        key.advance(KEYSPACE_PREFIX_BYTES);
+    }
+    Some(FirstKey {
+        keyspace,
+        txn: kind.is_txn(),
+        key,
+    })
 }
 
 /// Returns whether a request can encounter a lock that the principal may not resolve.

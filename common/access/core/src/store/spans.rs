@@ -9,7 +9,7 @@ use yadkv_proto::kvrpcpb::{
 use yadkv_proto::yadkvpb::DataKind;
 
 pub(super) enum KeyOrRange<'a> {
-    Key(&'a [u8]),
+    Key(&'a Bytes),
     /// The inclusive lower and the exclusive upper bound, whatever the direction. An empty one is open.
     Range(&'a mut Bytes, &'a mut Bytes),
 }
@@ -109,6 +109,21 @@ pub(super) fn visit<E>(
         | R::GetStoreSafeTs(_)
         | R::GetHealthFeedback(_) => Ok(()),
     }
+}
+
+/// Returns the first key, or a bound of the first range.
+pub(super) fn first(request: &mut StoreRequest) -> Option<(DataKind, Bytes)> {
+    // A visit would fill in its ends.
+    if let StoreRequest::RawBatchScan(scan) = request {
+        let kind = DataKind::of(false, is_v2(&scan.context));
+        return Some((kind, scan.ranges.first()?.start_key.clone()));
+    }
+    let found = visit(request, &mut |kind, span| match span {
+        KeyOrRange::Key(key) => Err((kind, key.clone())),
+        KeyOrRange::Range(start, end) if start.is_empty() => Err((kind, end.clone())),
+        KeyOrRange::Range(start, _) => Err((kind, start.clone())),
+    });
+    found.err()
 }
 
 /// In a batch scan, a range without an end stops at the start of the next one.

@@ -1,15 +1,20 @@
 // Polls PD and renders the console. `GET /pd/api/v1/glance` has everything but the key space and the activity.
 
 import uPlot from "./uplot.js";
-import { requestCells, showActivity } from "./activity.js";
+import { ROWS_MAX, showActivity } from "./activity.js";
+import { showFindings, showMembers, showState, showStores } from "./health.js";
 import { KeySpace } from "./keyspace.js";
-import { formatKey, count, duration, element, percent, patchChildren, size, table, utc } from "./words.js";
+import { listenForSearch } from "./region.js";
+import { at, count, duration, element, keys, marked, patchChildren, percent, plural, quiet, regionLink, size, table, utc } from "./words.js";
 
-const POLL_INTERVAL_MS = 3000;
-// The history changes once a minute, so only every tenth poll fetches it.
-const HISTORY_EVERY = 10;
-
-const at = (id) => document.getElementById(id);
+const POLL_INTERVAL_MS = 2000;
+// The wait after which the page says that PD does not respond. PD itself waits two seconds for a silent server.
+const PATIENCE_MS = 4500;
+// The wait after which a request is given up.
+const TIMEOUT_MS = 15000;
+// The history changes once a minute, so only some polls fetch it.
+const HISTORY_EVERY = 15;
+const NO_RESPONSE = "PD does not respond";
 
 // A token arrives in the URL fragment, which no server sees, and then lasts as long as the tab.
 function takeToken() {
@@ -26,21 +31,10 @@ async function fetchJson(path) {
   const headers = { accept: "application/json" };
   const token = sessionStorage.getItem("token");
   if (token) headers.authorization = `Bearer ${token}`;
-  const response = await fetch(path, { headers });
+  const response = await fetch(path, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => { throw new Error(NO_RESPONSE); });
   if (response.status === 401) throw new Error("open the link that `yadkv ctl access token` prints, or a new one if it has expired");
   if (!response.ok) throw new Error((await response.text()).trim() || response.statusText);
   return response.json();
-}
-
-function showState(cluster) {
-  at("who").textContent = `cluster ${cluster.cluster_id}, ${cluster.members.length} PD members, leader ${cluster.leader}`;
-  const troubles = cluster.troubles.length;
-  at("state").className = troubles === 0 ? "good" : "bad";
-  at("state").textContent = troubles === 0 ? "healthy" : troubles === 1 ? "1 problem" : `${troubles} problems`;
-  at("troubles").hidden = troubles === 0;
-  const lines = cluster.troubles.map(({ what, page }) =>
-    element("li", {}, `${what}: `, element("a", { href: `handbook/${page}`, target: "_blank" }, "runbook")));
-  patchChildren(at("troubles").querySelector("ul"), ...lines);
 }
 
 // `own` is the protection of the member that serves this page.
@@ -55,9 +49,10 @@ function showInsecure(own, { stores }, { fronts }) {
   at("insecure").textContent = `insecure: no certificate is needed for ${open.join(", ")}`;
 }
 
-function showTotal({ regions, bytes, keys, reads, writes }, backup) {
+function showTotal({ regions, unavailable, bytes, keys, reads, writes }, backup) {
   const facts = [
-    ["regions", count(regions)], ["data", size(bytes)], ["keys", count(keys)],
+    ["regions", count(regions)], ...(unavailable > 0 ? [["unavailable regions", marked(true, count(unavailable))]] : []),
+    ["data, estimated", size(bytes)], ["rows with old versions, estimated", count(keys)],
     ["reads per second", count(reads)], ["writes per second", count(writes)],
     ["newest backup", backup?.age_s == null ? "none" : `${duration(backup.age_s)} ago`],
   ];
@@ -65,23 +60,21 @@ function showTotal({ regions, bytes, keys, reads, writes }, backup) {
     element("div", {}, element("dt", {}, name), element("dd", {}, value))));
 }
 
-function showStores({ stores, even }, activity) {
-  at("even").textContent = `Imbalance: leaders ${percent(even.leaders)}, data ${percent(even.data)}, load ${percent(even.load)}`;
-  const rows = stores.map(({ store, status }) => {
-    const used = status.capacity == null ? null : 1 - status.available / status.capacity;
-    const fill = element("meter", { min: 0, max: 1, high: 0.9, value: used ?? 0, title: percent(used), "aria-label": "used" }, percent(used));
-    const disk = status.is_slow ? "slow" : status.is_busy ? "rejecting writes" : "healthy";
-    const leaving = status.leaving ? `, ${duration(status.leaving.seconds_left)} left` : "";
-    const evicted = status.evicts_leaders ? ", leaders evicted" : "";
-    const state = element("span", store.state_name === "Up" ? {} : { class: "bad" }, store.state_name + leaving + evicted);
-    return [
-      String(store.id), store.address, state, fill, size(status.available), count(status.region_count), count(status.leader_count),
-      count(status.load), ...requestCells(activity.stores.find((one) => one.store_id === store.id)),
-      element("span", disk === "healthy" ? {} : { class: "bad" }, disk),
-    ];
-  });
-  const names = ["STORE", "ADDRESS", "STATE", "DISK", "FREE", "REPLICAS", "LEADERS", "LOAD", "REQUESTS/S", "P99", "ERRORS/S", "HEALTH"];
-  patchChildren(at("stores"), table(names, rows));
+function showKeyspaces({ keyspaces, keyspace_count }) {
+  const rows = keyspaces.map(({ id, name, state, bytes, storage, rate }) => [
+    String(id), name, marked(state !== "ENABLED", state.toLowerCase()), size(bytes),
+    storage == null ? "none" : marked(bytes >= storage, `${size(storage)} (${percent(bytes / storage)} used)`),
+    rate == null ? "none" : `${count(rate)} units/s`,
+  ]);
+  const more = keyspace_count - rows.length;
+  patchChildren(at("keyspaces"), table(["ID", "NAME", "STATE", "ESTIMATED SIZE", "STORAGE QUOTA", "RATE QUOTA"], rows),
+    ...(more > 0 ? [quiet(`${more} more are no larger. \`yadkv ctl keyspace\` lists them all.`)] : []));
+  patchChildren(at("keyspace-names"), ...keyspaces.map(({ name }) => element("option", { value: name })));
+}
+
+function showHotRegions(regions) {
+  const rows = regions.map((one) => [regionLink(one.region_id), count(one.reads), count(one.writes), keys(...one.range)]);
+  patchChildren(at("hot-regions"), rows.length > 0 ? table(["REGION", "READS/S", "WRITES/S", "KEYS"], rows) : quiet("No region has reported requests."));
 }
 
 function showFronts(fronts) {
@@ -109,7 +102,7 @@ function showBackups(backup) {
 function showOperators({ operators, operator_count }) {
   const lines = operators.map(({ region_id, reason, step, steps }) => {
     const done = steps.indexOf(step);
-    return element("li", {}, element("a", { href: `#region=${region_id}` }, `region ${region_id}`),
+    return element("li", {}, "region ", regionLink(region_id),
       `: ${step ?? "done"} (${Math.max(done, 0) + 1} of ${steps.length}) – ${reason}`);
   });
   const more = operator_count - operators.length;
@@ -125,12 +118,12 @@ function showTransactions({ gc, waits, deadlocks }) {
     `${count(gc.garbage_rows)} garbage rows.`)];
   if (waits.length > 0) {
     const rows = waits.map((wait) =>
-      [wait.transaction, wait.waits_for, formatKey(wait.key), `${wait.milliseconds} ms`]);
+      [wait.transaction, wait.waits_for, keys(wait.key_text), `${wait.milliseconds} ms`]);
     parts.push(element("h3", {}, "Longest lock waits"), table(["TRANSACTION", "WAITS FOR", "KEY", "WAITED"], rows));
   }
   if (deadlocks.length > 0) {
     const rows = deadlocks.map((one) =>
-      [`${duration(one.seconds_ago)} ago`, one.transactions.join(" → "), one.keys.map(formatKey).join(", ")]);
+      [`${duration(one.seconds_ago)} ago`, one.transactions.join(" → "), keys(one.key_texts.join(", "))]);
     parts.push(element("h3", {}, "Deadlocks of the last hour"), table(["WHEN", "TRANSACTIONS", "KEYS"], rows));
   } else {
     parts.push(element("p", { class: "quiet" }, "No deadlock in the last hour."));
@@ -184,32 +177,74 @@ class LoadChart {
 const keySpace = new KeySpace(fetchJson);
 const work = new LoadChart();
 
+listenForSearch(fetchJson, (id) => keySpace.open(id));
+
+// The time of the last complete update.
+let updated = null;
+
+/** Greys out the figures, which are kept for what they are worth. */
+function markStale(isStale) {
+  document.body.classList.toggle("stale", isStale);
+  at("age").hidden = !isStale || updated === null;
+  at("age").textContent = `The grey figures are from ${updated?.toLocaleTimeString()}.`;
+}
+
+function showFigures([cluster, picture, activity, member], findings) {
+  showInsecure(member.protection, activity, cluster);
+  at("cluster").textContent = `cluster ${cluster.cluster_id}`;
+  showTotal(cluster.total, cluster.backup);
+  showStores(cluster, activity, findings);
+  showKeyspaces(cluster);
+  showHotRegions(cluster.hot_regions);
+  showActivity(activity);
+  showBackups(cluster.backup);
+  showFronts(cluster.fronts);
+  showOperators(cluster);
+  showTransactions(cluster);
+  if (picture.history) work.show(picture.history);
+}
+
+/** A member without a leader has no figures, but its findings say why. */
+async function update(withHistory) {
+  const figures = Promise.all([
+    fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory), fetchJson(`pd/api/v1/activity?slow=${ROWS_MAX}`), fetchJson("certificates"),
+    keySpace.showRegion(),
+  ]).catch((error) => error);
+  const [{ findings }, members, shown] = await Promise.all([fetchJson("pd/api/v1/findings"), fetchJson("pd/api/v1/members"), figures]);
+  const problems = showFindings(findings);
+  showMembers(members, findings);
+  const hasFailed = shown instanceof Error;
+  if (hasFailed && problems === 0) throw shown;
+  if (!hasFailed) {
+    showFigures(shown, findings);
+    updated = new Date();
+  }
+  showState(problems === 0, problems === 0 ? "healthy" : plural(problems, "problem"));
+  markStale(hasFailed);
+  document.body.classList.remove("silent");
+}
+
+function showFailure(text) {
+  showState(false, text);
+  markStale(true);
+  document.body.classList.add("silent");
+}
+
 async function poll(number) {
+  const patience = setTimeout(() => showFailure(NO_RESPONSE), PATIENCE_MS);
   try {
-    const withHistory = number % HISTORY_EVERY === 0 || keySpace.history === null;
-    const [cluster, picture, activity, member] = await Promise.all([
-      fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory), fetchJson("pd/api/v1/activity"), fetchJson("certificates"),
-    ]);
-    showState(cluster);
-    showInsecure(member.protection, activity, cluster);
-    showTotal(cluster.total, cluster.backup);
-    showStores(cluster, activity);
-    showActivity(activity);
-    showBackups(cluster.backup);
-    showFronts(cluster.fronts);
-    showOperators(cluster);
-    showTransactions(cluster);
-    if (picture.history) work.show(picture.history);
-    if (number % HISTORY_EVERY === 0) await keySpace.showRegion();
+    await update(number % HISTORY_EVERY === 0 || keySpace.history === null);
     document.body.dataset.turns = number + 1;
   } catch (error) {
-    at("state").className = "bad";
-    at("state").textContent = `request failed: ${error.message}`;
+    showFailure(error.message === NO_RESPONSE ? NO_RESPONSE : `request failed: ${error.message}`);
   }
-  // A hidden tab does not poll.
-  const next = () => setTimeout(() => poll(number + 1), POLL_INTERVAL_MS);
-  if (document.hidden) document.addEventListener("visibilitychange", next, { once: true });
-  else next();
+  clearTimeout(patience);
+  setTimeout(() => {
+    if (!document.hidden) return poll(number + 1);
+    // A hidden tab does not poll, and must not look current when it is shown again.
+    showFailure("updating …");
+    document.addEventListener("visibilitychange", () => poll(number + 1), { once: true });
+  }, POLL_INTERVAL_MS);
 }
 
 poll(0);

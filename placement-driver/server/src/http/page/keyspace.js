@@ -1,6 +1,7 @@
 // The key-space heat map: regions from left to right, above their load history with the newest row last.
 
-import { formatKey, count, element, duration, keyspaceNames, range, patchChildren, size, table } from "./words.js";
+import { describeRegion } from "./region.js";
+import { count, element, duration, plural, range, patchChildren, size } from "./words.js";
 
 const CELLS = 256;
 // Brightness increases with the value, so the map is readable without colour vision.
@@ -39,9 +40,17 @@ function spaceLabels(cells) {
     run.bytes += cell.bytes;
   }
   return runs.map(({ name, cells, regions, bytes }) => {
-    const facts = `${regions} ${regions === 1 ? "region" : "regions"}, ${size(bytes)}`;
+    const facts = `${plural(regions, "region")}, ${size(bytes)}`;
     return element("div", { style: `flex: ${cells}`, title: `${name}: ${facts}` }, element("b", {}, name), element("span", {}, facts));
   });
+}
+
+/** Returns the marks that lie over the cells of the selected and the unavailable regions. */
+function marks(cells, selected) {
+  const mark = (kind, index) =>
+    element("div", { class: kind, style: `left: ${100 * index / cells.length}%; width: ${100 / cells.length}%` });
+  const unavailable = cells.flatMap((cell, index) => (cell.unavailable > 0 ? [mark("unavailable", index)] : []));
+  return selected == null ? unavailable : [...unavailable, mark("selected", selected)];
 }
 
 /** The heat map. Its range, selected region and metric are in the URL, so a view can be shared. */
@@ -59,8 +68,8 @@ export class KeySpace {
     this.cells = [];
     this.history = null;
     this.at = 0;
-    this.described = null;
     this.read();
+    this.scrollsToRegion = this.shown !== null;
     this.listen();
   }
 
@@ -71,8 +80,8 @@ export class KeySpace {
     this.to = params.get("to") ?? "";
     this.shown = params.get("region");
     const by = this.choice.elements.by;
-    by.value = params.get("by") ?? "reads";
-    if (by.value === "") by.value = "reads";
+    by.value = params.get("by") ?? "requests";
+    if (by.value === "") by.value = "requests";
     this.out.disabled = this.from === "" && this.to === "";
   }
 
@@ -84,10 +93,18 @@ export class KeySpace {
 
   listen() {
     addEventListener("hashchange", () => {
+      const before = this.shown;
       this.read();
+      this.scrollsToRegion ||= this.shown !== null && this.shown !== before;
       this.history = null;
-      this.refresh(true);
+      this.refresh(true).catch((error) => { this.place.textContent = error.message; });
       this.showRegion();
+    });
+    // A link to a region keeps the colouring, and scrolls even if that region is selected already.
+    document.addEventListener("click", (event) => {
+      if (!event.target.dataset.region || event.ctrlKey || event.metaKey) return;
+      event.preventDefault();
+      this.open(event.target.dataset.region);
     });
     this.choice.addEventListener("change", () => this.go({}));
     this.out.addEventListener("click", () => this.go({ from: "", to: "" }));
@@ -122,9 +139,9 @@ export class KeySpace {
     this.at = Math.min(Math.max(at, 0), this.cells.length - 1);
     const cell = this.cells[this.at];
     const what = cell.region_id == null
-      ? `${cell.region_count} regions`
-      : `region ${cell.region_id}, led by store ${cell.store_id ?? "–"}`;
-    this.place.textContent = `${range(cell.start_key, cell.end_key)}: ${what}, ${size(cell.bytes)}, ` +
+      ? `${cell.region_count} regions${cell.unavailable > 0 ? `, ${cell.unavailable} of them unavailable` : ""}`
+      : `region ${cell.region_id}${cell.unavailable > 0 ? ", which is unavailable" : ""}`;
+    this.place.textContent = `${range(cell.range)}: ${what}, about ${size(cell.bytes)}, ` +
       `${count(cell.reads)} reads and ${count(cell.writes)} writes per second`;
   }
 
@@ -140,9 +157,12 @@ export class KeySpace {
   /** Fetches the cells, and optionally their history. */
   async refresh(withHistory) {
     const wanted = new URLSearchParams({ from: this.from, to: this.to, cells: CELLS, history: withHistory });
+    if (/^\d{1,18}$/.test(this.shown)) wanted.set("region", this.shown);
+    const view = location.hash;
     const found = await this.fetchJson(`pd/api/v1/map?${wanted}`);
-    this.cells = found.cells;
-    for (const { keyspace } of this.cells) if (keyspace) keyspaceNames.set(keyspace.id, keyspace.name);
+    if (view !== location.hash) return found;
+    this.cells = found.cells.map((cell) => ({ ...cell, requests: cell.reads + cell.writes }));
+    this.selected = found.selected;
     if (found.history !== null) this.history = found.history;
     this.draw();
     return found;
@@ -150,13 +170,15 @@ export class KeySpace {
 
   draw() {
     const chosen = this.choice.elements.by.value;
-    const isIdle = ["reads", "writes"].includes(chosen) && this.cells.every((cell) => cell[chosen] === 0);
+    const isIdle = ["requests", "reads", "writes"].includes(chosen) && this.cells.every((cell) => cell[chosen] === 0);
     const by = isIdle ? "bytes" : chosen;
     const values = this.cells.map((cell) => cell[by] ?? 0);
     const most = Math.max(...values, 0);
     const scale = { bytes: most > 0 ? `size, from 0 to ${size(most)}` : "size, and all regions are empty", newest_id: "the order of the splits, from oldest to newest" }[by]
       ?? `${by}, from 0 to ${count(most)} per second`;
-    this.scale.textContent = `${isIdle ? `There are no ${chosen} now. ` : ""}The colour shows ${scale}.`;
+    this.scale.textContent = `${isIdle ? `No region has reported ${chosen}. ` : ""}The colour shows ${scale}.` +
+      (this.cells.some((cell) => cell.unavailable > 0) ? " A red stripe marks unavailable regions." : "");
+    patchChildren(document.getElementById("marks"), ...marks(this.cells, this.selected));
     patchChildren(this.spaces, ...spaceLabels(this.cells));
     if (by === "newest_id") {
       // Colour by rank rather than by id.
@@ -166,13 +188,14 @@ export class KeySpace {
     } else {
       paint(this.map, [values], most);
     }
-    const rows = (chosen === "writes" ? this.history?.writes : this.history?.reads) ?? [];
+    const { reads, writes } = this.history ?? { reads: [], writes: [] };
+    const rows = { reads, writes }[chosen] ?? reads.map((row, y) => row.map((value, x) => value + writes[y][x]));
     const fits = rows.filter((row) => row.length === this.cells.length);
     this.heat.hidden = fits.every((row) => row.every((value) => value === 0));
-    paint(this.heat, fits, Math.max(...fits.flat(), 1));
+    paint(this.heat, fits, Math.max(...fits.map((row) => Math.max(...row)), 1));
     const times = this.history?.times ?? [];
     const first = times.length > 0 ? duration(Date.now() / 1000 - times[0]) : "0 s";
-    const what = chosen === "writes" ? "Writes" : "Reads";
+    const what = { reads: "Reads", writes: "Writes" }[chosen] ?? "Requests";
     const busiest = this.busiest(fits);
     this.heat.setAttribute("aria-label", `${what} per key range over the last ${first}, newest at the bottom` +
       (busiest === null ? "" : `; hottest range: ${busiest}`));
@@ -184,67 +207,25 @@ export class KeySpace {
     const sums = this.cells.map((_, at) => rows.reduce((sum, row) => sum + row[at], 0));
     const most = Math.max(...sums, 0);
     if (most === 0) return null;
-    const { start_key, end_key } = this.cells[sums.indexOf(most)];
-    return range(start_key, end_key);
+    return range(this.cells[sums.indexOf(most)].range);
   }
 
-  /** Shows the selected region's replicas and explains its placement. */
+  /** Selects a region among all keys, and scrolls to it. */
+  open(id) {
+    this.scrollsToRegion = true;
+    const before = location.hash;
+    this.go({ from: "", to: "", region: String(id) });
+    if (location.hash === before) this.showRegion();
+  }
+
   async showRegion() {
     const id = this.shown;
     this.region.hidden = !id;
-    if (!id) {
-      this.described = null;
-      return;
-    }
-    const page = `pd/api/v1/region/id/${encodeURIComponent(id)}`;
-    try {
-      const [region, why, reports] = await Promise.all(
-        [page, `${page}/why`, `${page}/replicas`].map((path) => this.fetchJson(path)));
-      if (id !== this.shown) return;
-      if (id !== this.described) this.place.textContent = `Region ${id} is described below.`;
-      this.described = id;
-      patchChildren(this.region, ...describe(region, why, reports.replicas));
-    } catch (error) {
-      patchChildren(this.region, element("p", { class: "bad" }, `Region ${id}: ${error.message}`));
-    }
+    if (!id) return;
+    const description = await describeRegion(this.fetchJson, id);
+    if (id !== this.shown) return;
+    patchChildren(this.region, ...description);
+    if (this.scrollsToRegion) document.getElementById("choice").scrollIntoView();
+    this.scrollsToRegion = false;
   }
-}
-
-function describe(region, why, replicas) {
-  const leader = region.leader?.store_id;
-  const rows = region.peers.map((peer) => {
-    const report = replicas.find((one) => one.store_id === peer.store_id) ?? {};
-    const replica = report.replica ?? {};
-    const down = region.down_peers.some((one) => one.peer?.id === peer.id);
-    const lags = region.pending_peers.some((one) => one.id === peer.id);
-    const state = down ? "down" : lags ? "lagging" : peer.store_id === leader ? "leader" : "follower";
-    const log = replica.last_index == null ? "–" : count(replica.last_index - (replica.first_index ?? 0) + 1);
-    return [
-      `store ${peer.store_id}`, peer.role_name, state, report.error ?? String(replica.applied_index ?? replica.applied ?? "–"),
-      log,
-    ];
-  });
-  const reasons = why.moves.map((move) => {
-    const what = move.kind === "transfer-leader" ? "leader" : "replica";
-    const worth = move.gain == null ? "" : `, gain/cost ${(move.gain / move.price).toFixed(1)}`;
-    const barred = move.barred == null ? "" : `; blocked: ${move.barred}`;
-    return element("li", {}, `${what} ${move.from_store_id} → ${move.to_store_id}${worth}${barred}`);
-  });
-  const facts = [
-    why.placed && `last moved ${duration(why.placed.seconds_ago)} ago: ${why.placed.reason}`,
-    why.rule && `rule ${why.rule}`,
-    why.running && `running: ${why.running}`,
-    why.stuck && `cannot be repaired: ${why.stuck}`,
-    why.whole_seconds != null && "hot region that cannot be split: nearly all requests are for one key",
-  ].filter(Boolean);
-  return [
-    element("h3", {}, `Region ${region.id}`),
-    element("p", {}, `${formatKey(region.start_key) || "the first key"} … ${formatKey(region.end_key) || "the last key"}`),
-    element("p", {}, `${size(region.approximate_bytes)} in ${count(region.approximate_keys)} keys, ` +
-      `${count(region.load)} gets per second, reported ${duration(region.reported_seconds_ago)} ago`),
-    table(["REPLICA", "ROLE", "STATE", "APPLIED", "LOG ENTRIES"], rows),
-    element("h3", {}, "Placement"),
-    ...facts.map((fact) => element("p", {}, fact)),
-    reasons.length > 0 ? element("ul", {}, ...reasons) : element("p", { class: "quiet" }, "No moves are possible."),
-  ];
 }

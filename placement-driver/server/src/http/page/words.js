@@ -1,4 +1,4 @@
-// Formatting of numbers and keys, and DOM helpers.
+// Formatting of numbers, and DOM helpers.
 
 const UNITS = ["", "k", "M", "G", "T"];
 const SIZES = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -46,63 +46,25 @@ export function latency(seconds) {
 /** Formats a Unix time. */
 export const utc = (seconds) => new Date(seconds * 1000).toISOString().replace("T", " ").replace(".000", "");
 
-/** The names of the keyspaces that the map has shown, by id. */
-export const keyspaceNames = new Map([[0, "DEFAULT"]]);
+const KEY_CHARACTERS_MAX = 120;
 
-/** Parses hexadecimal digits. */
-function bytes(hex) {
-  return hex.match(/../g)?.map((pair) => parseInt(pair, 16)) ?? [];
+/** Shortens a key, which PD has formatted. */
+function shortened(key) {
+  const characters = [...key];
+  return characters.length > KEY_CHARACTERS_MAX ? `${characters.slice(0, KEY_CHARACTERS_MAX).join("")}…` : key;
 }
 
-// Decodes a memcomparable key: groups of eight bytes, each followed by 255 minus its padding length.
-function decoded(raw) {
-  const key = [];
-  for (let at = 0; at + 9 <= raw.length; at += 9) {
-    const filled = 255 - raw[at + 8];
-    if (filled > 8) return null;
-    key.push(...raw.slice(at, at + 8 - filled));
-    if (filled > 0) return at + 9 === raw.length ? key : null;
-  }
-  return null;
-}
+/** Formats the start and end of a key range. */
+export const range = (boundaries) => boundaries.map(shortened).join(" … ");
 
-function text(key) {
-  const decoder = new TextDecoder("utf-8", { fatal: true });
-  try {
-    const read = decoder.decode(new Uint8Array(key));
-    // Escape invisible characters.
-    return read.replace(/[\p{C}\\]/gu, (one) =>
-      one === "\\" ? "\\\\" : `\\u{${one.codePointAt(0).toString(16)}}`);
-  } catch {
-    return key.map((byte) => (byte > 32 && byte < 127 && byte !== 92)
-      ? String.fromCharCode(byte)
-      : `\\x${byte.toString(16).padStart(2, "0")}`).join("");
-  }
-}
+/** Creates an element for keys or other long text, which wraps. Its tooltip has all of it. */
+export const keys = (...texts) => element("span", { class: "keys", title: texts.join(" … ") }, range(texts));
 
-/** Formats a key such as `raw DEFAULT: user42`. An infinite boundary is empty. */
-export function formatKey(hex) {
-  if (hex === "?") return "(redacted)";
-  const raw = bytes(hex);
-  const key = decoded(raw);
-  if (key === null) return text(raw);
-  const [mode, high, middle, low, ...rest] = key;
-  const kind = { 114: "raw", 120: "transactional" }[mode];
-  if (kind === undefined || key.length < 4 || high !== 0) {
-    return key.length > 0 && key.every((byte) => byte === 255) ? "above all keys" : text(key);
-  }
-  const id = middle * 256 + low;
-  if (rest.length === 0 && !keyspaceNames.has(id) && keyspaceNames.has(id - 1)) return `end of ${kind} ${keyspaceNames.get(id - 1)}`;
-  const keyspace = keyspaceNames.get(id) ?? `keyspace ${id}`;
-  return rest.length === 0 ? `start of ${kind} ${keyspace}` : `${kind} ${keyspace}: ${text(rest)}`;
-}
-
-/** Formats a key range. */
-export function range(start, end) {
-  const from = start === "" ? "the first key" : formatKey(start);
-  const to = end === "" ? "the last key" : formatKey(end);
-  return `${from} … ${to}`;
-}
+export const at = (id) => document.getElementById(id);
+export const quiet = (text) => element("p", { class: "quiet" }, text);
+export const marked = (isBad, text) => element("span", isBad ? { class: "bad" } : {}, text);
+export const plural = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
+export const regionLink = (id) => element("a", { href: `#region=${id}`, "data-region": id }, String(id));
 
 /** Creates an element. Strings become text nodes, so user data is never parsed as HTML. */
 export function element(name, attributes = {}, ...children) {

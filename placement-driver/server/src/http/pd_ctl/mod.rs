@@ -13,6 +13,8 @@ mod rules;
 mod schedulers;
 mod stores;
 
+pub(super) use schedulers::paused_schedulers;
+
 use super::Http;
 use axum::Router;
 use axum::middleware::from_fn_with_state;

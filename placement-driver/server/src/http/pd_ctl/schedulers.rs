@@ -89,6 +89,16 @@ fn exists(overview: &Overview, scheduler: Scheduler) -> bool {
     scheduler != Scheduler::EvictLeaders || overview.tuning.evicted_stores().next().is_some()
 }
 
+pub(in crate::http) fn paused_schedulers(overview: &Overview) -> Vec<String> {
+    let is_paused = |scheduler| {
+        exists(overview, scheduler) && overview.tuning.pause(scheduler, overview.wall_ms).is_some()
+    };
+    let paused = SCHEDULERS
+        .iter()
+        .filter(|(scheduler, ..)| is_paused(*scheduler));
+    paused.map(|(_, name, _)| (*name).to_owned()).collect()
+}
+
 fn no_evictions() -> Failure {
     not_found(format!("scheduler not found: no store is in {EVICT}"))
 }

@@ -56,6 +56,7 @@ use crate::region::store_state::StoreState;
 use crate::region::view::RegionView;
 use crate::request::region_error;
 use crate::request::responder::{Outcome, Responder};
+use crate::request::stage::Stage;
 use error::Rejection;
 use indexmap::IndexMap;
 use parked::{Parked, Until};
@@ -70,6 +71,7 @@ use std::sync::Arc;
 use yadkv_consensus::{CONF_CHANGE_ENTRY, LogStore};
 use yadkv_engine::{Engine, WriteBatch};
 use yadkv_proto::id::{Index, RegionId, Term};
+use yadkv_proto::time::Moment;
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{Command, LogEntry, RegionEntry};
@@ -573,6 +575,13 @@ impl ApplyBatch {
     /// Returns the changes that [`Self::finish`] will publish, for inspection.
     pub fn changes(&self) -> &[KeyChange] {
         self.collector.changes.as_deref().unwrap_or_default()
+    }
+
+    /// Records that the driver begins to write the batch.
+    pub fn on_writing(&self, now: Moment) {
+        for response in &self.responses {
+            response.responder.enter_at(Stage::Disk, now);
+        }
     }
 
     // ANCHOR: finish

@@ -24,6 +24,7 @@ use crate::raftstore::task::WriteTask;
 use crate::raw::write;
 use crate::request::region_error;
 use crate::request::responder::Responder;
+use crate::request::stage::Stage;
 use prost::Message;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -134,6 +135,8 @@ struct Proposed {
     at: Moment,
     /// Set when the leader steps down: the end of the wait for the outcome.
     deadline: Option<Moment>,
+    /// True once this store's log has the entry durably.
+    is_synced: bool,
     responders: Vec<Responder>,
 }
 
@@ -156,13 +159,30 @@ impl Proposals {
             self.entries.back().is_none_or(is_earlier),
             "proposals are resolved in log order"
         );
+        for responder in &responders {
+            responder.enter_at(Stage::Fsync, at);
+        }
         self.entries.push_back(Proposed {
             index: proposal.index,
             term: proposal.term,
             at,
             deadline: None,
+            is_synced: false,
             responders,
         });
+    }
+
+    /// Records that the proposals up to `durable` now wait only for the followers.
+    pub(super) fn on_synced(&mut self, durable: Index, now: Moment) {
+        let newest = self.entries.iter_mut().rev();
+        for proposed in newest.take_while(|proposed| !proposed.is_synced) {
+            if proposed.index <= durable {
+                proposed.is_synced = true;
+                for responder in &proposed.responders {
+                    responder.enter_at(Stage::Replication, now);
+                }
+            }
+        }
     }
 
     // ANCHOR: resolve

@@ -17,6 +17,7 @@ use crate::mvcc::reader::read_ts;
 use crate::raftstore::message::Effects;
 use crate::raftstore::read::ConfirmedRead;
 use crate::raftstore::task::ReadTask;
+use crate::request::stage::Stage;
 use crate::request::{describe, region_error};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -77,6 +78,7 @@ impl PendingReads {
             let error = region_error::busy("the region has too many unconfirmed reads");
             return task.responder.reject(error);
         }
+        task.responder.enter(Stage::Replication);
         self.fresh.push(task);
     }
 
@@ -148,6 +150,9 @@ impl PendingReads {
         }
         for read in ready {
             if let Some(tasks) = self.requested.remove(&read.token) {
+                for task in &tasks {
+                    task.responder.enter(Stage::Apply);
+                }
                 self.confirmed.push(Confirmed {
                     index: read.index,
                     tasks,

@@ -16,6 +16,7 @@ use crate::raftstore::apply::{Change, Progress};
 use crate::raftstore::message::{Effects, Round};
 use crate::region::view::RegionView;
 use crate::request::region_error;
+use crate::request::stage::Stage;
 use std::sync::Arc;
 use yadkv_consensus::{
     FIRST_INDEX, Ready, ReadyNumber, Role, RoleChange, is_read_index, is_vote_request,
@@ -94,6 +95,9 @@ impl Peer {
     /// next round.
     pub fn synced(&mut self, number: ReadyNumber, now: Now, send: &mut Vec<Envelope>) {
         let messages = self.core.node.synced(number, now.moment);
+        self.writes
+            .proposals
+            .on_synced(self.core.node.durable(), now.moment);
         // The leader's own sync can complete the quorum of a `PrepareMerge`, which ends the lease.
         self.publish_lease();
         self.envelopes(messages, send);
@@ -169,6 +173,9 @@ impl Peer {
         let times = &mut effects.stats.commit_times;
         let on_commit = |proposed| times.push(now.since(proposed));
         let responders = self.writes.proposals.resolve(&entries, error, on_commit);
+        for responder in responders.iter().flat_map(|callers| &callers.responders) {
+            responder.enter_at(Stage::Apply, now);
+        }
         self.core.stats.committed += entries.len() as u64;
         self.core.submitted = entries
             .last()

@@ -6,6 +6,7 @@ use crate::config::Config;
 use crate::raftstore::task::{CheckTask, ReadTask, WriteTask};
 use crate::region::view::check_store;
 use crate::request::responder::Responder;
+use crate::request::stage::Stage;
 use crate::request::{describe, region_error};
 use yadkv_proto::errorpb;
 use yadkv_proto::id::StoreId;
@@ -79,6 +80,7 @@ impl Peer {
 
     fn reject_or_park_write(&mut self, task: WriteTask, error: errorpb::Error, config: &Config) {
         if self.parked.accepts(&self.core, &error, config) {
+            task.responder.enter(Stage::Election);
             self.parked.push(ParkedRequest::Write(task));
         } else {
             self.reject_or_delay(task.responder, error, config);
@@ -87,6 +89,7 @@ impl Peer {
 
     fn reject_or_park_read(&mut self, task: ReadTask, error: errorpb::Error, config: &Config) {
         if self.parked.accepts(&self.core, &error, config) {
+            task.responder.enter(Stage::Election);
             self.parked.push(ParkedRequest::Read(task));
         } else {
             self.reject_or_delay(task.responder, error, config);

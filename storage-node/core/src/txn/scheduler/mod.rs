@@ -36,6 +36,7 @@ use crate::region::lock_wait;
 use crate::region::view::{EvalToken, RegionView};
 use crate::request::region_error;
 use crate::request::responder::{Caller, Outcome, Responder};
+use crate::request::stage::Stage;
 use bytes::Bytes;
 use group::Group;
 use std::collections::VecDeque;
@@ -87,6 +88,15 @@ impl Work {
             Self::Command(command) => command.responder.client(),
             Self::Read(task) => task.responder.client(),
             Self::Group(_) | Self::Timestamps(_) => None,
+        }
+    }
+
+    /// Records the stage of its requests.
+    pub fn enter(&self, stage: Stage) {
+        match self {
+            Self::Command(command) => command.responder.enter(stage),
+            Self::Read(task) => task.responder.enter(stage),
+            Self::Group(group) | Self::Timestamps(group) => group.enter(stage),
         }
     }
 
@@ -324,6 +334,11 @@ impl TxnCommand {
         self.latches = Some(guard);
     }
 
+    /// Records that the command has been waiting for its latches, which it cannot note before it is queued.
+    fn note_latch_wait(&self) {
+        self.responder.enter_at(Stage::Lock, self.arrival.at);
+    }
+
     /// Queues the command for evaluation.
     fn schedule(self: Box<Self>) {
         let scheduler = self.scheduler.clone();
@@ -375,14 +390,30 @@ impl TxnCommand {
         let placeholder = Responder::new(kind, Box::new(|_| {}));
         let whole = std::mem::replace(&mut self.responder, placeholder);
         let all = std::mem::replace(&mut self.request, page);
-        let then = move |response: StoreResponse| {
-            if response != clean || planted::is(Planted::ResolvedOnePage) {
-                return whole.respond(response);
-            }
-            Box::new(Self::new(all, whole, arrival, view, scheduler)).schedule();
-        };
-        self.responder = Responder::new(kind, Box::new(then));
+        let rest = Box::new(Self::new(all, whole, arrival, view, scheduler));
+        self.responder = Responder::new(kind, Box::new(AfterPage { rest, clean }));
         self.evaluate(engine)
+    }
+}
+
+/// Continues a region-wide command once a page has the response `clean`.
+struct AfterPage {
+    rest: Box<TxnCommand>,
+    clean: StoreResponse,
+}
+
+impl Caller for AfterPage {
+    fn respond(self: Box<Self>, response: StoreResponse) {
+        if response != self.clean || planted::is(Planted::ResolvedOnePage) {
+            return self.rest.responder.respond(response);
+        }
+        self.rest.schedule();
+    }
+
+    fn enter(&self, stage: Stage, at: Option<Moment>) {
+        if let Some(caller) = self.rest.responder.caller() {
+            caller.enter(stage, at);
+        }
     }
 }
 
@@ -410,6 +441,7 @@ impl lock_wait::LockWaiter for TxnCommand {
 
 impl LatchWaiter for TxnCommand {
     fn wake(mut self: Box<Self>, guard: LatchGuard) {
+        self.note_latch_wait();
         self.hold(guard);
         self.schedule();
     }

@@ -6,6 +6,7 @@ use super::member::may_join;
 use crate::planted::{self, Planted};
 use crate::region::latch::{LatchGuard, LockState};
 use crate::region::lock_wait::LockWaitEntry;
+use crate::request::stage::Stage;
 use crate::txn::blocked::Blocked;
 use crate::txn::commands;
 use crate::txn::scheduler::TxnCommand;
@@ -77,6 +78,7 @@ impl Group {
             .iter()
             .filter(|(_, state)| **state == LockState::Free);
         if let Some(waiter) = free.find_map(|(key, _)| latches.take_lock_waiter(key, is_covered)) {
+            waiter.responder.enter(Stage::Disk);
             self.pending.push_front(waiter);
             self.lock_waiters_left -= 1;
         }
@@ -96,6 +98,7 @@ impl Group {
         }
         command.locked = Some(blocked.response);
         command.awaited_key = Some(key);
+        command.responder.enter(Stage::Lock);
         let entry = LockWaitEntry {
             wait: blocked.wait,
             kind: blocked.kind,

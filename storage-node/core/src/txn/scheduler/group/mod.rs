@@ -33,6 +33,7 @@ use crate::region::contended_keys::Contention;
 use crate::region::latch::{LatchGuard, LockHandover, LockState};
 use crate::region::view::{EvalToken, RegionView};
 use crate::request::responder::Caller;
+use crate::request::stage::Stage;
 use crate::request::{describe, region_error, take_context};
 use crate::txn::blocked::blocked;
 use crate::txn::commands::WriteResult;
@@ -108,9 +109,21 @@ impl Group {
         let is_open = can_be_member(&holder.request);
         self.pending.push_back(holder);
         if let Some(latches) = self.latches.as_ref().filter(|_| is_open) {
-            self.pending
-                .extend(latches.take_followers(WAITERS_MAX, may_join));
+            for follower in latches.take_followers(WAITERS_MAX, may_join) {
+                follower.note_latch_wait();
+                follower.responder.enter(Stage::Disk);
+                self.pending.push_back(follower);
+            }
             self.lock_waiters_left = WAITERS_MAX;
+        }
+    }
+
+    /// Records the stage of all its commands.
+    pub(super) fn enter(&self, stage: Stage) {
+        let pending = self.pending.iter().map(|command| &command.responder);
+        let members = self.members.iter().map(|member| &member.responder);
+        for responder in pending.chain(members) {
+            responder.enter(stage);
         }
     }
 
@@ -129,6 +142,7 @@ impl Group {
                 Verdict::NeedsTimestamps => {
                     self.pending.push_front(command);
                     self.bounds.suspend();
+                    self.enter(Stage::Pd);
                     let scheduler = self.scheduler.clone();
                     scheduler.schedule(Work::Timestamps(self));
                     return Evaluated::Done;
@@ -286,6 +300,7 @@ impl Group {
             token: Some(self.token),
         };
         if has_written {
+            write.responder.enter(Stage::Queue);
             return Evaluated::Send(self.view.id(), Input::Write(write));
         }
         Evaluated::ReadOnly(Box::new(ReadOnly {

@@ -2,10 +2,12 @@
 
 use crate::region::concurrency_manager::MemoryLockGuard;
 use crate::region::latch::LatchGuard;
-use crate::request::responder::{Kind, PreparedResponse, Responder, WriteGuard};
+use crate::request::responder::{Caller, Kind, PreparedResponse, Responder, WriteGuard};
+use crate::request::stage::Stage;
 use crate::txn::gc::remaining_estimate;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::CommitResponse;
+use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{SweepEnd, Transact, TransactRow};
 
 /// A command that has been evaluated, with the response that it gets if the group is applied.
@@ -63,16 +65,27 @@ pub(super) fn responder(mut members: Vec<Member>, guards: Guards) -> Responder {
             .responder
             .prepare(PreparedResponse::new(only.response, guards));
     }
-    // A write fails only with a region error, which tells each client whether its command may have been applied.
-    let respond_to_all = move |outcome: StoreResponse| {
-        for member in members {
+    let applied = StoreResponse::KvCommit(CommitResponse::default());
+    Responder::new(Kind::KvCommit, Box::new(AllMembers(members)))
+        .prepare(PreparedResponse::new(applied, guards))
+}
+
+struct AllMembers(Vec<Member>);
+
+impl Caller for AllMembers {
+    /// A write fails only with a region error, which tells each client whether its command may have been applied.
+    fn respond(self: Box<Self>, outcome: StoreResponse) {
+        for member in self.0 {
             match outcome.region_error() {
                 Some(error) => member.responder.reject(error.clone()),
                 None => member.responder.respond(member.response),
             }
         }
-    };
-    let applied = StoreResponse::KvCommit(CommitResponse::default());
-    Responder::new(Kind::KvCommit, Box::new(respond_to_all))
-        .prepare(PreparedResponse::new(applied, guards))
+    }
+
+    fn enter(&self, stage: Stage, at: Option<Moment>) {
+        for caller in self.0.iter().filter_map(|member| member.responder.caller()) {
+            caller.enter(stage, at);
+        }
+    }
 }
