@@ -52,7 +52,7 @@ function showInsecure(own, { stores }, { fronts }) {
 function showTotal({ regions, unavailable, bytes, keys, reads, writes }, backup) {
   const facts = [
     ["regions", count(regions)], ...(unavailable > 0 ? [["unavailable regions", marked(true, count(unavailable))]] : []),
-    ["data, estimated", size(bytes)], ["rows with old versions, estimated", count(keys)],
+    ["data, estimated", size(bytes)], ["rows of all versions, estimated", count(keys)],
     ["reads per second", count(reads)], ["writes per second", count(writes)],
     ["newest backup", backup?.age_s == null ? "none" : `${duration(backup.age_s)} ago`],
   ];
@@ -142,7 +142,7 @@ class LoadChart {
   }
 
   size() {
-    return { width: Math.max(this.box.clientWidth, 200), height: 170 };
+    return { width: Math.max(this.box.clientWidth, 200), height: 130 };
   }
 
   show(history) {
@@ -166,8 +166,8 @@ class LoadChart {
         { label: "writes", stroke: paint("--accent"), width: 2 },
       ],
       scales: {
-        // Show at least one hour.
-        x: { range: (_, first, last) => [Math.min(first, last - 3600), last] },
+        // Show at least one hour. The bounds that uPlot proposes for a single sample span years.
+        x: { range: ({ data: [times] }) => (times.length > 0 ? [Math.min(times[0], times.at(-1) - 3600), times.at(-1)] : [null, null]) },
         y: { range: (_, least, most) => [0, Math.max(most, 10)] },
       },
     }, data, this.box);
