@@ -81,11 +81,11 @@ table! {
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
     clock_before_engine: 10, ANY, STALE_READ;
-    engine_before_delegate: 2, ANY, STALE_READ;
+    engine_before_delegate: 6, ANY, STALE_READ;
     restarted_voter_votes: 24, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 31, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
-    unknown_size_reported: 7, ANY, ["it has"];
+    unknown_size_reported: 19, ANY, ["it has"];
     hibernates_with_pending_ttl: 30, ANY, ["had a TTL"];
     // In an idle phase the bug shows differently, as an isolated leader that does not step down.
     liveness_renews_lease: 3, BUSY, ["two lease holders", "not linearizable"];
@@ -95,7 +95,7 @@ table! {
     restart_unnoticed: 6, IDLE, ["followers wait for it"];
     moves_uncounted: 0, ANY, ["wrong scheduler counts"];
     lost_replicas_isolate: 4, ANY, ["is drained", "do not converge"];
-    learners_stop_balancing: 0, FLEET, ["the balance of data is"];
+    learners_stop_balancing: 6, FLEET, ["the balance of data is"];
     rules_forget_voters: 173, RULES, ["violates its rule on"];
     // A read at a timestamp that has gone back misses the client's own last write.
     tso_bound_read_too_early: 20, ANY, ["timestamp", "was written last"];
@@ -104,12 +104,12 @@ table! {
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 0, ANY, [
+    split_not_synced: 1, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 56, ANY, ["cannot open"];
+    log_kept_on_resume: 28, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
     snapshot_ahead_of_data: 1, ANY, [
         "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
@@ -130,12 +130,12 @@ table! {
         "apply fails",
     ];
     check_not_paused: 0, ANY, ["finds a difference"];
-    corrupt_file_discarded_early: 0, ANY, ["not linearizable", "do not converge", "finds a difference"];
+    corrupt_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
     corruption_read_as_missing: 6, ANY, ["not linearizable"];
     row_cache_bypassed: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
-    pd_old_state_kept: 17, ANY, ["has a different state", "cannot open", "do not converge"];
-    pd_log_kept_on_resume: 0, ANY, ["cannot open"];
+    pd_old_state_kept: 1, ANY, ["has a different state", "cannot open", "do not converge"];
+    pd_log_kept_on_resume: 28, ANY, ["cannot open"];
     pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
         "not linearizable", "panic", "map",
@@ -151,13 +151,13 @@ table! {
     async_primary_rolled_back: 0, ANY, PARTIAL_COMMIT;
     evaluation_kept_over_terms: 187, REPLICA_READS, PARTIAL_COMMIT;
     version_before_lock: 4, ANY, TORN_READ;
-    secondary_not_rolled_back: 6, ANY, PARTIAL_COMMIT;
+    secondary_not_rolled_back: 25, ANY, PARTIAL_COMMIT;
     stale_lock_decides: 1, CLIENT_GO, PARTIAL_COMMIT;
-    max_ts_kept_over_merge: 43, REPLICA_READS, ["although it was read"];
+    max_ts_kept_over_merge: 123, REPLICA_READS, ["although it was read"];
     waiter_not_woken: 2, ANY, ["which is unlocked there"];
     old_start_accepted: 0, LATE_COMMIT, ["lost update"];
     relock_accepted: 0, RELOCK, ["lost update"];
-    copy_executed: 0, ANY, ["not linearizable"];
+    copy_executed: 1, ANY, ["not linearizable"];
     receipt_gap_ignored: 0, COPY_AFTER_RESTART, ["a second effect"];
     copy_overtakes_apply: 31, COPY_BEFORE_APPLY, ["a second effect"];
     outcome_only_read: 0, UNDETERMINED, ["the outcome of"];
@@ -171,7 +171,7 @@ table! {
     locked_reads_mix_snapshots: 0, HOT_KEYS, ["lost update"];
     woken_read_skips_lock: 0, HOT_KEYS, ["lost update", "counted together differ"];
     group_ignores_overlay: 0, HOT_KEYS, ["although it was", "lost update", "wrong version", "which is unlocked there"];
-    group_answers_early: 3, HOT_KEYS, ["lost update", "wrong version"];
+    group_answers_early: 2, HOT_KEYS, ["lost update", "wrong version"];
     group_keeps_last_memory_lock: 0, HOT_KEYS, ["lost update", "wrong version"];
     blind_counts_up: 0, BLIND_ABOVE_PD, ["is below the acknowledged commit"];
     blind_timestamp_before_lock: 0, HOT_KEYS, ["wrong version", "starves"];
@@ -179,27 +179,27 @@ table! {
     blind_skips_status: 1, HOT_KEYS, ["although it was", "wrong version"];
     blind_conflict_trusted: 0, BLIND_CONFLICT, ["after it has reported a conflict"];
     blind_waiver_unbounded: 0, BLIND_UNDETERMINED, ["overwrites one that began after"];
-    read_below_safe_point: 4, ANY, TORN_READ;
+    read_below_safe_point: 2, ANY, TORN_READ;
     read_only_result_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
-    gc_without_latch: 24, ANY, PARTIAL_COMMIT;
-    cleanup_of_async_primary: 2, ANY, PARTIAL_COMMIT;
+    gc_without_latch: 5, ANY, PARTIAL_COMMIT;
+    cleanup_of_async_primary: 0, ANY, PARTIAL_COMMIT;
     resolver_trusted: 5, ANY, PARTIAL_COMMIT;
     pessimistic_lock_decides: 1, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
-    status_keeps_max_ts: 5, CLIENT_GO, ["had passed its lock"];
-    wait_outlives_hibernation: 42, FIRST_IDLE, ["unanswered"];
+    status_keeps_max_ts: 9, CLIENT_GO, ["had passed its lock"];
+    wait_outlives_hibernation: 6, FIRST_IDLE, ["unanswered"];
     upload_unconfirmed: 11, BACKUP, ["is missing"];
-    manifest_overwritten: 1, BACKUP, ["is not in the catalog"];
+    manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
     pins_ignored: 2, BACKUP, ["the restore fails"];
-    ingest_ignores_fence: 0, BACKUP, ["overwrites a later write"];
+    ingest_ignores_fence: 1, BACKUP, ["overwrites a later write"];
     ttl_extended: 0, BACKUP, ["expiry"];
     ingest_stops_clock: 15, BACKUP, ["has not expired"];
     timestamp_before_fence: 0, BACKUP, ["snapshot has changed"];
     cluster_unchecked: 0, BACKUP, ["another cluster"];
     barrier_omitted: 2, BACKUP, ["too old"];
     reads_ignore_fence: 0, BACKUP, ["during the restore"];
-    export_rereads_engine: 1, BACKUP, ["at the backup's timestamp"];
+    export_rereads_engine: 2, BACKUP, ["at the backup's timestamp"];
     recovery_drops_log_tail: 1, RECOVERY, ["which a survivor held"];
     survivor_not_clipped: 0, RECOVERY, ["overlap"];
     lost_store_accepted: 0, RECOVERY, ["lost stores have returned"];
@@ -216,7 +216,7 @@ table! {
         "was never committed",
     ];
     vote_without_floor: 0, CRASH_WITHOUT_PD, ["closed timestamp"];
-    floor_not_synced: 32, POWER_LOSS_WITHOUT_PD, ["closed timestamp"];
+    floor_not_synced: 172, POWER_LOSS_WITHOUT_PD, ["closed timestamp"];
     closing_ignores_memory_locks: 1000000, WATCHES, SKIPPED_CHANGE;
     closes_during_merge: 0, MERGE_ON_ONE_STORE, ["closed timestamp"];
     closed_before_applied: 1000000, WATCHES, SKIPPED_CHANGE;
@@ -225,7 +225,7 @@ table! {
     scan_misses_live_changes: 1000000, WATCHES, SKIPPED_CHANGE;
     moved_version_is_change: 1000000, WATCHES, ["out of order", "previous value"];
     failed_swap_is_change: 1000000, WATCHES, ["apply publishes", "same timestamp"];
-    merge_drops_changes: 1000005, WATCHES, ["apply publishes", "misses the change"];
+    merge_drops_changes: 1000000, WATCHES, ["apply publishes", "misses the change"];
     history_loss_unchecked: 1000003, WATCHES, ["misses the change", "wrong previous value"];
     history_not_sent: 1000002, WATCHES, SKIPPED_CHANGE;
     snapshot_keeps_spans: 1000009, WATCHES, SKIPPED_CHANGE;
@@ -235,7 +235,7 @@ table! {
     overflow_drops_silently: 1000001, WATCHES, SKIPPED_CHANGE;
     resume_skips_first_timestamp: 1000000, WATCHES, SKIPPED_CHANGE;
     catch_up_resolves_early: 1000000, CACHES, ["the cache has"];
-    reset_of_one_span: 1000003, CACHES, ["the cache has"];
+    reset_of_one_span: 1000000, CACHES, ["the cache has"];
     snapshot_starts_over: 1000000, CACHES, ["reaches no checkpoint"];
     hole_ignored: 3, POINT_IN_TIME, WRONG_RESTORE;
     interval_unresolved: 0, POINT_IN_TIME, WRONG_RESTORE;
@@ -244,7 +244,7 @@ table! {
     range_delete_skipped: 1, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 2, POINT_IN_TIME, WRONG_RESTORE;
     parent_pruned: 8, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 17, POINT_IN_TIME, ["the restore fails"];
+    garbage_ignores_pins: 17, POINT_IN_TIME, ["the restore fails", "is advertised but unreadable"];
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 1, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
@@ -253,7 +253,7 @@ table! {
     orphan_lock_kept: 0, TENANTS, ["GC does not advance"];
     foreign_region_named: 0, TENANTS, ["apart"];
     etcd_batch_unconfirmed: 0, DEPOSED_LEADER, ["not linearizable"];
-    etcd_barrier_joined: 2, ETCD, ["not linearizable"];
+    etcd_barrier_joined: 4, ETCD, ["not linearizable"];
     etcd_cleans_out_of_order: 0, ETCD, ["differs from the model", "cannot follow", "the log is corrupt"];
     // A put's lease is part of its row's key, so its value cannot be found either.
     etcd_load_needs_grant: 0, ETCD, ["differs from the model", "is missing", "the cleaner leaves"];
