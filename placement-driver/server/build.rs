@@ -43,7 +43,13 @@ fn render(name: &str, markdown: &str) -> String {
                 continue;
             }
             Event::Start(Tag::Link { dest_url, .. }) => {
-                *dest_url = dest_url.replace(".md", "").into()
+                // The headings have no ids, so a link opens the top of its page.
+                *dest_url = dest_url
+                    .split(".md")
+                    .next()
+                    .unwrap_or_default()
+                    .to_owned()
+                    .into();
             }
             Event::End(TagEnd::Link) => {
                 if let Some(path) = manual_page.take() {

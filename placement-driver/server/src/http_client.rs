@@ -13,6 +13,9 @@ use yadkv_tls::Tls;
 /// The header that identifies TiKV's client library, which accepts sizes only as strings.
 pub(crate) const CALLER: HeaderName = HeaderName::from_static("x-caller-id");
 
+/// The header with which a member that redacts keys makes the leader do so too.
+pub(crate) const REDACT: HeaderName = HeaderName::from_static("x-yadkv-redact");
+
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// The timeout for a server's own status, of which a caller may be waiting for many.
@@ -73,7 +76,7 @@ pub(crate) async fn forward(
         .header(FORWARDED, "1")
         .body(body.clone())?;
     // The access middleware has replaced any principal that the client sent with the true one.
-    for name in [CALLER, HeaderName::from_static(FORWARDED_FOR)] {
+    for name in [CALLER, REDACT, HeaderName::from_static(FORWARDED_FOR)] {
         request
             .headers_mut()
             .extend(headers.get(&name).map(|value| (name, value.clone())));

@@ -344,6 +344,8 @@ fn lose_quorum(cluster: &mut Cluster, count: usize) {
     summary(cluster, "no region has a leader", expected);
     let silent = one(cluster, &["cluster"])["pd_unreachable"].take();
     assert_eq!(silent.as_array().map(Vec::len), Some(1), "{silent}");
+    let problems = one(cluster, &["cluster"])["problems"].to_string();
+    assert!(problems.contains("cannot be asked"), "{problems}");
     assert_eq!(
         cluster.ctl(&["region", "--state", "no-leader"]).len(),
         count

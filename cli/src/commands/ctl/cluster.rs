@@ -1,25 +1,28 @@
 //! `yadkv ctl cluster`: a one-screen summary of cluster health. It fails if PD has no leader.
 
 use super::operator::OPERATORS;
-use super::{cluster_facts, pd_api};
+use super::{cluster_facts, pd_api, servers};
 use crate::connection::Endpoints;
-use crate::connection::http::{QueryError, query_status};
 use crate::error::CliResult;
 use crate::table::{Output, bytes, columns, duration, optional, percent, whole_duration};
 use anyhow::bail;
 use futures::future::join_all;
 use serde::Serialize;
-use serde::de::IgnoredAny;
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use yadkv_admin_api::backup::Fence;
 use yadkv_admin_api::balance::Rebalance;
-use yadkv_admin_api::member::{Members, V1Owner};
+use yadkv_admin_api::member::V1Owner;
 use yadkv_admin_api::operator::{OperatorStatus, Operators};
 use yadkv_admin_api::store::{StoreInfo, StoreStatus};
+use yadkv_admin_client::survey;
 use yadkv_doctor::checks;
 use yadkv_doctor::facts::FailedRequest;
 use yadkv_doctor::finding::Finding;
+
+/// The timeout of a request to one PD member.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The row of `--json`.
 #[derive(Serialize)]
@@ -49,13 +52,18 @@ struct Summary {
     rebalance: Option<Rebalance>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fences: Vec<Fence>,
-    /// The problems of `yadkv ctl doctor` that PD's leader knows of by itself.
+    /// The problems of `yadkv ctl doctor` that PD's members know of.
     problems: Vec<Finding>,
 }
 
 pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
     let members = pd_api::members(pd).await?;
     let facts = cluster_facts::collect(pd).await?;
+    let ask =
+        async |member| survey::ask(&pd.tls, &servers::of_member(member), MEMBER_TIMEOUT).await;
+    let asked = join_all(members.members.iter().map(ask)).await;
+    let silent = members.members.iter().zip(&asked);
+    let silent = silent.filter(|(_, own)| own.system.is_err() && own.unready.is_none());
     if let Some(FailedRequest { path, reason }) = facts.failed.first() {
         bail!("PD's leader has not answered {path}: {reason}");
     }
@@ -74,7 +82,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         cluster_id: members.header.cluster_id,
         pd_leader: members.leader.as_ref().map(|leader| leader.name.clone()),
         pd_members: members.members.len(),
-        pd_unreachable: unreachable(pd, &members).await,
+        pd_unreachable: Vec::from_iter(silent.map(|(member, _)| member.name.clone())),
         stores: states(stores),
         busy_stores: ids(|status| status.is_busy == Some(true)).len(),
         slow_stores: ids(|status| status.is_slow),
@@ -94,7 +102,7 @@ pub(super) async fn show(pd: &Endpoints) -> CliResult<Output> {
         running_operators: running.count(),
         rebalance: balance.rebalance,
         fences: backup.fences,
-        problems: checks::known_to_pd(&facts),
+        problems: checks::known_to_pd(&asked, &facts),
     };
     let mut lines = describe(&row);
     for problem in &row.problems {
@@ -117,17 +125,6 @@ fn states(stores: &[StoreInfo]) -> BTreeMap<String, usize> {
             .or_default() += 1;
     }
     states
-}
-
-/// Returns the names of the PD members that do not respond.
-async fn unreachable(pd: &Endpoints, members: &Members) -> Vec<String> {
-    let asked = members.members.iter().map(async |member| {
-        let url = member.client_url().unwrap_or_default();
-        let response = query_status::<IgnoredAny>(&pd.at(url), "/health").await;
-        let silent = matches!(response, Err(QueryError::Unreachable(_)));
-        silent.then(|| member.name.clone())
-    });
-    join_all(asked).await.into_iter().flatten().collect()
 }
 
 fn describe(row: &Summary) -> Vec<String> {

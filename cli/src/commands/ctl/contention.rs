@@ -112,7 +112,7 @@ pub(super) async fn show(pd: &Endpoints, limit: usize) -> CliResult<Output> {
     rows.sort_by(|left, right| right.total_rate().total_cmp(&left.total_rate()));
     rows.truncate(limit);
     if rows.iter().any(|row| row.key.is_none()) {
-        notice!("yadkv: only an admin sees the keys");
+        notice!("yadkv: only an admin sees the keys, and nobody does while PD runs with --redact");
     }
     let lines = if rows.is_empty() && responses < stores.len() {
         vec![format!(

@@ -52,17 +52,20 @@ pub(super) async fn servers(pd: &Endpoints, selector: &ServerSelector) -> CliRes
     }
 }
 
-pub(super) async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
-    let response = pd_api::members(pd).await?;
-    let server = |member: &Member| Server {
+pub(super) fn of_member(member: &Member) -> Server {
+    Server {
         kind: Kind::Member,
         id: member.member_id,
         address: match member.client_url() {
             Some(url) => Ok(host_and_port(url).to_owned()),
             None => Err("its address is not known".into()),
         },
-    };
-    let mut members: Vec<_> = response.members.iter().map(server).collect();
+    }
+}
+
+pub(super) async fn members(pd: &Endpoints) -> CliResult<Vec<Server>> {
+    let response = pd_api::members(pd).await?;
+    let mut members: Vec<_> = response.members.iter().map(of_member).collect();
     members.sort_by_key(|server| server.id);
     Ok(members)
 }

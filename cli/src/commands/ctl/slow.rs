@@ -75,7 +75,7 @@ pub(super) async fn show(
     });
     if rows.len() > limit {
         notice!(
-            "yadkv: {} older requests are not listed: raise --limit",
+            "yadkv: raise --limit to see the older requests too ({})",
             rows.len() - limit
         );
         rows.truncate(limit);

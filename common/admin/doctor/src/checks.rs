@@ -1,6 +1,6 @@
 //! Runs the checks. An **error** endangers data or availability now, and a **warning** may later.
 
-use crate::facts::{ClusterFacts, Facts};
+use crate::facts::{ClusterFacts, Facts, ServerFacts};
 use crate::finding::{Finding, Report};
 use crate::{backups, certificates, cluster, fronts, problems, security, servers};
 
@@ -39,9 +39,15 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
     report.findings
 }
 
-/// Returns the problems that PD's leader knows of without asking any server.
-pub fn known_to_pd(facts: &ClusterFacts) -> Vec<Finding> {
+/// Returns the problems that PD's members know of without asking any store.
+pub fn known_to_pd(members: &[ServerFacts], facts: &ClusterFacts) -> Vec<Finding> {
     let mut report = Report::default();
+    report.run("servers", |report| {
+        for member in members {
+            problems::readiness(member, report);
+        }
+        String::new()
+    });
     check_cluster(facts, &mut report);
     report.run("disks", |report| {
         servers::disks_by_heartbeat(facts, &[], report);
@@ -87,7 +93,7 @@ fn skipped_servers(facts: &Facts) -> String {
 mod tests {
     use super::*;
     use crate::backups::BACKUP_AGE_S_MAX;
-    use crate::facts::{FailedRequest, ServerFacts};
+    use crate::facts::FailedRequest;
     use crate::finding::Level;
     use crate::health::RegionCounts;
     use yadkv_admin_api::backup::BackupStatus;

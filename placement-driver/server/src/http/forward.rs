@@ -5,9 +5,9 @@
 
 use super::Http;
 use crate::forward::{FORWARDED, RETRY_INTERVAL};
-use crate::http_client::{self, FetchError, forward};
+use crate::http_client::{self, FetchError, REDACT, forward};
 use crate::service::access::on_behalf;
-use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
@@ -37,6 +37,10 @@ impl Http {
     where
         F: Future<Output = Result<Response, RequestError>>,
     {
+        let mut headers = headers.clone();
+        if self.keys.is_redacted() {
+            headers.insert(REDACT, HeaderValue::from_static("1"));
+        }
         let deadline = Instant::now() + HOLD_MAX;
         loop {
             let error = match serve().await {
@@ -51,7 +55,7 @@ impl Http {
                 }
                 _ => return Err(error),
             };
-            let forwarded = forward(self.dispatcher.forwarder.tls(), url, headers, &request);
+            let forwarded = forward(self.dispatcher.forwarder.tls(), url, &headers, &request);
             match tokio::time::timeout(FORWARD_TIMEOUT, forwarded).await {
                 Ok(Ok(response)) if response.status() != StatusCode::SERVICE_UNAVAILABLE => {
                     return Ok(response);

@@ -119,6 +119,7 @@ impl FromRequestParts<Http> for Http {
 
     async fn from_request_parts(parts: &mut Parts, shared: &Http) -> Result<Self, Infallible> {
         let mut http = shared.clone();
+        http.keys.redact |= parts.headers.contains_key(crate::http_client::REDACT);
         if let Some(principal) = parts.extensions.get::<Principal>() {
             http.keys.redact |= http.dispatcher.gate.session(principal).is_restricted();
             http.principal = principal.clone();
@@ -130,7 +131,7 @@ impl FromRequestParts<Http> for Http {
 /// Formats keys, which are user data that not every operator may see.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyFormat {
-    /// True with `pd.redact`, and for a caller that is not an admin.
+    /// True with `pd.redact` here or on a forwarding member, and for a caller that is not an admin.
     pub redact: bool,
 }
 

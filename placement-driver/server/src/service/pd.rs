@@ -105,7 +105,9 @@ impl Pd for Service {
         request: Request<StoreHeartbeatRequest>,
     ) -> RpcResult<StoreHeartbeatResponse> {
         let mut response: Response<StoreHeartbeatResponse> = self.dispatcher.unary(request).await?;
-        response.get_mut().shows_keys = self.shows_keys;
+        // A forwarded response has the leader's choice already.
+        let shows_keys = &mut response.get_mut().shows_keys;
+        *shows_keys = Some(self.shows_keys && shows_keys.unwrap_or(true));
         Ok(response)
     }
 

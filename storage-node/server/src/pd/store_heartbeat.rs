@@ -130,7 +130,7 @@ impl Monitor for MachineMonitor {
 
     fn on_reported(&mut self, response: &StoreHeartbeatResponse) {
         let samples = &self.sources.metrics.requests.samples;
-        samples.set_pd_shows_keys(response.shows_keys);
+        samples.set_pd_shows_keys(response.shows_keys == Some(true));
         self.reported = self.measured;
     }
 }

@@ -48,10 +48,14 @@ impl Samples {
         self.pd_shows_keys.store(shows_keys, Ordering::Relaxed);
     }
 
+    pub fn pd_shows_keys(&self) -> bool {
+        self.pd_shows_keys.load(Ordering::Relaxed)
+    }
+
     pub fn view<'a>(&self, table: &'a Table, may_see_keys: bool) -> KeyView<'a> {
         KeyView {
             table,
-            shows_keys: may_see_keys && self.pd_shows_keys.load(Ordering::Relaxed),
+            shows_keys: may_see_keys && self.pd_shows_keys(),
         }
     }
 
@@ -77,12 +81,15 @@ impl Samples {
                 ms = (1000.0 * request.seconds) as u64,
                 cause = request.cause,
                 stages = request.describe_stages(),
-                key = request.key.map(|key| key.describe()),
                 region = request.region_id,
                 client = request.client,
                 trace_id = request.trace_id,
                 error = request.error,
                 not_logged = unlogged.others,
+                // It is escaped already, and comes last because it may contain spaces.
+                key = request
+                    .key
+                    .map(|key| tracing::field::display(key.describe())),
                 "slow request"
             );
             tokio::time::sleep(LOG_INTERVAL).await;

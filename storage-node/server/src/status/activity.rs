@@ -17,10 +17,10 @@ pub(super) async fn show(
 ) -> Json<Value> {
     let mut sessions = state.feed.status().await.unwrap_or_default();
     sessions.sort_by_key(|session| std::cmp::Reverse(session.lag));
-    let is_restricted = state.gate.session(&principal).is_restricted();
+    let hides_keys = state.hides_keys(&principal);
     let watch = |session: &SessionStatus| {
         watches::describe(session, |key| {
-            if is_restricted {
+            if hides_keys {
                 "?".into()
             } else {
                 hex::encode_upper(key)
@@ -29,7 +29,7 @@ pub(super) async fn show(
     };
     let table = state.gate.table();
     let samples = &state.requests.samples;
-    let view = samples.view(&table, !is_restricted);
+    let view = samples.view(&table, !hides_keys);
     let rates = state.requests.rates().map(|rates| {
         let errors = rates
             .errors

@@ -23,9 +23,9 @@ pub(super) async fn show(
     let dispatcher = state.dispatcher.upgrade().ok_or(stopping)?;
     let contended = dispatcher.store_state.regions.contended_set();
     let report = contended.keys.report(clock::moment(), KEYS_MAX);
-    let is_restricted = state.gate.session(&principal).is_restricted();
+    let hides_keys = state.hides_keys(&principal);
     let describe = |one: &contended_keys::ContendedKey| {
-        let key = codec::decode(&one.key).ok().filter(|_| !is_restricted);
+        let key = codec::decode(&one.key).ok().filter(|_| !hides_keys);
         ContendedKey {
             key: key.map(|key| escape(&key)),
             region_id: one.region.0,

@@ -35,6 +35,7 @@ use axum::routing::get;
 use std::future::Future;
 use std::sync::{Arc, Weak};
 use yadkv_access_server::Gate;
+use yadkv_access_server::Principal;
 use yadkv_access_server::cross_site::Guard;
 use yadkv_access_server::loopback_only::LocalOnly;
 use yadkv_engine::Engine;
@@ -63,6 +64,13 @@ pub struct StatusState {
     /// Refuses requests from foreign web pages.
     pub guard: Guard,
     pub gate: Gate,
+}
+
+impl StatusState {
+    /// Every endpoint with keys must ask this. Only an admin sees them, and nobody does while PD redacts.
+    fn hides_keys(&self, principal: &Principal) -> bool {
+        self.gate.session(principal).is_restricted() || !self.requests.samples.pd_shows_keys()
+    }
 }
 
 /// Serves until `shutdown` completes. `more` holds the embedder's routes.

@@ -35,7 +35,7 @@ pub(super) async fn list(
     let mut recorded =
         recorded.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     let mut watches: Vec<_> = sessions.iter().map(|one| describe(one, escape)).collect();
-    if state.gate.session(&principal).is_restricted() {
+    if state.hides_keys(&principal) {
         for watch in &mut watches {
             watch.start = "?".into();
             watch.end = "?".into();

@@ -12,7 +12,6 @@ use tracing_subscriber::fmt::format::FmtSpan;
 use yadkv_client::{Client, Options};
 use yadkv_test_kit::access::{Secured, http};
 use yadkv_test_kit::certificates::NODE;
-use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::stall::Stall;
 use yadkv_test_kit::{Cluster, Process, assert_has, eventually, http as plain};
 
@@ -236,7 +235,7 @@ async fn only_an_admin_sees_the_keys_of_slow_and_frequent_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_sees_those_keys_while_pd_redacts() {
+async fn no_server_shows_keys_while_pd_redacts() {
     const SECRET: &str = "zebra";
     let mut cluster = Cluster::start(&[STILL]);
     let raw = Client::connect(cluster.endpoints.clone(), Options::default())
@@ -248,24 +247,52 @@ async fn nobody_sees_those_keys_while_pd_redacts() {
         .await
         .unwrap();
     record_of(&cluster, SECRET);
-    for member in &mut cluster.pds {
+    let _watch = raw.watch_prefix(SECRET).await.unwrap();
+    cluster
+        .command(&format!("ctl region split {SECRET}"))
+        .unwrap();
+    let shows_key = |address: &String, path: &str| {
+        let (_, page) = plain::page(address, path)
+            .ok()
+            .filter(|(code, _)| *code == 200)?;
+        // The last two are "zebr" in hexadecimal.
+        Some(
+            ["zebr", "7a656272", "7A656272"]
+                .iter()
+                .any(|form| page.contains(form)),
+        )
+    };
+    eventually("a store shows the watch", WAIT, || {
+        cluster
+            .status
+            .iter()
+            .find(|address| shows_key(address, "/watches") == Some(true))
+            .map(drop)
+    });
+
+    // The first member redacts before its leader does.
+    for place in 0..3 {
+        let member = &mut cluster.pds[place];
         member.kill();
         member.set("pd.redact=true");
+        member.start();
+        for route in ["activity", "regions", "map", "glance"] {
+            let shows = || shows_key(&cluster.endpoints[place], &format!("/pd/api/v1/{route}"));
+            assert!(!eventually("the member responds", WAIT, shows), "{route}");
+        }
     }
-    cluster.pds.iter_mut().for_each(Process::start);
-
-    let listed = wait_for("PD lists the request", async || {
+    let listed = eventually("PD lists the request", WAIT, || {
         cluster
             .command("ctl slow")
             .ok()
             .filter(|listed| listed.contains("RawPut"))
-    })
-    .await;
+    });
     assert!(!listed.contains(SECRET), "{listed}");
     for address in &cluster.status {
-        eventually("the store hides the key", WAIT, || {
-            let (_, page) = plain::page(address, "/activity").unwrap();
-            (!page.contains(SECRET)).then_some(())
-        });
+        for path in ["/activity", "/watches"] {
+            eventually("the store hides the key", WAIT, || {
+                shows_key(address, path).filter(|shows| !shows)
+            });
+        }
     }
 }

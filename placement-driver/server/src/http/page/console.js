@@ -186,7 +186,7 @@ let updated = null;
 function markStale(isStale) {
   document.body.classList.toggle("stale", isStale);
   at("age").hidden = !isStale || updated === null;
-  at("age").textContent = `The grey figures are from ${updated?.toLocaleTimeString()}.`;
+  at("age").textContent = `The grey figures are from ${updated?.toTimeString().slice(0, 8)}.`;
 }
 
 function showFigures([cluster, picture, activity, member], findings) {
@@ -204,23 +204,30 @@ function showFigures([cluster, picture, activity, member], findings) {
   if (picture.history) work.show(picture.history);
 }
 
-/** A member without a leader has no figures, but its findings say why. */
-async function update(withHistory) {
+/** A member without a leader has no figures, but its findings say why. `own` is its response about itself. */
+async function update(withHistory, own) {
   const figures = Promise.all([
-    fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory), fetchJson(`pd/api/v1/activity?slow=${ROWS_MAX}`), fetchJson("certificates"),
+    fetchJson("pd/api/v1/glance"), keySpace.refresh(withHistory), fetchJson(`pd/api/v1/activity?slow=${ROWS_MAX}`), own,
     keySpace.showRegion(),
   ]).catch((error) => error);
-  const [{ findings }, members, shown] = await Promise.all([fetchJson("pd/api/v1/findings"), fetchJson("pd/api/v1/members"), figures]);
+  const [{ findings }, members] = await Promise.all([fetchJson("pd/api/v1/findings"), fetchJson("pd/api/v1/members")]);
   const problems = showFindings(findings);
   showMembers(members, findings);
+  // Problems must not wait for the figures, which are slow during an outage.
+  if (problems > 0) showVerdict(problems);
+  const shown = await figures;
   const hasFailed = shown instanceof Error;
   if (hasFailed && problems === 0) throw shown;
   if (!hasFailed) {
     showFigures(shown, findings);
     updated = new Date();
   }
-  showState(problems === 0, problems === 0 ? "healthy" : plural(problems, "problem"));
+  showVerdict(problems);
   markStale(hasFailed);
+}
+
+function showVerdict(problems) {
+  showState(problems === 0, problems === 0 ? "healthy" : plural(problems, "problem"));
   document.body.classList.remove("silent");
 }
 
@@ -230,10 +237,22 @@ function showFailure(text) {
   document.body.classList.add("silent");
 }
 
+/** Shows that an update is overdue. A member that responds itself is waiting for its leader. */
+function showDelay(hasMemberResponded) {
+  if (!hasMemberResponded) showFailure(NO_RESPONSE);
+  else if (at("troubles").hidden) showFailure("PD's leader does not respond");
+  else markStale(true);
+}
+
 async function poll(number) {
-  const patience = setTimeout(() => showFailure(NO_RESPONSE), PATIENCE_MS);
+  let hasMemberResponded = false;
+  const own = fetchJson("certificates").then((member) => {
+    hasMemberResponded = true;
+    return member;
+  });
+  const patience = setTimeout(() => showDelay(hasMemberResponded), PATIENCE_MS);
   try {
-    await update(number % HISTORY_EVERY === 0 || keySpace.history === null);
+    await update(number % HISTORY_EVERY === 0 || keySpace.history === null, own);
     document.body.dataset.turns = number + 1;
   } catch (error) {
     showFailure(error.message === NO_RESPONSE ? NO_RESPONSE : `request failed: ${error.message}`);

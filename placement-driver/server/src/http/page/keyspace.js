@@ -76,8 +76,10 @@ export class KeySpace {
   /** Reads the view from the URL fragment. */
   read() {
     const params = new URLSearchParams(location.hash.slice(1));
-    this.from = params.get("from") ?? "";
-    this.to = params.get("to") ?? "";
+    // PD would refuse every poll with a mangled bound.
+    const bound = (name) => params.get(name)?.match(/^([\da-f]{2})+$/i)?.[0] ?? "";
+    this.from = bound("from");
+    this.to = bound("to");
     this.shown = params.get("region");
     const by = this.choice.elements.by;
     by.value = params.get("by") ?? "requests";

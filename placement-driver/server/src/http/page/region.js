@@ -59,7 +59,7 @@ function describeReplicas({ region, range, reads, writes, leader_store_id, repli
 function describePlacement(why) {
   const reasons = why.moves.map((move) => {
     const what = move.kind === "transfer-leader" ? "leader" : "replica";
-    const worth = move.gain == null ? "" : `, gain/cost ${(move.gain / move.price).toFixed(1)}`;
+    const worth = move.gain == null ? "" : `, benefit/cost ${(move.gain / move.price).toFixed(1)}`;
     const barred = move.barred == null ? "" : `; blocked: ${move.barred}`;
     return element("li", {}, `${what} ${move.from_store_id} → ${move.to_store_id}${worth}${barred}`);
   });
