@@ -262,6 +262,22 @@ fn a_rebalance_shows_its_progress_and_the_doctor_notices_its_stop() {
         rebalance().is_null().then_some(())
     });
     assert!(!ctl_text(&cluster, &["doctor"]).contains("rebalancing"));
+
+    // Repairs that are switched off wait too.
+    cluster.ctl(&["config", "set", "schedule.check_replicas=false"]);
+    cluster.ctl(&["rule", "set", "four", "--replicas", "4"]);
+    shows(&cluster, "cluster", "schedule.check_replicas is off");
+    shows(&cluster, "doctor", "rebalancing has stopped");
+    let rule = cluster.ctl(&["rule", "list"]).remove(0);
+    assert_eq!(rule["astray_count"], rule["region_count"], "{rule}");
+    assert!(rule["astray_count"].as_u64() > Some(0), "{rule}");
+    cluster.ctl(&["rule", "remove", "four"]);
+    let id = cluster.store_id(3).to_string();
+    cluster.ctl(&["store", "drain", &id]);
+    let left = eventually("the drain is shown", TIMEOUT, || {
+        cluster.ctl(&["store", &id])[0]["leaving"]["bytes"].as_u64()
+    });
+    assert!(left < 1 << 20, "{left} bytes in empty regions");
 }
 
 #[tokio::test(flavor = "multi_thread")]

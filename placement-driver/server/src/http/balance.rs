@@ -11,7 +11,7 @@ use bytes::Bytes;
 use yadkv_admin_api::balance::{self as api, Balance, MoveKind, Placed, StuckRegion, Why};
 use yadkv_admin_api::store;
 use yadkv_placement_core::schedule::explain::{ExplainedMove, Explanation};
-use yadkv_placement_core::service::query::overview::{DrainProgress, Rebalance, StoreOverview};
+use yadkv_placement_core::service::query::overview::{Rebalance, StoreOverview};
 use yadkv_placement_core::{Overview, RequestError};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::metapb::Peer;
@@ -63,17 +63,19 @@ pub(super) fn drain_progress(
     store: &StoreOverview,
 ) -> Option<store::DrainProgress> {
     let leaving = store.drain.as_ref()?;
-    let DrainProgress { since, bytes, rate } = *leaving;
     let regions = overview.regions.iter();
     let is_on = |peer: &Peer| peer.store_id == store.store.id;
     let here = regions.filter(|entry| entry.region.peers.iter().any(is_on));
+    // The estimate weighs each replica too, but operators get the real bytes.
+    let bytes: u64 = here.clone().filter_map(|entry| entry.size_bytes).sum();
+    let seconds_left = leaving.remaining().map(|left| left.as_secs_f64());
     let here: std::collections::BTreeSet<u64> = here.map(|entry| entry.region.id).collect();
     Some(store::DrainProgress {
-        seconds: since.as_secs_f64(),
+        seconds: leaving.since.as_secs_f64(),
         regions: store.regions,
-        bytes: bytes as u64,
-        bytes_a_second: rate as u64,
-        seconds_left: leaving.remaining().map(|left| left.as_secs_f64()),
+        bytes,
+        bytes_a_second: seconds_left.map_or(0, |seconds| (bytes as f64 / seconds) as u64),
+        seconds_left,
         stuck: stuck(overview, |id| here.contains(&id.0)),
     })
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 use yadkv_proto::deadlock::WaitForEntry;
 use yadkv_proto::id::{ClusterId, PeerId, RegionId, StoreId, Term};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::metapb::{Peer, Region, Store};
+use yadkv_proto::metapb::{Peer, PeerRole, Region, Store};
 use yadkv_proto::pdpb::{GcBarrierInfo, PeerStats, StoreStats};
 use yadkv_proto::storagepb::{Rule, V1Owner};
 use yadkv_proto::time::Moment;
@@ -334,7 +334,15 @@ pub(crate) fn regions(
         let rule = resolved.map(|(view, rule)| {
             let seen = view.region(id);
             let led = seen.is_some_and(|seen| view.forbids_leader(&seen, seen.leader).is_some());
-            Box::new((rule.name.clone(), !led && rule.is_satisfied(region)))
+            let voters = region
+                .peers
+                .iter()
+                .filter(|peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter));
+            let has_its_voters = voters.count() == view.replicas(region);
+            Box::new((
+                rule.name.clone(),
+                !led && has_its_voters && rule.is_satisfied(region),
+            ))
         });
         RegionOverview {
             region: region.clone(),

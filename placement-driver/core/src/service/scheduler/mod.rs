@@ -207,6 +207,11 @@ impl Scheduler {
         self.projection.mismatch(cluster, reports, self.operators())
     }
 
+    /// Returns whether balancing must yield to repairs. It does not wait for those that are switched off.
+    fn has_waiting_repairs(&self, ctx: &Context<'_>) -> bool {
+        ctx.config.schedule.check_replicas && self.patrol.throttled_count() > 0
+    }
+
     /// Returns the stores as they are now.
     fn stores(&self, ctx: &Context<'_>) -> Stores {
         let mut stores = Stores::of(
@@ -218,7 +223,7 @@ impl Scheduler {
             ctx.now.moment,
         );
         stores.is_load_changing = self.load_trend.is_changing(ctx.now.moment);
-        stores.has_waiting_repairs = self.patrol.throttled_count() > 0;
+        stores.has_waiting_repairs = self.has_waiting_repairs(ctx);
         stores.merges_learners = ctx.cluster.entry_level() >= release::LEARNER_MERGES;
         stores.tuned(ctx.cluster.tuning(), ctx.now.wall_ms)
     }

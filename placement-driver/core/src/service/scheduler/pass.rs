@@ -146,14 +146,15 @@ impl Scheduler {
                     left => Stage::Patrol(left),
                 }
             }
-            Stage::Select if ctx.config.schedule.check_replicas => {
-                self.preempt(ctx, stores);
+            Stage::Select => {
+                if ctx.config.schedule.check_replicas {
+                    self.preempt(ctx, stores);
+                }
                 let view = self
                     .projection
                     .view(ctx, self.controller.operators(), stores);
                 Stage::Repair(self.patrol.select(&view))
             }
-            Stage::Select => Stage::Repair(VecDeque::new()),
             Stage::Repair(mut queue) => {
                 self.repair(ctx, stores, &mut queue);
                 if queue.is_empty() {
@@ -171,7 +172,7 @@ impl Scheduler {
                 }
             }
             Stage::Totals => {
-                stores.has_waiting_repairs = self.patrol.throttled_count() > 0;
+                stores.has_waiting_repairs = self.has_waiting_repairs(ctx);
                 let operators = self.controller.operators();
                 self.projection.recompute_totals(ctx, operators, stores);
                 let view = self.projection.view(ctx, operators, stores);

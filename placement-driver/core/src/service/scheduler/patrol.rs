@@ -26,7 +26,7 @@ pub(super) struct Patrol {
     rotation_cursor: RegionId,
     /// The regions that cannot be repaired, with the reason.
     stuck: BTreeMap<RegionId, String>,
-    /// The regions whose repair waits for a store limit.
+    /// The regions whose repair waits for a store limit, or for `schedule.check_replicas`.
     throttled: BTreeSet<RegionId>,
     /// The stores being emptied, with the time and data size at which that began.
     draining: BTreeMap<StoreId, (Moment, f64)>,
@@ -56,9 +56,6 @@ impl Patrol {
             self.rules = ctx.cluster.rules().values().cloned().collect();
             self.changed
                 .extend(stores.by_id.keys().map(|id| (*id, RegionId(0))));
-        }
-        if !ctx.config.schedule.check_replicas {
-            self.throttled.clear();
         }
         for (id, store) in &stores.by_id {
             let corrupt = ctx.reports.corrupt_regions(*id);
@@ -139,7 +136,11 @@ impl Patrol {
         id: RegionId,
         new_id: Option<u64>,
     ) -> Option<Operator> {
-        let result = check(view, id, new_id);
+        let result = match check(view, id, new_id) {
+            // Repairs that are switched off are still counted, so that operators see what waits.
+            CheckResult::Repair(_) if !view.inputs.config.check_replicas => CheckResult::Throttled,
+            result => result,
+        };
         if result == CheckResult::Throttled {
             self.throttled.insert(id);
         } else {

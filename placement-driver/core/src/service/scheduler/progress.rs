@@ -4,6 +4,7 @@
 //! equally full. Rules and zones may keep stores unequal for good, so that last part compares only those between which
 //! the balancer has moved replicas.
 
+use crate::cluster::reports::StoreStatus;
 use crate::config::Timing;
 use crate::schedule::View;
 use crate::schedule::balance::blocked_move;
@@ -50,14 +51,39 @@ impl Progress {
         let before = std::mem::replace(&mut self.copied, operators.copied());
         let running = Vec::from_iter(operators.running().filter(|operator| operator.is_copy()));
         let obstacle = if !running.is_empty() {
-            None
+            let mut targets = running
+                .iter()
+                .filter_map(|operator| operator.new_replica_store());
+            let silent = targets.find(|store| is_disconnected(view, *store));
+            silent.map(|store| {
+                format!(
+                    "the moves to store {} wait, because it is Disconnected",
+                    store.0
+                )
+            })
+        } else if waiting > 0 && !view.inputs.config.check_replicas {
+            Some(format!(
+                "{waiting} repairs wait, because schedule.check_replicas is off"
+            ))
         } else if waiting > 0 {
             Some(format!("{waiting} repairs wait for a store's limit"))
         } else if let Some((blocked, rejection)) = blocked_move(view) {
             let change = blocked.change;
             self.connect(change.from, change.to);
+            let region = view.inputs.map.by_id(change.region);
+            let mut stores = region
+                .iter()
+                .flat_map(|region| &region.peers)
+                .map(|peer| StoreId(peer.store_id));
+            let reason = match stores.find(|store| is_disconnected(view, *store)) {
+                Some(store) => format!(
+                    "its replica on store {} is Disconnected, and is replaced only after schedule.store_dead_time",
+                    store.0
+                ),
+                None => rejection.to_string(),
+            };
             Some(format!(
-                "region {} cannot move to store {}: {rejection}",
+                "region {} cannot move to store {}: {reason}",
                 change.region.0, change.to.0
             ))
         } else {
@@ -111,4 +137,9 @@ impl Progress {
     pub(super) fn rebalance(&self) -> Option<Rebalance> {
         self.current.as_ref().map(|run| run.shown.clone())
     }
+}
+
+fn is_disconnected(view: &View<'_>, store: StoreId) -> bool {
+    view.store(store)
+        .is_some_and(|store| store.status == StoreStatus::Disconnected)
 }
