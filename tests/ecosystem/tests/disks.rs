@@ -298,11 +298,14 @@ async fn a_disk_that_is_full_on_every_store_leaves_an_etcd_front_its_reads_and_d
     cluster.disks.iter().for_each(|disk| disk.fill(100));
     wait_for_refusal().await;
     let client = yadkv_test_kit::backup::connect(&cluster, Some(&fronts.keyspace)).await;
-    let after_last_batch = client
-        .transactions()
-        .snapshot(client.timestamp().await.unwrap());
+    let after_last_batch = client.timestamp().await.unwrap();
+    let snapshot = client.transactions().snapshot(after_last_batch);
     wait_for("GC passes the last batch", async || {
-        after_last_batch.get("any").await.err()
+        // A region that GC has already emptied of garbage is not swept again, and so refuses no later snapshot.
+        let gc = cluster.rows(&["gc"])?.pop()?;
+        let is_passed = gc["safe_point"].as_u64() > Some(after_last_batch.version());
+        let is_swept = gc["garbage_rows"] == 0 || snapshot.get("any").await.is_err();
+        (is_passed && is_swept).then_some(())
     })
     .await;
     assert!(etcd.all().await.unwrap().len() >= 100);
