@@ -4,6 +4,7 @@ use futures::TryStreamExt;
 use std::error::Error;
 use std::str::FromStr;
 use std::time::Duration;
+use tokio::time::Instant;
 use yadkv_client::watch::{Cursor, Event, WatchError};
 use yadkv_client::{Client, Options, Transaction, TransactionClient};
 
@@ -36,21 +37,25 @@ async fn count_users(client: &TransactionClient) -> Result<()> {
         .with_previous()
         .await?;
     let mut added = 0;
+    let mut deleted = 0;
+    let mut save_by = Instant::now();
     while let Some(event) = watch.try_next().await? {
         match event {
             Event::Put { previous: None, .. } => added += 1,
-            Event::Delete { .. } => added -= 1,
-            Event::Checkpoint(cursor) => {
+            Event::Delete { .. } => deleted += 1,
+            // An unchanged count is saved only now and then, so that the cursor does not get too old.
+            Event::Checkpoint(cursor) if added + deleted > 0 || Instant::now() >= save_by => {
                 // The result and the cursor change together or not at all.
                 let output = client.begin().await?;
                 if load(&output, "stats/cursor").await? != saved {
                     return Err("another process has moved the cursor".into());
                 }
                 let users: i64 = load(&output, "stats/users").await?.unwrap_or(0);
-                output.put("stats/users", (users + added).to_string())?;
+                output.put("stats/users", (users + added - deleted).to_string())?;
                 output.put("stats/cursor", cursor.to_string())?;
                 output.commit().await?;
-                (saved, added) = (Some(cursor), 0);
+                (saved, added, deleted) = (Some(cursor), 0, 0);
+                save_by = Instant::now() + Duration::from_secs(60);
             }
             _ => {}
         }
@@ -61,7 +66,7 @@ async fn count_users(client: &TransactionClient) -> Result<()> {
 
 async fn load<T: FromStr<Err: Error + 'static>>(
     transaction: &Transaction,
-    key: &'static str,
+    key: &str,
 ) -> Result<Option<T>> {
     let value = transaction.get(key).await?;
     value

@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Both keys change or neither does. The closure runs again after a write conflict.
     let transactions = client.transactions();
     transactions
-        .retry(|transaction| async move {
+        .run(|transaction| async move {
             transaction.put("ada", "9")?;
             transaction.put("bob", "1")
         })

@@ -18,21 +18,24 @@
 // The compiler generates an `async fn` again in every crate and code unit that awaits it, and its
 // state becomes part of the caller's future. The large and slow ones therefore return a `BoxFuture`:
 // calls to PD, region lookups and lock resolution. Gets and puts do not, to save the allocation.
-#![warn(missing_docs)]
+#![warn(missing_docs, missing_debug_implementations)]
 
 mod admin;
 #[cfg(feature = "internal")]
 pub mod bulk;
 mod client;
 mod cursor;
+mod debug;
 mod error;
 #[cfg(feature = "grpc")]
 pub mod grpc;
+mod key;
 mod keyspace;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 pub mod observer;
 mod options;
+mod page;
 #[cfg(not(feature = "planted-bugs"))]
 mod planted;
 #[cfg(feature = "planted-bugs")]
@@ -53,14 +56,17 @@ mod wrapper;
 pub mod wrapper;
 
 pub use admin::{AdminClient, Members};
+pub use bytes::Bytes;
 pub use client::Client;
 pub use error::{Error, Result};
+pub use key::{Prefix, Subspace, TuplePack, TupleUnpack};
 pub use options::{Api, DEFAULT_KEYSPACE, Options, TlsFiles};
+pub use page::{Page, PageRequest, PageToken};
 pub use raw::{Checksum, Pair, RawClient, ScanOptions, Swap, Ttl};
 #[cfg(feature = "internal")]
 pub use routing::WhenFull;
 pub use tso::Timestamp;
 pub use txn::{
-    BackgroundError, CommitOutcome, CommitToken, Isolation, Savepoint, Snapshot, Transaction,
-    TransactionClient, TransactionError, TransactionResult,
+    BackgroundError, CommitOutcome, CommitToken, Committed, Isolation, Savepoint, Snapshot,
+    Transaction, TransactionClient, TransactionError, TransactionResult,
 };

@@ -40,7 +40,7 @@ pub enum Planted {
     BlindConflictTrusted,
     /// A blind write may overwrite any later commit.
     BlindWaiverUnbounded,
-    /// `retry` never locks the keys of a transaction that has lost a conflict.
+    /// `run` never locks the keys of a transaction that has lost a conflict.
     NeverEscalates,
 }
 

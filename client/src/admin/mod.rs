@@ -7,6 +7,7 @@ mod jobs;
 mod split;
 
 use crate::error::Result;
+use crate::key::owned;
 use crate::keyspace::Keyspace;
 use crate::options::Options;
 use crate::routing::cache::Route;
@@ -156,8 +157,8 @@ impl AdminClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn region_by_key(&self, key: impl Into<Bytes>) -> Result<Option<pdpb::Region>> {
-        let region_key: Bytes = key.into();
+    pub async fn region_by_key(&self, key: impl AsRef<[u8]>) -> Result<Option<pdpb::Region>> {
+        let region_key: Bytes = owned(key);
         let response: pdpb::GetRegionResponse = self
             .ask("region by key", |header| {
                 pdpb::GetRegionRequest {
@@ -204,8 +205,8 @@ impl AdminClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn regions(&self, start: impl Into<Bytes>, limit: u32) -> Result<Vec<pdpb::Region>> {
-        let start_key: Bytes = start.into();
+    pub async fn regions(&self, start: impl AsRef<[u8]>, limit: u32) -> Result<Vec<pdpb::Region>> {
+        let start_key: Bytes = owned(start);
         let response: pdpb::ScanRegionsResponse = self
             .ask("regions", |header| {
                 pdpb::ScanRegionsRequest {
@@ -233,7 +234,7 @@ impl AdminClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn check_region(&self, key: impl Into<Bytes>) -> Result<CheckRegionResponse> {
+    pub async fn check_region(&self, key: impl AsRef<[u8]>) -> Result<CheckRegionResponse> {
         const CALL: &str = "check region";
         let mut budget = self.router.budget(CALL, Effect::Read);
         let request = |context, _: &Route| {
@@ -242,7 +243,7 @@ impl AdminClient {
             }
             .into()
         };
-        let place = Target::At(key.into());
+        let place = Target::At(owned(key));
         let (_, response) = self.router.send(&mut budget, &place, request).await?;
         let reason = match response {
             StoreResponse::CheckRegion(response) if response.error.is_empty() => {
@@ -343,8 +344,8 @@ impl AdminClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn versions(&self, key: impl Into<Bytes>) -> Result<kvrpcpb::MvccInfo> {
-        let (versions, _) = self.versions_with_epoch(key.into()).await?;
+    pub async fn versions(&self, key: impl AsRef<[u8]>) -> Result<kvrpcpb::MvccInfo> {
+        let (versions, _) = self.versions_with_epoch(owned(key)).await?;
         Ok(versions)
     }
 

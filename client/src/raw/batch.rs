@@ -22,13 +22,13 @@ impl RawClient {
     /// ```
     pub async fn batch_get(
         &self,
-        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<Vec<Option<Bytes>>> {
         let call = "raw batch get";
         let keyspace = &self.router.keyspace;
         let keys: Vec<Bytes> = keys
             .into_iter()
-            .map(|key| keyspace.wire_key(&key.into()))
+            .map(|key| keyspace.wire_key(key.as_ref()))
             .collect();
         let mut wanted = keys.clone();
         wanted.sort();
@@ -66,7 +66,7 @@ impl RawClient {
     /// ```
     pub async fn batch_put(
         &self,
-        pairs: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl Into<Bytes>)>,
     ) -> Result<()> {
         let forever = |(key, value)| (key, value, Duration::ZERO);
         self.batch_put_with_ttl(pairs.into_iter().map(forever))
@@ -86,13 +86,18 @@ impl RawClient {
     /// ```
     pub async fn batch_put_with_ttl(
         &self,
-        pairs: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>, Duration)>,
+        pairs: impl IntoIterator<Item = (impl AsRef<[u8]>, impl Into<Bytes>, Duration)>,
     ) -> Result<()> {
         let call = "raw batch put";
         let keyspace = &self.router.keyspace;
         let pairs: BTreeMap<Bytes, (Bytes, u64)> = pairs
             .into_iter()
-            .map(|(key, value, ttl)| (keyspace.wire_key(&key.into()), (value.into(), seconds(ttl))))
+            .map(|(key, value, ttl)| {
+                (
+                    keyspace.wire_key(key.as_ref()),
+                    (value.into(), seconds(ttl)),
+                )
+            })
             .collect();
         let expiring = pairs.iter().filter(|(_, (_, ttl))| *ttl != 0);
         let ttls: BTreeMap<Bytes, u64> = expiring
@@ -147,13 +152,13 @@ impl RawClient {
     /// ```
     pub async fn batch_delete(
         &self,
-        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Result<()> {
         let call = "raw batch delete";
         let keyspace = &self.router.keyspace;
         let keys: Vec<Bytes> = keys
             .into_iter()
-            .map(|key| keyspace.wire_key(&key.into()))
+            .map(|key| keyspace.wire_key(key.as_ref()))
             .collect();
         let responses = self
             .router

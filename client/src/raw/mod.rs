@@ -16,6 +16,7 @@ pub use range::Checksum;
 pub use scan::ScanOptions;
 
 use crate::error::{Error, Result};
+use crate::key::{Prefix, owned};
 use crate::routing::expect;
 use crate::routing::retry::Effect;
 use crate::routing::{Router, Target};
@@ -144,11 +145,11 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> WatchBuilder {
+    pub fn watch(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> WatchBuilder {
         WatchBuilder::new(
             self.router.clone(),
             self.tso.clone(),
-            KeyRange::new(start, end),
+            KeyRange::new(owned(start), owned(end)),
         )
     }
 
@@ -160,8 +161,8 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> WatchBuilder {
-        let KeyRange { start, end } = KeyRange::prefix(prefix);
+    pub fn watch_prefix(&self, prefix: impl Prefix) -> WatchBuilder {
+        let KeyRange { start, end } = prefix.range();
         self.watch(start, end)
     }
 
@@ -175,9 +176,9 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
         let response: kvrpcpb::RawGetResponse = self
-            .point("raw get", self.reads, &key.into(), |context, key| {
+            .point("raw get", self.reads, &owned(key), |context, key| {
                 kvrpcpb::RawGetRequest {
                     context: Some(context),
                     key,
@@ -199,8 +200,8 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
-        self.put_for("raw put", key.into(), value.into(), 0).await
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<()> {
+        self.put_for("raw put", owned(key), value.into(), 0).await
     }
 
     /// Sets a key that expires after `ttl`, rounded up to seconds. Zero means no expiry.
@@ -215,11 +216,11 @@ impl RawClient {
     /// ```
     pub async fn put_with_ttl(
         &self,
-        key: impl Into<Bytes>,
+        key: impl AsRef<[u8]>,
         value: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<()> {
-        self.put_for("raw put", key.into(), value.into(), seconds(ttl))
+        self.put_for("raw put", owned(key), value.into(), seconds(ttl))
             .await
     }
 
@@ -248,9 +249,9 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<()> {
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
         let response: kvrpcpb::RawDeleteResponse = self
-            .point("raw delete", Effect::Once, &key.into(), |context, key| {
+            .point("raw delete", Effect::Once, &owned(key), |context, key| {
                 kvrpcpb::RawDeleteRequest {
                     context: Some(context),
                     key,
@@ -272,9 +273,9 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn ttl(&self, key: impl Into<Bytes>) -> Result<Option<Ttl>> {
+    pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Ttl>> {
         let response: kvrpcpb::RawGetKeyTtlResponse = self
-            .point("raw ttl", self.reads, &key.into(), |context, key| {
+            .point("raw ttl", self.reads, &owned(key), |context, key| {
                 kvrpcpb::RawGetKeyTtlRequest {
                     context: Some(context),
                     key,
@@ -309,11 +310,11 @@ impl RawClient {
     /// ```
     pub async fn compare_and_swap(
         &self,
-        key: impl Into<Bytes>,
+        key: impl AsRef<[u8]>,
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
     ) -> Result<Swap> {
-        self.swap(key.into(), expected, Some(value.into()), 0).await
+        self.swap(owned(key), expected, Some(value.into()), 0).await
     }
 
     /// Like [`RawClient::compare_and_swap`], with a value that expires after `ttl`.
@@ -332,13 +333,13 @@ impl RawClient {
     /// ```
     pub async fn compare_and_swap_with_ttl(
         &self,
-        key: impl Into<Bytes>,
+        key: impl AsRef<[u8]>,
         expected: Option<Bytes>,
         value: impl Into<Bytes>,
         ttl: Duration,
     ) -> Result<Swap> {
         let ttl = seconds(ttl);
-        self.swap(key.into(), expected, Some(value.into()), ttl)
+        self.swap(owned(key), expected, Some(value.into()), ttl)
             .await
     }
 
@@ -353,10 +354,10 @@ impl RawClient {
     /// ```
     pub async fn compare_and_delete(
         &self,
-        key: impl Into<Bytes>,
+        key: impl AsRef<[u8]>,
         expected: impl Into<Bytes>,
     ) -> Result<Swap> {
-        self.swap(key.into(), Some(expected.into()), None, 0).await
+        self.swap(owned(key), Some(expected.into()), None, 0).await
     }
 
     async fn swap(
@@ -413,10 +414,10 @@ impl RawClient {
 /// Builds a range. A reversed one is rejected, because an empty result would hide the mistake.
 pub(crate) fn range(
     call: &'static str,
-    start: impl Into<Bytes>,
-    end: impl Into<Bytes>,
+    start: impl AsRef<[u8]>,
+    end: impl AsRef<[u8]>,
 ) -> Result<KeyRange> {
-    let range = KeyRange::new(start, end);
+    let range = KeyRange::new(owned(start), owned(end));
     if !range.end.is_empty() && range.start > range.end {
         return Err(Error::Refused {
             call,

@@ -8,7 +8,6 @@ use crate::error::Result;
 use crate::routing::Target;
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
-use bytes::Bytes;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::{KeyRange, min_end};
 use yadkv_proto::kvrpcpb;
@@ -44,7 +43,7 @@ impl RawClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn delete_range(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> Result<()> {
+    pub async fn delete_range(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Result<()> {
         let call = "raw delete range";
         let make = |context, range: KeyRange| {
             kvrpcpb::RawDeleteRangeRequest {
@@ -75,8 +74,8 @@ impl RawClient {
     /// ```
     pub async fn checksum(
         &self,
-        start: impl Into<Bytes>,
-        end: impl Into<Bytes>,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
     ) -> Result<Checksum> {
         let call = "raw checksum";
         let make = |context, range: KeyRange| {

@@ -6,6 +6,7 @@
 use super::{Pair, RawClient, no_pair_error, range};
 use crate::cursor::{Cursor, PAGE_BYTES};
 use crate::error::{Error, Result};
+use crate::key::{Prefix, owned};
 use crate::routing::Router;
 use crate::routing::expect;
 use crate::routing::retry::Effect;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::Arc;
+use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb;
 
 const CALL: &str = "raw scan";
@@ -67,8 +69,8 @@ impl RawClient {
     /// ```
     pub fn scan(
         &self,
-        start: impl Into<Bytes>,
-        end: impl Into<Bytes>,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
         options: ScanOptions,
     ) -> BoxStream<'static, Result<Pair>> {
         let scan = match self.begin(start, end, options) {
@@ -83,6 +85,16 @@ impl RawClient {
         .boxed()
     }
 
+    /// Streams the pairs whose keys have a prefix, or belong to a [`Subspace`](crate::Subspace), as [`scan`](Self::scan) does.
+    pub fn scan_prefix(
+        &self,
+        prefix: impl Prefix,
+        options: ScanOptions,
+    ) -> BoxStream<'static, Result<Pair>> {
+        let KeyRange { start, end } = prefix.range();
+        self.scan(start, end, options)
+    }
+
     /// Collects the result of [`RawClient::scan`] into a vector.
     ///
     /// ```no_run
@@ -94,8 +106,8 @@ impl RawClient {
     /// ```
     pub async fn scan_all(
         &self,
-        start: impl Into<Bytes>,
-        end: impl Into<Bytes>,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
         options: ScanOptions,
     ) -> Result<Vec<Pair>> {
         let mut scan = self.begin(start, end, options)?;
@@ -112,8 +124,8 @@ impl RawClient {
 
     fn begin(
         &self,
-        start: impl Into<Bytes>,
-        end: impl Into<Bytes>,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
         options: ScanOptions,
     ) -> Result<Scan> {
         let range = range(CALL, start, end)?;
@@ -138,7 +150,7 @@ impl RawClient {
     /// ```
     pub async fn batch_scan(
         &self,
-        ranges: impl IntoIterator<Item = (impl Into<Bytes>, impl Into<Bytes>)>,
+        ranges: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
         each_limit: usize,
         options: ScanOptions,
     ) -> Result<Vec<Vec<Pair>>> {
@@ -148,7 +160,7 @@ impl RawClient {
         };
         let scans: Vec<_> = ranges
             .into_iter()
-            .map(|(start, end)| (start.into(), end.into()))
+            .map(|(start, end)| (owned(start), owned(end)))
             .collect();
         let scans = scans
             .into_iter()

@@ -9,8 +9,8 @@
 
 use super::{RawClient, no_error};
 use crate::error::Result;
+use crate::key::owned;
 use crate::routing::retry::Effect;
-use bytes::Bytes;
 use yadkv_proto::kvrpcpb::{ApiVersion, Context, RawGetRequest, RawGetResponse};
 
 const CALL: &str = "check for TTL support";
@@ -20,7 +20,7 @@ const TIKV_WITH_TTLS: &str = "storage: V1ttl,";
 
 impl RawClient {
     /// Returns whether [`RawClient::ttl`] may be called. The client must be allowed to read `key`.
-    pub async fn keeps_ttls(&self, key: impl Into<Bytes>) -> Result<bool> {
+    pub async fn keeps_ttls(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         if self.router.keyspace.api_version() == ApiVersion::V2 {
             return Ok(true);
         }
@@ -33,7 +33,7 @@ impl RawClient {
             }
             .into()
         };
-        let response: RawGetResponse = self.point(CALL, Effect::Read, &key.into(), probe).await?;
+        let response: RawGetResponse = self.point(CALL, Effect::Read, &owned(key), probe).await?;
         if response.error.contains(TIKV_WITHOUT_TTLS) {
             return Ok(false);
         }

@@ -26,6 +26,7 @@ pub struct Savepoint {
 #[derive(Clone, Copy)]
 pub(super) enum Ending {
     Commit,
+    Rollback,
     FailedLock,
     ForeignSavepoint,
 }
@@ -35,6 +36,7 @@ impl Ending {
     pub(super) fn cause(self) -> &'static str {
         match self {
             Self::Commit => "",
+            Self::Rollback => ", because it was rolled back",
             Self::FailedLock => ", because a lock request has failed or was cancelled",
             Self::ForeignSavepoint => {
                 ", because `roll_back_to` got a savepoint of another transaction"

@@ -1,4 +1,4 @@
-//! Escalation: after a conflict, `retry` locks the contended keys before it runs the work again.
+//! Escalation: after a conflict, `run` locks the contended keys before it runs the work again.
 //!
 //! An optimistic retry competes with every newcomer again, so on a hot key it can lose for ever. Pessimistic locks are
 //! granted to the oldest waiter instead, and a small transaction whose keys stay the same needs two attempts:

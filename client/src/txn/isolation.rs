@@ -9,7 +9,7 @@
 /// // The report is saved even if the orders change meanwhile.
 /// let reports = client.transactions().with_isolation(Isolation::Snapshot);
 /// reports
-///     .retry(|transaction| async move {
+///     .run(|transaction| async move {
 ///         let orders = transaction.get("orders").await?;
 ///         transaction.put("report", orders.unwrap_or_default())
 ///     })

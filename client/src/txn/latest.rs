@@ -23,9 +23,9 @@ impl TransactionClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> TransactionResult<Option<Bytes>> {
         let shared = &self.shared;
-        let key = shared.router.keyspace.wire_key(&key.into());
+        let key = shared.router.keyspace.wire_key(key.as_ref());
         let mut budget = shared.router.budget(CALL, Effect::Read);
         let request = |context| GetRequest {
             context: Some(context),

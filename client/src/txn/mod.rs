@@ -22,6 +22,7 @@ mod outcome;
 mod pages;
 mod pessimistic;
 mod read_set;
+mod run;
 mod scan;
 mod snapshot;
 mod transaction;
@@ -32,24 +33,24 @@ pub use buffer::Savepoint;
 pub use error::{TransactionError, TransactionResult};
 pub use isolation::Isolation;
 pub use outcome::{CommitOutcome, CommitToken};
+pub use run::Committed;
 pub use snapshot::Snapshot;
 pub use transaction::Transaction;
 
 use crate::error::{Error, Result};
+use crate::key::{Prefix, owned};
 use crate::keyspace::Keyspace;
 #[cfg(feature = "internal")]
 use crate::routing::WhenFull;
 use crate::routing::expect;
-use crate::routing::retry::{Backoff, Effect, Retry, RetryBudget};
+use crate::routing::retry::{Effect, RetryBudget};
 use crate::routing::{Router, Target};
 use crate::tso::{Timestamp, Tso};
 use crate::watch::WatchBuilder;
 use background::Background;
 use bytes::Bytes;
-use escalation::Escalation;
 use lock_resolver::StatusCache;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use transaction::Mode;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
@@ -62,8 +63,8 @@ use yadkv_proto::kvrpcpb::Context;
 /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
 /// let bank = client.transactions();
 /// // The closure runs again if a concurrent transaction writes the same accounts.
-/// bank.retry(|transaction| async move {
-///     let balance = |value: Option<bytes::Bytes>| value.map_or(0, |value| value[0]);
+/// bank.run(|transaction| async move {
+///     let balance = |value: Option<yadkv_client::Bytes>| value.map_or(0, |value| value[0]);
 ///     let (ada, bob) = (balance(transaction.get("ada").await?), balance(transaction.get("bob").await?));
 ///     transaction.put("ada", vec![ada - 1])?;
 ///     transaction.put("bob", vec![bob + 1])
@@ -155,7 +156,7 @@ impl TransactionClient {
         }
     }
 
-    /// Returns a client whose [`retry`](Self::retry) takes no locks, and backs off between attempts instead. It
+    /// Returns a client whose [`run`](Self::run) takes no locks, and backs off between attempts instead. It
     /// shares everything else with this one.
     ///
     /// Use it for work that is slow, or that writes its own keys through another transaction. On a hot key such a call
@@ -225,11 +226,11 @@ impl TransactionClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch(&self, start: impl Into<Bytes>, end: impl Into<Bytes>) -> WatchBuilder {
+    pub fn watch(&self, start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> WatchBuilder {
         WatchBuilder::new(
             self.shared.router.clone(),
             self.shared.tso.clone(),
-            KeyRange::new(start, end),
+            KeyRange::new(owned(start), owned(end)),
         )
     }
 
@@ -241,8 +242,8 @@ impl TransactionClient {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn watch_prefix(&self, prefix: impl Into<Bytes>) -> WatchBuilder {
-        let KeyRange { start, end } = KeyRange::prefix(prefix);
+    pub fn watch_prefix(&self, prefix: impl Prefix) -> WatchBuilder {
+        let KeyRange { start, end } = prefix.range();
         self.watch(start, end)
     }
 
@@ -291,84 +292,6 @@ impl TransactionClient {
             Self::new(router, self.shared.tso.clone()).shared
         };
         shared.decide(budget, &primary, token.start).await
-    }
-
-    /// Runs `work` in a transaction and commits it. After a
-    /// [retryable](TransactionError::is_retryable) error it starts again, until
-    /// [`crate::Options::timeout`]. After that time it starts no attempt and waits for no lock, but it cancels neither
-    /// `work` nor a commit.
-    ///
-    /// `work` may run several times, so it should have no side effects outside the transaction.
-    ///
-    /// After a conflict, the next attempt first locks the keys that the last one wrote, and waits its turn for them.
-    /// It therefore succeeds even on a hot key, but other writers of those keys wait while `work` runs. See
-    /// [`without_escalation`](Self::without_escalation).
-    ///
-    /// ```no_run
-    /// # async fn example(client: yadkv_client::Client) -> Result<(), yadkv_client::TransactionError> {
-    /// let count = client
-    ///     .transactions()
-    ///     .retry(|transaction| async move {
-    ///         let count = transaction.get("visits").await?.map_or(0, |count| count[0]) + 1;
-    ///         transaction.put("visits", vec![count])?;
-    ///         Ok(count)
-    ///     })
-    ///     .await?;
-    /// println!("visit {count}");
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn retry<T, F: Future<Output = TransactionResult<T>>>(
-        &self,
-        mut work: impl FnMut(Transaction) -> F,
-    ) -> TransactionResult<T> {
-        let mut budget = self.shared.router.budget("transaction", Effect::Read);
-        let mut escalation = Escalation::new(self.escalates);
-        let mode = Mode {
-            lock_deadline: Some(budget.deadline()),
-            ..self.mode
-        };
-        loop {
-            budget.attempt()?;
-            let error = match self.attempt(mode, &mut escalation, &mut work).await {
-                Err(error) if error.is_retryable() => error,
-                done => return done,
-            };
-            if let TransactionError::Conflict { key } = &error {
-                escalation.on_conflict(&self.shared, key);
-            }
-            // An escalated attempt waits in the stores' queues instead.
-            let backoff = if escalation.is_due() {
-                Backoff::None
-            } else {
-                Backoff::Exponential
-            };
-            budget
-                .backoff(Retry::not_executed(backoff, error.to_string()))
-                .await?;
-        }
-    }
-
-    async fn attempt<T, F: Future<Output = TransactionResult<T>>>(
-        &self,
-        mode: Mode,
-        escalation: &mut Escalation,
-        work: &mut impl FnMut(Transaction) -> F,
-    ) -> TransactionResult<T> {
-        let transaction = loop {
-            let transaction = Transaction::new(self.shared.clone(), mode, escalation.yields());
-            if !escalation.is_due() || escalation.prepare(&transaction).await? {
-                break transaction;
-            }
-        };
-        let done = work(transaction.clone()).await?;
-        // The work has committed by itself. An error would make the application repeat it.
-        if transaction.inner.has_committed.load(Ordering::Relaxed) {
-            return Ok(done);
-        }
-        escalation.on_commit(&transaction);
-        transaction.commit().await?;
-        Ok(done)
     }
 }
 

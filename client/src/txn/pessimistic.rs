@@ -58,8 +58,8 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn get_for_update(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
-        let key = self.wire_key(&key.into());
+    pub async fn get_for_update(&self, key: impl AsRef<[u8]>) -> TransactionResult<Option<Bytes>> {
+        let key = self.wire_key(key.as_ref());
         let found = self.acquire_lock(&key).await?;
         Ok(self.own_value(&key)?.unwrap_or(found))
     }
@@ -75,9 +75,9 @@ impl Transaction {
     /// ```
     pub async fn lock_for_update(
         &self,
-        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> TransactionResult<()> {
-        let keys = Vec::from_iter(keys.into_iter().map(|key| self.wire_key(&key.into())));
+        let keys = Vec::from_iter(keys.into_iter().map(|key| self.wire_key(key.as_ref())));
         // The primary is locked before the keys that refer to it.
         if let Some((first, others)) = keys.split_first() {
             self.acquire_lock(first).await?;
@@ -88,7 +88,8 @@ impl Transaction {
 
     async fn acquire_lock(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
         self.inner.locks.lock().unrequested.remove(key);
-        self.lock_wire_key(key, LockValue::Returned).await
+        let locked = self.lock_wire_key(key, LockValue::Returned).await;
+        locked.inspect_err(|error| self.note_failure(error))
     }
 
     pub(super) async fn lock_wire_key(

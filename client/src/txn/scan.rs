@@ -8,6 +8,7 @@ use super::pages::{CALL, Page, Pages};
 use super::read_set::ScanRecorder;
 use super::snapshot::Snapshot;
 use super::{Shared, Transaction, TransactionError, TransactionResult};
+use crate::key::{Prefix, owned};
 use crate::raw::{Pair, ScanOptions, range};
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -47,14 +48,24 @@ impl Snapshot {
     /// ```
     pub fn scan(
         &self,
-        start: impl Into<Bytes>,
-        end: impl Into<Bytes>,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
         options: ScanOptions,
     ) -> BoxStream<'static, TransactionResult<Pair>> {
-        match wire_range(&self.shared, start.into(), end.into()) {
+        match wire_range(&self.shared, owned(start), owned(end)) {
             Ok(range) => scan(self.clone(), range, options, None),
             Err(error) => stream::iter([Err(error)]).boxed(),
         }
+    }
+
+    /// Streams the pairs whose keys have a prefix, or belong to a [`Subspace`](crate::Subspace), as [`scan`](Self::scan) does.
+    pub fn scan_prefix(
+        &self,
+        prefix: impl Prefix,
+        options: ScanOptions,
+    ) -> BoxStream<'static, TransactionResult<Pair>> {
+        let KeyRange { start, end } = prefix.range();
+        self.scan(start, end, options)
     }
 }
 

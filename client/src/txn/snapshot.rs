@@ -134,8 +134,8 @@ impl Snapshot {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
-        let key = self.shared.router.keyspace.wire_key(&key.into());
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> TransactionResult<Option<Bytes>> {
+        let key = self.shared.router.keyspace.wire_key(key.as_ref());
         self.get_wire_key(&key).await
     }
 
@@ -171,12 +171,12 @@ impl Snapshot {
     /// ```
     pub async fn batch_get(
         &self,
-        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> TransactionResult<Vec<Option<Bytes>>> {
         let keyspace = &self.shared.router.keyspace;
         let keys: Vec<Bytes> = keys
             .into_iter()
-            .map(|key| keyspace.wire_key(&key.into()))
+            .map(|key| keyspace.wire_key(key.as_ref()))
             .collect();
         let found = self.get_wire_keys(keys.clone()).await?;
         let value = |key| found.get(key).map(|pair| pair.value.clone());

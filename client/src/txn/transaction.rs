@@ -9,6 +9,7 @@ use super::scan::{self, Owner};
 use super::snapshot::Snapshot;
 use super::{Shared, TransactionError, TransactionResult};
 use crate::error::Error;
+use crate::key::{Prefix, owned};
 use crate::planted::{self, Planted};
 use crate::raw::{Pair, ScanOptions};
 use crate::tso::Timestamp;
@@ -17,7 +18,6 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use yadkv_proto::key::{KEY_BYTES_MAX, KeyRange};
 use yadkv_proto::time::Moment;
@@ -57,10 +57,12 @@ pub(super) struct Inner {
     pub(super) origin: OnceLock<Origin>,
     /// Set together with the origin, except in an [escalated](super::escalation) attempt.
     pub(super) snapshot: OnceLock<Snapshot>,
-    /// True in an attempt of `retry` that has a next one which can escalate.
+    /// True in an attempt of `run` that has a next one which can escalate.
     pub(super) yields: bool,
     pub(super) mode: Mode,
-    pub(super) has_committed: AtomicBool,
+    pub(super) committed_at: OnceLock<Timestamp>,
+    /// The last retryable error that the transaction has returned.
+    pub(super) retryable: Mutex<Option<TransactionError>>,
     pub(super) reads: Mutex<ReadRecorder>,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
@@ -72,7 +74,7 @@ pub(super) struct Mode {
     pub(super) isolation: Isolation,
     /// See [`super::TransactionClient::with_large_one_phase_commits`].
     pub(super) allows_large_one_phase: bool,
-    /// The deadline of `retry`, after which the transaction waits for no lock.
+    /// The deadline of `run`, after which the transaction waits for no lock.
     pub(super) lock_deadline: Option<Moment>,
 }
 
@@ -101,7 +103,8 @@ impl Transaction {
             snapshot: OnceLock::new(),
             yields,
             mode,
-            has_committed: AtomicBool::new(false),
+            committed_at: OnceLock::new(),
+            retryable: Mutex::default(),
             reads: Mutex::default(),
             writes: Mutex::new(Writes::new()),
             locks: Mutex::default(),
@@ -182,12 +185,13 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn get(&self, key: impl Into<Bytes>) -> TransactionResult<Option<Bytes>> {
-        let key = self.wire_key(&key.into());
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> TransactionResult<Option<Bytes>> {
+        let key = self.wire_key(key.as_ref());
         if let Some(value) = self.own_value(&key)? {
             return Ok(value);
         }
-        let value = self.snapshot().await?.get_wire_key(&key).await?;
+        let value = self.snapshot().await?.get_wire_key(&key).await;
+        let value = value.inspect_err(|error| self.note_failure(error))?;
         if self.records_reads {
             self.inner.reads.lock().record_key(&key, value.is_some());
         }
@@ -205,9 +209,9 @@ impl Transaction {
     /// ```
     pub async fn batch_get(
         &self,
-        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+        keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> TransactionResult<Vec<Option<Bytes>>> {
-        let keys = Vec::from_iter(keys.into_iter().map(|key| self.wire_key(&key.into())));
+        let keys = Vec::from_iter(keys.into_iter().map(|key| self.wire_key(key.as_ref())));
         let mut own = Vec::with_capacity(keys.len());
         let mut others = Vec::new();
         for key in &keys {
@@ -217,7 +221,8 @@ impl Transaction {
             }
             own.push(value);
         }
-        let found = self.snapshot().await?.get_wire_keys(others.clone()).await?;
+        let found = self.snapshot().await?.get_wire_keys(others.clone()).await;
+        let found = found.inspect_err(|error| self.note_failure(error))?;
         if self.records_reads {
             let mut reads = self.inner.reads.lock();
             for key in &others {
@@ -253,11 +258,11 @@ impl Transaction {
     /// ```
     pub fn scan(
         &self,
-        start: impl Into<Bytes>,
-        end: impl Into<Bytes>,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
         options: ScanOptions,
     ) -> BoxStream<'static, TransactionResult<Pair>> {
-        let prepared = scan::wire_range(&self.inner.shared, start.into(), end.into())
+        let prepared = scan::wire_range(&self.inner.shared, owned(start), owned(end))
             .and_then(|range| Ok((self.own_keys(&range)?, range)));
         let this = self.clone();
         let pairs = async move {
@@ -274,7 +279,21 @@ impl Transaction {
             };
             Ok::<_, TransactionError>(scan::scan(snapshot, range, options, Some(owner)))
         };
-        stream::once(pairs).try_flatten().boxed()
+        let this = self.clone();
+        stream::once(pairs)
+            .try_flatten()
+            .inspect_err(move |error| this.note_failure(error))
+            .boxed()
+    }
+
+    /// Streams the pairs whose keys have a prefix, or belong to a [`Subspace`](crate::Subspace), as [`scan`](Self::scan) does.
+    pub fn scan_prefix(
+        &self,
+        prefix: impl Prefix,
+        options: ScanOptions,
+    ) -> BoxStream<'static, TransactionResult<Pair>> {
+        let KeyRange { start, end } = prefix.range();
+        self.scan(start, end, options)
     }
 
     pub(super) fn wire_key(&self, key: &[u8]) -> Bytes {
@@ -335,8 +354,8 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(key.into(), Write::Put(value.into()), None)
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> TransactionResult<()> {
+        self.change(key.as_ref(), Write::Put(value.into()), None)
     }
 
     /// Sets a key that must not exist. If it does, [`Transaction::commit`] fails with
@@ -348,8 +367,8 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn insert(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(key.into(), Write::Put(value.into()), Some(Check::Absent))
+    pub fn insert(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> TransactionResult<()> {
+        self.change(key.as_ref(), Write::Put(value.into()), Some(Check::Absent))
     }
 
     /// Deletes a key. Deleting a missing key succeeds.
@@ -360,8 +379,8 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn delete(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(key.into(), Write::Delete, None)
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> TransactionResult<()> {
+        self.change(key.as_ref(), Write::Delete, None)
     }
 
     /// Deletes a key that must exist. If it does not, [`Transaction::commit`] fails with
@@ -376,8 +395,8 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn delete_existing(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(key.into(), Write::Delete, Some(Check::Exists))
+    pub fn delete_existing(&self, key: impl AsRef<[u8]>) -> TransactionResult<()> {
+        self.change(key.as_ref(), Write::Delete, Some(Check::Exists))
     }
 
     /// Makes the commit fail if a concurrent transaction writes the key, without changing its
@@ -393,11 +412,11 @@ impl Transaction {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn lock(&self, key: impl Into<Bytes>) -> TransactionResult<()> {
-        self.change(key.into(), Write::Lock, None)
+    pub fn lock(&self, key: impl AsRef<[u8]>) -> TransactionResult<()> {
+        self.change(key.as_ref(), Write::Lock, None)
     }
 
-    fn change(&self, key: Bytes, write: Write, mut check: Option<Check>) -> TransactionResult<()> {
+    fn change(&self, key: &[u8], write: Write, mut check: Option<Check>) -> TransactionResult<()> {
         let call = "transaction";
         if key.len() > KEY_BYTES_MAX {
             let reason = format!(
@@ -406,7 +425,7 @@ impl Transaction {
             );
             return Err(Error::Refused { call, reason }.into());
         }
-        let wire_key = self.wire_key(&key);
+        let wire_key = self.wire_key(key);
         let mut writes = self.open_writes(call)?;
         if let Some(earlier) = writes.changes().get(&wire_key) {
             if write == Write::Lock {
@@ -416,15 +435,38 @@ impl Transaction {
             if let Some(value) = earlier.own_value() {
                 match (check, value) {
                     (Some(Check::Absent), Some(_)) => {
-                        return Err(TransactionError::AlreadyExists { key });
+                        return Err(TransactionError::AlreadyExists { key: owned(key) });
                     }
-                    (Some(Check::Exists), None) => return Err(TransactionError::NotFound { key }),
+                    (Some(Check::Exists), None) => {
+                        return Err(TransactionError::NotFound { key: owned(key) });
+                    }
                     _ => check = earlier.check,
                 }
             }
         }
         writes.set(wire_key, Change { write, check });
         Ok(())
+    }
+
+    /// Discards the transaction's writes, and releases its locks in the background. Later calls of its clones are refused.
+    /// It has no effect once the commit has begun.
+    ///
+    /// ```no_run
+    /// # fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {
+    /// transaction.put("greeting", "hello")?;
+    /// transaction.rollback();
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn rollback(self) {
+        let mut writes = self.inner.writes.lock();
+        // The locks of a commit that may have succeeded must stay.
+        if writes.has_ended() {
+            return;
+        }
+        writes.end(Ending::Rollback);
+        drop(writes);
+        self.inner.release_locks();
     }
 
     /// Creates a savepoint.
@@ -442,7 +484,7 @@ impl Transaction {
     /// Discards the writes made since a savepoint, with their checks. Pessimistic locks remain held, and a serializable
     /// transaction still validates all of its reads.
     ///
-    /// A savepoint of another transaction, or of an earlier attempt of `retry`, rolls back the whole transaction. Every
+    /// A savepoint of another transaction, or of an earlier attempt of `run`, rolls back the whole transaction. Every
     /// later call is then refused.
     ///
     /// ```no_run

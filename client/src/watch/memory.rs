@@ -19,7 +19,7 @@ const PAGES_PER_STORE: usize = 3;
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The reason for which a watch asks for memory.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "internal", visibility::make(pub))]
 pub(crate) enum Purpose {
     /// Larger pages only make it faster.

@@ -80,8 +80,8 @@ async fn redeem(
     receipt: &str,
 ) -> Result<(), TransactionError> {
     let transaction = client.begin().await?;
-    transaction.delete_existing(voucher.to_owned())?;
-    transaction.put(receipt.to_owned(), "")?;
+    transaction.delete_existing(voucher)?;
+    transaction.put(receipt, "")?;
     transaction.commit().await.map(drop)
 }
 

@@ -40,6 +40,7 @@ mod pd_outage;
 mod recovery;
 mod released_interface;
 mod restarts;
+mod sdk;
 mod secure_defaults;
 mod serializable;
 mod split;

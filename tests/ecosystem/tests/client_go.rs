@@ -79,7 +79,7 @@ async fn perform(cluster: &Cluster, sdk: &Client, request: &str) -> String {
         ["restore-gc-life"] => drop(cluster.ctl(&["config", "set", "gc.life=10m"])),
         ["sdk-put", key] => {
             let txn = sdk.transactions().begin().await.unwrap();
-            txn.put(key.to_owned(), "sdk").unwrap();
+            txn.put(key, "sdk").unwrap();
             txn.commit().await.unwrap();
         }
         ["sdk-get", key] => {

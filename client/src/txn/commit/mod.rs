@@ -54,7 +54,6 @@ use reached::ReachedKeys;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::kvrpcpb::{
@@ -111,7 +110,25 @@ impl Transaction {
     /// ```
     pub async fn commit(self) -> TransactionResult<Timestamp> {
         let inner = &*self.inner;
-        let mut changes = self.open_writes(COMMIT)?.end(Ending::Commit);
+        let changes = self.open_writes(COMMIT)?.end(Ending::Commit);
+        // If a closure commits by itself and that may have succeeded, no earlier error may make it run again.
+        *inner.retryable.lock() = None;
+        let committed = self.commit_changes(changes).await;
+        match &committed {
+            Ok(timestamp) => {
+                inner.committed_at.get_or_init(|| *timestamp);
+            }
+            Err(error) if error.is_retryable() => *inner.retryable.lock() = Some(error.clone()),
+            Err(_) => {}
+        }
+        committed
+    }
+
+    async fn commit_changes(
+        &self,
+        mut changes: BTreeMap<Bytes, Change>,
+    ) -> TransactionResult<Timestamp> {
+        let inner = &*self.inner;
         let mut locks = inner.locks.lock().clone();
         // The writes have ended, so a read that is recorded later cannot have influenced them.
         let reads = std::mem::take(&mut *inner.reads.lock());
@@ -153,9 +170,6 @@ impl Transaction {
         };
         // These locks have kept writers away from keys that the commit has validated.
         inner.release(unused);
-        inner
-            .has_committed
-            .store(committed.is_ok(), Ordering::Relaxed);
         committed
     }
 }

@@ -22,7 +22,7 @@ async fn create(cluster: &Cluster, keyspace: &str) -> Client {
 
 async fn put_in_transaction(client: &Client, key: &str, value: Vec<u8>) -> Result<(), String> {
     let transaction = client.transactions().begin().await.unwrap();
-    transaction.put(key.to_owned(), value).unwrap();
+    transaction.put(key, value).unwrap();
     transaction
         .commit()
         .await

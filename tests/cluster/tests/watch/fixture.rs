@@ -23,7 +23,7 @@ pub(crate) async fn shared() -> (Arc<Cluster>, Client) {
     (cluster, client)
 }
 
-pub(crate) async fn commit(client: &Client, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+pub(crate) async fn commit(client: &Client, key: impl AsRef<[u8]>, value: impl Into<Bytes>) {
     let transaction = client.transactions().begin().await.unwrap();
     transaction.put(key, value).unwrap();
     transaction.commit().await.unwrap();

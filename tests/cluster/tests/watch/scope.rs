@@ -73,7 +73,7 @@ async fn a_cursor_of_the_sdk_fits_only_its_own_keys() {
                 .watch_prefix(prefix.replace("a/", "b/").replace("g/", "h/")),
             client.transactions().watch_prefix(prefix.clone()),
         ] {
-            let refusal = other.after(cursor).await.err().expect("a refusal");
+            let refusal = other.after(cursor).await.unwrap_err();
             assert_contains(refusal.to_string(), "the cursor comes from a watch of");
         }
         first_cursor(client.raw().watch_prefix(prefix).after(cursor)).await;

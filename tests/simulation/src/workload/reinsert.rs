@@ -61,8 +61,8 @@ async fn write(
 ) -> TransactionResult<()> {
     let transaction = client.begin().await?;
     match value {
-        Some(value) => transaction.put(key.to_owned(), value)?,
-        None => transaction.delete(key.to_owned())?,
+        Some(value) => transaction.put(key, value)?,
+        None => transaction.delete(key)?,
     }
     transaction.commit().await.map(|_| ())
 }

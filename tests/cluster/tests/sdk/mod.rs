@@ -1,0 +1,4 @@
+//! The patterns that a service needs from the SDK, with default options.
+
+mod pages;
+mod run;
