@@ -319,7 +319,7 @@ async fn a_keyspace_over_its_quota_refuses_only_puts_and_can_be_emptied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deletions_that_use_up_the_reserve_of_a_full_keyspace_stop_no_others() {
     let cluster = Cluster::start(&["region.heartbeat_interval=1s"]);
-    let fronts = Fronts::start(&cluster, 1);
+    let mut fronts = Fronts::start(&cluster, 1);
     let etcd = Etcd::of(&fronts, 0);
     let key = |number: usize| Bytes::from(format!("{number:05}{}", "k".repeat(7900)));
     let groups = (0..80).map(|group| (128 * group..128 * (group + 1)).map(key));
@@ -344,5 +344,34 @@ async fn deletions_that_use_up_the_reserve_of_a_full_keyspace_stop_no_others() {
     }
     assert_refused(last.unwrap(), Code::ResourceExhausted, "delete ranges");
     assert_eq!(etcd.renew(lease).await.unwrap(), 600);
-    etcd.compact(etcd.delete_all().await).await;
+
+    // A restarted front repeats the cleaner's pass, of which some rows are gone already.
+    let revision = etcd.delete(key(0), key(10_000)).await;
+    let log = yadkv_test_kit::backup::connect(&cluster, Some(&fronts.keyspace))
+        .await
+        .transactions();
+    // A full keyspace may refuse an ordinary reader that meets the cleaner's locks.
+    let first_rows = async || {
+        let options = ScanOptions {
+            limit: Some(8),
+            keys_only: true,
+            reverse: false,
+        };
+        let rows = log.begin().await.ok()?.scan("", "", options);
+        rows.try_collect::<Vec<_>>().await.ok()
+    };
+    let before = wait_for("the log is readable", &first_rows).await;
+    let has_begun = async || first_rows().await.filter(|rows| *rows != before);
+    tokio::select! {
+        () = etcd.compact(revision) => {}
+        _ = wait_for("the first rows are deleted", has_begun) => {}
+    }
+    fronts.processes[0].kill();
+    fronts.processes[0].start();
+    fronts.leader();
+    let etcd = Etcd::of(&fronts, 0);
+    let compaction = etcd.compact(etcd.delete_all().await);
+    tokio::time::timeout(5 * TIMEOUT, compaction)
+        .await
+        .expect("the cleaner finishes");
 }

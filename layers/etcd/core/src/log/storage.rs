@@ -406,7 +406,15 @@ impl Log {
             return Ok(false);
         }
         for key in keys {
-            transaction.delete(key.clone())?;
+            // A repeated pass meets rows that are gone. A full keyspace charges for deleting those, and would refuse the
+            // pass for as long as its reserve is low.
+            if head.is_out_of_space {
+                let mut row = transaction.scan(key, [key, &[0][..]].concat(), keys_only(Some(1)));
+                if row.try_next().await?.is_none() {
+                    continue;
+                }
+            }
+            transaction.delete(key)?;
         }
         transaction.commit().await?;
         Ok(true)

@@ -8,6 +8,7 @@ use crate::state::State;
 use std::time::Duration;
 use yadkv_client::runtime::Runtime;
 use yadkv_client::{Error, TransactionError};
+use yadkv_proto::access::OVER_STORAGE_QUOTA;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -20,7 +21,10 @@ pub(super) async fn patiently<T, F: Future<Output = Result<T, LogError>>>(
         match step().await {
             Ok(done) => return Ok(done),
             Err(LogError::Fatal(fatal)) => return Err(fatal),
-            Err(LogError::Stores(TransactionError::Client(error @ Error::Refused { .. }))) => {
+            // A full keyspace refuses for a moment to resolve the locks of a leader that has died.
+            Err(LogError::Stores(TransactionError::Client(error @ Error::Refused { .. })))
+                if !error.to_string().contains(OVER_STORAGE_QUOTA) =>
+            {
                 return Err(Fatal::Refused(error.to_string()));
             }
             Err(LogError::Stores(error)) => {
