@@ -119,6 +119,7 @@ impl Transaction {
                 inner.committed_at.get_or_init(|| *timestamp);
             }
             Err(error) if error.is_retryable() => *inner.retryable.lock() = Some(error.clone()),
+            // The caller gets this error below. It is not remembered, because the commit may have succeeded.
             Err(_) => {}
         }
         committed
