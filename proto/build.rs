@@ -18,7 +18,8 @@ const BOXED: [&str; 9] = [
     ".yadkvpb.Closing",
 ];
 /// Large, rarely set fields that are boxed for the same reason.
-const BOXED_FIELDS: [&str; 11] = [
+const BOXED_FIELDS: [&str; 12] = [
+    ".kvrpcpb.PrewriteRequest.range_deletion",
     ".pdpb.RequestHeader.evidence",
     ".recoverypb.RecoverRequest.plan",
     ".recoverypb.RecoverResponse.inventory",

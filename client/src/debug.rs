@@ -18,6 +18,7 @@ macro_rules! by_name {
 by_name! {
     AdminClient in crate,
     Client in crate,
+    Lease in crate,
     RawClient in crate,
     Snapshot in crate,
     Transaction in crate,

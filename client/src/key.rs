@@ -13,6 +13,17 @@ pub(crate) fn owned(key: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(key.as_ref())
 }
 
+/// Returns the range of a prefix that a call deletes.
+pub(crate) fn destroyed_range(call: &'static str, prefix: impl Prefix) -> Result<KeyRange> {
+    let range = prefix.range();
+    if range.start.is_empty() {
+        let reason =
+            "the prefix is empty, which would include every key: use delete_range for that".into();
+        return Err(Error::Refused { call, reason });
+    }
+    Ok(range)
+}
+
 /// The keys whose tuples begin with the same elements.
 ///
 /// An element is an integer, a float, a `bool`, a string, bytes, an `Option` or another tuple.

@@ -67,6 +67,6 @@ pub use raw::{Checksum, Pair, RawClient, ScanOptions, Swap, Ttl};
 pub use routing::WhenFull;
 pub use tso::Timestamp;
 pub use txn::{
-    BackgroundError, CommitOutcome, CommitToken, Committed, Isolation, Savepoint, Snapshot,
-    Transaction, TransactionClient, TransactionError, TransactionResult,
+    BackgroundError, CommitOutcome, CommitToken, Committed, Isolation, Lease, LeaseHolder,
+    Savepoint, Snapshot, Transaction, TransactionClient, TransactionError, TransactionResult,
 };

@@ -42,6 +42,16 @@ pub enum Planted {
     BlindWaiverUnbounded,
     /// `run` never locks the keys of a transaction that has lost a conflict.
     NeverEscalates,
+    /// A lease's fence is checked at the snapshot, but not at the commit.
+    FenceNotValidated,
+    /// A lease is taken over without waiting for its holder's time.
+    LeaseTakenEarly,
+    /// A scan that skips locked keys returns a key without locking it.
+    SkippingScanLocksNothing,
+    /// A counter that the client has locked is computed as if it had no value.
+    CounterIgnoresValue,
+    /// A transaction overwrites a key that it has read, although that has expired since.
+    ExpiryNotValidated,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -11,6 +11,7 @@ pub mod access;
 pub mod api;
 pub mod checksum;
 pub mod codec;
+pub mod counter;
 pub mod epoch;
 #[cfg(feature = "grpc")]
 pub mod grpc;

@@ -59,10 +59,14 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 /// | level | release | adds |
 /// |---|---|---|
 /// | 7 | 0.4.0 | all entries up to that release |
-/// | 8 | 0.5.0 | the ids of raw writes, cursors that begin with `3-`, the mark of etcd keyspaces, and merges of regions with learners |
+/// | 8 | 0.5.0 | the ids of raw writes, counters, transactional range deletions and expiries, cursors that begin with `3-`, the mark of etcd keyspaces, and merges of regions with learners |
 pub const ENTRIES: u32 = 8;
 /// The entry level from which PD tells clients to send ids with their raw writes.
 pub const WRITE_IDS: u32 = 8;
+/// The entry level of raw increments. A client relies on it being [`WRITE_IDS`], which PD announces.
+pub const INCREMENTS: u32 = WRITE_IDS;
+/// The entry level of transactional versions that expire, on which a client relies in the same way.
+pub const EXPIRING_VERSIONS: u32 = WRITE_IDS;
 /// The entry level of the stores that refuse foreign writes to the keyspace of etcd fronts.
 pub const ETCD_MARK_ENTRIES: u32 = 8;
 /// The entry level from which PD merges regions that have learners.

@@ -11,6 +11,7 @@ mod job;
 pub(crate) mod migrate;
 pub(crate) mod offline;
 mod open_ends;
+mod range;
 pub(crate) mod raw;
 mod transfer;
 pub(crate) mod txn;

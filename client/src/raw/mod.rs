@@ -7,6 +7,7 @@
 //! A write changes each key at most once, however often it is sent. See [`crate::Options::repeat_lost_writes`].
 
 mod batch;
+mod counter;
 mod range;
 mod scan;
 #[cfg(feature = "internal")]

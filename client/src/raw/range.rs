@@ -5,6 +5,7 @@
 
 use super::{RawClient, no_error, range};
 use crate::error::Result;
+use crate::key::{Prefix, destroyed_range};
 use crate::routing::Target;
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
@@ -32,6 +33,14 @@ pub struct Checksum {
 }
 
 impl RawClient {
+    /// Deletes the keys with a prefix, or those of a [`Subspace`](crate::Subspace), as [`delete_range`](Self::delete_range) does.
+    ///
+    /// It refuses the empty prefix, which is more often a mistake than a wish to delete everything.
+    pub async fn delete_prefix(&self, prefix: impl Prefix) -> Result<()> {
+        let KeyRange { start, end } = destroyed_range("raw delete range", prefix)?;
+        self.delete_range(start, end).await
+    }
+
     /// Deletes every key with `start <= key < end`. An empty `end` is unbounded.
     ///
     /// The deletion is not atomic: after a failure, it may have been applied in only some regions.
@@ -77,6 +86,25 @@ impl RawClient {
         start: impl AsRef<[u8]>,
         end: impl AsRef<[u8]>,
     ) -> Result<Checksum> {
+        self.sum(range("raw checksum", start, end)?, false).await
+    }
+
+    /// Estimates the bytes that one replica of a range takes up, without reading a large one. An empty `end` is unbounded.
+    ///
+    /// The figure can be off by a factor of several: files are compressed and keep deleted keys for a while, and a large
+    /// range lacks its latest writes. [`checksum`](Self::checksum) has the exact number and size of the pairs.
+    pub async fn estimate_size(
+        &self,
+        start: impl AsRef<[u8]>,
+        end: impl AsRef<[u8]>,
+    ) -> Result<u64> {
+        Ok(self
+            .sum(range("raw checksum", start, end)?, true)
+            .await?
+            .total_bytes)
+    }
+
+    async fn sum(&self, range: KeyRange, estimates_size: bool) -> Result<Checksum> {
         let call = "raw checksum";
         let make = |context, range: KeyRange| {
             kvrpcpb::RawChecksumRequest {
@@ -86,10 +114,10 @@ impl RawClient {
                     start_key: range.start,
                     end_key: range.end,
                 }],
+                estimates_size,
             }
             .into()
         };
-        let range = range(call, start, end)?;
         let mut budget = self.router.budget(call, self.reads).with_growing_timeout();
         let mut sum = Checksum::default();
         let done = |budget: &RetryBudget, response| {

@@ -182,6 +182,41 @@ impl Router {
         }
     }
 
+    /// Returns whether every store has the calls that 0.4.0 and TiKV lack. They would ignore the fields of those.
+    pub(crate) async fn are_stores_upgraded(
+        &self,
+        budget: &mut RetryBudget,
+        wire_key: &[u8],
+    ) -> Result<bool> {
+        if !self.writers.are_stores_upgraded() {
+            // PD says so with each lookup.
+            let route = self
+                .route(budget, &Target::At(self.keyspace.routing_key(wire_key)))
+                .await?;
+            if !self.writers.are_stores_upgraded() && self.writers.take_recheck(self.runtime.now())
+            {
+                self.recheck_write_ids(route.region.start_key.clone());
+            }
+        }
+        Ok(self.writers.are_stores_upgraded())
+    }
+
+    /// Fails unless [`Self::are_stores_upgraded`].
+    pub(crate) async fn require_upgraded_stores(
+        &self,
+        budget: &mut RetryBudget,
+        wire_key: &[u8],
+    ) -> Result<()> {
+        if self.are_stores_upgraded(budget, wire_key).await? {
+            return Ok(());
+        }
+        Err(Error::NotServed {
+            call: budget.call,
+            reason: "it needs a yadkv cluster in which no server runs 0.4.0: finish the upgrade"
+                .into(),
+        })
+    }
+
     /// Repeats a lookup in the background, so that writes do not depend on PD.
     fn recheck_write_ids(&self, key: Bytes) {
         let (runtime, pd, writers) = (self.runtime.clone(), self.pd.clone(), self.writers.clone());

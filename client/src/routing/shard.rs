@@ -207,6 +207,15 @@ impl Router {
         }
     }
 
+    /// Returns whether the known regions let one request carry all items.
+    pub(crate) async fn fits_one_request<T: Item>(
+        &self,
+        budget: &mut RetryBudget,
+        items: Vec<T>,
+    ) -> Result<bool> {
+        Ok(self.shards(budget, items, ShardLimits::USUAL).await?.len() == 1)
+    }
+
     async fn send_shard<T: Item>(
         &self,
         mut budget: RetryBudget,

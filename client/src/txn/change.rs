@@ -1,12 +1,24 @@
 //! A transaction's buffered mutation of one key.
 
 use bytes::Bytes;
+use std::time::Duration;
+use yadkv_proto::counter::Operation;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) write: Write,
     /// What the commit checks of the stored key. A later write keeps it, because the application has relied on it.
     pub(super) check: Option<Check>,
+    pub(super) expiry: Option<Expiry>,
+}
+
+/// When the value of a put expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// This long after the commit has begun.
+    After(Duration),
+    /// At this physical time of PD's, in milliseconds.
+    At(u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +27,8 @@ pub(super) enum Write {
     Delete,
     /// Leaves the value unchanged, but conflicts with concurrent writers.
     Lock,
+    /// Applies these operations to the latest value at the commit.
+    Counter(Vec<Operation>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,14 +41,15 @@ impl Change {
     pub(super) const LOCK: Self = Self {
         write: Write::Lock,
         check: None,
+        expiry: None,
     };
 
-    /// Returns what the transaction reads at the key, or `None` if that is the stored value.
+    /// Returns what the transaction reads at the key, or `None` if that depends on the stored value.
     pub(super) fn own_value(&self) -> Option<Option<Bytes>> {
         match &self.write {
             Write::Put(value) => Some(Some(value.clone())),
             Write::Delete => Some(None),
-            Write::Lock => None,
+            Write::Lock | Write::Counter(_) => None,
         }
     }
 }

@@ -59,6 +59,12 @@ pub enum TransactionError {
         /// The key.
         key: Bytes,
     },
+    /// The [lease](crate::Lease) that fences the transaction has ended. Nothing was committed. Stop the work that needs it.
+    #[error("lease {} is no longer held: acquire it again", quote(name))]
+    LeaseLost {
+        /// The lease's name.
+        name: Bytes,
+    },
     /// The commit got no response within its timeout. The transaction is still atomic, but it may have been committed
     /// or may still commit. Pass the token to [`TransactionClient::outcome`](super::TransactionClient::outcome).
     #[error(

@@ -14,20 +14,37 @@ pub(super) struct Locks {
     pub(super) unrequested: BTreeSet<Bytes>,
     /// The keys that had a value when they were locked.
     pub(super) existing: BTreeSet<Bytes>,
+    /// The expiry of each of those that has one.
+    pub(super) expiries: BTreeMap<Bytes, u64>,
     /// The values of the keys that the application has locked. It reads these instead of the snapshot's.
     pub(super) values: BTreeMap<Bytes, Option<Bytes>>,
 }
 
 impl Locks {
     /// Returns a locked key that fails its check. TiKV's prewrite does not check such a key.
+    /// `now_ms` is the time of the snapshot, which an escalation takes after its locks.
     pub(super) fn find_failed_check(
         &self,
         changes: &BTreeMap<Bytes, Change>,
+        now_ms: u64,
     ) -> Option<(&Bytes, Check)> {
         self.keys.keys().find_map(|key| {
             let check = changes.get(key)?.check?;
-            (self.existing.contains(key) != (check == Check::Exists)).then_some((key, check))
+            let exists = self.existing.contains(key)
+                && self
+                    .expiries
+                    .get(key)
+                    .is_none_or(|expires_ms| *expires_ms > now_ms);
+            (exists != (check == Check::Exists)).then_some((key, check))
         })
+    }
+
+    /// Records that a key had a value when it was locked.
+    pub(super) fn record_value(&mut self, key: &Bytes, expires_ms: u64) {
+        self.existing.insert(key.clone());
+        if expires_ms != 0 {
+            self.expiries.insert(key.clone(), expires_ms);
+        }
     }
 
     /// Returns whether a key was locked on top of a commit that a snapshot lacks.

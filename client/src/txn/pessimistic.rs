@@ -39,7 +39,7 @@ const CALL: &str = "transaction lock";
 const STORE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A store ends a wait only at its next tick, so a shorter one could outlast the attempt.
 const STORE_WAIT_MIN: Duration = Duration::from_millis(150);
-const NO_WAIT: i64 = -1;
+pub(super) const NO_WAIT: i64 = -1;
 
 impl Transaction {
     /// Acquires a pessimistic lock on a key and returns its latest value, which all later reads of the key return too.
@@ -86,7 +86,7 @@ impl Transaction {
         Ok(())
     }
 
-    async fn acquire_lock(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
+    pub(super) async fn acquire_lock(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
         self.inner.locks.lock().unrequested.remove(key);
         let locked = self.lock_wire_key(key, LockValue::Returned).await;
         locked.inspect_err(|error| self.note_failure(error))
@@ -156,7 +156,11 @@ impl Drop for AbortGuard<'_> {
 
 impl Inner {
     /// Makes later reads return a locked key's value, unless the transaction has relied on an older one.
-    fn keep_locked_value(&self, key: &Bytes, value: Option<Bytes>) -> TransactionResult<()> {
+    pub(super) fn keep_locked_value(
+        &self,
+        key: &Bytes,
+        value: Option<Bytes>,
+    ) -> TransactionResult<()> {
         let is_guarded = self.writes.lock().changes().get(key) == Some(&Change::LOCK);
         let mut locks = self.locks.lock();
         let is_first = !locks.values.contains_key(key);
@@ -191,13 +195,7 @@ impl Inner {
     ) -> TransactionResult<Option<Bytes>> {
         let shared = &self.shared;
         let options = &shared.router.options;
-        // A prewrite keeps this bound, with which readers can push the commit. A serializable transaction
-        // decides only then whether they may.
-        let min_commit_ts = if self.mode.isolation == Isolation::Serializable {
-            0
-        } else {
-            start + 1
-        };
+        let min_commit_ts = self.lock_min_commit_ts(start);
         let budget = shared.router.budget(CALL, Effect::Checked);
         let mut budget = budget.with_lock_deadline(self.mode.lock_deadline);
         loop {
@@ -256,14 +254,24 @@ impl Inner {
                 let mut locks = self.locks.lock();
                 locks.keys.entry(key.clone()).or_insert(since);
                 if result.existence {
-                    locks.existing.insert(key.clone());
+                    locks.record_value(key, result.expires_ms);
                 }
                 return Ok(result.existence.then_some(result.value));
             }
         }
     }
 
-    fn ttl_ms(&self) -> u64 {
+    /// A prewrite keeps this bound of a lock, with which readers can push the commit. A serializable transaction decides
+    /// only then whether they may.
+    pub(super) fn lock_min_commit_ts(&self, start: u64) -> u64 {
+        if self.mode.isolation == Isolation::Serializable {
+            0
+        } else {
+            start + 1
+        }
+    }
+
+    pub(super) fn ttl_ms(&self) -> u64 {
         let began = self.origin.get().map(|origin| origin.began);
         ttl_ms(&self.shared, began.unwrap_or_default())
     }
@@ -308,7 +316,7 @@ impl Drop for Inner {
 }
 
 /// Sends heartbeats until the transaction ends.
-fn keep_alive(inner: &Arc<Inner>, start: u64, primary: Bytes) {
+pub(super) fn keep_alive(inner: &Arc<Inner>, start: u64, primary: Bytes) {
     let shared = inner.shared.clone();
     let inner = Arc::downgrade(inner);
     let runtime = shared.router.runtime.clone();

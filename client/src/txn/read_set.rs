@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use yadkv_proto::key::KeyRange;
+use yadkv_proto::kvrpcpb::KvPair;
 
 /// Reads, by wire key.
 #[derive(Default)]
@@ -19,6 +20,14 @@ pub(super) struct ReadSet {
     /// Says for each key whether it had a value.
     pub(super) keys: BTreeMap<Bytes, bool>,
     pub(super) ranges: Vec<ScannedRange>,
+    /// The first expiry of a value that the transaction has relied on, and whose key it writes or locks.
+    pub(super) first_expiry: Option<KeyExpiry>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct KeyExpiry {
+    pub(super) expires_ms: u64,
+    pub(super) key: Bytes,
 }
 
 /// A range of which every key was read.
@@ -32,7 +41,7 @@ pub(super) struct ScannedRange {
 
 impl ReadSet {
     pub(super) fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.ranges.is_empty()
+        self.keys.is_empty() && self.ranges.is_empty() && self.first_expiry.is_none()
     }
 }
 
@@ -94,6 +103,11 @@ impl ScanRecorder {
         }
     }
 
+    /// Records that the snapshot lacks a key, which the caller may get as a new counter.
+    pub(super) fn on_missing_key(&self, key: &Bytes) {
+        self.0.lock().consumed = Consumed::Through(key.clone());
+    }
+
     pub(super) fn on_exhausted(&self) {
         self.0.lock().consumed = Consumed::All;
     }
@@ -113,6 +127,10 @@ impl Drop for ScanRecorder {
 #[derive(Default)]
 pub(super) struct ReadRecorder {
     keys: BTreeMap<Bytes, bool>,
+    /// Those of the keys that every isolation level validates. They all had a value.
+    fences: Vec<Bytes>,
+    /// The expiry of each of the keys that has one.
+    pub(super) expiries: BTreeMap<Bytes, u64>,
     scans: Vec<Arc<Mutex<ScanProgress>>>,
 }
 
@@ -120,6 +138,29 @@ impl ReadRecorder {
     pub(super) fn record_key(&mut self, key: &Bytes, is_found: bool) {
         if is_found || !planted::is(Planted::ValidatesFoundKeysOnly) {
             self.keys.insert(key.clone(), is_found);
+        }
+    }
+
+    pub(super) fn record_read(&mut self, key: &Bytes, found: Option<&KvPair>) {
+        self.record_key(key, found.is_some());
+        if let Some(found) = found.filter(|found| found.expires_ms != 0) {
+            self.expiries.insert(key.clone(), found.expires_ms);
+        }
+    }
+
+    /// Records the read of a lease's token.
+    pub(super) fn record_fence(&mut self, key: &Bytes) {
+        if !planted::is(Planted::FenceNotValidated) {
+            self.record_key(key, true);
+            self.fences.push(key.clone());
+        }
+    }
+
+    /// Returns what a transaction with snapshot isolation validates.
+    pub(super) fn into_fences(self) -> ReadSet {
+        ReadSet {
+            keys: self.fences.into_iter().map(|key| (key, true)).collect(),
+            ..ReadSet::default()
         }
     }
 
@@ -157,6 +198,7 @@ impl ReadRecorder {
         ReadSet {
             ranges: self.ranges().collect(),
             keys: self.keys,
+            first_expiry: None,
         }
     }
 }

@@ -105,10 +105,10 @@ impl Owner {
             match (&own, &stored) {
                 (Some(own), _) => recorder.on_own_key(key, own.is_some()),
                 (None, Some(_)) => recorder.on_stored_key(key),
-                (None, None) => {}
+                (None, None) => recorder.on_missing_key(key),
             }
         }
-        Ok(own.unwrap_or(stored))
+        own.map_or_else(|| self.transaction.with_counter(key, stored), Ok)
     }
 }
 
@@ -165,5 +165,35 @@ impl Scan {
         } else {
             all.into_iter().collect()
         }
+    }
+}
+
+#[cfg(feature = "internal")]
+impl Snapshot {
+    /// Streams the pairs of a range with their expiries, which a copy must keep.
+    pub fn rows(
+        &self,
+        range: KeyRange,
+    ) -> BoxStream<'static, TransactionResult<yadkv_proto::backuppb::Row>> {
+        use futures::TryStreamExt;
+        let pages = match wire_range(&self.shared, range.start, range.end) {
+            Ok(range) => Pages::new(self.clone(), range, ScanOptions::default()),
+            Err(error) => return stream::iter([Err(error)]).boxed(),
+        };
+        let pages = stream::try_unfold(Box::new(pages), |mut pages| async move {
+            let Some(page) = pages.next(usize::MAX).await? else {
+                return Ok::<_, TransactionError>(None);
+            };
+            let shared = pages.snapshot.shared.clone();
+            let rows = page.pairs.into_iter().map(move |pair| {
+                Ok(yadkv_proto::backuppb::Row {
+                    key: shared.user_key(pair.key),
+                    value: Some(pair.value),
+                    expires_ms: pair.expires_ms,
+                })
+            });
+            Ok(Some((stream::iter(rows), pages)))
+        });
+        pages.try_flatten().boxed()
     }
 }

@@ -136,10 +136,10 @@ impl Snapshot {
     /// ```
     pub async fn get(&self, key: impl AsRef<[u8]>) -> TransactionResult<Option<Bytes>> {
         let key = self.shared.router.keyspace.wire_key(key.as_ref());
-        self.get_wire_key(&key).await
+        Ok(self.get_wire_key(&key).await?.map(|pair| pair.value))
     }
 
-    pub(super) async fn get_wire_key(&self, key: &Bytes) -> TransactionResult<Option<Bytes>> {
+    pub(super) async fn get_wire_key(&self, key: &Bytes) -> TransactionResult<Option<KvPair>> {
         let call = "transaction get";
         let mut budget = self.budget(call, self.reads);
         loop {
@@ -154,7 +154,15 @@ impl Snapshot {
                 .point(&mut budget, key, |context| request(context).into())
                 .await?;
             match response.error {
-                None => return Ok((!response.not_found).then_some(response.value)),
+                None if response.not_found => return Ok(None),
+                None => {
+                    return Ok(Some(KvPair {
+                        key: key.clone(),
+                        value: response.value,
+                        expires_ms: response.expires_ms,
+                        ..KvPair::default()
+                    }));
+                }
                 Some(error) => self.handle_key_error(&mut budget, *error).await?,
             }
         }

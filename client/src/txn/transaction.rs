@@ -22,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 use yadkv_proto::key::{KEY_BYTES_MAX, KeyRange};
 use yadkv_proto::time::Moment;
 
+const WRITE: &str = "transaction";
 const READ: &str = "transaction read";
 
 /// A transaction, which is serializable unless its client has another [`Isolation`].
@@ -146,7 +147,7 @@ impl Transaction {
         Ok(self.snapshot().await?.timestamp())
     }
 
-    async fn snapshot(&self) -> TransactionResult<&Snapshot> {
+    pub(super) async fn snapshot(&self) -> TransactionResult<&Snapshot> {
         let inner = &*self.inner;
         if let Some(snapshot) = inner.snapshot.get() {
             return Ok(snapshot);
@@ -190,12 +191,12 @@ impl Transaction {
         if let Some(value) = self.own_value(&key)? {
             return Ok(value);
         }
-        let value = self.snapshot().await?.get_wire_key(&key).await;
-        let value = value.inspect_err(|error| self.note_failure(error))?;
+        let found = self.snapshot().await?.get_wire_key(&key).await;
+        let found = found.inspect_err(|error| self.note_failure(error))?;
         if self.records_reads {
-            self.inner.reads.lock().record_key(&key, value.is_some());
+            self.inner.reads.lock().record_read(&key, found.as_ref());
         }
-        Ok(value)
+        self.with_counter(&key, found.map(|pair| pair.value))
     }
 
     /// Returns the values of the keys in the given order, with `None` for missing keys.
@@ -226,15 +227,15 @@ impl Transaction {
         if self.records_reads {
             let mut reads = self.inner.reads.lock();
             for key in &others {
-                reads.record_key(key, found.contains_key(key));
+                reads.record_read(key, found.get(key));
             }
         }
         let stored = |key| found.get(key).map(|pair| pair.value.clone());
         let values = keys
             .iter()
             .zip(own)
-            .map(|(key, own)| own.unwrap_or_else(|| stored(key)));
-        Ok(values.collect())
+            .map(|(key, own)| own.map_or_else(|| self.with_counter(key, stored(key)), Ok));
+        values.collect()
     }
 
     /// Streams the pairs with `start <= key < end`, including this transaction's earlier writes and locked values.
@@ -310,10 +311,13 @@ impl Transaction {
         if written.is_some() || planted::is(Planted::LockedKeyReadsSnapshot) {
             return Ok(written);
         }
-        Ok(self.inner.locks.lock().values.get(key).cloned())
+        let locked = self.inner.locks.lock().values.get(key).cloned();
+        locked
+            .map(|locked| self.with_counter(key, locked))
+            .transpose()
     }
 
-    /// Returns the wire keys in a range that have an [own value](Self::own_value).
+    /// Returns the wire keys in a range that have an [own value](Self::own_value) or a counter.
     fn own_keys(&self, range: &KeyRange) -> TransactionResult<BTreeSet<Bytes>> {
         let locks = self.inner.locks.lock();
         let locked = locks.values.range(range.start.clone()..);
@@ -323,7 +327,7 @@ impl Transaction {
         let writes = self.open_writes(READ)?;
         let written = writes.changes().range(range.start.clone()..);
         for (key, change) in written.take_while(|(key, _)| range.contains(key)) {
-            if change.own_value().is_some() {
+            if change.write != Write::Lock {
                 keys.insert(key.clone());
             }
         }
@@ -416,35 +420,56 @@ impl Transaction {
         self.change(key.as_ref(), Write::Lock, None)
     }
 
-    fn change(&self, key: &[u8], write: Write, mut check: Option<Check>) -> TransactionResult<()> {
-        let call = "transaction";
-        if key.len() > KEY_BYTES_MAX {
-            let reason = format!(
-                "the key has {} bytes: at most {KEY_BYTES_MAX} are allowed",
-                key.len()
-            );
-            return Err(Error::Refused { call, reason }.into());
-        }
+    fn change(&self, key: &[u8], write: Write, check: Option<Check>) -> TransactionResult<()> {
+        self.buffer_change(
+            key,
+            Change {
+                write,
+                check,
+                expiry: None,
+            },
+        )
+    }
+
+    pub(super) fn buffer_change(&self, key: &[u8], change: Change) -> TransactionResult<()> {
+        let Change {
+            write,
+            mut check,
+            expiry,
+        } = change;
+        check_key(key)?;
         let wire_key = self.wire_key(key);
-        let mut writes = self.open_writes(call)?;
+        let mut writes = self.open_writes(WRITE)?;
         if let Some(earlier) = writes.changes().get(&wire_key) {
+            let is_counter = matches!(earlier.write, Write::Counter(_));
             if write == Write::Lock {
+                if is_counter {
+                    self.guard_counter(&wire_key);
+                }
                 return Ok(());
             }
             // The transaction's own write answers a new check. The stored key must still pass the earlier one.
-            if let Some(value) = earlier.own_value() {
-                match (check, value) {
-                    (Some(Check::Absent), Some(_)) => {
+            let exists = earlier.own_value().map(|value| value.is_some());
+            if let Some(exists) = exists.or(is_counter.then_some(true)) {
+                match (check, exists) {
+                    (Some(Check::Absent), true) => {
                         return Err(TransactionError::AlreadyExists { key: owned(key) });
                     }
-                    (Some(Check::Exists), None) => {
+                    (Some(Check::Exists), false) => {
                         return Err(TransactionError::NotFound { key: owned(key) });
                     }
                     _ => check = earlier.check,
                 }
             }
         }
-        writes.set(wire_key, Change { write, check });
+        writes.set(
+            wire_key,
+            Change {
+                write,
+                check,
+                expiry,
+            },
+        );
         Ok(())
     }
 
@@ -506,4 +531,19 @@ impl Transaction {
         drop(writes);
         self.inner.release_locks();
     }
+}
+
+pub(super) fn check_key(key: &[u8]) -> TransactionResult<()> {
+    if key.len() > KEY_BYTES_MAX {
+        let reason = format!(
+            "the key has {} bytes: at most {KEY_BYTES_MAX} are allowed",
+            key.len()
+        );
+        return Err(Error::Refused {
+            call: WRITE,
+            reason,
+        }
+        .into());
+    }
+    Ok(())
 }

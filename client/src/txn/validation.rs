@@ -24,6 +24,7 @@ use super::read_set::{ReadSet, ScannedRange};
 use super::snapshot::Snapshot;
 use super::{TransactionError, TransactionResult};
 use crate::error::Error;
+use crate::planted::{self, Planted};
 use crate::raw::ScanOptions;
 use bytes::Bytes;
 use futures::future::try_join;
@@ -45,6 +46,12 @@ pub(super) struct Validation {
 impl Validation {
     /// Returns [`TransactionError::Conflict`] if one of the reads now has another result.
     pub(super) async fn check(&self, reads: &ReadSet) -> TransactionResult<()> {
+        if let Some(first) = &reads.first_expiry
+            && first.expires_ms <= self.at_commit.timestamp().physical_ms
+            && !planted::is(Planted::ExpiryNotValidated)
+        {
+            return Err(self.conflict(&first.key));
+        }
         let concurrency = self.at_commit.shared.router.options.concurrency.max(1);
         let ranges = stream::iter(0..reads.ranges.len())
             .map(|index| self.check_range(&reads.ranges[index]))

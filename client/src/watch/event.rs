@@ -21,7 +21,7 @@ pub enum Event {
         value: Bytes,
         /// The timestamp of the change. In a snapshot of raw keys, it is that of the snapshot.
         timestamp: Timestamp,
-        /// The expiry of a raw value, in milliseconds since the Unix epoch. Expiring is not an event.
+        /// The expiry of the value, in milliseconds since the Unix epoch. Expiring is not an event.
         expires_ms: Option<u64>,
         /// The replaced version, if there was one and the watch asks for it.
         previous: Option<Previous>,

@@ -178,6 +178,8 @@ bugs! {
     ReadBelowSafePoint = "read-below-safe-point",
     /// GC takes no latches.
     GcWithoutLatch = "gc-without-latch",
+    /// Transactional keys never expire.
+    ExpiryIgnored = "expiry-ignored",
     /// Apply accepts an ingest whose token is not that of the current fence.
     IngestIgnoresFence = "ingest-ignores-fence",
     /// Ingested expiry times do not keep the region clock running.
@@ -364,6 +366,16 @@ bugs! {
     BlindWaiverUnbounded = "blind-waiver-unbounded",
     /// `retry` never locks the keys of a transaction that has lost a conflict.
     NeverEscalates = "never-escalates",
+    /// A lease's fence is checked at the snapshot, but not at the commit.
+    FenceNotValidated = "fence-not-validated",
+    /// A lease is taken over without waiting for its holder's time.
+    LeaseTakenEarly = "lease-taken-early",
+    /// A scan that skips locked keys returns a key without locking it.
+    SkippingScanLocksNothing = "skipping-scan-locks-nothing",
+    /// A counter that the client has locked is computed as if it had no value.
+    CounterIgnoresValue = "counter-ignores-value",
+    /// A transaction overwrites a key that it has read, although that has expired since.
+    ExpiryNotValidated = "expiry-not-validated",
 
     // The etcd front.
     /// A leader responds to a batch without rows although another front may have taken over.

@@ -29,6 +29,11 @@ pub fn set(bug: Option<Planted>) {
             Some(Planted::BlindConflictTrusted) => Some(Sdk::BlindConflictTrusted),
             Some(Planted::BlindWaiverUnbounded) => Some(Sdk::BlindWaiverUnbounded),
             Some(Planted::NeverEscalates) => Some(Sdk::NeverEscalates),
+            Some(Planted::FenceNotValidated) => Some(Sdk::FenceNotValidated),
+            Some(Planted::LeaseTakenEarly) => Some(Sdk::LeaseTakenEarly),
+            Some(Planted::SkippingScanLocksNothing) => Some(Sdk::SkippingScanLocksNothing),
+            Some(Planted::CounterIgnoresValue) => Some(Sdk::CounterIgnoresValue),
+            Some(Planted::ExpiryNotValidated) => Some(Sdk::ExpiryNotValidated),
             _ => None,
         });
     }

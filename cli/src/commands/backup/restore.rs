@@ -52,7 +52,7 @@ pub(crate) struct RestoreArgs {
     /// Delete the existing keys in the restored range. Without it, the range must be empty.
     #[arg(long)]
     replace: bool,
-    /// Choose when raw keys with a TTL expire.
+    /// Choose when keys with a TTL expire.
     #[arg(long, value_enum, default_value = "absolute")]
     ttl: TtlMode,
     /// Also apply the backup's cluster-wide settings.

@@ -6,7 +6,7 @@
 pub(crate) mod value;
 
 use super::KeyspaceArgs;
-use super::open_ends::OpenEnds;
+use super::range::{DeletedRangeArgs, RangeArgs};
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
 use crate::connection::args::ClusterArgs;
@@ -22,8 +22,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use value::EscapeArgs;
 use yadkv_client::RawClient;
-use yadkv_client::raw::{ScanOptions, Ttl};
+use yadkv_client::raw::{Checksum, ScanOptions, Ttl};
 use yadkv_import::tsv::line;
+use yadkv_proto::key::KeyRange;
 
 /// Flags shared by all `raw` commands.
 #[derive(Args, Debug)]
@@ -70,6 +71,17 @@ enum RawCommand {
         #[arg(long, default_value_t = 0)]
         ttl: u64,
     },
+    /// Atomically add to a key's decimal number, and print the result. A missing key counts as 0.
+    Increment {
+        /// Specify the key, with escapes.
+        key: String,
+        /// Add this much, which may be negative.
+        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        amount: i64,
+        /// Expire the key after this many seconds, unless it has an expiry already; 0 means never.
+        #[arg(long, default_value_t = 0)]
+        ttl: u64,
+    },
     /// Delete a key.
     Delete {
         /// Specify the key, with escapes.
@@ -77,12 +89,8 @@ enum RawCommand {
     },
     /// Print the pairs with START <= key < END. To copy keys with their TTLs, use `export`.
     Scan {
-        /// Start at this key.
-        #[arg(default_value = "")]
-        start: String,
-        /// Stop before this key; empty means no upper bound.
-        #[arg(default_value = "")]
-        end: String,
+        #[command(flatten)]
+        range: RangeArgs,
         /// Print at most this many pairs.
         #[arg(long)]
         limit: Option<usize>,
@@ -120,17 +128,11 @@ enum RawCommand {
         key: String,
     },
     /// Delete the keys with START <= key < END.
-    DeleteRange {
-        /// Start at this key.
-        start: String,
-        /// Stop before this key.
-        #[arg(required_unless_present = "to_end")]
-        end: Option<String>,
-        #[command(flatten)]
-        open: OpenEnds,
-    },
-    /// Print the checksum, count and total size in bytes of all pairs.
-    Checksum,
+    DeleteRange(DeletedRangeArgs),
+    /// Print the checksum, count and total size in bytes of the pairs with START <= key < END.
+    Checksum(RangeArgs),
+    /// Estimate the bytes that one replica of the keys with START <= key < END takes up, without reading a large range.
+    Size(RangeArgs),
     /// Print the changes of the keys with START <= key < END as they happen, until Ctrl-C.
     Watch {
         #[command(flatten)]
@@ -191,10 +193,13 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
                 .await
                 .context(&key)?;
         }
+        RawCommand::Increment { key, amount, ttl } => {
+            let sum = raw.increment_with_ttl(unescape(&key)?, amount, Duration::from_secs(ttl));
+            print_line(sum.await.context(&key)?)?;
+        }
         RawCommand::Delete { key } => raw.delete(unescape(&key)?).await.context(&key)?,
         RawCommand::Scan {
-            start,
-            end,
+            range,
             limit,
             reverse,
             keys_only,
@@ -205,7 +210,7 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
                 reverse,
                 keys_only,
             };
-            scan(&reader(stale), unescape(&start)?, unescape(&end)?, options).await?;
+            scan(&reader(stale), range.range()?, options).await?;
         }
         RawCommand::Cas {
             key,
@@ -217,8 +222,8 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
             cas(&raw, &key, (old, new, absent), typed).await?;
         }
         RawCommand::Ttl { key } => print_line(ttl_s(&raw, &key).await?)?,
-        RawCommand::DeleteRange { start, end, open } => {
-            let range = open.range(&start, &end.unwrap_or_default(), true)?;
+        RawCommand::DeleteRange(range) => {
+            let range = range.range()?;
             raw.delete_range(range.start, range.end)
                 .await
                 .context("delete-range")?;
@@ -233,13 +238,19 @@ pub(crate) async fn run(args: RawArgs) -> CliResult {
             };
             transfer::export(keys(kind), args).await?;
         }
-        RawCommand::Checksum => checksum(&raw).await?,
+        RawCommand::Checksum(range) => {
+            let KeyRange { start, end } = range.range()?;
+            print_checksum(raw.checksum(start, end).await.context("checksum")?)?;
+        }
+        RawCommand::Size(range) => {
+            let KeyRange { start, end } = range.range()?;
+            print_line(raw.estimate_size(start, end).await.context("size")?)?;
+        }
     }
     Ok(())
 }
 
-async fn checksum(raw: &RawClient) -> CliResult {
-    let sum = raw.checksum("", "").await.context("checksum")?;
+pub(super) fn print_checksum(sum: Checksum) -> CliResult {
     print_line(format_args!(
         "{:016x}\t{}\t{}",
         sum.checksum, sum.total_kvs, sum.total_bytes
@@ -296,10 +307,10 @@ async fn ttl_s(raw: &RawClient, key: &str) -> CliResult<u64> {
     }
 }
 
-async fn scan(raw: &RawClient, start: Vec<u8>, end: Vec<u8>, options: ScanOptions) -> CliResult {
+async fn scan(raw: &RawClient, range: KeyRange, options: ScanOptions) -> CliResult {
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let keys_only = options.keys_only;
-    let mut pairs = std::pin::pin!(raw.scan(start, end, options));
+    let mut pairs = std::pin::pin!(raw.scan(range.start, range.end, options));
     while let Some(pair) = pairs.next().await {
         let pair = pair.context("scan")?;
         let written = if keys_only {

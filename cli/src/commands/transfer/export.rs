@@ -25,6 +25,7 @@ use yadkv_backup::job::Barrier;
 use yadkv_client::bulk::ExportOptions;
 use yadkv_client::{Pair, ScanOptions, Timestamp, TransactionError, TransactionResult};
 use yadkv_import::tsv::Record;
+use yadkv_proto::backuppb::Row;
 use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
@@ -38,6 +39,19 @@ struct Export<'a> {
     /// The snapshot of a transactional export.
     snapshot: Option<Timestamp>,
     bar: ProgressBar,
+}
+
+/// Gives a row the TTL that it has left at `now_ms`.
+fn record_at(row: Row, now_ms: u64) -> Record {
+    Record {
+        key: row.key,
+        value: row.value.unwrap_or_default(),
+        // A key that is about to expire must not become one that never does.
+        ttl_s: match row.expires_ms {
+            0 => 0,
+            expires_ms => expires_ms.saturating_sub(now_ms).div_ceil(1000).max(1),
+        },
+    }
 }
 
 /// Exports into a file, or to standard output.
@@ -187,8 +201,8 @@ impl Export<'_> {
             Some(ts) => client
                 .transactions()
                 .snapshot(ts)
-                .scan(range.start, range.end, options)
-                .map_ok(record)
+                .rows(range)
+                .map_ok(move |row| record_at(row, ts.physical_ms))
                 .boxed(),
             // The ordinary scan reports a reversed range.
             None if self.keys.kind != KeyKind::RawWithoutTtl && !range.is_empty() => {
@@ -215,17 +229,10 @@ impl Export<'_> {
                 return Ok::<_, TransactionError>(None);
             };
             let now_ms = client.timestamp().await?.physical_ms;
-            let records = page.rows.into_iter().map(move |row| {
-                Ok(Record {
-                    key: row.key,
-                    value: row.value.unwrap_or_default(),
-                    // A key that is about to expire must not become one that never does.
-                    ttl_s: match row.expires_ms {
-                        0 => 0,
-                        expires_ms => expires_ms.saturating_sub(now_ms).div_ceil(1000).max(1),
-                    },
-                })
-            });
+            let records = page
+                .rows
+                .into_iter()
+                .map(move |row| Ok(record_at(row, now_ms)));
             Ok(Some((stream::iter(records), export)))
         });
         pages.try_flatten().boxed()

@@ -106,9 +106,13 @@ async fn write(client: Client, kind: KeyKind, batch: Vec<Record>) -> Transaction
     if kind == KeyKind::Txn {
         let put_all = |transaction: Transaction| {
             let mut records = batch.iter().cloned();
-            std::future::ready(
-                records.try_for_each(|record| transaction.put(record.key, record.value)),
-            )
+            std::future::ready(records.try_for_each(|record| {
+                transaction.put_with_ttl(
+                    record.key,
+                    record.value,
+                    Duration::from_secs(record.ttl_s),
+                )
+            }))
         };
         return client.transactions().retry(put_all).await;
     }

@@ -10,9 +10,9 @@ mod partial;
 pub(super) use keys::{KeyKind, Keys};
 
 use super::empty_source::{self, Flags};
+use super::range::RangeArgs;
 use crate::error::{CliResult, Context};
 use crate::output::notice;
-use crate::text::unescape;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use std::path::{Path, PathBuf};
@@ -76,12 +76,8 @@ impl FormatArgs {
 
 #[derive(Args, Debug)]
 pub(super) struct ExportArgs {
-    /// Start at this key.
-    #[arg(default_value = "")]
-    start: String,
-    /// Stop before this key; empty means no upper bound.
-    #[arg(default_value = "")]
-    end: String,
+    #[command(flatten)]
+    keys: RangeArgs,
     /// Write to this file, replacing it only when the export is complete.
     #[arg(long)]
     out: Option<PathBuf>,
@@ -106,9 +102,6 @@ pub(super) async fn import(keys: Keys, args: ImportArgs) -> CliResult {
         .await
         .context("nothing was imported")?;
     let check = |record: &Record| {
-        if record.ttl_s != 0 && keys.kind == KeyKind::Txn {
-            return Err("a transactional key cannot expire: import the file with `raw import`, or export it with --no-ttl".into());
-        }
         if record.ttl_s > TTL_S_MAX {
             return Err(format!("a TTL is at most {TTL_S_MAX} s"));
         }
@@ -137,10 +130,11 @@ pub(super) async fn import(keys: Keys, args: ImportArgs) -> CliResult {
 }
 
 pub(super) async fn export(keys: Keys, args: ExportArgs) -> CliResult {
+    let KeyRange { start, end } = args.keys.range()?;
     let range = partial::Range {
         target: format!("{}, id {:?}", keys.name, keys.keyspace_id()),
-        start: unescape(&args.start)?,
-        end: unescape(&args.end)?,
+        start: start.into(),
+        end: end.into(),
     };
     if !range.end.is_empty() && range.start > range.end {
         bail!("the range is reversed: give the lower key first");

@@ -8,6 +8,7 @@ mod shell;
 mod statement;
 
 use super::KeyspaceArgs;
+use super::range::{DeletedRangeArgs, RangeArgs};
 use super::raw::value::{self, EscapeArgs};
 use super::transfer::{self, ExportArgs, ImportArgs, KeyKind, Keys};
 use super::watch::{self, WatchArgs};
@@ -19,7 +20,7 @@ use crate::text::{show, unescape};
 use anyhow::{anyhow, bail};
 use clap::{Args, Subcommand};
 use futures::StreamExt;
-use statement::show_key;
+use statement::{Counting, show_key};
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{CommitOutcome, Options, Pair, TransactionClient, TransactionResult};
+use yadkv_proto::key::KeyRange;
 
 /// The longest wait for background commits and rollbacks. The SDK gives up on each of them after 20
 /// s.
@@ -76,7 +78,16 @@ enum TxnCommand {
         file: Option<PathBuf>,
         #[command(flatten)]
         typed: EscapeArgs,
+        /// Expire the key after this many seconds; 0 means never.
+        #[arg(long, default_value_t = 0)]
+        ttl: u64,
     },
+    /// Add to a key's decimal number. A missing key counts as 0.
+    Add(CounterArgs),
+    /// Lower a key's decimal number to NUMBER if it is higher or missing.
+    Min(CounterArgs),
+    /// Raise a key's decimal number to NUMBER if it is lower or missing.
+    Max(CounterArgs),
     /// Delete a key.
     Delete {
         /// Specify the key, with escapes.
@@ -84,12 +95,8 @@ enum TxnCommand {
     },
     /// Print the pairs with START <= key < END from one snapshot. A space in a key is printed as \x20.
     Scan {
-        /// Start at this key.
-        #[arg(default_value = "")]
-        start: String,
-        /// Stop before this key; empty means no upper bound.
-        #[arg(default_value = "")]
-        end: String,
+        #[command(flatten)]
+        range: RangeArgs,
         /// Print at most this many pairs.
         #[arg(long)]
         limit: Option<usize>,
@@ -103,6 +110,12 @@ enum TxnCommand {
         #[arg(long)]
         stale: bool,
     },
+    /// Delete the keys with START <= key < END, some thousand in each transaction.
+    DeleteRange(DeletedRangeArgs),
+    /// Print the checksum, count and total size in bytes of the pairs with START <= key < END in one snapshot.
+    Checksum(RangeArgs),
+    /// Estimate the bytes that one replica of the keys with START <= key < END takes up, without reading a large range.
+    Size(RangeArgs),
     /// Print the changes of the keys with START <= key < END as they happen, until Ctrl-C.
     Watch {
         #[command(flatten)]
@@ -116,7 +129,7 @@ enum TxnCommand {
     Import(ImportArgs),
     /// Export the pairs with START <= key < END from one snapshot, as tab-separated lines.
     Export(ExportArgs),
-    /// Run statements from standard input, one per line: begin, get, put, delete, scan, commit, rollback.
+    /// Run statements from standard input, one per line: begin, get, put, delete, scan, commit, rollback and more.
     #[command(after_help = shell::HELP)]
     Shell,
     /// Decide a commit whose outcome was unknown, and print "committed at TIMESTAMP" or "aborted". An aborted
@@ -125,6 +138,15 @@ enum TxnCommand {
         /// Specify the token from the error of the commit.
         token: String,
     },
+}
+
+#[derive(Args, Debug)]
+struct CounterArgs {
+    /// Specify the key, with escapes.
+    key: String,
+    /// Specify a signed 64-bit integer.
+    #[arg(allow_negative_numbers = true)]
+    number: i64,
 }
 
 pub(crate) async fn run(args: TxnArgs) -> CliResult {
@@ -176,11 +198,31 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
             value,
             file,
             typed,
+            ttl,
         } => {
             let value = value::given(value.as_deref(), file.as_deref(), typed)?;
             let transaction = begin().await?;
-            transaction.put(unescape(&key)?, value).context(&key)?;
+            transaction
+                .put_with_ttl(unescape(&key)?, value, Duration::from_secs(ttl))
+                .context(&key)?;
             transaction.commit().await.context(&key)?;
+        }
+        TxnCommand::Add(args) => count(client, Counting::Add, args).await?,
+        TxnCommand::Min(args) => count(client, Counting::Min, args).await?,
+        TxnCommand::Max(args) => count(client, Counting::Max, args).await?,
+        TxnCommand::DeleteRange(range) => {
+            let KeyRange { start, end } = range.range()?;
+            client
+                .delete_range(start, end)
+                .await
+                .context("delete-range")?;
+        }
+        TxnCommand::Checksum(range) => {
+            shell::print_checksum_of(&snapshot(false).await?, range.range()?).await?
+        }
+        TxnCommand::Size(range) => {
+            let KeyRange { start, end } = range.range()?;
+            print_line(client.estimate_size(start, end).await.context("size")?)?;
         }
         TxnCommand::Delete { key } => {
             let transaction = begin().await?;
@@ -188,8 +230,7 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
             transaction.commit().await.context(&key)?;
         }
         TxnCommand::Scan {
-            start,
-            end,
+            range,
             limit,
             reverse,
             keys_only,
@@ -200,9 +241,8 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
                 reverse,
                 keys_only,
             };
-            let pairs = snapshot(stale)
-                .await?
-                .scan(unescape(&start)?, unescape(&end)?, options);
+            let KeyRange { start, end } = range.range()?;
+            let pairs = snapshot(stale).await?.scan(start, end, options);
             print(pairs, keys_only).await?;
         }
         TxnCommand::Watch { args, previous } => watch::txn(client, &args, previous).await?,
@@ -220,6 +260,13 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
         },
     }
     Ok(())
+}
+
+async fn count(client: &TransactionClient, counting: Counting, args: CounterArgs) -> CliResult {
+    let key = unescape(&args.key)?;
+    let change =
+        |transaction| std::future::ready(shell::count(&transaction, counting, &key, args.number));
+    client.run(change).await.context(&args.key)
 }
 
 /// Prints one pair per line until the stream ends or standard output is closed.

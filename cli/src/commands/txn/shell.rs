@@ -4,15 +4,18 @@
 //! ends the command with exit code 1 and its line number, and the open transaction is rolled back.
 
 use super::print;
-use super::statement::{self, Access, Statement, show_key};
+use super::statement::{self, Access, Counting, Statement, show_key};
+use crate::commands::raw::print_checksum;
 use crate::error::{CliResult, Context};
 use crate::output::{notice, print_line, write_to_stderr};
 use crate::text::show;
 use anyhow::{anyhow, bail};
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::ops::ControlFlow;
+use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
-use yadkv_client::{Transaction, TransactionClient};
+use yadkv_client::{Snapshot, Transaction, TransactionClient, TransactionResult};
+use yadkv_proto::key::KeyRange;
 
 /// The shell refuses a longer line. The largest value that a store can accept fits even if every byte is escaped.
 const LINE_BYTES_MAX: u64 = 257 << 20;
@@ -21,8 +24,15 @@ pub(super) const HELP: &str = r#"begin                      Start a serializable
 begin snapshot             Start one whose commit succeeds even if what it has only read has changed.
 get KEY                    Print the value of a key.
 put KEY VALUE              Set a key to the rest of the line after one space or tab.
+put-ttl SECONDS KEY VALUE  Set a key that expires.
+add|min|max KEY NUMBER     Change a key's decimal number, without a conflict with other such changes.
 delete KEY                 Delete a key.
 scan [START [END [LIMIT]]] Print the pairs with START <= key < END.
+scan-prefix PREFIX         Print the pairs whose keys begin with PREFIX.
+delete-range START END     Delete the keys with START <= key < END, outside a transaction.
+delete-prefix PREFIX       Delete the keys that begin with PREFIX, outside a transaction.
+checksum [START [END]]     Print the checksum, count and size of the pairs, outside a transaction.
+size [START [END]]         Estimate the stored bytes, outside a transaction.
 commit                     Commit the transaction atomically.
 rollback                   Discard the transaction.
 exit                       Leave the shell and roll back an open transaction.
@@ -96,6 +106,25 @@ async fn execute(
             print_line(format_args!("committed at {}", timestamp.version()))?;
         }
         Statement::Rollback => drop(open.take().ok_or_else(none_open)?),
+        Statement::DeleteRange(_) | Statement::Checksum(_) | Statement::Size(_)
+            if open.is_some() =>
+        {
+            bail!("this statement cannot be part of a transaction: commit or rollback first");
+        }
+        Statement::DeleteRange(range) => client
+            .delete_range(range.start, range.end)
+            .await
+            .context("delete-range")?,
+        Statement::Checksum(range) => {
+            let now = client.begin().await.context("begin")?.start().await;
+            print_checksum_of(&client.snapshot(now.context("begin")?), range).await?;
+        }
+        Statement::Size(range) => print_line(
+            client
+                .estimate_size(range.start, range.end)
+                .await
+                .context("size")?,
+        )?,
         Statement::Access(access) => match open {
             Some(transaction) => apply(transaction, access).await?,
             None => {
@@ -116,6 +145,14 @@ async fn apply(transaction: &Transaction, access: Access) -> CliResult {
             print_line(value.map_or_else(|| format!("{name}: not found"), |value| show(&value)))
         }
         Access::Put(key, value) => transaction.put(key, value).context("put"),
+        Access::PutWithTtl { key, value, ttl_s } => transaction
+            .put_with_ttl(key, value, Duration::from_secs(ttl_s))
+            .context("put-ttl"),
+        Access::Count {
+            counting,
+            key,
+            number,
+        } => count(transaction, counting, &key, number).context(show_key(&key)),
         Access::Delete(key) => transaction.delete(key).context("delete"),
         Access::Scan { start, end, limit } => {
             let options = ScanOptions {
@@ -125,4 +162,26 @@ async fn apply(transaction: &Transaction, access: Access) -> CliResult {
             print(transaction.scan(start, end, options), false).await
         }
     }
+}
+
+pub(super) fn count(
+    transaction: &Transaction,
+    counting: Counting,
+    key: &[u8],
+    number: i64,
+) -> TransactionResult<()> {
+    match counting {
+        Counting::Add => transaction.add(key, number),
+        Counting::Min => transaction.min(key, number),
+        Counting::Max => transaction.max(key, number),
+    }
+}
+
+pub(super) async fn print_checksum_of(snapshot: &Snapshot, range: KeyRange) -> CliResult {
+    print_checksum(
+        snapshot
+            .checksum(range.start, range.end)
+            .await
+            .context("checksum")?,
+    )
 }

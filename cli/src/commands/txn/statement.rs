@@ -11,6 +11,7 @@ use crate::error::CliResult;
 use crate::text::{show, unescape};
 use anyhow::anyhow;
 use yadkv_client::Isolation;
+use yadkv_proto::key::KeyRange;
 
 const QUOTES: [char; 2] = ['"', '\''];
 
@@ -24,6 +25,16 @@ pub(super) enum Statement {
     Commit,
     Rollback,
     Access(Access),
+    DeleteRange(KeyRange),
+    Checksum(KeyRange),
+    Size(KeyRange),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Counting {
+    Add,
+    Min,
+    Max,
 }
 
 /// A statement that reads or writes keys.
@@ -31,6 +42,16 @@ pub(super) enum Statement {
 pub(super) enum Access {
     Get(Vec<u8>),
     Put(Vec<u8>, Vec<u8>),
+    PutWithTtl {
+        key: Vec<u8>,
+        value: Vec<u8>,
+        ttl_s: u64,
+    },
+    Count {
+        counting: Counting,
+        key: Vec<u8>,
+        number: i64,
+    },
     Delete(Vec<u8>),
     Scan {
         start: Vec<u8>,
@@ -59,7 +80,23 @@ pub(super) fn parse(line: &[u8]) -> CliResult<Statement> {
         "get" => return Ok(Statement::Access(Access::Get(only_key(verb, rest)?))),
         "delete" => return Ok(Statement::Access(Access::Delete(only_key(verb, rest)?))),
         "begin" => return isolation(rest).map(Statement::Begin),
-        "put" => return put(rest).map(Statement::Access),
+        "put" => return put(rest).map(|(key, value)| Statement::Access(Access::Put(key, value))),
+        "put-ttl" => return put_with_ttl(rest).map(Statement::Access),
+        "add" => return count(Counting::Add, verb, rest),
+        "min" => return count(Counting::Min, verb, rest),
+        "max" => return count(Counting::Max, verb, rest),
+        "scan-prefix" => {
+            let KeyRange { start, end } = KeyRange::prefix(only_key(verb, rest)?);
+            return Ok(Statement::Access(Access::Scan {
+                start: start.into(),
+                end: end.into(),
+                limit: None,
+            }));
+        }
+        "delete-prefix" => return deletion(KeyRange::prefix(only_key(verb, rest)?)),
+        "delete-range" => return deletion(range(verb, rest)?),
+        "checksum" => return range(verb, rest).map(Statement::Checksum),
+        "size" => return range(verb, rest).map(Statement::Size),
         "scan" => return scan(rest).map(Statement::Access),
         "exit" | "quit" => Statement::Exit,
         "commit" => Statement::Commit,
@@ -173,7 +210,50 @@ fn only_key(verb: &str, text: &str) -> CliResult<Vec<u8>> {
     }
 }
 
-fn put(text: &str) -> CliResult<Access> {
+fn count(counting: Counting, verb: &str, text: &str) -> CliResult<Statement> {
+    let key = next_key(text)?;
+    let number = key.as_ref().and_then(|key| key.rest.trim().parse().ok());
+    match (key, number) {
+        (Some(key), Some(number)) => Ok(Statement::Access(Access::Count {
+            counting,
+            key: key.bytes,
+            number,
+        })),
+        _ => refuse(format!(
+            "write {verb} KEY NUMBER, with a signed 64-bit integer"
+        )),
+    }
+}
+
+fn put_with_ttl(text: &str) -> CliResult<Access> {
+    let (seconds, rest) = split_word(text.trim_start());
+    let Ok(ttl_s) = seconds.parse() else {
+        return refuse(format!(
+            "the TTL {seconds:?} is not a number: write put-ttl SECONDS KEY VALUE"
+        ));
+    };
+    let (key, value) = put(rest)?;
+    Ok(Access::PutWithTtl { key, value, ttl_s })
+}
+
+fn deletion(range: KeyRange) -> CliResult<Statement> {
+    if range.start.is_empty() || range.end.is_empty() {
+        return refuse(
+            "the range has an open end: name both bounds, or use `yadkv txn delete-range` with --from-start or --to-end",
+        );
+    }
+    Ok(Statement::DeleteRange(range))
+}
+
+fn range(verb: &str, text: &str) -> CliResult<KeyRange> {
+    match bounds(text)? {
+        (range, "") => Ok(range),
+        (_, extra) => refuse(format!("{verb} takes only START and END: remove {extra:?}")),
+    }
+}
+
+/// Returns the key and the value.
+fn put(text: &str) -> CliResult<(Vec<u8>, Vec<u8>)> {
     let Some(key) = next_key(text)? else {
         return refuse("the key is missing: write put KEY VALUE");
     };
@@ -206,10 +286,11 @@ fn put(text: &str) -> CliResult<Access> {
             "only keys can be quoted, so the quotes would become part of the value: remove them, or write the first as \\x22 or \\x27",
         );
     }
-    Ok(Access::Put(key.bytes, unescape(value)?))
+    Ok((key.bytes, unescape(value)?))
 }
 
-fn scan(mut text: &str) -> CliResult<Access> {
+/// Reads up to two keys, and returns the text after them.
+fn bounds(mut text: &str) -> CliResult<(KeyRange, &str)> {
     let mut bound = || -> CliResult<Vec<u8>> {
         let Some(key) = next_key(text)? else {
             return Ok(Vec::new());
@@ -217,8 +298,13 @@ fn scan(mut text: &str) -> CliResult<Access> {
         text = key.rest;
         Ok(key.bytes)
     };
-    let (start, end) = (bound()?, bound()?);
-    let limit = match text.trim() {
+    let range = KeyRange::new(bound()?, bound()?);
+    Ok((range, text.trim()))
+}
+
+fn scan(text: &str) -> CliResult<Access> {
+    let (KeyRange { start, end }, rest) = bounds(text)?;
+    let limit = match rest {
         "" => None,
         limit => Some(limit.parse().or_else(|_| {
             refuse(format!(
@@ -226,7 +312,11 @@ fn scan(mut text: &str) -> CliResult<Access> {
             ))
         })?),
     };
-    Ok(Access::Scan { start, end, limit })
+    Ok(Access::Scan {
+        start: start.into(),
+        end: end.into(),
+        limit,
+    })
 }
 
 #[cfg(test)]
@@ -294,7 +384,12 @@ mod tests {
 
     #[test]
     fn ambiguous_and_malformed_lines_are_refused_with_the_cause() {
-        let cases: [(&[u8], &str); 18] = [
+        let cases: [(&[u8], &str); 23] = [
+            (b"add a 1.5", "write add KEY NUMBER"),
+            (b"put-ttl a 60 b", "not a number"),
+            (b"delete-range a", "open end"),
+            (b"delete-prefix \"\"", "open end"),
+            (b"checksum a b c", "only START and END"),
             (b"put New York\t10", "unclear whether the tab"),
             (b"put a\t\t10", "unclear whether the tab"),
             (b"put a", "value is missing"),

@@ -3,9 +3,9 @@
 mod cursor_file;
 mod lines;
 
+use super::range::RangeArgs;
 use crate::error::CliResult;
 use crate::output::{ignore_broken_pipe, notice};
-use crate::text::unescape;
 use anyhow::anyhow;
 use bytesize::ByteSize;
 use clap::Args;
@@ -21,14 +21,8 @@ const BATCH_MAX: usize = 1024;
 /// Flags shared by both `watch` commands.
 #[derive(Args, Debug)]
 pub(crate) struct WatchArgs {
-    /// Start at this key.
-    #[arg(conflicts_with = "prefix")]
-    start: Option<String>,
-    /// Stop before this key; empty means no upper bound.
-    end: Option<String>,
-    /// Watch the keys that begin with this prefix.
-    #[arg(long)]
-    prefix: Option<String>,
+    #[command(flatten)]
+    keys: RangeArgs,
     /// Resume after this cursor or resume point instead of starting now.
     #[arg(long, value_name = "CURSOR", conflicts_with = "cursor_file")]
     after: Option<ResumePoint>,
@@ -52,24 +46,14 @@ pub(crate) struct WatchArgs {
     json: bool,
 }
 
-impl WatchArgs {
-    fn range(&self) -> CliResult<KeyRange> {
-        let key = |typed: &Option<String>| unescape(typed.as_deref().unwrap_or(""));
-        Ok(match self.prefix {
-            Some(_) => KeyRange::prefix(key(&self.prefix)?),
-            None => KeyRange::new(key(&self.start)?, key(&self.end)?),
-        })
-    }
-}
-
 pub(crate) async fn raw(client: &RawClient, args: &WatchArgs, live_only: bool) -> CliResult {
-    let KeyRange { start, end } = args.range()?;
+    let KeyRange { start, end } = args.keys.range()?;
     let watch = client.watch(start, end);
     run(if live_only { watch.live_only() } else { watch }, args).await
 }
 
 pub(crate) async fn txn(client: &TransactionClient, args: &WatchArgs, previous: bool) -> CliResult {
-    let KeyRange { start, end } = args.range()?;
+    let KeyRange { start, end } = args.keys.range()?;
     let watch = client.watch(start, end);
     run(
         if previous {

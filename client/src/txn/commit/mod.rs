@@ -37,11 +37,13 @@ mod settle;
 mod validated;
 
 use super::buffer::Ending;
-use super::change::{Change, Check, Write};
+use super::change::{Change, Check, Expiry, Write};
+use super::expiry;
 use super::locks::Locks;
 use super::read_set::ReadSet;
 use super::transaction::{Inner, Origin, Transaction};
 use super::{Isolation, Shared, TransactionError, TransactionResult, without_effect};
+use crate::error::Error;
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
@@ -56,6 +58,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
+use yadkv_proto::extensionpb::CounterChange;
 use yadkv_proto::kvrpcpb::{
     Assertion, CommitRequest, CommitResponse, Mutation, Op, PrewriteRequest, PrewriteResponse,
     TxnHeartBeatRequest, TxnHeartBeatResponse,
@@ -85,6 +88,8 @@ struct Committer {
     /// The `for_update_ts` of each key that has a pessimistic lock.
     held: Arc<BTreeMap<Bytes, u64>>,
     reached: Arc<ReachedKeys>,
+    /// The puts whose values the store computes.
+    counters: Vec<CounterChange>,
     /// True if a 1PC of the transaction is a [blind write](blind).
     is_blind: bool,
     /// True if a live lock ends the commit, because the next attempt will queue for the key.
@@ -110,6 +115,24 @@ impl Transaction {
     /// ```
     pub async fn commit(self) -> TransactionResult<Timestamp> {
         let inner = &*self.inner;
+        let expiring = inner
+            .writes
+            .lock()
+            .changes()
+            .iter()
+            .find(|(_, change)| change.expiry.is_some())
+            .map(|(key, _)| key.clone());
+        if let Some(key) = expiring {
+            let router = &inner.shared.router;
+            let mut budget = router.budget(expiry::CALL, Effect::Read);
+            router
+                .require_upgraded_stores(&mut budget, &key)
+                .await
+                .inspect_err(|_| self.clone().rollback())?;
+        }
+        for key in self.counters_to_lock().await? {
+            self.acquire_lock(&key).await?;
+        }
         let changes = self.open_writes(COMMIT)?.end(Ending::Commit);
         // If a closure commits by itself and that may have succeeded, no earlier error may make it run again.
         *inner.retryable.lock() = None;
@@ -138,7 +161,13 @@ impl Transaction {
         let user_key = |key: &Bytes| inner.shared.user_key(key.clone());
         let failure = match (
             locks.values.keys().find(is_stale),
-            locks.find_failed_check(&changes),
+            locks.find_failed_check(
+                &changes,
+                inner
+                    .snapshot
+                    .get()
+                    .map_or(0, |snapshot| snapshot.timestamp().physical_ms),
+            ),
         ) {
             (Some(key), _) => Some(TransactionError::Conflict { key: user_key(key) }),
             (None, Some((key, Check::Absent))) => {
@@ -149,7 +178,7 @@ impl Transaction {
             }
             (None, None) => None,
         };
-        if let Some(error) = failure {
+        if let Some(error) = failure.or_else(|| self.compute_counters(&mut changes, &locks).err()) {
             inner.release_locks();
             return Err(error);
         }
@@ -163,10 +192,12 @@ impl Transaction {
             // A transaction that only reads is serializable at its snapshot.
             self.start().await
         } else {
-            let reads = match inner.mode.isolation {
+            let first_expiry = expiry::first_expiry(&changes, &locks, &reads);
+            let mut reads = match inner.mode.isolation {
                 Isolation::Serializable => reads.finish(),
-                Isolation::Snapshot => ReadSet::default(),
+                Isolation::Snapshot => reads.into_fences(),
             };
+            reads.first_expiry = first_expiry;
             inner.commit(changes, locks, reads).await
         };
         // These locks have kept writers away from keys that the commit has validated.
@@ -184,20 +215,44 @@ impl Inner {
     ) -> TransactionResult<Timestamp> {
         let shared = &self.shared;
         let reached = ReachedKeys::new(changes.keys().cloned().collect());
-        let mut mutations: Vec<Mutation> = changes
-            .into_iter()
-            .map(|(key, change)| mutation(key, change))
-            .collect();
-        // Pessimistic locks already name a primary, at which resolvers look for the outcome.
-        let is_primary = |one: &Mutation| locks.primary.as_ref() == Some(&one.key);
-        let first = mutations.iter().position(is_primary).unwrap_or(0);
-        mutations.swap(0, first);
+        let counters = Vec::from_iter(
+            changes
+                .iter()
+                .filter_map(|(key, change)| counter_change(key, change)),
+        );
+        // A clone may have added a counter or a TTL since the commit has begun. Another server would ignore it.
+        let has_new_form = !counters.is_empty()
+            || changes
+                .values()
+                .any(|change| matches!(change.expiry, Some(Expiry::After(_))));
+        if has_new_form && !shared.router.writers.are_stores_upgraded() {
+            self.release_locks();
+            let reason = "a key was changed during the commit: finish all writes first".into();
+            return Err(Error::Refused {
+                call: COMMIT,
+                reason,
+            }
+            .into());
+        }
         let known_origin = self.origin.get().copied();
         // A transaction that has read nothing gets its start timestamp only now.
         let origin = match known_origin {
             Some(origin) => origin,
             None => Origin::fetch(shared).await?,
         };
+        let mut mutations: Vec<Mutation> = changes
+            .into_iter()
+            .map(|(key, change)| Mutation {
+                expires_ms: change
+                    .expiry
+                    .map_or(0, |expiry| expiry.expires_ms(shared, origin)),
+                ..mutation(key, change)
+            })
+            .collect();
+        // Pessimistic locks already name a primary, at which resolvers look for the outcome.
+        let is_primary = |one: &Mutation| locks.primary.as_ref() == Some(&one.key);
+        let first = mutations.iter().position(is_primary).unwrap_or(0);
+        mutations.swap(0, first);
         let has_read = known_origin.is_some();
         let is_blind = (!has_read
             || planted::is(Planted::ReaderMarkedBlind) && locks.keys.is_empty())
@@ -211,6 +266,7 @@ impl Inner {
             began: origin.began,
             held: Arc::new(locks.keys),
             reached: Arc::new(reached),
+            counters,
             is_blind,
             yields: self.yields,
             lock_deadline: self.mode.lock_deadline,
@@ -265,6 +321,7 @@ fn mutation(key: Bytes, change: Change) -> Mutation {
     let (op, value) = match change.write {
         Write::Put(value) if change.check == Some(Check::Absent) => (Op::Insert, value),
         Write::Put(value) => (Op::Put, value),
+        Write::Counter(_) => (Op::Put, Bytes::new()),
         Write::Delete => (Op::Del, Bytes::new()),
         Write::Lock => (Op::Lock, Bytes::new()),
     };
@@ -273,7 +330,18 @@ fn mutation(key: Bytes, change: Change) -> Mutation {
         assertion: assertion as i32,
         key,
         value,
+        expires_ms: 0,
     }
+}
+
+fn counter_change(key: &Bytes, change: &Change) -> Option<CounterChange> {
+    let Write::Counter(operations) = &change.write else {
+        return None;
+    };
+    Some(CounterChange {
+        key: key.clone(),
+        steps: operations.iter().copied().map(Into::into).collect(),
+    })
 }
 
 enum Committed {
@@ -295,8 +363,11 @@ enum OnePhase {
 
 /// Returns whether the keys are few enough for 1PC and async commit.
 fn is_small(mutations: &[Mutation]) -> bool {
-    let keys_bytes: usize = mutations.iter().map(|one| one.key.len()).sum();
-    mutations.len() <= KEYS_MAX && keys_bytes <= KEYS_BYTES_MAX
+    is_small_keys(mutations.iter().map(|one| &one.key))
+}
+
+pub(super) fn is_small_keys<'a>(keys: impl ExactSizeIterator<Item = &'a Bytes>) -> bool {
+    keys.len() <= KEYS_MAX && keys.map(Bytes::len).sum::<usize>() <= KEYS_BYTES_MAX
 }
 
 impl Committer {

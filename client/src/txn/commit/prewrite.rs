@@ -208,6 +208,12 @@ impl Committer {
             },
             // A non-zero value tells the store that this client can fall back to 2PC.
             max_commit_ts: u64::MAX,
+            counters: Vec::from_iter(
+                self.counters
+                    .iter()
+                    .filter(|counter| mutations.iter().any(|one| one.key == counter.key))
+                    .cloned(),
+            ),
             mutations,
             ..Default::default()
         }

@@ -164,6 +164,11 @@ impl<'a> Page<'a> {
     }
 
     fn read_versions(&mut self, snapshot: &dyn Snapshot, region: &KeyRange) -> Result<(), Error> {
+        // The fence's token is a time on PD's clock, by which versions expire.
+        let cutoff_ms = self
+            .request
+            .cutoff_ms
+            .max(Ts(self.request.token).physical_ms());
         let range = keys::stored_range(&self.request.start_key, &self.request.end_key);
         for part in keys::accessible_ranges(!self.is_v1, &range.intersect(region)) {
             if self.next.is_some() {
@@ -175,10 +180,16 @@ impl<'a> Page<'a> {
                 }
                 let version = Version::decode(Bytes::copy_from_slice(version))
                     .map_err(|error| corrupt(stored, &error))?;
+                let expires_ms = version.expires_ms;
                 let value = KeyReader::new(snapshot, stored).value(version)?;
-                let is_live = value.is_some();
+                let is_live = value.is_some() && layout::is_live(expires_ms, cutoff_ms);
                 let value = value.as_deref().unwrap_or_default();
-                Ok(self.add(&client_key(stored)?, value, is_live, 0))
+                Ok(self.add(
+                    &client_key(stored)?,
+                    value,
+                    is_live,
+                    expires_ms.unwrap_or(0),
+                ))
             })?;
         }
         Ok(())

@@ -26,9 +26,6 @@ pub fn ingest(request: IngestRequest, context: &Context) -> Result<Operation, In
     }
     let mut rows = request.rows;
     for row in &mut rows {
-        if request.txn && row.expires_ms != 0 {
-            return Err(Invalid("transactional keys cannot expire".into()));
-        }
         row.key = if request.txn {
             keys::writable(Some(context), &row.key)?
         } else {

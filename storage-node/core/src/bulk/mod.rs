@@ -4,5 +4,6 @@
 //! operations. Restored rows travel in the Raft log like any others, so replication, crash recovery
 //! and epoch checks need no special case. [`crate::region::fence`] keeps clients out meanwhile.
 
+pub mod estimate;
 pub mod export;
 pub mod ingest;

@@ -249,6 +249,13 @@ impl Dispatcher {
     /// Passes a valid request to the scheduler, a lease read or its region's worker.
     fn route(&self, request: StoreRequest, kind: Kind, reply: Reply, now: Now) -> Next {
         let responder = Responder::new(kind, reply);
+        // A client may learn of the upgrade before this store does, so it must try again.
+        if self.entry_level.load(Ordering::Relaxed) < options::entry_level(&request) {
+            responder.reject(region_error::busy(
+                "increments and transactional TTLs wait until every store is upgraded",
+            ));
+            return Next::Done;
+        }
         let mut request = match request {
             StoreRequest::SplitRegion(split) => return submit_split(split, responder),
             StoreRequest::CheckRegion(check) => {
@@ -283,14 +290,20 @@ impl Dispatcher {
 
     /// Returns the leadership whose `max_ts` must be synced before this request can run, if any.
     fn unsynced(&self, request: &StoreRequest) -> Option<Leadership> {
-        let StoreRequest::KvPrewrite(prewrite) = request else {
-            return None;
+        let is_read = match request {
+            StoreRequest::KvPrewrite(prewrite) if prewrite::needs_min_commit_ts(prewrite) => false,
+            StoreRequest::KvGet(_) | StoreRequest::KvBatchGet(_) | StoreRequest::KvScan(_)
+                if txn_read::read_ts(request).is_none() =>
+            {
+                true
+            }
+            _ => return None,
         };
-        if !prewrite::needs_min_commit_ts(prewrite) {
+        let region = RegionId(describe(request)?.1.region_id);
+        let view = self.store_state.regions.get(region)?;
+        if is_read && !view.concurrency_manager().is_read_as_clock() {
             return None;
         }
-        let region = RegionId(prewrite.context.as_deref()?.region_id);
-        let view = self.store_state.regions.get(region)?;
         let term = view.eval_token()?.term;
         let version = view.version();
         (!view.concurrency_manager().is_synced(term)).then_some(Leadership {

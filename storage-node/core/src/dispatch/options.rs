@@ -4,6 +4,7 @@
 //! `proto/fields/store.txt` says how every field of every request is treated.
 
 use crate::request::read_result::Invalid;
+use crate::txn::commands::range_deletion;
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::extensionpb::WriteId;
 use yadkv_proto::id::ClusterId;
@@ -12,6 +13,7 @@ use yadkv_proto::kvrpcpb::{
     ApiVersion, Assertion, AssertionLevel, Context, IsolationLevel, Mutation,
     PessimisticLockWakeUpMode,
 };
+use yadkv_proto::release;
 
 /// Checks a request that is addressed to a region.
 #[allow(deprecated, reason = "deprecated options are refused")]
@@ -38,6 +40,7 @@ pub(crate) fn check(
                 known::<PessimisticAction>("pessimistic_actions", *action)?;
             }
             known_assertions(&prewrite.mutations)?;
+            range_deletion::check(prewrite)?;
             no_file(!prewrite.txn_file_chunks.is_empty())
         }
         StoreRequest::KvPessimisticLock(lock) if lock.force => Err(Invalid(
@@ -55,6 +58,24 @@ pub(crate) fn check(
             no_file(resolve.is_txn_file || resolve.txn_infos.iter().any(|txn| txn.is_txn_file))
         }
         _ => Ok(()),
+    }
+}
+
+/// Returns the entry level that a request needs, because a store of 0.4.0 could not apply or read what it writes.
+pub(super) fn entry_level(request: &StoreRequest) -> u32 {
+    match request {
+        StoreRequest::RawPut(put) if put.increment.is_some() => release::INCREMENTS,
+        StoreRequest::KvPrewrite(prewrite)
+            if prewrite.mutations.iter().any(|one| one.expires_ms != 0) =>
+        {
+            release::EXPIRING_VERSIONS
+        }
+        StoreRequest::Ingest(ingest)
+            if ingest.txn && ingest.rows.iter().any(|row| row.expires_ms != 0) =>
+        {
+            release::EXPIRING_VERSIONS
+        }
+        _ => 0,
     }
 }
 

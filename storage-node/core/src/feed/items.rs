@@ -50,16 +50,17 @@ pub(super) fn commit(
     wants_previous: bool,
     value: impl Fn(Version) -> Result<Option<Bytes>>,
 ) -> Result<Option<Item>> {
-    let previous = previous.filter(|previous| previous.content != Content::Deleted);
+    let previous = previous.filter(|previous| previous.has_value_at(version.commit.commit_ts));
     if version.content == Content::Deleted && previous.is_none() {
         return Ok(None);
     }
+    let expires_ms = version.expires_ms;
     let mut item = pair(
         ItemKind::Change,
         version.commit.commit_ts,
         key,
         value(version)?,
-        None,
+        expires_ms,
     );
     if let Some(previous) = previous.filter(|_| wants_previous) {
         item.previous_ts = previous.commit.commit_ts.0;

@@ -9,7 +9,7 @@
 use super::format::{self, Content, TxnRecord, Version};
 use super::key_reader::corrupt;
 use super::keys;
-use super::reader::{self, LockCheck, ReadOptions, check_in_region, check_lock};
+use super::reader::{self, Found, LockCheck, ReadOptions, check_in_region, check_lock};
 use crate::planted::{self, Planted};
 use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::region::view::RegionView;
@@ -32,10 +32,7 @@ pub(crate) struct CachedReader<'a, L> {
 
 /// The result for one key.
 enum Point {
-    Found {
-        value: Bytes,
-        commit_ts: Ts,
-    },
+    Found(Found),
     Missing,
     /// The cache cannot tell, or the key is locked.
     Unknown,
@@ -46,7 +43,7 @@ impl<L: Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>> CachedReader<'_, L> {
         let context = request.context.as_deref();
         let read = ReadOptions::new(context, Ts(request.version), request.need_commit_ts)?;
         Ok(match self.point(&request.key, read)? {
-            Point::Found { value, commit_ts } => Some(reader::response(Some((value, commit_ts)))),
+            Point::Found(found) => Some(reader::response(Some(found))),
             Point::Missing => Some(reader::response(None)),
             Point::Unknown => None,
         })
@@ -66,10 +63,11 @@ impl<L: Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>> CachedReader<'_, L> {
         let mut bytes = 0;
         for key in &request.keys {
             match self.point(key, read)? {
-                Point::Found { value, commit_ts } => {
-                    bytes += key.len() + value.len();
-                    let found = Ok(Some((value, commit_ts)));
-                    response.pairs.extend(reader::pair(key.clone(), found));
+                Point::Found(found) => {
+                    bytes += key.len() + found.value.len();
+                    response
+                        .pairs
+                        .extend(reader::pair(key.clone(), Ok(Some(found))));
                 }
                 Point::Missing => {}
                 Point::Unknown => return Ok(None),
@@ -114,8 +112,12 @@ impl<L: Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>> CachedReader<'_, L> {
             }
         };
         let commit_ts = version.commit.commit_ts;
-        if commit_ts > read.version {
+        let expires_ms = version.expires_ms;
+        if commit_ts > read.version || (expires_ms.is_some() && read.version == Ts::MAX) {
             return Ok(Point::Unknown);
+        }
+        if format::has_expired(expires_ms, read.version) {
+            return Ok(Point::Missing);
         }
         let value = match version.content {
             Content::Short(value) => value,
@@ -133,6 +135,10 @@ impl<L: Fn(ColumnFamily, &[u8]) -> Result<Cached, Error>> CachedReader<'_, L> {
                 value
             }
         };
-        Ok(Point::Found { value, commit_ts })
+        Ok(Point::Found(Found {
+            value,
+            commit_ts,
+            expires_ms,
+        }))
     }
 }

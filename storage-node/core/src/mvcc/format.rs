@@ -21,10 +21,14 @@
 //! can be cached, instead of seeks over deleted and overwritten rows. The cost is one more small
 //! put per overwrite.
 //!
+//! A version may have an expiry. A read whose timestamp has reached it sees a deletion, so a snapshot is repeatable and no
+//! store's clock matters.
+//!
 //! Rollback records are kept apart from versions because one transaction's `start_ts` may equal
 //! another's `commit_ts`.
 
-use crate::region::layout::{FORMAT, RecordError};
+use crate::planted::{self, Planted};
+use crate::region::layout::{FORMAT, RecordError, is_live};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use yadkv_proto::storagepb::LockRecord;
@@ -39,6 +43,9 @@ const LONG: u8 = 2;
 const DELETED: u8 = 3;
 /// A flag in the kind byte: the timestamps of a lock-only commit follow.
 const WAS_LOCKED: u8 = 0x10;
+/// A flag in the kind byte: the expiry follows the timestamps, in 8 big-endian bytes.
+const EXPIRES: u8 = 0x20;
+const FLAGS: u8 = WAS_LOCKED | EXPIRES;
 /// First byte of a [`TxnRecord::Value`].
 const VALUE: u8 = 1;
 
@@ -66,6 +73,8 @@ pub struct Version {
     pub content: Content,
     /// The latest lock-only commit since this version.
     pub locked: Option<Commit>,
+    /// The physical time, on PD's clock, from which the version counts as a deletion.
+    pub expires_ms: Option<u64>,
 }
 
 impl Version {
@@ -75,11 +84,16 @@ impl Version {
             Content::Long => (LONG, &[][..]),
             Content::Deleted => (DELETED, &[][..]),
         };
-        let mut out = BytesMut::with_capacity(33 + value.len());
-        out.put_u8(kind | self.locked.map_or(0, |_| WAS_LOCKED));
+        let mut out = BytesMut::with_capacity(41 + value.len());
+        out.put_u8(
+            kind | self.locked.map_or(0, |_| WAS_LOCKED) | self.expires_ms.map_or(0, |_| EXPIRES),
+        );
         for commit in [Some(self.commit), self.locked].into_iter().flatten() {
             out.put_u64(commit.commit_ts.0);
             out.put_u64(commit.start_ts.0);
+        }
+        if let Some(expires_ms) = self.expires_ms {
+            out.put_u64(expires_ms);
         }
         out.put_slice(value);
         out.freeze()
@@ -105,7 +119,15 @@ impl Version {
             0 => None,
             _ => Some(commit(&mut stored)?),
         };
-        let content = match (kind & !WAS_LOCKED, stored.is_empty()) {
+        let expires_ms = match kind & EXPIRES {
+            0 => None,
+            _ => Some(
+                stored
+                    .try_get_u64()
+                    .map_err(|_| malformed("MVCC version", "truncated"))?,
+            ),
+        };
+        let content = match (kind & !FLAGS, stored.is_empty()) {
             (SHORT, _) => Content::Short(stored),
             (LONG, true) => Content::Long,
             (DELETED, true) => Content::Deleted,
@@ -115,7 +137,13 @@ impl Version {
             commit: last,
             content,
             locked,
+            expires_ms,
         })
+    }
+
+    /// Returns whether the key has a value at `ts`, if this is its version then.
+    pub fn has_value_at(&self, ts: Ts) -> bool {
+        self.content != Content::Deleted && !has_expired(self.expires_ms, ts)
     }
 
     /// Returns the latest commit, including lock-only ones. It conflicts with transactions that
@@ -126,6 +154,16 @@ impl Version {
             _ => self.commit,
         }
     }
+}
+
+/// Converts the expiry of a lock or a request, in which 0 means none.
+pub fn expiry(expires_ms: u64) -> Option<u64> {
+    (expires_ms != 0).then_some(expires_ms)
+}
+
+/// Returns whether a read at `ts` no longer sees a value with this expiry.
+pub fn has_expired(expires_ms: Option<u64>, ts: Ts) -> bool {
+    !is_live(expires_ms, ts.physical_ms()) && !planted::is(Planted::ExpiryIgnored)
 }
 
 /// A record of one transaction at one key.
@@ -194,9 +232,7 @@ pub fn commit_ts(version: &[u8]) -> Option<Ts> {
 
 /// Returns whether an encoded version is a deletion.
 pub fn is_deletion(version: &[u8]) -> bool {
-    version
-        .first()
-        .is_some_and(|kind| kind & !WAS_LOCKED == DELETED)
+    version.first().is_some_and(|kind| kind & !FLAGS == DELETED)
 }
 
 /// Returns whether an encoded transaction record is a long value.
@@ -240,7 +276,11 @@ pub fn is_garbage(row: &TransactRow) -> bool {
         return false;
     };
     match row.family() {
-        TransactFamily::States => split_ts(&row.key).1.is_some() || is_deletion(value),
+        TransactFamily::States => {
+            split_ts(&row.key).1.is_some()
+                || is_deletion(value)
+                || value.first().is_some_and(|kind| kind & EXPIRES != 0)
+        }
         TransactFamily::Values => !is_value(value),
         TransactFamily::Locks => false,
     }
@@ -261,6 +301,7 @@ mod tests {
             },
             content,
             locked,
+            expires_ms: None,
         }
     }
 
@@ -280,6 +321,12 @@ mod tests {
             b"\x13\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\x01\x2c\0\0\0\0\0\0\0\x03";
         assert_eq!(deleted.encode(), &expected[..]);
         assert_eq!(deleted.last_commit().commit_ts, Ts(300));
+        let expiring = Version {
+            expires_ms: Some(259),
+            ..short
+        };
+        let expected = b"\x21\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x0a\0\0\0\0\0\0\x01\x03b";
+        assert_eq!(expiring.encode(), &expected[..]);
     }
 
     #[test]
@@ -311,7 +358,11 @@ mod tests {
 
     #[test]
     fn truncated_or_unknown_records_are_rejected() {
-        let whole = version(Content::Long, None).encode();
+        let whole = Version {
+            expires_ms: Some(1),
+            ..version(Content::Long, None)
+        }
+        .encode();
         for length in 0..whole.len() {
             assert!(Version::decode(whole.slice(..length)).is_err(), "{length}");
         }
@@ -347,11 +398,13 @@ mod tests {
             (start_ts, commit_ts) in any::<(u64, u64)>(),
             value in prop::option::of(prop::collection::vec(any::<u8>(), 0..300)),
             locked in prop::option::of(any::<(u64, u64)>()),
+            expires_ms: Option<u64>,
         ) {
             let version = Version {
                 commit: Commit { start_ts: Ts(start_ts), commit_ts: Ts(commit_ts) },
                 content: value.map_or(Content::Long, |value| Content::Short(value.into())),
                 locked: locked.map(|(start_ts, commit_ts)| Commit { start_ts: Ts(start_ts), commit_ts: Ts(commit_ts) }),
+                expires_ms,
             };
             prop_assert_eq!(Version::decode(version.encode()), Ok(version));
         }

@@ -5,9 +5,12 @@
 //!
 //! If a lock could commit at or below the read timestamp, the read returns the lock for the client
 //! to resolve.
+//!
+//! A read without a timestamp takes the leader's `max_ts` as the time for expiry. That never goes back, and
+//! [closing rounds](crate::closed_ts::round) keep it within about a second of PD's clock.
 
 use super::errors::{self, locked, newer_than_read};
-use super::format::{Commit, Content, Version, versioned};
+use super::format::{Commit, Content, Version, expiry, has_expired, versioned};
 use super::key_reader::KeyReader;
 use super::keys::{self, check_api};
 use crate::planted::{self, Planted};
@@ -156,14 +159,22 @@ pub(super) fn check_lock(lock: &LockRecord, key: &Bytes, read: ReadOptions<'_>) 
 }
 // ANCHOR_END: sees
 
-/// A key's value and commit timestamp, or the error that blocks the read.
-pub(super) type KeyResult = Result<Option<(Bytes, Ts)>, KeyError>;
+/// The value that a read has found.
+pub(super) struct Found {
+    pub(super) value: Bytes,
+    pub(super) commit_ts: Ts,
+    pub(super) expires_ms: Option<u64>,
+}
 
-pub(super) fn response(found: Option<(Bytes, Ts)>) -> GetResponse {
+/// A key's value, or the error that blocks the read.
+pub(super) type KeyResult = Result<Option<Found>, KeyError>;
+
+pub(super) fn response(found: Option<Found>) -> GetResponse {
     match found {
-        Some((value, commit_ts)) => GetResponse {
-            value,
-            commit_ts: commit_ts.0,
+        Some(found) => GetResponse {
+            value: found.value,
+            commit_ts: found.commit_ts.0,
+            expires_ms: found.expires_ms.unwrap_or(0),
             ..Default::default()
         },
         None => GetResponse {
@@ -185,6 +196,29 @@ pub(super) fn check_in_region(region: &RegionView, key: &[u8]) -> Result<(), Rea
 }
 
 impl MvccReader<'_> {
+    /// Returns whether a value has expired for a read.
+    pub(super) fn has_expired(
+        &self,
+        expires_ms: Option<u64>,
+        read: ReadOptions<'_>,
+    ) -> Result<bool, ReadError> {
+        if expires_ms.is_none() || read.version != Ts::MAX {
+            return Ok(has_expired(expires_ms, read.version));
+        }
+        let region = self.region;
+        let Some(token) = region.eval_token() else {
+            return Err(ReadError::Region(region_error::not_leader(
+                region.id(),
+                region.leader(),
+            )));
+        };
+        // An earlier leader may have told a client that the value has expired.
+        let now = region.concurrency_manager().time_for_expiry(token.term);
+        let now =
+            now.ok_or_else(|| ReadError::Region(region_error::max_ts_not_synced(region.id())))?;
+        Ok(has_expired(expires_ms, now))
+    }
+
     /// Returns the in-memory lock that blocks a read of `key`.
     pub(super) fn memory_lock(&self, key: &Bytes, context: &Context) -> Option<&LockRecord> {
         let lock = self.memory_locks.get(key)?;
@@ -201,7 +235,7 @@ impl MvccReader<'_> {
         if let Some(lock) = reader.lock()? {
             match check_lock(&lock, user_key, read) {
                 LockCheck::Ignore => {}
-                LockCheck::ReadThrough => return Ok(Ok(self.lock_value(&reader, lock)?)),
+                LockCheck::ReadThrough => return Ok(Ok(self.lock_value(&reader, lock, read)?)),
                 LockCheck::Blocked => return Ok(Err(read.blocked_by(user_key, &lock))),
             }
         }
@@ -212,7 +246,15 @@ impl MvccReader<'_> {
         if commit_ts > read.version {
             return Ok(Err(newer_than_read(user_key, read.version, version.commit)));
         }
-        Ok(Ok(reader.value(version)?.map(|value| (value, commit_ts))))
+        let expires_ms = version.expires_ms;
+        if self.has_expired(expires_ms, read)? {
+            return Ok(Ok(None));
+        }
+        Ok(Ok(reader.value(version)?.map(|value| Found {
+            value,
+            commit_ts,
+            expires_ms,
+        })))
     }
 
     /// Returns the value that a lock puts.
@@ -220,14 +262,23 @@ impl MvccReader<'_> {
         &self,
         reader: &KeyReader<'_>,
         lock: LockRecord,
-    ) -> Result<Option<(Bytes, Ts)>, ReadError> {
+        read: ReadOptions<'_>,
+    ) -> Result<Option<Found>, ReadError> {
+        let expires_ms = expiry(lock.expires_ms);
+        if self.has_expired(expires_ms, read)? {
+            return Ok(None);
+        }
         let value = match (lock.kind(), lock.value) {
             (LockKind::Put, Some(value)) => value,
             (LockKind::Put, None) => reader.long_value(Ts(lock.start_ts))?,
             _ => return Ok(None),
         };
         // The client already knows the commit timestamp.
-        Ok(Some((value, Ts::ZERO)))
+        Ok(Some(Found {
+            value,
+            commit_ts: Ts::ZERO,
+            expires_ms,
+        }))
     }
 
     /// Evaluates `KvGet`.
@@ -284,10 +335,11 @@ impl MvccReader<'_> {
 pub(super) fn pair(key: Bytes, found: KeyResult) -> Option<KvPair> {
     match found {
         Ok(None) => None,
-        Ok(Some((value, commit_ts))) => Some(KvPair {
+        Ok(Some(found)) => Some(KvPair {
             key,
-            value,
-            commit_ts: commit_ts.0,
+            value: found.value,
+            commit_ts: found.commit_ts.0,
+            expires_ms: found.expires_ms.unwrap_or(0),
             ..KvPair::default()
         }),
         Err(error) => Some(KvPair {

@@ -1,14 +1,14 @@
 //! `KvScan` and `KvScanLock`: range reads of MVCC versions and of locks.
 //!
 //! Only `limit` ends a page early, because clients take a short page for the end of the region. A
-//! scan therefore reads batches of keys until the page is full: sampling and committed deletions
-//! leave keys out.
+//! scan therefore reads batches of keys until the page is full: sampling, committed deletions and
+//! expiry leave keys out.
 
 use super::errors::{lock_info, newer_than_read};
 use super::format::{self, Content, Version, split_ts, versioned};
 use super::key_reader::{KeyReader, client_key, corrupt};
 use super::keys;
-use super::reader::{KeyResult, LockCheck, MvccReader, ReadOptions, check_lock, pair};
+use super::reader::{Found, KeyResult, LockCheck, MvccReader, ReadOptions, check_lock, pair};
 use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::request::read_result::{ReadError, ReadResult};
 use bytes::{Bytes, BytesMut};
@@ -178,13 +178,15 @@ impl MvccReader<'_> {
         let reader = KeyReader::new(self.snapshot, key);
         let read = page.read;
         Ok(match row {
-            Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, lock)?),
+            Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, lock, read)?),
             Row::Lock(lock, _) => Err(read.blocked_by(user_key, &lock)),
             Row::Version(version) if version.commit.commit_ts > read.version => {
                 Err(newer_than_read(user_key, read.version, version.commit))
             }
+            Row::Version(version) if self.has_expired(version.expires_ms, read)? => Ok(None),
             Row::Version(version) => {
                 let commit_ts = version.commit.commit_ts;
+                let expires_ms = version.expires_ms;
                 let value = if page.request.key_only {
                     Some(Bytes::new())
                 } else if version.content == Content::Long {
@@ -192,7 +194,11 @@ impl MvccReader<'_> {
                 } else {
                     reader.value(version)?
                 };
-                Ok(value.map(|value| (value, commit_ts)))
+                Ok(value.map(|value| Found {
+                    value,
+                    commit_ts,
+                    expires_ms,
+                }))
             }
         })
     }

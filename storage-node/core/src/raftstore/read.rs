@@ -18,7 +18,7 @@
 //! has been lifted. Exports always use ReadIndex.
 
 use super::read_load;
-use crate::bulk::export;
+use crate::bulk::{estimate, export};
 use crate::mvcc::cached_get::CachedReader;
 use crate::mvcc::{reader, unresolved};
 use crate::planted::{self, Planted};
@@ -282,6 +282,12 @@ fn evaluate(
         StoreRequest::RawGetKeyTtl(get) => view.ttl(get).map(StoreResponse::RawGetKeyTtl),
         StoreRequest::RawScan(scan) => view.scan(scan).map(StoreResponse::RawScan),
         StoreRequest::RawBatchScan(scan) => view.batch_scan(scan).map(StoreResponse::RawBatchScan),
+        StoreRequest::RawChecksum(sum) if sum.estimates_size => {
+            estimate::raw(engine, region.range(), sum).map(StoreResponse::RawChecksum)
+        }
+        StoreRequest::KvScan(scan) if scan.estimates_size => {
+            estimate::txn(engine, region.range(), scan).map(StoreResponse::KvScan)
+        }
         StoreRequest::RawChecksum(sum) => view.checksum(sum).map(StoreResponse::RawChecksum),
         StoreRequest::KvGet(get) => mvcc_reader.get(get).map(StoreResponse::KvGet),
         StoreRequest::KvBatchGet(get) => mvcc_reader.batch_get(get).map(StoreResponse::KvBatchGet),

@@ -12,13 +12,24 @@ use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{Context, RawBatchPutRequest, RawCasRequest};
 use yadkv_proto::limits::TTL_S_MAX;
 use yadkv_proto::yadkvpb::command::Operation;
-use yadkv_proto::yadkvpb::{CompareAndSwap, DeleteRange, Mutation, TransactRow, Write};
+use yadkv_proto::yadkvpb::{CompareAndSwap, DeleteRange, Increment, Mutation, TransactRow, Write};
 
 /// Returns the log operation for a raw write, or `None` if the request writes nothing.
 pub fn operation(request: StoreRequest, context: &Context) -> Result<Option<Operation>, Invalid> {
     match request {
         StoreRequest::RawPut(put) => {
             let keys = KeySpace::of(context, &put.cf)?;
+            if let Some(amount) = put.increment {
+                if !put.value.is_empty() {
+                    return Err(Invalid("an increment takes no value".into()));
+                }
+                return Ok(Some(Operation::Increment(Increment {
+                    space: keys.space().into(),
+                    key: keys.stored(&put.key)?,
+                    amount,
+                    ttl_s: checked_ttl(put.ttl)?,
+                })));
+            }
             let mutation = put_mutation(keys, &put.key, put.value, put.ttl)?;
             Ok(Some(write(keys, vec![mutation])))
         }
@@ -139,6 +150,7 @@ pub fn point_keys(operation: &Operation) -> impl Iterator<Item = &Bytes> {
     match operation {
         Operation::Write(write) => mutations = &write.mutations,
         Operation::CompareAndSwap(cas) => key = Some(&cas.key),
+        Operation::Increment(increment) => key = Some(&increment.key),
         Operation::Transact(transact) => rows = &transact.rows,
         Operation::Ingest(ingest) => ingested = &ingest.rows,
         Operation::DeleteRange(_)
@@ -193,6 +205,7 @@ pub fn bytes(operation: &Operation) -> usize {
             let new = cas.value.as_ref();
             cas.key.len() + old.map_or(0, Bytes::len) + new.map_or(0, Bytes::len) + OVERHEAD
         }
+        Operation::Increment(increment) => increment.key.len() + 2 * OVERHEAD,
         Operation::Transact(transact) => rows_bytes(&transact.rows),
         Operation::DeleteRange(delete) => delete.start.len() + delete.end.len() + OVERHEAD,
         Operation::DestroyRange(destroy) => destroy.start.len() + destroy.end.len() + OVERHEAD,

@@ -21,7 +21,7 @@ use crate::planted::{self, Planted};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use yadkv_proto::id::Term;
 use yadkv_proto::storagepb::LockRecord;
@@ -37,6 +37,8 @@ pub struct ConcurrencyManager {
     max_ts: AtomicTs,
     /// The term in which `max_ts` was synced with PD.
     synced_term: AtomicU64,
+    /// True once a read without a timestamp has met a value that expires.
+    is_read_as_clock: AtomicBool,
     /// The number of in-memory locks. Readers skip the mutex while it is 0.
     count: AtomicUsize,
     locks: Mutex<MemoryLocks>,
@@ -66,6 +68,20 @@ impl ConcurrencyManager {
         self.max_ts.fetch_max(ts, Ordering::SeqCst);
         // The term comes second, because it permits the use of `max_ts`.
         self.synced_term.fetch_max(term.0, Ordering::SeqCst);
+    }
+
+    /// Returns `max_ts` if it is synced. Otherwise the next read without a timestamp has it synced first.
+    pub fn time_for_expiry(&self, term: Term) -> Option<Ts> {
+        if self.is_synced(term) {
+            return Some(self.max_ts.load(Ordering::SeqCst));
+        }
+        self.is_read_as_clock.store(true, Ordering::SeqCst);
+        None
+    }
+
+    /// Returns whether reads without a timestamp need a synced `max_ts`. Until then, they do not depend on PD.
+    pub fn is_read_as_clock(&self) -> bool {
+        self.is_read_as_clock.load(Ordering::SeqCst)
     }
 
     /// Copies the state of a previous key range. Only an injected bug does this.

@@ -20,7 +20,7 @@
 //! All queues have their commands in the same order, so the oldest command always heads all of its own.
 //!
 //! A holder may take over the waiters that are next in all of their queues ([`LatchGuard::take_followers`]), and run
-//! them under its own latches. That changes no key's order.
+//! them under its own latches, to which it adds those that they hold already. That changes no key's order.
 
 use super::lock_wait::{LockWaitEntry, LockWaitQueue, LockWaiter, LongWait, WaitFor};
 use crate::planted::{self, Planted};
@@ -297,11 +297,13 @@ impl Table {
         }
     }
 
-    /// Returns whether a waiter is directly behind `holder` in all of its queues.
+    /// Returns whether a waiter is first, or directly behind `holder`, in all of its queues.
     fn follows(&self, holder: u64, waiter: u64, keys: &[Bytes]) -> bool {
         keys.iter().all(|key| {
             let queue = self.queues.get(key);
-            queue.is_some_and(|queue| queue.iter().take(2).eq([&holder, &waiter]))
+            queue.is_some_and(|queue| {
+                queue.front() == Some(&waiter) || queue.iter().take(2).eq([&holder, &waiter])
+            })
         })
     }
 
@@ -341,9 +343,9 @@ impl LatchGuard {
     }
 
     /// Removes up to `count_max` waiters that could run as soon as this guard is dropped, or after each other, and
-    /// returns them in that order. They need no other latches than these.
+    /// returns them in that order. The guard then has all their latches.
     pub fn take_followers<T: Any>(
-        &self,
+        &mut self,
         count_max: usize,
         accepts: impl Fn(&T) -> bool,
     ) -> Vec<Box<T>> {
@@ -354,9 +356,17 @@ impl LatchGuard {
             && let Some(Waiting { keys, waiter, .. }) = table.waiting.remove(&number)
         {
             // The guard stays in front, so every other waiter is behind in as many queues as before.
-            for key in &keys {
-                let removed = table.queues.get_mut(key).and_then(|queue| queue.remove(1));
-                assert_eq!(removed, Some(number), "a follower is second");
+            for key in keys {
+                let queue = table.queues.get_mut(&key);
+                let removed = match self.keys.binary_search(&key) {
+                    Ok(_) => queue.and_then(|queue| queue.remove(1)),
+                    Err(position) => {
+                        self.keys.insert(position, key);
+                        let first = queue.and_then(VecDeque::front_mut);
+                        first.map(|first| std::mem::replace(first, self.command))
+                    }
+                };
+                assert_eq!(removed, Some(number), "a follower is next");
             }
             let waiter: Box<dyn Any> = waiter;
             followers.extend(waiter.downcast());
@@ -537,20 +547,25 @@ mod tests {
         let (latches, woken) = (Arc::new(Latches::default()), Woken::default());
         let acquire =
             |number, names| latches.acquire(keys(names), Box::new(Command(number, woken.clone())));
-        let Acquisition::Granted(_, guard) = acquire(0, b"ab") else {
+        let Acquisition::Granted(_, mut guard) = acquire(0, b"ab") else {
             panic!("the latches are free");
         };
-        let waiters: [&[u8]; 7] = [b"a", b"ab", b"bc", b"b", b"a", b"a", b"a"];
+        let other = acquire(9, b"c");
+        let waiters: [&[u8]; 8] = [b"ad", b"ab", b"bc", b"b", b"a", b"ad", b"a", b"d"];
         for (number, names) in (1..).zip(waiters) {
             assert!(matches!(acquire(number, names), Acquisition::Queued(_)));
         }
         let taken = guard.take_followers(9, |command: &Command| command.0 != 6);
-        // 3 needs another key, 4 is behind it, and 7 is behind the one that is refused.
+        // 3 waits for another holder, 4 is behind it, and 7 and 8 are behind the one that is refused.
         assert_eq!(Vec::from_iter(taken.iter().map(|one| one.0)), [1, 2, 5]);
+        assert!(
+            guard.covers(&Bytes::from("d")) && woken.lock().expect("no test panics").is_empty()
+        );
         drop(guard);
+        drop(other);
         let running = std::mem::take(&mut *woken.lock().expect("no test panics"));
         assert_eq!(Vec::from_iter(running.iter().map(|one| one.0)), [6, 3]);
-        assert_eq!(latches.waiting(), 2);
+        assert_eq!(latches.waiting(), 3);
     }
 
     /// A command that is rejected as soon as it is woken. It records the start and the end of that.

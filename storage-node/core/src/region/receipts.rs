@@ -20,6 +20,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use yadkv_proto::counter::CounterError;
 use yadkv_proto::extensionpb::WriteId;
 use yadkv_proto::key::KeyRange;
 
@@ -47,6 +48,8 @@ pub enum Executed {
     NotSwapped(Option<Bytes>),
     /// Nothing, and the value that it has found is too long to keep.
     Void,
+    /// An increment has had this result.
+    Incremented(Result<i64, CounterError>),
 }
 
 impl Executed {
@@ -64,7 +67,7 @@ impl Executed {
         match self {
             Self::Parts(parts) => parts.iter().map(of_part).sum(),
             Self::NotSwapped(Some(value)) => value.len(),
-            Self::Whole | Self::NotSwapped(None) | Self::Void => 0,
+            Self::Whole | Self::NotSwapped(None) | Self::Void | Self::Incremented(_) => 0,
         }
     }
 }

@@ -11,6 +11,7 @@ use yadkv_access::Tenant;
 use yadkv_fair::Client;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::codec;
+use yadkv_proto::counter::CounterError;
 use yadkv_proto::errorpb;
 use yadkv_proto::kvrpcpb::{
     BatchGetResponse, BatchRollbackResponse, CheckSecondaryLocksResponse, CheckTxnStatusResponse,
@@ -190,6 +191,8 @@ pub enum Outcome {
         /// The value before, whether or not it was replaced.
         previous: Option<Bytes>,
     },
+    /// An increment has given this counter, or has changed nothing.
+    Incremented(Result<i64, CounterError>),
     /// The regions that the split produced, in key order.
     Split(Vec<Region>),
     /// A consistency check has finished.
@@ -363,6 +366,15 @@ impl Kind {
                 previous_value: previous.unwrap_or_default(),
                 ..Default::default()
             }),
+            (Self::RawPut, Outcome::Incremented(Ok(number))) => {
+                StoreResponse::RawPut(RawPutResponse {
+                    counter: Some(number),
+                    ..Default::default()
+                })
+            }
+            (Self::RawPut, Outcome::Incremented(Err(error))) => {
+                self.invalid(format!("the key cannot be incremented: {error}"))
+            }
             (Self::RawPut, _) => StoreResponse::RawPut(RawPutResponse::default()),
             (Self::RawBatchPut, _) => StoreResponse::RawBatchPut(RawBatchPutResponse::default()),
             (Self::RawDelete, _) => StoreResponse::RawDelete(RawDeleteResponse::default()),

@@ -182,7 +182,8 @@ fn blind_writes_commit_in_turn_within_a_block_from_pd() {
     let reader = cluster.read(at(50));
     assert_eq!((pending[1].take(), reader.take()), (None, None));
     cluster.issue(Some(at(14)));
-    // The fourth request repeats the second, and PD has not reached a timestamp for the fifth.
+    // The fourth request repeats the second. The fifth asks for a block of its own, which does not reach its timestamp.
+    cluster.issue(Some(at(14)));
     let expected = [Some(at(13)), Some(at(14)), Some(at(15)), Some(at(14)), None];
     assert_eq!(pending.each_ref().map(committed), expected);
     assert_eq!(response::<GetResponse>(&reader).value, at(10).to_string());

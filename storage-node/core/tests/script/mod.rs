@@ -506,6 +506,7 @@ impl Script {
         );
         Ok(match name {
             "put" => RawPutRequest {
+                increment: None,
                 context,
                 key: first,
                 value: second,
@@ -571,6 +572,7 @@ impl Script {
             .into(),
             "check" => CheckRegionRequest { context }.into(),
             "checksum" => RawChecksumRequest {
+                estimates_size: false,
                 context,
                 algorithm: 0,
                 ranges: vec![KeyRange::default()],

@@ -45,6 +45,7 @@ impl Fields<'_> {
 
     fn mutations(self) -> Vec<Mutation> {
         self.list("mutations", |mutation| Mutation {
+            expires_ms: 0,
             op: mutation.variant("op", Op::from_str_name),
             key: mutation.key("key"),
             value: symbols::value(&mutation.0["value"]),
@@ -142,6 +143,7 @@ fn read(command: &str, fields: Fields<'_>, context: Option<Box<Context>>) -> Sto
             need_commit_ts: fields.flag("need_commit_ts"),
         }),
         "Scan" => StoreRequest::KvScan(ScanRequest {
+            estimates_size: false,
             context,
             start_key: fields.key("start_key"),
             end_key: fields.key("end_key"),

@@ -63,10 +63,11 @@ fn ttls_round_trip_through_a_file() {
         "forever\tvalue\nhour\tvalue\n"
     );
     run(&cluster, &format!("raw export --out {file}"));
-    fails(
-        &cluster,
-        &format!("txn import {file}"),
-        "line 2: a transactional key cannot expire",
+    run(&cluster, &format!("txn import {file}"));
+    let exported = run(&cluster, "txn export");
+    assert!(
+        exported.starts_with("forever\tvalue\nhour\tvalue\tttl=3"),
+        "{exported}"
     );
     run(&cluster, &format!("raw import {file} --api v1"));
     assert_eq!(run(&cluster, "raw ttl forever --api v1"), "0\n");

@@ -109,6 +109,7 @@ mod tests {
                 commit_ts: Ts(commit_ts),
             },
             content: Content::Deleted,
+            expires_ms: None,
             locked: None,
         };
         let mut batch = WriteBatch::new();

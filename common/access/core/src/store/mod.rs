@@ -105,6 +105,7 @@ pub fn endangers_etcd_log(request: &StoreRequest) -> bool {
     let is_row = |key: &[u8]| key.get(KEYSPACE_PREFIX_BYTES) == Some(&0);
     match request {
         StoreRequest::KvDeleteRange(_) => true,
+        StoreRequest::KvPrewrite(prewrite) if prewrite.range_deletion.is_some() => true,
         StoreRequest::KvPessimisticLock(lock) => lock.mutations.iter().any(|one| is_row(&one.key)),
         StoreRequest::KvPrewrite(prewrite)
             if prewrite.mutations.iter().any(|one| is_row(&one.key)) =>

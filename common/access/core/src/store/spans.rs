@@ -81,6 +81,10 @@ pub(super) fn visit<E>(
         R::KvCheckSecondaryLocks(one) => keys!(txn, one, &one.keys),
         R::KvResolveLock(one) => keys!(txn, one, &one.keys),
         R::KvPessimisticRollback(one) => keys!(txn, one, &one.keys),
+        // The store refuses a range deletion that names keys too.
+        R::KvPrewrite(one) if one.range_deletion.is_some() => {
+            ranges!(txn, one, &mut one.range_deletion, false)
+        }
         R::KvPrewrite(one) => keys!(
             txn,
             one,

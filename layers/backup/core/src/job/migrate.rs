@@ -175,12 +175,8 @@ async fn rows<'a>(
         expires_ms,
     };
     if txn {
-        let pairs = source
-            .client
-            .transactions()
-            .snapshot(ts)
-            .scan("", "", ScanOptions::default());
-        return Ok(pairs.map_ok(move |pair| row(pair, 0)).err_into().boxed());
+        let snapshot = source.client.transactions().snapshot(ts);
+        return Ok(snapshot.rows(KeyRange::default()).err_into().boxed());
     }
     let pairs = source
         .client

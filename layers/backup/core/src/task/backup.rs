@@ -10,9 +10,9 @@ use crate::planted::{self, Planted};
 use crate::repository::object_name;
 use crate::repository::pieces::{PieceOptions, PieceWriter};
 use futures::TryStreamExt;
+use yadkv_client::Timestamp;
 use yadkv_client::bulk::ExportOptions;
-use yadkv_client::{ScanOptions, Timestamp};
-use yadkv_proto::backuppb::{BackupTask, Object, Piece, Row};
+use yadkv_proto::backuppb::{BackupTask, Object, Piece};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
 
@@ -57,19 +57,10 @@ async fn scan_versions(
 ) -> Result<Vec<Piece>> {
     let transactions = worker.client.space(options.space).transactions();
     let snapshot = transactions.snapshot(Timestamp::from_version(options.ts.0));
-    let mut pairs = snapshot.scan(
-        range.start.clone(),
-        range.end.clone(),
-        ScanOptions::default(),
-    );
+    let mut rows = snapshot.rows(range.clone());
     let mut writer = PieceWriter::new(&worker.repository, options, range.start);
     let mut unpaid = 0;
-    while let Some(pair) = pairs.try_next().await? {
-        let row = Row {
-            key: pair.key,
-            value: Some(pair.value),
-            expires_ms: 0,
-        };
+    while let Some(row) = rows.try_next().await? {
         writer.add(&row).await?;
         worker.pay(&mut unpaid, row.bytes()).await;
     }

@@ -155,12 +155,13 @@ impl Versions {
         // the changes that it has got.
         if self.position.is_none()
             && let Some(base) = &previous
+            && base.has_value_at(opened.resolved)
             && let Some(value) = reader.value(base.clone())?
         {
             let ts = base.commit.commit_ts;
             page.push(
                 opened.span,
-                &items::pair(ItemKind::Row, ts, key.clone(), Some(value), None),
+                &items::pair(ItemKind::Row, ts, key.clone(), Some(value), base.expires_ms),
             );
         }
         for version in versions {

@@ -14,14 +14,16 @@ use crate::mvcc::format::is_garbage;
 use crate::planted::{self, Planted};
 use crate::region::layout::{self, RawValue};
 use crate::request::responder::Outcome;
+use bytes::Bytes;
 use yadkv_engine::{ColumnFamily, Error};
+use yadkv_proto::counter;
 use yadkv_proto::id::{Index, PeerId};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::storagepb::GapCause;
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::command::Operation;
 use yadkv_proto::yadkvpb::{
-    Command, CompareAndSwap, DataKind, Mutation, Space, SweepEnd, Transact,
+    Command, CompareAndSwap, DataKind, Increment, Mutation, Space, SweepEnd, Transact,
 };
 
 /// Applies a command. The outer error stops apply; the inner one rejects only this command.
@@ -65,7 +67,18 @@ pub(super) fn apply(
             Ok(Ok(Outcome::Done))
         }
         Some(Operation::CompareAndSwap(cas)) => {
-            swap_unless_corrupt(staged, replica, layout::family(space(cas.space)?), cas)
+            let family = layout::family(space(cas.space)?);
+            if planted::is(Planted::FailedSwapIsChange) {
+                let kind = layout::raw_kind(family);
+                history::raw_write(staged, replica, kind, &cas.key, cas.value.as_ref(), None);
+            }
+            let outcome = compare_and_swap(staged, replica, family, cas);
+            unless_corrupt(staged, replica, family, outcome)
+        }
+        Some(Operation::Increment(change)) => {
+            let family = layout::family(space(change.space)?);
+            let outcome = increment(staged, replica, family, change);
+            unless_corrupt(staged, replica, family, outcome)
         }
         Some(Operation::DeleteRange(delete)) => {
             let family = layout::family(space(delete.space)?);
@@ -170,10 +183,28 @@ fn mutate(
     family: ColumnFamily,
     Mutation { key, value, ttl_s }: Mutation,
 ) {
-    // The region clock gives every replica, and every replay, the same expiry time.
-    let clock_ms = replica.applied.clock_ms;
-    let expires_ms = (ttl_s != 0 && value.is_some())
-        .then(|| clock_ms.saturating_add(ttl_s.saturating_mul(1000)));
+    let expires_ms = expiry(replica, ttl_s).filter(|_| value.is_some());
+    write_raw(staged, replica, family, key, value, expires_ms);
+}
+
+/// The region clock gives every replica, and every replay, the same expiry time.
+fn expiry(replica: &Replica, ttl_s: u64) -> Option<u64> {
+    (ttl_s != 0).then(|| {
+        replica
+            .applied
+            .clock_ms
+            .saturating_add(ttl_s.saturating_mul(1000))
+    })
+}
+
+fn write_raw(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: ColumnFamily,
+    key: Bytes,
+    value: Option<Bytes>,
+    expires_ms: Option<u64>,
+) {
     history::raw_write(
         staged,
         replica,
@@ -226,23 +257,13 @@ fn transact(staged: &mut Staged, replica: &mut Replica, transact: Transact) -> O
 }
 
 /// Skips a corrupt key during a [replay](super::replay), which must not halt the replica.
-fn swap_unless_corrupt(
+fn unless_corrupt(
     staged: &mut Staged,
     replica: &mut Replica,
     family: ColumnFamily,
-    cas: CompareAndSwap,
+    outcome: Result<Outcome, ApplyError>,
 ) -> Result<Result<Outcome, Rejection>, ApplyError> {
-    if planted::is(Planted::FailedSwapIsChange) {
-        history::raw_write(
-            staged,
-            replica,
-            layout::raw_kind(family),
-            &cas.key,
-            cas.value.as_ref(),
-            None,
-        );
-    }
-    match compare_and_swap(staged, replica, family, cas) {
+    match outcome {
         Err(error @ ApplyError::Engine(Error::Corrupt { .. })) if staged.is_replay => {
             history::gap(
                 staged,
@@ -286,3 +307,35 @@ fn compare_and_swap(
     })
 }
 // ANCHOR_END: compare-and-swap
+
+fn increment(
+    staged: &mut Staged,
+    replica: &mut Replica,
+    family: ColumnFamily,
+    change: Increment,
+) -> Result<Outcome, ApplyError> {
+    let stored = staged
+        .get(family, &change.key)?
+        .map(RawValue::decode)
+        .transpose()?;
+    let live = stored.filter(|value| value.is_live(replica.applied.clock_ms));
+    let result = counter::apply(
+        live.as_ref().map(|live| &live.value[..]),
+        [counter::Operation::Add(change.amount)],
+    );
+    if let Ok(number) = result {
+        // A counter that every increment prolonged would never start a new period under load.
+        let expires_ms = live
+            .and_then(|live| live.expires_ms)
+            .or(expiry(replica, change.ttl_s));
+        write_raw(
+            staged,
+            replica,
+            family,
+            change.key,
+            Some(counter::encode(number)),
+            expires_ms,
+        );
+    }
+    Ok(Outcome::Incremented(result))
+}

@@ -9,7 +9,9 @@ use super::history;
 use super::replica::Replica;
 use super::rows::{delete, destroy_txn_range, put, put_raw};
 use super::staged::Staged;
-use crate::mvcc::format::{Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, versioned};
+use crate::mvcc::format::{
+    Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, expiry, versioned,
+};
 use crate::planted::{self, Planted};
 use crate::region::fence::Fence;
 use crate::region::layout::{DEFAULT, RAW, RAW2, WRITE};
@@ -31,6 +33,7 @@ pub(super) fn blocks(fence: Fence, operation: &Operation) -> bool {
         && fence.covers(match operation {
             Operation::Write(write) => raw(write.space()),
             Operation::CompareAndSwap(cas) => raw(cas.space()),
+            Operation::Increment(increment) => raw(increment.space()),
             Operation::DeleteRange(delete) => raw(delete.space()),
             Operation::DestroyRange(destroy) if destroy.v2 => DataKind::TxnV2Data,
             Operation::DestroyRange(_) => DataKind::TxnV1Data,
@@ -157,6 +160,7 @@ fn write_version(
         },
         content,
         locked: None,
+        expires_ms: expiry(row.expires_ms),
     };
     put(staged, replica, WRITE, row.key, version.encode().into());
 }

@@ -39,5 +39,8 @@ pub(super) fn complete(
     {
         write.executed = Executed::not_swapped(previous.as_deref());
     }
+    if let Outcome::Incremented(result) = outcome {
+        write.executed = Executed::Incremented(*result);
+    }
     write
 }

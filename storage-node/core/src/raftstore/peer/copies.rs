@@ -155,6 +155,9 @@ fn check_receipts(
                 previous,
             }));
         }
+        (Some(Executed::Incremented(result)), _) => {
+            return Err(Answer::Repeated(Outcome::Incremented(result)));
+        }
         (Some(Executed::Void), _) => return Err(expired(true)),
         (Some(Executed::Parts(parts)), Some(operation)) => remove_parts(operation, parts, range)?,
         (Some(Executed::Parts(_)), None) | (None, _) => {}

@@ -4,7 +4,7 @@
 //! lack those keys.
 
 use super::scan;
-use crate::mvcc::format::{Commit, Content, Version, decode_lock};
+use crate::mvcc::format::{Commit, Content, Version, decode_lock, expiry};
 use crate::mvcc::key_reader::{KeyReader, TxnStatus, corrupt};
 use crate::region::layout::{LOCK, WRITE};
 use yadkv_engine::{Durability, Engine, Error, Snapshot, WriteBatch};
@@ -42,6 +42,7 @@ pub(super) fn commit_decided(kv: &dyn Engine, problems: &mut Vec<String>) -> Res
                             commit,
                             content,
                             locked: None,
+                            expires_ms: expiry(lock.expires_ms),
                         }
                         .encode(),
                     );

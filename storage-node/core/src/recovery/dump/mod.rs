@@ -124,6 +124,7 @@ pub fn page(snapshot: &dyn Snapshot, space: Space, range: &KeyRange, clock_ms: u
         } else if split_ts(key).1.is_none() && is_in_keyspace(key) == space.keyspace.is_some() {
             // Only the newest version of a key is stored without a timestamp.
             let version = Version::decode(stored).map_err(|error| corrupt(key, &error))?;
+            expires_ms = version.expires_ms;
             value = KeyReader::new(snapshot, key).value(version)?;
         }
         let bytes = value.as_ref().map_or(0, Bytes::len);

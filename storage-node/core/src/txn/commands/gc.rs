@@ -1,7 +1,7 @@
 //! The GC command (`Sweep` on the wire): deletes obsolete versions and transaction records.
 //!
 //! A key keeps all versions above the safe point, and the newest one at or below it unless that is
-//! a deletion:
+//! a deletion or has expired:
 //!
 //! ```text
 //! safe point 20   k  31: put "d"   kept
@@ -24,6 +24,7 @@ use crate::mvcc::key_reader::{KeyReader, corrupt};
 use crate::region::layout::{DEFAULT, RecordError, WRITE};
 use crate::request::read_result::ReadError;
 use bytes::Bytes;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::ControlFlow;
 use yadkv_engine::{ColumnFamily, Direction, Error, Snapshot};
 use yadkv_proto::api::StoreResponse;
@@ -37,6 +38,10 @@ const KEYS_MAX: usize = 256;
 const ROWS_MAX: usize = 1024;
 /// Scanned rows per batch, which limits a batch to a few milliseconds of thread time.
 const SCANNED_ROWS_MAX: usize = 8192;
+
+/// Every version counts as garbage this long before its expiry. A long value frees more space.
+const SHORT_COUNTS_WITHIN_MS: u64 = 6_000;
+const LONG_COUNTS_WITHIN_MS: u64 = 600_000;
 
 /// The result of a scan for garbage.
 #[derive(Default)]
@@ -101,8 +106,10 @@ fn scan_family(
 fn scan_versions(
     snapshot: &dyn Snapshot,
     range: &KeyRange,
-    safe_point: Ts,
+    request: &SweepRequest,
 ) -> Result<Candidates, Error> {
+    let safe_point = Ts(request.safe_point);
+    let mut has_expiring = request.kept > 0;
     let mut is_superseded = false;
     scan_family(snapshot, WRITE, range, &mut |is_first, key, stored| {
         let version = Version::decode(Bytes::copy_from_slice(stored))?;
@@ -115,18 +122,38 @@ fn scan_versions(
             if is_superseded && is_obsolete_deletion(&version, safe_point) {
                 Some(true)
             } else {
-                let is_future_garbage =
-                    format::split_ts(key).1.is_some() || version.content == Content::Deleted;
+                // The first expiring key always counts, so that GC returns to the region.
+                let counts_expiry = version.expires_ms.is_some()
+                    && (!std::mem::replace(&mut has_expiring, true)
+                        || is_sampled(key, &version, safe_point));
+                let is_future_garbage = format::split_ts(key).1.is_some()
+                    || version.content == Content::Deleted
+                    || counts_expiry;
                 is_future_garbage.then_some(false)
             },
         )
     })
 }
 
-/// Returns whether the version visible at the safe point is a deletion that no conflict check
-/// needs.
+/// Returns whether a version that expires counts as garbage. If all did, GC would scan a region of long-lived keys at
+/// every safe point. The share falls with the time that is left, so that GC returns a few times before the expiry.
+fn is_sampled(key: &[u8], version: &Version, safe_point: Ts) -> bool {
+    let left_ms = version
+        .expires_ms
+        .unwrap_or(u64::MAX)
+        .saturating_sub(safe_point.physical_ms());
+    let lot = BuildHasherDefault::<DefaultHasher>::default().hash_one(key) % left_ms.max(1);
+    let is_long = version.content == Content::Long;
+    lot < if is_long {
+        LONG_COUNTS_WITHIN_MS
+    } else {
+        SHORT_COUNTS_WITHIN_MS
+    }
+}
+
+/// Returns whether the version visible at the safe point has no value, and no conflict check needs it.
 fn is_obsolete_deletion(version: &Version, safe_point: Ts) -> bool {
-    version.content == Content::Deleted && version.last_commit().commit_ts <= safe_point
+    !version.has_value_at(safe_point) && version.last_commit().commit_ts <= safe_point
 }
 
 fn scan_txn_records(
@@ -167,14 +194,14 @@ pub fn find(
     let mut rest = region.clone();
     rest.start = rest.start.max(request.from.clone());
     let safe_point = Ts(request.safe_point);
-    let mut versions = scan_versions(snapshot, &rest, safe_point)?;
+    let mut versions = scan_versions(snapshot, &rest, &request)?;
     if let Some(next) = &versions.next {
         rest.end = next.clone();
     }
     let txn_records = scan_txn_records(snapshot, &rest, safe_point)?;
     if let Some(next) = &txn_records.next {
         rest.end = next.clone();
-        versions = scan_versions(snapshot, &rest, safe_point)?;
+        versions = scan_versions(snapshot, &rest, &request)?;
     }
     let mut keys = [versions.keys, txn_records.keys].concat();
     keys.sort();
@@ -264,6 +291,14 @@ fn collect_key(
                 versioned(key, commit_ts)
             };
             rows.change(TransactFamily::States, row, None);
+            if version.content == Content::Long {
+                rows.change(
+                    TransactFamily::Values,
+                    versioned(key, version.commit.start_ts),
+                    None,
+                );
+                *values += 1;
+            }
         }
     }
     let ended = versioned(key, safe_point);

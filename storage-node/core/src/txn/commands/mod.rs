@@ -14,16 +14,20 @@
 pub mod check_secondary_locks;
 pub mod check_txn_status;
 pub mod commit;
+mod counters;
 pub mod gc;
 mod local_status;
 pub mod pessimistic;
 pub mod prewrite;
+pub mod range_deletion;
 pub mod region_locks;
 pub mod resolve_lock;
 pub mod rollback;
 
 use crate::mvcc::errors::abort;
-use crate::mvcc::format::{Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, versioned};
+use crate::mvcc::format::{
+    Commit, Content, SHORT_VALUE_MAX, TxnRecord, Version, expiry, versioned,
+};
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
 use crate::mvcc::keys;
 use crate::planted::{self, Planted};
@@ -35,7 +39,7 @@ use prost::Message;
 use yadkv_engine::{Error, Snapshot};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
-use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation};
+use yadkv_proto::kvrpcpb::{Context, KeyError, Mutation, Op};
 use yadkv_proto::storagepb::{LockKind, LockRecord};
 use yadkv_proto::ts::Ts;
 use yadkv_proto::yadkvpb::{TransactFamily, TransactRow};
@@ -103,6 +107,12 @@ pub fn latch_keys(request: &StoreRequest) -> Result<Vec<Bytes>, Invalid> {
 /// Returns the stored keys of the mutations. Rejects duplicates, and V1 keys inside an API V2
 /// keyspace.
 fn unique_keys(context: Option<&Context>, mutations: &[Mutation]) -> Result<Vec<Bytes>, Invalid> {
+    if mutations
+        .iter()
+        .any(|one| one.expires_ms != 0 && one.op != Op::Put as i32 && one.op != Op::Insert as i32)
+    {
+        return Err(Invalid("only a Put or an Insert can have an expiry".into()));
+    }
     let stored = mutations
         .iter()
         .map(|mutation| keys::writable(context, &mutation.key));
@@ -293,6 +303,7 @@ impl Rows {
             commit,
             content,
             locked: None,
+            expires_ms: expiry(lock.expires_ms),
         };
         match latest {
             // The row without a timestamp must remain the newest version, because reads start there.

@@ -12,7 +12,6 @@
 
 use super::{Rows, WriteResult, check_named_keys, check_start_ts};
 use crate::mvcc::errors::{abort, already_exists, conflict, locked};
-use crate::mvcc::format::Content;
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
 use crate::mvcc::keys;
 use crate::planted::{self, Planted};
@@ -121,6 +120,7 @@ struct Granted {
     lock: Option<LockRecord>,
     /// The latest value.
     value: Option<Bytes>,
+    expires_ms: u64,
     /// The timestamp of a conflicting commit above `for_update_ts`.
     conflict_ts: Option<Ts>,
 }
@@ -141,6 +141,7 @@ impl Granted {
                 r#type: kind as i32,
                 value: self.value.unwrap_or_default(),
                 existence,
+                expires_ms: self.expires_ms,
                 locked_with_conflict_ts: self.conflict_ts.unwrap_or(Ts::ZERO).0,
                 ..Default::default()
             });
@@ -150,6 +151,11 @@ impl Granted {
             response.not_founds.push(!existence);
         }
         if request.return_values {
+            // The list stays empty unless a value expires.
+            if self.expires_ms != 0 {
+                response.expires_ms.resize(response.values.len(), 0);
+                response.expires_ms.push(self.expires_ms);
+            }
             response.values.push(self.value.unwrap_or_default());
         }
     }
@@ -183,7 +189,12 @@ fn lock(
     let latest = reader.latest()?;
     let last = latest.as_ref().map(|latest| latest.last_commit());
     let later = last.filter(|last| last.commit_ts > Ts(request.for_update_ts));
-    let latest = latest.filter(|latest| latest.content != Content::Deleted);
+    let now = later.map_or(Ts(request.for_update_ts), |last| last.commit_ts);
+    let latest = latest.filter(|latest| latest.has_value_at(now));
+    let expires_ms = latest
+        .as_ref()
+        .and_then(|latest| latest.expires_ms)
+        .unwrap_or(0);
     let exists = latest.is_some();
     let must_not_exist = exists && mutation.assertion == Assertion::NotExist as i32;
     let wanted = exists || !request.lock_only_if_exists || own.is_some();
@@ -221,6 +232,7 @@ fn lock(
     Ok(Ok(Granted {
         lock,
         value,
+        expires_ms,
         conflict_ts: conflict_ts.map(Ts),
     }))
 }

@@ -25,9 +25,9 @@
 //! conflicting with it, because it could just as well have started after that commit. [`crate::txn::scheduler::group`] makes
 //! sure that PD has reached its commit timestamp.
 
-use super::{Rows, WriteResult, check_named_keys, check_start_ts, unique_keys};
+use super::{Rows, WriteResult, check_named_keys, check_start_ts, counters, unique_keys};
 use crate::mvcc::errors::{abort, already_exists, assertion_failed, conflict, locked};
-use crate::mvcc::format::{Commit, Content, Version};
+use crate::mvcc::format::{Commit, Version};
 use crate::mvcc::key_reader::{KeyReader, TxnStatus};
 use crate::mvcc::keys;
 use crate::planted::{self, Planted};
@@ -55,6 +55,10 @@ pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
         let reason = "for_update_ts must not be below start_ts";
         return Err(Invalid(reason.into()));
     }
+    if is_empty_range(request) {
+        return Ok(Vec::new());
+    }
+    counters::check(request)?;
     let context = request.context.as_deref();
     check_named_keys(context, &request.primary_lock, &request.secondaries)?;
     if cannot_fall_back(request) && !needs_min_commit_ts(request) {
@@ -69,6 +73,11 @@ pub(super) fn keys(request: &PrewriteRequest) -> Result<Vec<Bytes>, Invalid> {
         )));
     }
     unique_keys(context, &request.mutations)
+}
+
+/// Returns whether the request is a [range deletion](super::range_deletion) that has found no key.
+fn is_empty_range(request: &PrewriteRequest) -> bool {
+    request.range_deletion.is_some() && request.mutations.is_empty()
 }
 
 /// Returns whether the request is a blind write.
@@ -106,7 +115,7 @@ enum Step {
     Write(LockKind, Option<LockRecord>),
     /// Write the mutation of a blind write above this commit, which is newer than the transaction.
     Overwrite(LockKind, Commit),
-    /// The mutation was only an existence check.
+    /// The mutation was only an existence check, or a range deletion leaves the key out.
     Checked,
     /// The transaction has already prewritten the key.
     Prewritten(LockRecord),
@@ -138,7 +147,7 @@ pub fn is_one_pc(request: &PrewriteRequest) -> bool {
 /// Returns whether the request needs a `min_commit_ts` from the concurrency manager before it is
 /// evaluated.
 pub fn needs_min_commit_ts(request: &PrewriteRequest) -> bool {
-    request.use_async_commit || is_one_pc(request)
+    request.use_async_commit || is_one_pc(request) || request.range_deletion.is_some()
 }
 
 /// Returns whether the response reveals a key's existence.
@@ -195,7 +204,13 @@ pub(super) fn evaluate(
     earliest_ts: Option<Ts>,
 ) -> Result<WriteResult, ReadError> {
     let wrap = StoreResponse::KvPrewrite;
-    let steps = match steps(request, snapshot)? {
+    if is_empty_range(request) {
+        return Ok(WriteResult::unchanged(wrap(PrewriteResponse::default())));
+    }
+    // The time for expiry, which is as close to the commit as the request knows.
+    let now =
+        Ts(request.start_version.max(request.for_update_ts)).max(earliest_ts.unwrap_or(Ts::ZERO));
+    let steps = match steps(request, snapshot, now)? {
         Ok(steps) => steps,
         Err(errors) => {
             return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
@@ -249,7 +264,18 @@ pub(super) fn evaluate(
         };
         let mut lock = mutation_lock(request, mutation, kind, held.as_ref(), mode);
         latest = latest.max(Some(lock.min_commit_ts));
-        rows.put_value(&key, &mut lock, &mutation.value);
+        match counters::value(request, mutation, &KeyReader::new(snapshot, &key), now)? {
+            Ok(put) => {
+                lock.expires_ms = put.expires_ms;
+                rows.put_value(&key, &mut lock, &put.value);
+            }
+            Err(error) => {
+                return Ok(WriteResult::unchanged(wrap(PrewriteResponse {
+                    errors: vec![error],
+                    ..Default::default()
+                })));
+            }
+        }
         match mode {
             CommitMode::OnePc(commit_ts) => {
                 if held.is_some() {
@@ -263,6 +289,10 @@ pub(super) fn evaluate(
     let response = match mode {
         CommitMode::OnePc(one_pc_commit_ts) => PrewriteResponse {
             one_pc_commit_ts: one_pc_commit_ts.0,
+            next_key: request
+                .range_deletion
+                .as_ref()
+                .and_then(|deletion| deletion.next_key.clone()),
             ..Default::default()
         },
         // A lock resolver sees only the locks, so a request that only checks keys must not report
@@ -325,6 +355,7 @@ fn existence_lock(request: &PrewriteRequest, mutation: &Mutation) -> LockRecord 
 fn steps<'a>(
     request: &'a PrewriteRequest,
     snapshot: &dyn Snapshot,
+    now: Ts,
 ) -> Result<Result<Vec<PlannedMutation<'a>>, Vec<KeyError>>, ReadError> {
     let mut steps = Vec::with_capacity(request.mutations.len());
     let mut locks = Vec::new();
@@ -345,6 +376,7 @@ fn steps<'a>(
             index,
             expected_lock,
             &KeyReader::new(snapshot, &key),
+            now,
         )? {
             // The request is repeated after its transaction was committed, so what has happened to
             // other keys since is irrelevant.
@@ -485,9 +517,18 @@ fn check_mutation(
     index: usize,
     expected_lock: Option<Ts>,
     reader: &KeyReader<'_>,
+    now: Ts,
 ) -> Result<Result<Step, KeyError>, ReadError> {
     let start_ts = Ts(request.start_version);
     let mutation = &request.mutations[index];
+    // The key has been written since the range deletion began, perhaps by an earlier copy of it.
+    if request.range_deletion.is_some()
+        && reader
+            .latest()?
+            .is_some_and(|latest| latest.commit.commit_ts > start_ts)
+    {
+        return Ok(Ok(Step::Checked));
+    }
     let lock = reader.lock()?;
     let (own, other) = match lock {
         Some(lock) if Ts(lock.start_ts) == start_ts => (Some(lock), None),
@@ -562,7 +603,9 @@ fn check_mutation(
         None => check_write_conflict(request, index, last),
     };
     let asserts = checks_assertion(request, index, own.is_some());
-    if let Err(error) = checked.and_then(|()| check_existence(request, mutation, latest, asserts)) {
+    if let Err(error) =
+        checked.and_then(|()| check_existence(request, mutation, latest, now, asserts))
+    {
         return Ok(Err(error));
     }
     Ok(Ok(match kind(mutation)? {
@@ -627,11 +670,12 @@ fn check_existence(
     request: &PrewriteRequest,
     mutation: &Mutation,
     latest: Option<Version>,
+    now: Ts,
     asserts: bool,
 ) -> Result<(), KeyError> {
     let exists = latest
         .as_ref()
-        .is_some_and(|latest| latest.content != Content::Deleted);
+        .is_some_and(|latest| latest.has_value_at(now));
     let inserts = matches!(
         Op::try_from(mutation.op),
         Ok(Op::Insert | Op::CheckNotExists)

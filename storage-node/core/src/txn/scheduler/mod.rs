@@ -24,7 +24,7 @@
 
 pub mod group;
 
-use super::commands::{self, gc, region_locks};
+use super::commands::{self, gc, range_deletion, region_locks};
 use crate::mvcc::errors;
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Input;
@@ -243,6 +243,19 @@ impl TxnCommand {
                     }
                 }
             }
+            if let StoreRequest::KvPrewrite(prewrite) = &mut self.request
+                && prewrite.range_deletion.is_some()
+                && let Err(error) = range_deletion::find(
+                    prewrite,
+                    &self.view,
+                    &*engine.snapshot(),
+                    self.arrival.entry_bytes_max,
+                )
+            {
+                let response = error_response(self.responder.kind(), error);
+                self.responder.respond(response);
+                return Evaluated::Done;
+            }
             let keys = match commands::latch_keys(&self.request) {
                 Ok(keys) => keys,
                 Err(invalid) => {
@@ -274,7 +287,9 @@ impl TxnCommand {
         engine: &dyn Engine,
     ) -> Result<Evaluated, Box<Self>> {
         let is_small = match &self.request {
-            StoreRequest::KvPrewrite(request) => request.mutations.len() <= INLINE_KEYS_MAX,
+            StoreRequest::KvPrewrite(request) => {
+                request.mutations.len() <= INLINE_KEYS_MAX && request.range_deletion.is_none()
+            }
             StoreRequest::KvPessimisticLock(request) => request.mutations.len() <= INLINE_KEYS_MAX,
             StoreRequest::KvCommit(request) => request.keys.len() <= INLINE_KEYS_MAX,
             _ => false,

@@ -28,7 +28,9 @@ pub(super) struct CommitBounds {
     /// The highest timestamp as of which a member has seen the keys. The in-memory locks do not block members.
     read_ts: Ts,
     /// The last timestamp of the group's block, or zero if PD has given none. It is `None` until PD is asked.
-    pub(super) issued: Option<Ts>,
+    issued: Option<Ts>,
+    /// True if that block was taken for the member that is being evaluated.
+    is_own_block: bool,
     /// For an injected bug: the bound of a member that has given up its in-memory locks.
     unprotected: Option<Ts>,
 }
@@ -132,6 +134,8 @@ impl CommitBounds {
         match self.issued {
             None => Reach::Unknown,
             Some(issued) if commit_ts <= issued.next() => Reach::Reached,
+            // An earlier member has locked its keys after the block was taken, and a reader has passed the block by then.
+            Some(issued) if issued != Ts::ZERO && !self.is_own_block => Reach::Unknown,
             Some(_) => Reach::Unreached,
         }
     }
@@ -143,9 +147,16 @@ impl CommitBounds {
         }
     }
 
+    /// Records the last timestamp of a new block, or zero if PD has given none.
+    pub(super) fn resume(&mut self, issued: Ts) {
+        self.issued = Some(issued);
+        self.is_own_block = true;
+    }
+
     /// Ends a member. The locks of one that has written nothing go at once, because a reader could learn nothing
     /// about their transaction.
     pub(super) fn leave(&mut self, has_written: bool) {
+        self.is_own_block = false;
         let current = self.current.take();
         if has_written {
             self.locks.extend(current);

@@ -1,6 +1,6 @@
 //! Evaluates commands under their latches, as many in one Raft round as wait for the same keys.
 //!
-//! The holder of the latches takes over the waiters that need no others. Each member is evaluated on top of the rows
+//! The holder of the latches takes over the waiters that wait only for it. Each member is evaluated on top of the rows
 //! of its predecessors, and the rows of all are proposed as one write. A member that frees a lock is followed by the
 //! oldest command that waits for that lock. With a pessimistic lock of A on `k`:
 //!
@@ -108,7 +108,7 @@ impl Group {
     pub(super) fn gather(&mut self, holder: Box<TxnCommand>) {
         let is_open = can_be_member(&holder.request);
         self.pending.push_back(holder);
-        if let Some(latches) = self.latches.as_ref().filter(|_| is_open) {
+        if let Some(latches) = self.latches.as_mut().filter(|_| is_open) {
             for follower in latches.take_followers(WAITERS_MAX, may_join) {
                 follower.note_latch_wait();
                 follower.responder.enter(Stage::Disk);
@@ -195,7 +195,7 @@ impl Group {
     /// Continues after [`Work::Timestamps`], with the last timestamp of the block. Without one, the blind writes
     /// that need it get a write conflict.
     pub fn resume(mut self: Box<Self>, issued: Option<Ts>) {
-        self.bounds.issued = Some(issued.unwrap_or(Ts::ZERO));
+        self.bounds.resume(issued.unwrap_or(Ts::ZERO));
         let scheduler = self.scheduler.clone();
         scheduler.schedule(Work::Group(self));
     }
