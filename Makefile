@@ -37,7 +37,7 @@ WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
 
 # The crates that build without RocksDB.
 CORES := yadkv-access yadkv-admin-api yadkv-backup yadkv-client yadkv-consensus yadkv-doctor yadkv-engine yadkv-etcd-core \
-	yadkv-fair yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-verify
+	yadkv-fair yadkv-import yadkv-placement-core yadkv-proto yadkv-recovery yadkv-simulation yadkv-storage-core yadkv-storage-node-pd yadkv-test-cluster yadkv-verify
 
 # The tutorial's workspace. Its lints have their own directory, because CI runs them beside `make test-tutorial`.
 MINIKV := --manifest-path docs/tutorial/minikv/Cargo.toml --locked --target-dir target/tutorial/lint

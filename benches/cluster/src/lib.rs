@@ -24,6 +24,7 @@ mod pd_scale;
 mod puts;
 mod recovery;
 mod rolling;
+mod service;
 mod store_kill;
 mod transactions;
 mod writers;
@@ -66,7 +67,7 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 18] = [
+const BENCHMARKS: [(&str, Measure); 19] = [
     ("hibernation", hibernation::measure),
     ("balance", balance::grow),
     ("drain", balance::shrink),
@@ -84,6 +85,7 @@ const BENCHMARKS: [(&str, Measure); 18] = [
     ("contention", transactions::contention),
     ("large-transaction", transactions::large),
     ("locks", locks::measure),
+    ("service", service::measure),
     ("noisy-neighbour", noisy_neighbour::measure),
 ];
 

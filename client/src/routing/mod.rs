@@ -207,7 +207,13 @@ impl Router {
         budget: &mut RetryBudget,
         wire_key: &[u8],
     ) -> Result<()> {
-        if self.are_stores_upgraded(budget, wire_key).await? {
+        if !self.writers.are_stores_upgraded() {
+            // The upgrade may have ended since the last lookup.
+            let target = Target::At(self.keyspace.routing_key(wire_key));
+            let response = Box::pin(self.look_up(budget, &target)).await?;
+            note_write_ids(&self.writers, &*self.runtime, &response);
+        }
+        if self.writers.are_stores_upgraded() {
             return Ok(());
         }
         Err(Error::NotServed {

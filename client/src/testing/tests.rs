@@ -747,3 +747,36 @@ fn chaos_is_survived_and_repeatable() {
         }
     }
 }
+
+/// The fake cluster would take an increment for a put, and serves no transactional request at all.
+#[test]
+fn a_new_stored_form_is_refused_until_all_stores_are_upgraded() {
+    let fake = Fake::new(&[], 1);
+    fake.with(|cluster| cluster.lacks_write_ids = true);
+    let client = fake.client(v1());
+    let (raw, db) = (client.raw(), client.transactions());
+    ok(fake.run(raw.put("a", "1")));
+    let expiring = fake.run(db.begin()).expect("begin needs no request");
+    let buffered = expiring.put_with_ttl("a", "1", Duration::from_secs(1));
+    buffered.expect("the put is only buffered");
+    let errors = [
+        fake.run(raw.increment("a", 1))
+            .err()
+            .map(|error| error.to_string()),
+        fake.run(db.delete_prefix("a"))
+            .err()
+            .map(|error| error.to_string()),
+        fake.run(expiring.commit())
+            .err()
+            .map(|error| error.to_string()),
+    ];
+    for error in errors {
+        assert!(
+            error
+                .as_ref()
+                .is_some_and(|error| error.contains("finish the upgrade")),
+            "{error:?}"
+        );
+    }
+    assert_eq!(ok(fake.run(raw.get("a"))), Some(Bytes::from("1")));
+}

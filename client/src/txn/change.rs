@@ -4,6 +4,11 @@ use bytes::Bytes;
 use std::time::Duration;
 use yadkv_proto::counter::Operation;
 
+/// The key limit of 1PC and async commit, whose primary lock lists all secondary keys.
+const KEYS_MAX: usize = 256;
+/// The limit on the total size of those keys.
+const KEYS_BYTES_MAX: usize = 8 << 10;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     pub(super) write: Write,
@@ -52,4 +57,9 @@ impl Change {
             Write::Lock | Write::Counter(_) => None,
         }
     }
+}
+
+/// Returns whether the keys are few enough for 1PC and async commit.
+pub(super) fn is_small_keys<'a>(keys: impl ExactSizeIterator<Item = &'a Bytes>) -> bool {
+    keys.len() <= KEYS_MAX && keys.map(Bytes::len).sum::<usize>() <= KEYS_BYTES_MAX
 }

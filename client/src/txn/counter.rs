@@ -9,8 +9,7 @@
 //!
 //! A transaction that reads a counter conflicts as usual, because a lock on top of a read checks that read.
 
-use super::change::{Change, Expiry, Write};
-use super::commit::is_small_keys;
+use super::change::{Change, Expiry, Write, is_small_keys};
 use super::locks::Locks;
 use super::transaction::check_key;
 use super::{Transaction, TransactionError, TransactionResult};
@@ -22,6 +21,13 @@ use std::collections::BTreeMap;
 use yadkv_proto::counter::{self, Operation};
 
 const CALL: &str = "transaction counter";
+
+/// Says who computes the counters of a commit.
+pub(super) enum Counting {
+    ByStore,
+    /// The commit first locks these counters, which are in key order and may be none.
+    ByClient(Vec<Bytes>),
+}
 
 impl Transaction {
     /// Adds to a key's number at the commit. The value is decimal text, and a missing key counts as 0.
@@ -121,8 +127,7 @@ impl Transaction {
         }
     }
 
-    /// Returns the counters that the commit must lock first, in key order.
-    pub(super) async fn counters_to_lock(&self) -> TransactionResult<Vec<Bytes>> {
+    pub(super) async fn plan_counters(&self) -> TransactionResult<Counting> {
         let mut counters = Vec::new();
         let mut blind_keys = None;
         {
@@ -150,10 +155,10 @@ impl Transaction {
             if router.are_stores_upgraded(&mut budget, &keys[0]).await?
                 && router.fits_one_request(&mut budget, keys).await?
             {
-                counters.clear();
+                return Ok(Counting::ByStore);
             }
         }
-        Ok(counters)
+        Ok(Counting::ByClient(counters))
     }
 
     /// Replaces each locked counter by a put of its result.

@@ -131,3 +131,19 @@ fn no_lock_is_left_when_the_command_exits() {
         assert_eq!(locks.len(), 0, "locks after a commit of {keys} keys");
     }
 }
+
+#[test]
+fn a_script_counts_sets_ttls_and_deletes_prefixes() {
+    let keyspace = OwnKeyspace::create("shell-counters");
+    succeeds(
+        &keyspace,
+        "put old/1 a\nbegin\nadd n 5\nmin n 3\nput-ttl 3600 login a b\ncommit\ndelete-prefix old/\n",
+    );
+    assert_eq!(scan(&keyspace, &[]), "login\ta b\nn\t3\n");
+    let refused = shell(
+        &keyspace.cluster,
+        keyspace.name,
+        "begin\ndelete-range a z\nrollback\n",
+    );
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot be part of a transaction"));
+}

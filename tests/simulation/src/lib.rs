@@ -17,6 +17,7 @@
 //! | Virtual time and I/O | [`scheduler`], [`network`], [`calls`], [`tasks`], [`lifecycle`] |
 //! | Plain data | [`event`], [`fault`], [`history`], [`machine`], [`seed`] |
 //!
+//! The servers, virtual time and I/O are those of `yadkv_test_cluster::model`.
 //! [`planted`] injects bugs to test the simulation itself. [`fleet`] is a separate simulator for
 //! PD's scheduling.
 //!
@@ -24,33 +25,25 @@
 //! at most 0.2 %. Wall clocks are off by at most 2.5 s on stores and 25 s on PD members.
 
 pub mod backup;
-pub mod calls;
 pub mod check;
 pub mod etcd;
-pub mod event;
-pub mod event_log;
 pub mod failure_report;
-pub mod fault;
 pub mod fleet;
 pub mod history;
-pub mod lifecycle;
-pub mod machine;
 pub mod nemesis;
-pub mod network;
 pub mod parallel;
-pub mod pd;
 pub mod planted;
-pub mod random;
 pub mod recovery;
 pub mod run;
-pub mod scheduler;
 pub mod sdk_runtime;
 pub mod seed;
 pub mod shrink;
-pub mod store;
-pub mod tasks;
 pub mod tenants;
-pub mod trace;
-pub mod waiters;
 pub mod workload;
 pub mod world;
+
+pub use yadkv_test_cluster::model::{
+    calls, event, event_log, fault, lifecycle, machine, network, pd, random, scheduler, store,
+    tasks, trace, waiters,
+};
+pub use yadkv_test_cluster::note;

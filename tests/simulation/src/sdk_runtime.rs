@@ -1,14 +1,8 @@
-//! Runs the real SDK on the simulation's clock, tasks and network.
-//!
-//! A call that finds no process fails with `NotSent`. One that loses its connection or times out
-//! fails with `Lost`.
+//! The SDK runtime of the simulation's clients, which records the attempts of their writes.
 
-use crate::calls::{RpcRequest, call};
-use crate::event::RpcResult;
 use crate::history::{History, Outcome};
 use crate::machine::Machine;
 use crate::scheduler::Shared;
-use crate::tasks::sleep;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -20,6 +14,7 @@ use yadkv_client::runtime::{CallError, Runtime};
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::PrewriteRequest;
 use yadkv_proto::time::Moment;
+use yadkv_test_cluster::model::runtime::MachineRuntime;
 
 /// The SDK runtime of one machine.
 pub struct SimulatedRuntime {
@@ -30,21 +25,30 @@ pub struct SimulatedRuntime {
     pub copies: Option<WriteAttempts>,
 }
 
+impl SimulatedRuntime {
+    fn plain(&self) -> MachineRuntime {
+        MachineRuntime {
+            scheduler: self.scheduler.clone(),
+            machine: self.machine,
+        }
+    }
+}
+
 impl Runtime for SimulatedRuntime {
     fn now(&self) -> Moment {
-        self.scheduler.lock().moment(self.machine)
+        self.plain().now()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        sleep(&self.scheduler, self.machine, duration).boxed()
+        self.plain().sleep(duration)
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        self.scheduler.lock().spawned.push((self.machine, task));
+        self.plain().spawn(task);
     }
 
     fn random(&self) -> u64 {
-        self.scheduler.lock().rngs.machine(self.machine).draw()
+        self.plain().random()
     }
 
     fn pd(
@@ -53,24 +57,7 @@ impl Runtime for SimulatedRuntime {
         request: PdRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        let Some(to @ Machine::Pd(_)) = Machine::at(address) else {
-            return futures::future::ready(Err(unknown(address))).boxed();
-        };
-        let asked = call(
-            &self.scheduler,
-            self.machine,
-            to,
-            RpcRequest::Pd(request),
-            timeout,
-        );
-        async move {
-            match asked.await {
-                RpcResult::Pd(response) => Ok(*response),
-                RpcResult::Failed(error) => Err(error),
-                RpcResult::Store(_) => Err(CallError::Lost("a store answered".into())),
-            }
-        }
-        .boxed()
+        self.plain().pd(address, request, timeout)
     }
 
     fn store(
@@ -79,23 +66,15 @@ impl Runtime for SimulatedRuntime {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        let Some(to @ Machine::Store(_)) = Machine::at(address) else {
-            return futures::future::ready(Err(unknown(address))).boxed();
-        };
         let request = match self.machine {
             Machine::Client(NO_MIN_COMMIT_TS) => without_min_commit_ts(request),
             _ => request,
         };
         let keys = written(&request);
         let (copies, scheduler) = (self.copies.clone(), self.scheduler.clone());
-        let rpc_request = RpcRequest::Store(request);
-        let asked = call(&self.scheduler, self.machine, to, rpc_request, timeout);
+        let asked = self.plain().store(address, request, timeout);
         async move {
-            let answer = match asked.await {
-                RpcResult::Store(response) => Ok(*response),
-                RpcResult::Failed(error) => Err(error),
-                RpcResult::Pd(_) => Err(CallError::Lost("a placement driver answered".into())),
-            };
+            let answer = asked.await;
             if let Some(copies) = copies {
                 let (attempt_result, now) = (classify(&answer), scheduler.lock().now);
                 keys.iter()
@@ -153,10 +132,6 @@ fn classify(answer: &Result<StoreResponse, CallError>) -> AttemptResult {
         Some(error) if error.undetermined_result.is_some() => AttemptResult::Unknown,
         Some(_) => AttemptResult::NotDone,
     }
-}
-
-fn unknown(address: &str) -> CallError {
-    CallError::NotSent(format!("no server listens at {address}"))
 }
 
 /// The result of one attempt of a write.

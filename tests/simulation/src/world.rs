@@ -5,7 +5,7 @@
 
 use crate::check::atomicity::GC_LIFE;
 use crate::check::invariants::Invariants;
-use crate::event::{Event, Message, RpcResult};
+use crate::check::observer::PROBES;
 use crate::event_log::{LoggedEvent, range};
 use crate::fault::Step;
 use crate::fault::plan::{ActionId, Plan};
@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use yadkv_client::runtime::CallError;
 use yadkv_proto::codec;
 use yadkv_proto::id::RegionId;
+use yadkv_test_cluster::model::servers::Servers;
 
 /// A simulated cluster.
 pub struct World {
@@ -57,6 +57,7 @@ impl World {
     /// Creates stopped machines with empty disks and skewed clocks.
     pub fn new(seed: u64, stores: usize) -> Self {
         let mut scheduler = Scheduler::new(seed);
+        scheduler.probes = PROBES;
         let machines = (0..PD_MEMBERS)
             .map(Machine::Pd)
             .chain((0..stores).map(Machine::Store));
@@ -156,52 +157,29 @@ impl World {
             return false;
         };
         self.events += 1;
-        match event {
-            Event::Store(number, boot_id, event) => {
-                self.stores[number].step(&self.scheduler, boot_id, event, &mut self.invariants)
-            }
-            Event::Pd(number, boot_id, event) => {
-                self.pds[number].step(&self.scheduler, boot_id, event, &mut self.invariants);
-                // Faults or one lock can stop all commits, while GC goes on.
-                if let Some(pd) = &self.pds[number].process {
-                    let known = &mut self.invariants.atomicity.safe_point;
-                    *known = pd.member.cluster().safe_point().0.max(*known);
-                }
-            }
-            Event::Arrive(machine, message) => self.arrive(machine, *message),
-            Event::Response(call, answer) => self.scheduler.lock().calls.end(call, answer),
-            Event::TimedOut(call) => {
-                let lost = RpcResult::Failed(CallError::Lost("timed out".into()));
-                self.scheduler.lock().calls.end(call, lost);
-            }
-            Event::Wake(_, timer) => {
-                if let Some(timer) = self.scheduler.lock().timers.get_mut(&timer) {
-                    timer.fire();
-                }
-            }
-            Event::Nemesis(Step::Fault(number)) => self.start_fault(number),
-            Event::Nemesis(Step::Do(cause, action)) => self.execute_planned(cause, action),
-            Event::Nemesis(Step::Follow(action)) => {
+        let mut servers = Servers {
+            scheduler: &self.scheduler,
+            pds: &mut self.pds,
+            stores: &mut self.stores,
+        };
+        match servers.deliver(event, &mut self.invariants) {
+            None => {}
+            Some(Step::Fault(number)) => self.start_fault(number),
+            Some(Step::Do(cause, action)) => self.execute_planned(cause, action),
+            Some(Step::Follow(action)) => {
                 self.scheduler
                     .lock()
                     .log_event(LoggedEvent::FollowUp(action));
                 self.act(action);
             }
         }
-        self.tasks.run(&self.scheduler);
-        // A store's task may have got the timestamps that a group of commands waits for.
-        for store in &mut self.stores {
-            store.schedule_commands(&self.scheduler);
-        }
+        let mut servers = Servers {
+            scheduler: &self.scheduler,
+            pds: &mut self.pds,
+            stores: &mut self.stores,
+        };
+        servers.run_tasks(&mut self.tasks);
         true
-    }
-
-    fn arrive(&mut self, machine: Machine, message: Message) {
-        match machine {
-            Machine::Pd(number) => self.pds[number].receive(&self.scheduler, message),
-            Machine::Store(number) => self.stores[number].receive(&self.scheduler, message),
-            Machine::Client(_) => {}
-        }
     }
 
     /// Returns the true time since the start of the run, in nanoseconds.

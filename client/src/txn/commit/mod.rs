@@ -37,7 +37,8 @@ mod settle;
 mod validated;
 
 use super::buffer::Ending;
-use super::change::{Change, Check, Expiry, Write};
+use super::change::{Change, Check, Expiry, Write, is_small_keys};
+use super::counter::Counting;
 use super::expiry;
 use super::locks::Locks;
 use super::read_set::ReadSet;
@@ -69,10 +70,6 @@ use yadkv_proto::time::Moment;
 /// dead clients block others for longer.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The key limit of 1PC and async commit, whose primary lock lists all secondary keys.
-const KEYS_MAX: usize = 256;
-/// The limit on the total size of those keys.
-const KEYS_BYTES_MAX: usize = 8 << 10;
 
 const PREWRITE: &str = "transaction prewrite";
 const COMMIT: &str = "transaction commit";
@@ -130,13 +127,22 @@ impl Transaction {
                 .await
                 .inspect_err(|_| self.clone().rollback())?;
         }
-        for key in self.counters_to_lock().await? {
-            self.acquire_lock(&key).await?;
+        let counting = self.plan_counters().await?;
+        if let Counting::ByClient(keys) = &counting {
+            for key in keys {
+                self.acquire_lock(key).await?;
+            }
         }
         let changes = self.open_writes(COMMIT)?.end(Ending::Commit);
         // If a closure commits by itself and that may have succeeded, no earlier error may make it run again.
         *inner.retryable.lock() = None;
-        let committed = self.commit_changes(changes).await;
+        let spare = matches!(counting, Counting::ByStore).then(|| changes.clone());
+        let mut committed = self.commit_changes(changes).await;
+        if let (Err(TransactionError::Conflict { .. }), Some(changes)) = (&committed, spare)
+            && inner.origin.get().is_none()
+        {
+            committed = Box::pin(self.commit_behind_locks(changes)).await;
+        }
         match &committed {
             Ok(timestamp) => {
                 inner.committed_at.get_or_init(|| *timestamp);
@@ -146,6 +152,21 @@ impl Transaction {
             Err(_) => {}
         }
         committed
+    }
+
+    /// Commits the counters of a blind write that has conflicted, as one does behind a queue of pessimistic locks.
+    ///
+    /// The conflict has had no effect, and nothing was read, so a new transaction can take its place. That one joins the queue.
+    async fn commit_behind_locks(
+        &self,
+        changes: BTreeMap<Bytes, Change>,
+    ) -> TransactionResult<Timestamp> {
+        let second = Self::new(self.inner.shared.clone(), self.inner.mode, false);
+        for key in changes.keys() {
+            second.acquire_lock(key).await?;
+        }
+        second.open_writes(COMMIT)?.end(Ending::Commit);
+        second.commit_changes(changes).await
     }
 
     async fn commit_changes(
@@ -364,10 +385,6 @@ enum OnePhase {
 /// Returns whether the keys are few enough for 1PC and async commit.
 fn is_small(mutations: &[Mutation]) -> bool {
     is_small_keys(mutations.iter().map(|one| &one.key))
-}
-
-pub(super) fn is_small_keys<'a>(keys: impl ExactSizeIterator<Item = &'a Bytes>) -> bool {
-    keys.len() <= KEYS_MAX && keys.map(Bytes::len).sum::<usize>() <= KEYS_BYTES_MAX
 }
 
 impl Committer {

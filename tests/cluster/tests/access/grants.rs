@@ -2,6 +2,7 @@
 
 use crate::access::{TIMEOUT, assert_fails};
 use futures::{StreamExt, TryStreamExt};
+use std::time::Duration;
 use yadkv_client::{Client, Error, Isolation, ScanOptions, TransactionError};
 use yadkv_proto::kvrpcpb::RawGetRequest;
 use yadkv_proto::tikvpb::tikv_client::TikvClient;
@@ -343,4 +344,44 @@ async fn a_tenant_backs_up_and_restores_only_its_own_keyspace() {
     ] {
         run("watcher", &format!("ctl {command}")).unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_calls_for_ranges_queues_and_leases_stay_within_a_prefix() {
+    let grants = [
+        "keyspace create shop",
+        "access grant app write --keyspace shop --prefix a/",
+        "access grant app read --keyspace shop --prefix b/",
+    ];
+    let cluster = Secured::start(&[], &grants);
+    let owner = cluster.connect(NODE, "shop").await.transactions();
+    let keys = ["a/1", "b/1", "c/1"];
+    owner
+        .run(async |transaction| keys.iter().try_for_each(|key| transaction.put(key, "1")))
+        .await
+        .unwrap();
+    let app = cluster.connect("app", "shop").await.transactions();
+    let job = app
+        .run(async |transaction| transaction.scan_skip_locked("a/", 9).await)
+        .await;
+    assert_eq!(job.unwrap().len(), 1);
+    app.acquire_lease("a/leader", "", Duration::from_secs(10))
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
+
+    assert_fails(app.delete_prefix("b/").await, "lacks the write role");
+    assert_fails(app.delete_range("a/", "").await, "lacks the write role");
+    assert_fails(app.estimate_size("c/", "c0").await, "lacks the read role");
+    app.delete_prefix("a/").await.unwrap();
+    let left = owner
+        .run(async |transaction| transaction.batch_get(keys).await)
+        .await
+        .unwrap();
+    assert_eq!(
+        Vec::from_iter(left.iter().map(Option::is_some)),
+        [false, true, true]
+    );
 }

@@ -5,6 +5,7 @@ mod copies;
 mod corruption;
 mod damage;
 mod encryption;
+mod expiry;
 mod failures;
 mod golden;
 mod incremental;

@@ -1,4 +1,5 @@
 //! The patterns that a service needs from the SDK, with default options.
 
+mod commands;
 mod pages;
 mod run;

@@ -12,6 +12,7 @@ mod coverage;
 mod history;
 mod lock_cleaner;
 mod nemesis;
+mod new_forms;
 mod run;
 mod session;
 mod transaction;

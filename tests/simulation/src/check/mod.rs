@@ -28,6 +28,7 @@ pub mod cycles;
 pub mod durability;
 pub mod invariants;
 pub mod mirror;
+pub mod observer;
 pub mod registers;
 pub mod replicas;
 pub mod rules;

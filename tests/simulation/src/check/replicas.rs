@@ -1,7 +1,6 @@
 //! Reads the contents of replicas, and checks the consistency reports and region sizes that leaders
 //! produce.
 
-use crate::scheduler::Scheduler;
 use std::ops::ControlFlow;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::{ColumnFamily, CorruptFile, Direction, Engine};
@@ -20,14 +19,12 @@ const ROUNDING_BYTES: u64 = 8;
 /// A column family, key and value.
 pub type Pair = (u8, Vec<u8>, Vec<u8>);
 
-/// Counts a finished consistency check, and records a violation if replicas differed.
-pub fn record_consistency_check(scheduler: &mut Scheduler, report: &Report) {
-    scheduler.compared += usize::from(report.compared.len() > 1);
-    if report.difference.is_some() {
-        scheduler.violated(format!(
-            "a consistency check finds a difference: {report:?}"
-        ));
-    }
+/// Returns a violation if a consistency check has found a difference.
+pub fn check_consistency(report: &Report) -> Option<String> {
+    report
+        .difference
+        .is_some()
+        .then(|| format!("a consistency check finds a difference: {report:?}"))
 }
 
 /// Returns a violation if a region heartbeat reports less than half of the region's real size.

@@ -38,21 +38,19 @@ const PREFIX: &str = "r\0\0\0";
 /// The retry interval for removing a store.
 const ADMIN_RETRY: Duration = Duration::from_secs(1);
 
-impl FileRange {
-    fn file(self, name: String) -> CorruptFile {
-        let stored = |key: &str| {
-            if self.v2 {
-                codec::encode(format!("{PREFIX}{key}").as_bytes())
-            } else {
-                Bytes::copy_from_slice(key.as_bytes())
-            }
-        };
-        CorruptFile {
-            name,
-            family: if self.v2 { RAW2 } else { RAW },
-            first: stored(self.first),
-            last: stored(self.last),
+fn corrupt_file(range: FileRange, name: String) -> CorruptFile {
+    let stored = |key: &str| {
+        if range.v2 {
+            codec::encode(format!("{PREFIX}{key}").as_bytes())
+        } else {
+            Bytes::copy_from_slice(key.as_bytes())
         }
+    };
+    CorruptFile {
+        name,
+        family: if range.v2 { RAW2 } else { RAW },
+        first: stored(range.first),
+        last: stored(range.last),
     }
 }
 
@@ -106,7 +104,7 @@ impl World {
             return;
         }
         let number = self.scheduler.lock().id();
-        let file = file_range.file(format!("{number:06}.sst"));
+        let file = corrupt_file(file_range, format!("{number:06}.sst"));
         self.stores[store].kv.corrupt(file);
     }
 

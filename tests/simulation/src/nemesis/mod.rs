@@ -18,10 +18,11 @@ mod pd_members;
 mod rules;
 mod timeline;
 
+use crate::check::linearizable::SKEW_MAX_MS;
 use crate::event::{Event, StoreEvent};
 use crate::event_log::LoggedEvent;
 use crate::fault::{Action, DirectOperation, Step};
-use crate::machine::{Machine, SKEW_MAX_MS};
+use crate::machine::Machine;
 use crate::pd::InstallTrap;
 use crate::seed::{has_replica_reads, has_rules};
 use crate::store::{Trap, schedule};

@@ -1,6 +1,7 @@
 //! The clients that run through the disaster. Each write has a key of its own, so every loss is visible.
 
-use crate::machine::{EPOCH_MS, Machine, PD_MEMBERS, SKEW_MAX_MS};
+use crate::check::linearizable::SKEW_MAX_MS;
+use crate::machine::{EPOCH_MS, Machine, PD_MEMBERS};
 use crate::run::{finish, unless_violated};
 use crate::scheduler::Shared;
 use crate::sdk_runtime::SimulatedRuntime;

@@ -19,6 +19,7 @@ pub mod late_commit;
 pub mod outcomes;
 pub mod races;
 pub mod serializable;
+pub mod service;
 pub mod transaction_model;
 pub mod watches;
 

@@ -18,6 +18,7 @@ pub mod replica_read;
 mod rpc;
 pub mod self_conflict;
 pub mod serializable;
+pub mod service;
 pub mod session;
 pub mod stale_read;
 pub mod stale_route;

@@ -179,6 +179,12 @@ table! {
     blind_skips_status: 1, HOT_KEYS, ["although it was", "wrong version"];
     blind_conflict_trusted: 0, BLIND_CONFLICT, ["after it has reported a conflict"];
     blind_waiver_unbounded: 0, BLIND_UNDETERMINED, ["overwrites one that began after"];
+    counter_ignores_value: 0, SERVICE, ["the counter of"];
+    expiry_ignored: 0, SERVICE, ["disagrees with the key's expiry", "renewed after its expiry"];
+    expiry_not_validated: 0, SERVICE, ["renewed after its expiry"];
+    skipping_scan_locks_nothing: 0, SERVICE, ["two consumers hold the same job"];
+    lease_taken_early: 0, SERVICE, ["two clients hold the lease"];
+    fence_not_validated: 0, SERVICE, ["commits after a takeover"];
     read_below_safe_point: 2, ANY, TORN_READ;
     read_only_result_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];

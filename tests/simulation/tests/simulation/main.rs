@@ -14,4 +14,5 @@ mod random_fleets;
 mod scenarios;
 mod seeds;
 mod serializable;
+mod service;
 mod watches;

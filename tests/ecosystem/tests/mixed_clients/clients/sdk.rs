@@ -5,6 +5,7 @@ use crate::mixed_clients::workload::{ClientKind, Plan, Protocol};
 use futures::TryStreamExt;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 use yadkv_client::{Options, ScanOptions, Transaction, TransactionClient, TransactionError};
 
 /// The prefix of keys that only steer the SDK's choice of protocol. It must be a region boundary above all other keys.
@@ -36,6 +37,11 @@ fn padding(protocol: Protocol, start_ts: u64) -> Vec<String> {
         Protocol::AsyncCommit => vec![key],
         Protocol::TwoPhase => vec![long_key("a"), long_key("b")],
     }
+}
+
+/// Returns whether a key gets a TTL that outlasts the run, so that the other clients read and resolve such locks too.
+fn has_ttl(key: &str) -> bool {
+    key.ends_with('0')
 }
 
 impl SdkClient {
@@ -102,12 +108,15 @@ impl Client for SdkClient {
     ) -> Result<Commit> {
         // The SDK uses async commit in place of 1PC if the keys lie in several regions.
         let is_certain = plan.protocol != Protocol::OnePhase || writes.len() == 1;
+        // It uses 2PC for a key that it has read with an expiry.
+        let is_certain = is_certain && !writes.keys().any(|key| has_ttl(key));
         let txn = self.txn.take().unwrap();
         for key in padding(plan.protocol, txn.start().await?.version()) {
             txn.delete(key)?;
         }
         for (key, value) in writes {
-            txn.put(key, value)?;
+            let ttl = Duration::from_secs(if has_ttl(&key) { 3600 } else { 0 });
+            txn.put_with_ttl(key, value, ttl)?;
         }
         let commit = async {
             Ok(Commit {

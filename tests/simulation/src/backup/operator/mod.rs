@@ -43,7 +43,7 @@ pub(super) fn run(seed: u64) -> Result<Report, String> {
     let mut world = World::new(seed, 3);
     world.scheduler.lock().trace.is_on = false;
     for store in &mut world.stores {
-        store.entry_bytes_max = ENTRY_BYTES;
+        store.config.entry_bytes_max = ENTRY_BYTES;
     }
     run::start(&mut world)?;
     let client = Actor::connect(&mut world, 0, &Arc::new(Shared::new(0)))?.client;
