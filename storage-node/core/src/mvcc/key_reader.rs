@@ -6,6 +6,7 @@
 use super::format::{self, Content, TxnRecord, Version, versioned};
 use crate::region::layout::{DEFAULT, LOCK, RecordError, WRITE};
 use bytes::Bytes;
+use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use yadkv_engine::{Direction, Error, OrderedReader, Snapshot};
 use yadkv_proto::codec;
@@ -26,6 +27,8 @@ pub enum TxnStatus {
 pub struct KeyReader<'a> {
     snapshot: &'a dyn Snapshot,
     key: &'a [u8],
+    /// A prewrite needs the latest version for several checks, and again for its rows.
+    latest: OnceCell<Option<Version>>,
 }
 
 /// Reports an undecodable record as corruption.
@@ -44,7 +47,21 @@ pub(crate) fn client_key(key: &[u8]) -> Result<Bytes, Error> {
 impl<'a> KeyReader<'a> {
     /// Creates a reader for a key in stored form.
     pub fn new(snapshot: &'a dyn Snapshot, key: &'a [u8]) -> Self {
-        Self { snapshot, key }
+        Self {
+            snapshot,
+            key,
+            latest: OnceCell::new(),
+        }
+    }
+
+    /// Takes over what another reader of this key and snapshot has returned from [`Self::into_latest`].
+    pub fn with_latest(self, latest: OnceCell<Option<Version>>) -> Self {
+        Self { latest, ..self }
+    }
+
+    /// Returns the latest version, if it has been read.
+    pub fn into_latest(self) -> OnceCell<Option<Version>> {
+        self.latest
     }
 
     fn parsed<T>(&self, parsed: Result<T, RecordError>) -> Result<T, Error> {
@@ -61,10 +78,12 @@ impl<'a> KeyReader<'a> {
 
     /// Returns the latest version.
     pub fn latest(&self) -> Result<Option<Version>, Error> {
+        if let Some(latest) = self.latest.get() {
+            return Ok(latest.clone());
+        }
         let stored = self.snapshot.get(WRITE, self.key)?;
-        stored
-            .map(|stored| self.parsed(Version::decode(stored)))
-            .transpose()
+        let latest = self.parsed(stored.map(Version::decode).transpose())?;
+        Ok(self.latest.get_or_init(|| latest).clone())
     }
 
     /// Returns the version that is visible at `ts`.

@@ -23,6 +23,8 @@ const RATE_MIN: f64 = (256 << 10) as f64;
 /// Writes are released together at the start of each window. Evenly paced, each would get its own
 /// Raft round and fsync, which would use the CPU time that compaction needs.
 const WINDOW_NANOS: u64 = 100_000_000;
+/// About what the rows of one range deletion take. Its request does not show that.
+const RANGE_DELETION_BYTES: usize = 512 << 10;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A rate limiter for the writes of one store. Cheap to clone.
@@ -68,7 +70,11 @@ impl FlowControl {
         {
             return Some(Duration::ZERO);
         }
-        let cost = Duration::from_secs_f64(request.encoded_len() as f64 / rate as f64);
+        let bytes = match request {
+            KvPrewrite(prewrite) if prewrite.range_deletion.is_some() => RANGE_DELETION_BYTES,
+            request => request.encoded_len(),
+        };
+        let cost = Duration::from_secs_f64(bytes as f64 / rate as f64);
         let window = |time: u64| Moment(time - time % WINDOW_NANOS);
         let reserve = |next: u64| {
             let start = Moment(next).max(window(now.0));
@@ -95,7 +101,7 @@ impl FlowControl {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use yadkv_proto::kvrpcpb::{CommitRequest, RawGetRequest, RawPutRequest};
+    use yadkv_proto::kvrpcpb::{CommitRequest, PrewriteRequest, RawGetRequest, RawPutRequest};
 
     const RATE_MAX: f64 = (64 << 20) as f64;
 
@@ -120,6 +126,23 @@ mod tests {
         let now = Moment(0).after(Duration::from_millis(1040));
         let delays = [(); 7].map(|()| control.delay(&put, now).map(|delay| delay.as_millis()));
         assert_eq!(delays, [0, 0, 0, 60, 60, 60, 160].map(Some));
+    }
+
+    #[test]
+    fn a_range_deletion_pays_for_its_rows() {
+        let control = FlowControl::default();
+        control.adjust(0.5, RATE_MAX);
+        let deletion = PrewriteRequest {
+            range_deletion: Some(Box::default()),
+            ..Default::default()
+        }
+        .into();
+        let delays = [(); 3].map(|()| {
+            control
+                .delay(&deletion, Moment(0))
+                .map(|delay| delay.as_millis())
+        });
+        assert_eq!(delays, [0, 100, 200].map(Some));
     }
 
     #[test]

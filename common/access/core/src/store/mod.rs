@@ -284,7 +284,12 @@ pub fn may_encounter_foreign_lock(rights: &Rights, request: &StoreRequest) -> bo
         StoreRequest::KvBatchGet(get) => get.keys.first(),
         StoreRequest::KvScan(scan) if scan.reverse => Some(&scan.end_key),
         StoreRequest::KvScan(scan) => Some(&scan.start_key),
-        StoreRequest::KvPrewrite(prewrite) => Some(&prewrite.primary_lock),
+        StoreRequest::KvPrewrite(prewrite) => Some(
+            prewrite
+                .range_deletion
+                .as_ref()
+                .map_or(&prewrite.primary_lock, |range| &range.start_key),
+        ),
         StoreRequest::KvPessimisticLock(lock) => Some(&lock.primary_lock),
         _ => None,
     };

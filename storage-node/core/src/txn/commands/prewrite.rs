@@ -34,6 +34,7 @@ use crate::planted::{self, Planted};
 use crate::region::layout::FORMAT;
 use crate::request::read_result::{Invalid, ReadError};
 use bytes::Bytes;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use yadkv_engine::Snapshot;
 use yadkv_proto::api::StoreResponse;
@@ -194,6 +195,7 @@ struct PlannedMutation<'a> {
     key: Bytes,
     mutation: &'a Mutation,
     step: Step,
+    latest: OnceCell<Option<Version>>,
 }
 
 /// Evaluates the command. `earliest_ts` is the lowest commit timestamp for 1PC or async commit, if
@@ -245,8 +247,10 @@ pub(super) fn evaluate(
         key,
         mutation,
         step,
+        latest: version,
     } in steps
     {
+        let reader = KeyReader::new(snapshot, &key).with_latest(version);
         let (kind, held) = match step {
             Step::Write(kind, held) => (kind, held),
             Step::Overwrite(kind, _) => (kind, None),
@@ -264,7 +268,7 @@ pub(super) fn evaluate(
         };
         let mut lock = mutation_lock(request, mutation, kind, held.as_ref(), mode);
         latest = latest.max(Some(lock.min_commit_ts));
-        match counters::value(request, mutation, &KeyReader::new(snapshot, &key), now)? {
+        match counters::value(request, mutation, &reader, now)? {
             Ok(put) => {
                 lock.expires_ms = put.expires_ms;
                 rows.put_value(&key, &mut lock, &put.value);
@@ -281,7 +285,7 @@ pub(super) fn evaluate(
                 if held.is_some() {
                     rows.unlock(&key);
                 }
-                rows.write_commit(&key, &KeyReader::new(snapshot, &key), lock, commit_ts)?;
+                rows.write_commit(&key, &reader, lock, commit_ts)?;
             }
             CommitMode::AsyncCommit(_) | CommitMode::TwoPc => rows.lock(&key, &lock),
         }
@@ -371,13 +375,10 @@ fn steps<'a>(
     for (index, mutation) in request.mutations.iter().enumerate() {
         let key = keys::stored(request.context.as_deref(), &mutation.key)?;
         let expected_lock = expected_locks.get(&index).copied();
-        match check_mutation(
-            request,
-            index,
-            expected_lock,
-            &KeyReader::new(snapshot, &key),
-            now,
-        )? {
+        let reader = KeyReader::new(snapshot, &key);
+        let checked = check_mutation(request, index, expected_lock, &reader, now)?;
+        let latest = reader.into_latest();
+        match checked {
             // The request is repeated after its transaction was committed, so what has happened to
             // other keys since is irrelevant.
             Ok(step @ Step::Committed(_)) => {
@@ -385,12 +386,14 @@ fn steps<'a>(
                     key,
                     mutation,
                     step,
+                    latest,
                 }]));
             }
             Ok(step) => steps.push(PlannedMutation {
                 key,
                 mutation,
                 step,
+                latest,
             }),
             // Report all blocking locks together, so that the client can resolve them in one batch.
             Err(error) if error.locked.is_some() => locks.push(error),
