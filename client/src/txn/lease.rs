@@ -2,24 +2,28 @@
 //!
 //! | key | value | written by |
 //! |---|---|---|
-//! | `NAME` | `TOKEN RENEWALS MILLISECONDS HOLDER` | each acquisition and renewal, and deleted by a release |
+//! | `NAME` | `TOKEN WRITTEN_AT MILLISECONDS HOLDER` | each acquisition and renewal, and deleted by a release |
 //! | `NAME\0token` | `TOKEN`, the start timestamp of the acquisition | each acquisition |
 //!
 //! No two clocks are compared. A contender takes over once it has seen the same record for its whole duration, and the holder
 //! gives up a tenth earlier, counted from before it wrote that record. A paused holder can still overlook its loss, so
 //! transactions [check](Lease::fence) the token. Renewals do not write its key, and so never conflict with them.
+//!
+//! A short-lived contender may never watch for that long. It trusts PD's clock instead, with [`CLOCK_MARGIN`] to spare.
 
-use super::{Transaction, TransactionClient, TransactionError, TransactionResult};
+use super::{CommitOutcome, Transaction, TransactionClient, TransactionError, TransactionResult};
 use crate::error::{Error, quote};
 use crate::key::owned;
 use crate::planted::{self, Planted};
 use crate::tso::Timestamp;
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::channel::oneshot;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use yadkv_proto::time::Moment;
+use yadkv_proto::ts::Ts;
 
 const CALL: &str = "lease";
 /// A shorter lease would end during every election of the stores.
@@ -28,9 +32,14 @@ const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The longest time between two looks of a contender at the record, and before a failed renewal is repeated.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The largest forward jump of PD's clock that cannot give a lease two holders.
+const CLOCK_MARGIN: Duration = Duration::from_secs(60);
+/// The number of records for which a client remembers since when it has seen them. It then forgets the oldest.
+const SIGHTINGS_MAX: usize = 256;
+
 /// An exclusive right with a name, which is renewed in the background for as long as this value exists.
 ///
-/// Dropping it releases it in the background. If its process dies, another one gets it after its duration.
+/// Dropping it releases it in the background. If its process dies, a contender gets it after waiting for its duration.
 ///
 /// ```no_run
 /// # async fn example(client: yadkv_client::TransactionClient) -> Result<(), yadkv_client::TransactionError> {
@@ -58,7 +67,8 @@ pub struct LeaseHolder {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
     token: u64,
-    renewals: u64,
+    /// The start timestamp of the acquisition or the last renewal.
+    written_at: u64,
     duration: Duration,
     holder: String,
 }
@@ -77,7 +87,7 @@ impl Record {
         format!(
             "{} {} {} {}",
             self.token,
-            self.renewals,
+            self.written_at,
             self.duration.as_millis(),
             self.holder
         )
@@ -87,7 +97,7 @@ impl Record {
         let mut fields = str::from_utf8(value).ok()?.splitn(4, ' ');
         Some(Self {
             token: fields.next()?.parse().ok()?,
-            renewals: fields.next()?.parse().ok()?,
+            written_at: fields.next()?.parse().ok()?,
             duration: Duration::from_millis(fields.next()?.parse().ok()?).min(DURATION_MAX),
             holder: fields.next()?.to_owned(),
         })
@@ -124,7 +134,7 @@ impl TransactionClient {
     /// Waits until it has the [`Lease`] whose key is `name`. `holder` describes this process to others.
     ///
     /// The duration must lie between 1 s and a day. Choose several seconds, because the stores may need two for an
-    /// election. To give up waiting, drop the future.
+    /// election. To give up waiting, drop the future. The time that this client has waited counts for its next call.
     pub async fn acquire_lease(
         &self,
         name: impl AsRef<[u8]>,
@@ -138,24 +148,51 @@ impl TransactionClient {
         }
         let name = owned(name);
         let runtime = &self.shared.router.runtime;
-        let mut seen: Option<Record> = None;
-        let mut seen_since = runtime.now();
         loop {
-            let current = Record::of(&name, self.get(&name).await?)?;
-            if current != seen {
-                seen = current;
-                seen_since = runtime.now();
-            }
-            let is_free = seen
-                .as_ref()
-                .is_none_or(|seen| runtime.now().since(seen_since) >= seen.duration);
-            if (is_free || planted::is(Planted::LeaseTakenEarly))
-                && let Some(lease) = self.replace_holder(&name, &seen, holder, duration).await?
-            {
-                return Ok(lease);
+            let seen = Record::of(&name, self.get(&name).await?)?;
+            let is_free = match &seen {
+                Some(record) => {
+                    self.has_run_out(record).await? || planted::is(Planted::LeaseTakenEarly)
+                }
+                None => true,
+            };
+            if is_free {
+                // The commit outlives a caller that gives up, so that the lease is then dropped, and released.
+                let (sender, receiver) = oneshot::channel();
+                let (client, name, holder) = (self.clone(), name.clone(), holder.to_owned());
+                self.shared.in_background(async move {
+                    let taken = client.replace_holder(&name, &seen, &holder, duration).await;
+                    Ok(sender.send(taken).is_ok())
+                });
+                let taken = receiver
+                    .await
+                    .map_err(|_| refused("the client's runtime has shut down".into()))?;
+                if let Some(lease) = taken? {
+                    return Ok(lease);
+                }
             }
             runtime.sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether the holder has given up, if this is its last record.
+    async fn has_run_out(&self, record: &Record) -> TransactionResult<bool> {
+        let now = self.shared.router.runtime.now();
+        let seen_since = {
+            let mut sightings = self.shared.lease_sightings.lock();
+            let since = *sightings.entry(record.written_at).or_insert(now);
+            // The records of live holders are replaced all the time, so the one to forget is the one that was seen first.
+            if sightings.len() > SIGHTINGS_MAX {
+                let oldest = sightings.values().min().copied();
+                sightings.retain(|_, since| Some(*since) != oldest);
+            }
+            since
+        };
+        if now.since(seen_since) >= record.duration {
+            return Ok(true);
+        }
+        let end = Ts(record.written_at).after(record.duration + CLOCK_MARGIN);
+        Ok(self.shared.tso.timestamp().await?.version() > end.0)
     }
 
     /// Takes the lease if its record is still `seen`.
@@ -167,31 +204,46 @@ impl TransactionClient {
         duration: Duration,
     ) -> TransactionResult<Option<Lease>> {
         let runtime = &self.shared.router.runtime;
+        // The holder's deadline and the record of the last attempt.
+        let written = &Mutex::new(None);
         let take = |transaction: Transaction| async move {
+            *written.lock() = None;
             let began = runtime.now();
             if Record::of(name, transaction.get(name).await?)? != *seen {
-                return Ok::<_, TransactionError>(None);
+                return Ok::<_, TransactionError>(());
             }
+            // This transaction has seen the previous acquisition, and so has started after it.
+            let token = transaction.start().await?.version();
             let record = Record {
-                // This transaction has seen the previous acquisition, and so has started after it.
-                token: transaction.start().await?.version(),
-                renewals: 0,
+                token,
+                written_at: token,
                 duration,
                 holder: holder.to_owned(),
             };
             transaction.put(name, record.encode())?;
-            transaction.put(token_key(name), record.token.to_string())?;
-            Ok(Some((record.deadline(began), record)))
+            transaction.put(token_key(name), token.to_string())?;
+            *written.lock() = Some((record.deadline(began), record));
+            Ok(())
         };
-        let committed = self.run_with_timestamp(take).await?;
-        let Some((until, record)) = committed.value else {
+        let acquired = match self.run_with_timestamp(take).await {
+            Ok(committed) => committed.timestamp,
+            // Left alone, a record that has been committed would keep every contender waiting.
+            Err(TransactionError::Undetermined { token, .. }) => {
+                match self.outcome(&token).await? {
+                    CommitOutcome::Committed(timestamp) => timestamp,
+                    CommitOutcome::Aborted | CommitOutcome::TooOldToKnow => return Ok(None),
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        let Some((until, record)) = written.lock().take() else {
             return Ok(None);
         };
         let lease = Lease(Arc::new(Held {
             client: self.clone(),
             name: name.clone(),
             record,
-            acquired: committed.timestamp,
+            acquired,
             until: Mutex::new(Some(until)),
         }));
         runtime.spawn(keep_renewing(self.clone(), Arc::downgrade(&lease.0), duration).boxed());
@@ -253,7 +305,7 @@ impl Held {
             if deletes {
                 transaction.delete(&self.name)?;
             } else {
-                record.renewals = record.renewals.wrapping_add(1);
+                record.written_at = transaction.start().await?.version();
                 transaction.put(&self.name, record.encode())?;
             }
             Ok(true)
@@ -341,8 +393,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_keeps_any_holder(token: u64, renewals: u64, ms in 0..86_400_000_u64, holder: String) {
-            let record = Record { token, renewals, duration: Duration::from_millis(ms), holder };
+        fn a_record_keeps_any_holder(token: u64, written_at: u64, ms in 0..86_400_000_u64, holder: String) {
+            let record = Record { token, written_at, duration: Duration::from_millis(ms), holder };
             prop_assert_eq!(Record::decode(record.encode().as_bytes()), Some(record));
         }
     }

@@ -57,12 +57,15 @@ use crate::watch::WatchBuilder;
 use background::Background;
 use bytes::Bytes;
 use lock_resolver::StatusCache;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use transaction::Mode;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::Context;
+use yadkv_proto::time::Moment;
 
 /// A client that starts transactions. Clones are cheap and share connections and caches.
 ///
@@ -93,6 +96,8 @@ struct Shared {
     tso: Arc<Tso>,
     statuses: StatusCache,
     background: Background,
+    /// The time at which each of some lease records was first seen, by the timestamp that identifies it.
+    lease_sightings: Mutex<BTreeMap<u64, Moment>>,
 }
 
 impl TransactionClient {
@@ -102,6 +107,7 @@ impl TransactionClient {
             tso,
             statuses: StatusCache::default(),
             background: Background::default(),
+            lease_sightings: Mutex::default(),
         };
         Self {
             shared: Arc::new(shared),

@@ -9,11 +9,10 @@ use crate::key::owned;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const CALL: &str = "transaction run_once";
-/// What remains of a closure that has committed by itself. A repeat then fails, instead of doing the work again.
-const NO_RESULT: &str = "\"the closure has committed before it returned\"";
 
 /// Without the variant's name, a result such as `None` could not be told from another value of the key.
 #[derive(Serialize, Deserialize)]
@@ -45,7 +44,7 @@ impl TransactionClient {
     /// Does the same as [`run`](Self::run), unless a call with this `id` has committed within `ttl`, in any process. It then
     /// returns that call's result. A zero `ttl` keeps the result for ever.
     ///
-    /// The id is the key at which the result is stored as JSON. A closure that fails stores nothing. After any error,
+    /// The id is the key at which the result is stored as JSON, so `Some(None)` comes back as `None`. A closure that fails stores nothing. After any error,
     /// including [`TransactionError::Undetermined`], it is safe to make the call again.
     ///
     /// ```no_run
@@ -82,10 +81,23 @@ impl TransactionClient {
             if let Some(stored) = transaction.get(id).await? {
                 return Ok(decode(id, &stored)?);
             }
-            transaction.put_with_ttl(id, NO_RESULT, ttl)?;
+            let awaits_result = &transaction.inner.awaits_result;
+            awaits_result.store(true, Ordering::SeqCst);
             let working = work.lock()(transaction.clone());
             let (record, result) = encode(working.await?)?;
+            if transaction
+                .open_writes(CALL)?
+                .changes()
+                .contains_key(&transaction.wire_key(id))
+            {
+                let reason = format!(
+                    "the closure writes {}, where its result is stored: give request ids a prefix of their own",
+                    quote(id)
+                );
+                return Err(refused(reason).into());
+            }
             transaction.put_with_ttl(id, record, ttl)?;
+            awaits_result.store(false, Ordering::SeqCst);
             Ok(result)
         };
         let error: E = match self.run(attempt).await {

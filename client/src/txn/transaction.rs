@@ -18,6 +18,7 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use yadkv_proto::key::{KEY_BYTES_MAX, KeyRange};
 use yadkv_proto::time::Moment;
@@ -67,6 +68,8 @@ pub(super) struct Inner {
     pub(super) reads: Mutex<ReadRecorder>,
     pub(super) writes: Mutex<Writes>,
     pub(super) locks: Mutex<Locks>,
+    /// True while the closure of `run_once` runs, whose result must be part of the commit.
+    pub(super) awaits_result: AtomicBool,
 }
 
 /// The choices of a [`super::TransactionClient`] that apply to each of its transactions.
@@ -109,6 +112,7 @@ impl Transaction {
             reads: Mutex::default(),
             writes: Mutex::new(Writes::new()),
             locks: Mutex::default(),
+            awaits_result: AtomicBool::new(false),
         };
         Self {
             inner: Arc::new(inner),

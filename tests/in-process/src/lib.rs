@@ -84,6 +84,7 @@ impl TestCluster {
     }
 
     /// Makes the next commit of any client lose a write conflict, so that `run` calls its closure again.
+    /// A blind write of counters repeats itself instead.
     pub fn conflict_next_commit(&self) {
         self.faults.arm(Fault::Conflict);
     }

@@ -86,14 +86,16 @@ pub(super) fn parse(line: &[u8]) -> CliResult<Statement> {
         "min" => return count(Counting::Min, verb, rest),
         "max" => return count(Counting::Max, verb, rest),
         "scan-prefix" => {
-            let KeyRange { start, end } = KeyRange::prefix(only_key(verb, rest)?);
+            let KeyRange { start, end } = KeyRange::prefix(only_key(verb, without_flags(rest)?)?);
             return Ok(Statement::Access(Access::Scan {
                 start: start.into(),
                 end: end.into(),
                 limit: None,
             }));
         }
-        "delete-prefix" => return deletion(KeyRange::prefix(only_key(verb, rest)?)),
+        "delete-prefix" => {
+            return deletion(KeyRange::prefix(only_key(verb, without_flags(rest)?)?));
+        }
         "delete-range" => return deletion(range(verb, rest)?),
         "checksum" => return range(verb, rest).map(Statement::Checksum),
         "size" => return range(verb, rest).map(Statement::Size),
@@ -280,6 +282,15 @@ fn put(text: &str) -> CliResult<(Vec<u8>, Vec<u8>)> {
             ));
         }
     }
+    // `txn scan` prints a tab, so its lines are not affected.
+    let is_ttl_flag = |word: &str| word == "--ttl" || word.starts_with("--ttl=");
+    if separator == Some(' ')
+        && (key.bytes == b"--ttl" || value.split(' ').rev().take(2).any(is_ttl_flag))
+    {
+        return refuse(
+            "--ttl would be stored as text: write put-ttl SECONDS KEY VALUE, or its first dash as \\x2d",
+        );
+    }
     // The empty key is exempt because `txn scan` has no other way to print it.
     if key.is_quoted && !key.bytes.is_empty() && value.starts_with(QUOTES) {
         return refuse(
@@ -289,8 +300,19 @@ fn put(text: &str) -> CliResult<(Vec<u8>, Vec<u8>)> {
     Ok((key.bytes, unescape(value)?))
 }
 
+/// Refuses a flag of the command line where a range is expected. As a key, it would select a range that nobody has meant.
+fn without_flags(text: &str) -> CliResult<&str> {
+    match text.split_whitespace().find(|word| word.starts_with("--")) {
+        Some(flag) => refuse(format!(
+            "statements take no flags such as {flag}: use scan-prefix or delete-prefix, or write a key's first dash as \\x2d"
+        )),
+        None => Ok(text),
+    }
+}
+
 /// Reads up to two keys, and returns the text after them.
-fn bounds(mut text: &str) -> CliResult<(KeyRange, &str)> {
+fn bounds(text: &str) -> CliResult<(KeyRange, &str)> {
+    let mut text = without_flags(text)?;
     let mut bound = || -> CliResult<Vec<u8>> {
         let Some(key) = next_key(text)? else {
             return Ok(Vec::new());
@@ -384,7 +406,12 @@ mod tests {
 
     #[test]
     fn ambiguous_and_malformed_lines_are_refused_with_the_cause() {
-        let cases: [(&[u8], &str); 23] = [
+        let cases: [(&[u8], &str); 28] = [
+            (b"delete-range --prefix tmp/", "no flags"),
+            (b"delete-range a --to-end", "no flags"),
+            (b"scan --prefix a", "no flags"),
+            (b"put a 1 --ttl 5", "put-ttl"),
+            (b"put --ttl 5 a 1", "put-ttl"),
             (b"add a 1.5", "write add KEY NUMBER"),
             (b"put-ttl a 60 b", "not a number"),
             (b"delete-range a", "open end"),

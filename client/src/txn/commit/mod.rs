@@ -57,6 +57,7 @@ use reached::ReachedKeys;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use yadkv_proto::api::StoreResponse;
 use yadkv_proto::extensionpb::CounterChange;
@@ -112,6 +113,15 @@ impl Transaction {
     /// ```
     pub async fn commit(self) -> TransactionResult<Timestamp> {
         let inner = &*self.inner;
+        if inner.awaits_result.load(Ordering::SeqCst) {
+            self.rollback();
+            let reason = "the closure of run_once cannot commit: return its result instead".into();
+            return Err(Error::Refused {
+                call: COMMIT,
+                reason,
+            }
+            .into());
+        }
         let expiring = inner
             .writes
             .lock()

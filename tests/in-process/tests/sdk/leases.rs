@@ -3,7 +3,7 @@
 use crate::{SECOND, assert_fails, put, start, text};
 use futures::future::try_join_all;
 use std::time::Duration;
-use yadkv_client::{Isolation, TransactionError};
+use yadkv_client::{Isolation, Options, Timestamp, TransactionClient, TransactionError};
 
 #[tokio::test]
 async fn a_lease_lasts_while_it_is_renewed_and_its_fence_serializes_nothing() {
@@ -74,5 +74,68 @@ async fn a_paused_holder_learns_of_its_loss_and_commits_nothing() {
     assert_fails(
         db.acquire_lease("leader", "", Duration::ZERO).await,
         "between 1 s and a day",
+    );
+}
+
+#[tokio::test]
+async fn contenders_that_keep_giving_up_get_the_lease_of_a_dead_holder() {
+    let (cluster, db) = start().await;
+    let duration = 5 * SECOND;
+    // A holder that is paused for this long never renews again.
+    let abandon = async |name| {
+        std::mem::forget(db.acquire_lease(name, "dead", duration).await.unwrap());
+        cluster.advance(61 * SECOND).await;
+    };
+    let attempt = async |db: &TransactionClient, name| {
+        let acquire = db.acquire_lease(name, "impatient", duration);
+        tokio::time::timeout(SECOND / 2, acquire)
+            .await
+            .ok()
+            .map(Result::unwrap)
+    };
+    abandon("cron").await;
+    // Its last renewal is then older than the duration and the margin, so one look suffices.
+    cluster.advance(duration).await;
+    let other = cluster
+        .connect(Options::default())
+        .await
+        .unwrap()
+        .transactions();
+    let acquire = other.acquire_lease("cron", "new", duration);
+    let began = cluster.client().timestamp().await.unwrap();
+    let token = Timestamp::from_version(acquire.await.unwrap().token());
+    assert!(token.physical_ms - began.physical_ms < 4000);
+
+    put(
+        &db,
+        "loop",
+        &format!("1 {} 5000 dead", token.version()),
+        Duration::ZERO,
+    )
+    .await;
+    while attempt(&db, "loop").await.is_none() {
+        cluster.advance(2 * SECOND).await;
+    }
+    assert!(cluster.client().timestamp().await.unwrap().physical_ms - token.physical_ms < 50_000);
+}
+
+#[tokio::test]
+async fn an_acquisition_that_is_cancelled_or_undetermined_leaves_no_holder_behind() {
+    let (cluster, db) = start().await;
+    let hour = 3600 * SECOND;
+    for wait_ms in 0..12 {
+        let acquire = db.acquire_lease([wait_ms], "cancelled", hour);
+        drop(tokio::time::timeout(Duration::from_millis(wait_ms.into()), acquire).await);
+    }
+    cluster.advance(2 * SECOND).await;
+    for name in 0..12 {
+        assert_eq!(db.lease_holder([name]).await.unwrap(), None);
+    }
+    cluster.leave_next_write_undetermined();
+    assert!(
+        db.acquire_lease("leader", "", hour)
+            .await
+            .unwrap()
+            .is_held()
     );
 }

@@ -51,12 +51,16 @@ async fn a_mistake_is_refused_and_repeats_nothing() {
         transaction.add("n", 1).map(|()| f64::NAN)
     });
     assert_fails(unfit.await, "cannot be stored as JSON");
-    for _ in 0..2 {
-        let commits = db.run_once("commits", Duration::ZERO, async |transaction| {
-            transaction.add("n", 1)?;
-            transaction.commit().await.map(drop)
-        });
-        assert_fails(commits.await, "holds no result");
-    }
-    assert_eq!(text(&db, "n").await.unwrap(), "1");
+    let commits = db.run_once("commits", SECOND, async |transaction| {
+        transaction.add("n", 1)?;
+        transaction.commit().await.map(drop)
+    });
+    assert_fails(commits.await, "cannot commit");
+    let writes_id = db.run_once("n", SECOND, async |transaction| transaction.put("n", "1"));
+    assert_fails(writes_id.await, "where its result is stored");
+    assert_eq!(text(&db, "n").await, None);
+
+    let small = 1.555_634_918_610_404_7e-7_f64;
+    let stored = db.run_once("float", SECOND, async |_| TransactionResult::Ok(small));
+    assert_eq!(stored.await.unwrap().to_bits(), small.to_bits());
 }

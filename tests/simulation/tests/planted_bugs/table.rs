@@ -81,8 +81,8 @@ table! {
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
     clock_before_engine: 10, ANY, STALE_READ;
-    engine_before_delegate: 6, ANY, STALE_READ;
-    restarted_voter_votes: 24, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    engine_before_delegate: 26, ANY, STALE_READ;
+    restarted_voter_votes: 52, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 31, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
     unknown_size_reported: 19, ANY, ["it has"];
@@ -104,25 +104,26 @@ table! {
         "not linearizable", "do not converge", "finds a difference", "panic",
         "although it was committed at",
     ];
-    split_not_synced: 1, ANY, [
+    split_not_synced: 9, ANY, [
         "not linearizable", "two leaders", "applies a different entry", "do not converge",
         "finds a difference", "panic", "cannot open", "two lease holders",
     ];
     log_truncated_before_flush: 0, ANY, ["cannot open"];
-    log_kept_on_resume: 28, ANY, ["cannot open"];
+    log_kept_on_resume: 47, ANY, ["cannot open"];
     reset_not_synced: 1, FIRST_SEEDS, ["before it is durable"];
     snapshot_ahead_of_data: 1, ANY, [
+        "although it was",
         "wrote it at", "do not converge", "finds a difference", "not linearizable", "panic",
         "two lease holders",
     ];
-    old_data_kept: 2, ANY, ["do not converge", "finds a difference", "not linearizable"];
+    old_data_kept: 7, ANY, ["do not converge", "finds a difference", "not linearizable"];
     // A replica that was destroyed because of stale membership may receive entries to apply.
     conf_ver_not_raised: 0, ANY, [
         "do not converge", "finds a difference", "not linearizable", "panic", "map",
         "not open for apply",
     ];
     lease_kept_by_merge: 3, ANY, ["two lease holders", "not linearizable"];
-    merge_not_synced: 8, ANY, [
+    merge_not_synced: 4, ANY, [
         "cannot open", "do not converge", "finds a difference", "not linearizable",
     ];
     rollback_without_proof: 3, ANY, [
@@ -135,7 +136,7 @@ table! {
     row_cache_bypassed: 0, ANY, ["not linearizable"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
     pd_old_state_kept: 1, ANY, ["has a different state", "cannot open", "do not converge"];
-    pd_log_kept_on_resume: 28, ANY, ["cannot open"];
+    pd_log_kept_on_resume: 30, ANY, ["cannot open"];
     pd_lost_member_counts: 10, ANY, [
         "has a different state", "timestamp", "two leaders", "cannot open", "do not converge",
         "not linearizable", "panic", "map",
@@ -185,7 +186,7 @@ table! {
     skipping_scan_locks_nothing: 0, SERVICE, ["two consumers hold the same job"];
     lease_taken_early: 0, SERVICE, ["two clients hold the lease"];
     fence_not_validated: 0, SERVICE, ["commits after a takeover"];
-    read_below_safe_point: 2, ANY, TORN_READ;
+    read_below_safe_point: 8, ANY, TORN_READ;
     read_only_result_unconfirmed: 315, REPLICA_READS, ["although it was deleted", "learns that a key exists"];
     resolved_one_page: 11, REPLICA_READS, ["although all its locks"];
     gc_without_latch: 5, ANY, PARTIAL_COMMIT;
@@ -194,7 +195,7 @@ table! {
     pessimistic_lock_decides: 1, CLIENT_GO, ["although"];
     async_commit_decided_early: 1, CLIENT_GO, ["although"];
     status_keeps_max_ts: 9, CLIENT_GO, ["had passed its lock"];
-    wait_outlives_hibernation: 6, FIRST_IDLE, ["unanswered"];
+    wait_outlives_hibernation: 54, FIRST_IDLE, ["unanswered"];
     upload_unconfirmed: 11, BACKUP, ["is missing"];
     manifest_overwritten: 0, BACKUP, ["is not in the catalog"];
     pins_ignored: 2, BACKUP, ["the restore fails"];
@@ -241,16 +242,16 @@ table! {
     overflow_drops_silently: 1000001, WATCHES, SKIPPED_CHANGE;
     resume_skips_first_timestamp: 1000000, WATCHES, SKIPPED_CHANGE;
     catch_up_resolves_early: 1000000, CACHES, ["the cache has"];
-    reset_of_one_span: 1000000, CACHES, ["the cache has"];
+    reset_of_one_span: 1000001, CACHES, ["the cache has"];
     snapshot_starts_over: 1000000, CACHES, ["reaches no checkpoint"];
     hole_ignored: 3, POINT_IN_TIME, WRONG_RESTORE;
     interval_unresolved: 0, POINT_IN_TIME, WRONG_RESTORE;
     too_old_ignored: 3, POINT_IN_TIME, WRONG_RESTORE;
     base_backdated: 1, POINT_IN_TIME, WRONG_RESTORE;
     range_delete_skipped: 1, POINT_IN_TIME, WRONG_RESTORE;
-    merge_drops_versions: 2, POINT_IN_TIME, WRONG_RESTORE;
-    parent_pruned: 8, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 17, POINT_IN_TIME, ["the restore fails", "is advertised but unreadable"];
+    merge_drops_versions: 1, POINT_IN_TIME, WRONG_RESTORE;
+    parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
+    garbage_ignores_pins: 17, POINT_IN_TIME, ["do not catch up", "the restore fails", "is advertised but unreadable"];
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 1, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
