@@ -44,8 +44,8 @@ impl TransactionClient {
     /// Does the same as [`run`](Self::run), unless a call with this `id` has committed within `ttl`, in any process. It then
     /// returns that call's result. A zero `ttl` keeps the result for ever.
     ///
-    /// The id is the key at which the result is stored as JSON, so `Some(None)` comes back as `None`. A closure that fails stores nothing. After any error,
-    /// including [`TransactionError::Undetermined`], it is safe to make the call again.
+    /// The id is the key at which the result is stored as JSON, so `Some(None)` comes back as `None`. A closure that fails
+    /// stores nothing. After any error, including [`TransactionError::Undetermined`], it is safe to make the call again.
     ///
     /// ```no_run
     /// # use yadkv_client::{TransactionClient, TransactionError};

@@ -34,7 +34,8 @@ impl Transaction {
     ///
     /// It prefers the first keys, but consumers that ask at the same moment spread out over the next 64. It also skips keys
     /// that have changed since this transaction's snapshot, and does not find those that this transaction has created.
-    /// A key that it has locked already is returned again, until it deletes the key. Skipped keys cause no conflict. The locks of a dead consumer end after about 3 s.
+    /// A key that it has locked already is returned again, until it deletes the key. Skipped keys cause no conflict.
+    /// The locks of a dead consumer end after about 3 s.
     ///
     /// ```no_run
     /// # async fn example(transaction: yadkv_client::Transaction) -> Result<(), yadkv_client::TransactionError> {

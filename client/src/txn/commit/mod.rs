@@ -44,7 +44,7 @@ use super::locks::Locks;
 use super::read_set::ReadSet;
 use super::transaction::{Inner, Origin, Transaction};
 use super::{Isolation, Shared, TransactionError, TransactionResult, without_effect};
-use crate::error::Error;
+use crate::error::{Error, quote};
 use crate::planted::{self, Planted};
 use crate::routing::expect;
 use crate::routing::retry::{Effect, RetryBudget};
@@ -306,6 +306,8 @@ impl Inner {
         for mutation in &mutations {
             reads.keys.remove(&mutation.key);
         }
+        let largest = mutations.iter().max_by_key(|one| one.value.len());
+        let largest = largest.map(|one| (one.key.clone(), one.value.len()));
         let snapshot = self.snapshot.get();
         let protocol = async {
             match snapshot {
@@ -333,8 +335,19 @@ impl Inner {
             }
             // The transaction may be committed, and a rollback of its remaining locks would then tear it apart.
             Err(error @ TransactionError::Undetermined { .. }) => Err(error),
-            Err(error) => {
+            Err(mut error) => {
                 committer.roll_back_in_background();
+                // Only the stores know their limit, so the put itself could not fail.
+                if let (
+                    TransactionError::Client(Error::TooLarge { reason, .. }),
+                    Some((key, bytes)),
+                ) = (&mut error, largest)
+                {
+                    let key = quote(&shared.user_key(key));
+                    *reason = format!(
+                        "{reason} (the largest value is that of key {key}, with {bytes} bytes)"
+                    );
+                }
                 Err(error)
             }
         }

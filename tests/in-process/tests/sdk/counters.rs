@@ -11,17 +11,17 @@ async fn a_raw_increment_happens_once_and_keeps_its_first_expiry() {
     let (cluster, _) = start().await;
     let raw = cluster.client().raw();
     cluster.lose_next_response();
-    let mut numbers = try_join_all((0..20).map(|_| raw.increment_with_ttl("n", 1, 10 * SECOND)))
+    let mut numbers = try_join_all((0..20).map(|_| raw.increment_with_ttl("n", 1, 30 * SECOND)))
         .await
         .unwrap();
     numbers.sort_unstable();
     assert_eq!(numbers, Vec::from_iter(1..=20));
-    cluster.advance(6 * SECOND).await;
+    cluster.advance(16 * SECOND).await;
     assert_eq!(
-        raw.increment_with_ttl("n", -30, 10 * SECOND).await.unwrap(),
+        raw.increment_with_ttl("n", -30, 30 * SECOND).await.unwrap(),
         -10
     );
-    cluster.advance(6 * SECOND).await;
+    cluster.advance(16 * SECOND).await;
     assert_eq!(raw.increment("n", i64::MAX).await.unwrap(), i64::MAX);
 
     assert_fails(raw.increment("n", 1).await, "overflow");
@@ -98,10 +98,10 @@ async fn a_counter_keeps_its_expiry_and_a_bad_one_commits_nothing() {
             })
             .await
         };
-        put(&db, "n", "1", 5 * SECOND).await;
+        put(&db, "n", "1", 20 * SECOND).await;
         add("n", 1).await.unwrap();
         assert_eq!(text(&db, "n").await.unwrap(), "2");
-        cluster.advance(6 * SECOND).await;
+        cluster.advance(21 * SECOND).await;
         assert_eq!(text(&db, "n").await, None);
         add("n", i64::MAX).await.unwrap();
 

@@ -9,10 +9,10 @@ use yadkv_client::{Isolation, Pair, Timestamp, TransactionError};
 async fn every_read_compares_the_expiry_with_its_own_timestamp() {
     let (cluster, db) = start().await;
     put(&db, "kept", "1", Duration::ZERO).await;
-    put(&db, "long", &"x".repeat(1000), 5 * SECOND).await;
-    let written = put(&db, "short", "1", 5 * SECOND).await;
+    put(&db, "long", &"x".repeat(1000), 20 * SECOND).await;
+    let written = put(&db, "short", "1", 20 * SECOND).await;
     assert!(text(&db, "short").await.is_some());
-    cluster.advance(6 * SECOND).await;
+    cluster.advance(21 * SECOND).await;
     cluster.change_leaders().await;
 
     let now = cluster.client().timestamp().await.unwrap();
@@ -41,7 +41,7 @@ async fn every_read_compares_the_expiry_with_its_own_timestamp() {
 async fn a_write_takes_an_expired_key_for_absent() {
     let (cluster, db) = start().await;
     let insert = async || {
-        db.run(async |transaction| transaction.insert_with_ttl("seat", "ada", 2 * SECOND))
+        db.run(async |transaction| transaction.insert_with_ttl("seat", "ada", 20 * SECOND))
             .await
     };
     insert().await.unwrap();
@@ -49,7 +49,7 @@ async fn a_write_takes_an_expired_key_for_absent() {
         insert().await,
         Err(TransactionError::AlreadyExists { .. })
     ));
-    cluster.advance(3 * SECOND).await;
+    cluster.advance(21 * SECOND).await;
     let deleted = db
         .run(async |transaction| transaction.delete_existing("seat"))
         .await;
@@ -63,7 +63,7 @@ async fn a_write_takes_an_expired_key_for_absent() {
     insert().await.unwrap();
 
     put(&db, "seat", "for good", Duration::ZERO).await;
-    cluster.advance(3 * SECOND).await;
+    cluster.advance(21 * SECOND).await;
     assert_eq!(text(&db, "seat").await.unwrap(), "for good");
     assert_fails(
         db.begin()

@@ -6,6 +6,7 @@ mod cluster;
 mod counters;
 mod expiry;
 mod leases;
+mod limits;
 mod once;
 mod queues;
 mod ranges;

@@ -1,5 +1,5 @@
 //! Faults as plain data, which the event queue, the hosts and the failure report share.
-//! the simulation's `nemesis` chooses and executes them.
+//! The simulation's `nemesis` chooses and executes them.
 
 mod display;
 pub mod plan;
