@@ -251,7 +251,7 @@ table! {
     range_delete_skipped: 1, POINT_IN_TIME, WRONG_RESTORE;
     merge_drops_versions: 1, POINT_IN_TIME, WRONG_RESTORE;
     parent_pruned: 0, POINT_IN_TIME, ["is not in the catalog"];
-    garbage_ignores_pins: 17, POINT_IN_TIME, ["do not catch up", "the restore fails", "is advertised but unreadable"];
+    garbage_ignores_pins: 13, POINT_IN_TIME, ["do not catch up", "the restore fails", "is advertised but unreadable"];
     ingest_limit_too_low: 2, OPERATOR, ["the restore fails after deleting keys"];
     oldest_time_for_all: 1, OPERATOR, ["but the later time"];
     schedule_keep_ignored: 0, OPERATOR, ["was pruned although"];
