@@ -122,6 +122,7 @@ impl Transaction {
             }
             .into());
         }
+        // TiKV and a store of 0.4.0 would ignore the expiry, and keep the key for ever.
         let expiring = inner
             .writes
             .lock()
@@ -148,6 +149,7 @@ impl Transaction {
         *inner.retryable.lock() = None;
         let spare = matches!(counting, Counting::ByStore).then(|| changes.clone());
         let mut committed = self.commit_changes(changes).await;
+        // A clone may have read since the plan was made. A second transaction would not validate that read.
         if let (Err(TransactionError::Conflict { .. }), Some(changes)) = (&committed, spare)
             && inner.origin.get().is_none()
         {
