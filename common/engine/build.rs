@@ -1,4 +1,4 @@
-//! Compiles the C++ adapter against the sources of the linked RocksDB.
+//! Compiles the C++ adapters against the sources of the linked RocksDB.
 
 #[cfg(feature = "rocks")]
 #[path = "build/prebuilt.rs"]
@@ -8,8 +8,10 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     #[cfg(feature = "rocks")]
     {
-        const ADAPTER: &str = "src/rocks/files/adapter.cc";
-        println!("cargo::rerun-if-changed={ADAPTER}");
+        const ADAPTERS: [&str; 2] = ["src/rocks/files/adapter.cc", "src/rocks/level0/adapter.cc"];
+        for adapter in ADAPTERS {
+            println!("cargo::rerun-if-changed={adapter}");
+        }
         let sys = std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR");
         let sys = sys.expect("librocksdb-sys exports its source directory");
         println!("cargo::rerun-if-env-changed=ROCKSDB_INCLUDE_DIR");
@@ -29,7 +31,7 @@ fn main() {
             .flags(["-include", "cstdint"])
             .flags(["-isystem", &format!("{sys}/rocksdb")])
             .flags(["-isystem", &format!("{sys}/rocksdb/include")])
-            .file(ADAPTER)
+            .files(ADAPTERS)
             .compile("yadkv-adapters");
     }
 }

@@ -1,6 +1,7 @@
 //! `slow-disk 1ms PROGRAM…` runs a program and its descendants with added fsync latency, so that
 //! benchmarks of any system can emulate a slower disk. With `--reads` it delays `pread` instead, with which RocksDB
-//! reads its files. That includes reads which the page cache serves.
+//! reads its files, and `io_uring_enter`, with which a scan reads several at once. That includes reads which the page
+//! cache serves.
 //!
 //! A seccomp filter suspends each `fsync` and `fdatasync` and notifies this process, which lets the
 //! call continue after the delay; see seccomp_unotify(2). Concurrent syncs wait in parallel, and
@@ -28,7 +29,7 @@ const USAGE: &str =
 fn main() -> ExitCode {
     let mut words = std::env::args_os().skip(1).peekable();
     let delayed: &[c_long] = if words.next_if(|word| word == "--reads").is_some() {
-        &[libc::SYS_pread64]
+        &[libc::SYS_pread64, libc::SYS_io_uring_enter]
     } else {
         &[libc::SYS_fsync, libc::SYS_fdatasync]
     };

@@ -18,19 +18,26 @@
 
 pub mod batch;
 mod direct;
+mod gaps;
 pub mod ingest;
 pub mod journal;
 pub mod memory;
+mod page;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod row_cache;
 
 pub use batch::{Operation, Value, WriteBatch};
 pub use ingest::{Ingest, IngestWriter};
+pub use page::{KeyOf, LONG_SKIP_ROWS, PageScan, PageVisitor, Step};
 
 use bytes::Bytes;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+
+/// The end key for an unbounded range, where one is required. Keys are at most 8 KiB, or 9.3
+/// KiB when encoded, so all of them sort before it.
+static AFTER_EVERY_KEY: [u8; 16 * 1024] = [0xFF; 16 * 1024];
 
 /// A column family, identified by its index in the list that the engine was opened with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -219,13 +226,29 @@ pub trait Snapshot {
         visit: &mut Visitor<'_>,
     ) -> Result<()>;
 
-    /// Returns a reader for many of the keys from `first` to `last`, which is fastest if they are asked for in that
-    /// order. The order may be descending. No key may lie outside the two.
+    /// Visits the pairs of a scan for which a client waits.
+    fn scan_page(&self, page: &PageScan<'_>, visit: &mut PageVisitor<'_>) -> Result<()> {
+        let visit = &mut |key: &[u8], value: &[u8]| match visit(key, value) {
+            Step::Stop => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        };
+        self.scan(page.family, page.start, page.end, page.direction, visit)
+    }
+
+    /// Returns whether a [`Self::scan_page`] has passed [`LONG_SKIP_ROWS`] of the engine's own tombstones at once since
+    /// the last call. Its visitor sees none of them.
+    fn take_long_skip(&self) -> bool {
+        false
+    }
+
+    /// Returns a reader for about `count` of the keys from `first` to `last`, which is fastest if they are asked for in
+    /// that order. The order may be descending. No key may lie outside the two.
     fn ordered_reader(
         &self,
         family: ColumnFamily,
         _first: &[u8],
         _last: &[u8],
+        _count: usize,
     ) -> Box<OrderedReader<'_>> {
         Box::new(move |key| self.get(family, key))
     }

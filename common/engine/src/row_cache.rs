@@ -5,6 +5,8 @@
 //! [`Engine::get_cached`] uses the cache. Snapshots, scans and blocking reads bypass it, so a
 //! lookup that returns [`Cached::Unknown`] caches nothing until it is repeated.
 //!
+//! The wrapper also keeps the engine's [gaps](crate::gaps), which must see every write too.
+//!
 //! # Consistency
 //!
 //! Two rules keep every cached row equal to the engine's value:
@@ -20,9 +22,11 @@
 //! evicted first, using the `quick_cache` implementation of "CLOCK-Pro: an effective improvement of
 //! the CLOCK replacement" (Jiang, Chen and Zhang, USENIX 2005).
 
+use crate::gaps::Gaps;
 use crate::{
     ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability, Engine, Ingest,
-    IngestWriter, LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
+    IngestWriter, LONG_SKIP_ROWS, LogEngine, Operation, Result, Snapshot, Statistics, Visitor,
+    WriteBatch,
 };
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -49,6 +53,7 @@ pub struct RowCache<E, S = RandomState> {
     families: Vec<ColumnFamily>,
     shards: Vec<Shard<S>>,
     hasher: S,
+    gaps: Gaps,
 }
 
 /// Row cache statistics.
@@ -202,7 +207,14 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
             families: families.to_vec(),
             shards: std::iter::repeat_with(shard).take(SHARDS).collect(),
             hasher,
+            gaps: Gaps::new(LONG_SKIP_ROWS),
         }
+    }
+
+    /// Lets scans remember gaps from this many rows, so that small tests have some.
+    pub fn with_gaps_from(mut self, rows: usize) -> Self {
+        self.gaps = Gaps::new(rows);
+        self
     }
 
     pub fn stats(&self) -> RowCacheStats {
@@ -317,6 +329,7 @@ impl<E: LogEngine, S: BuildHasher + Clone + Send + Sync> LogEngine for RowCache<
     }
 
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
+        let _writing = self.gaps.begin_write(batch.operations());
         let touched = self.begin_write(batch.operations());
         let written = self.engine.write(batch, durability);
         self.end_write(touched);
@@ -375,7 +388,7 @@ impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCa
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {
-        self.engine.snapshot()
+        self.gaps.snapshot(|| self.engine.snapshot())
     }
 
     fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
@@ -387,6 +400,7 @@ impl<E: Engine + 'static, S: BuildHasher + Clone + Send + Sync> Engine for RowCa
     }
 
     fn discard_corrupt_file(&self, file: &CorruptFile) -> Result<bool> {
+        let _writing = self.gaps.begin_write_all();
         let touched = self.begin_write_all();
         let discarded = self.engine.discard_corrupt_file(file);
         self.end_write(touched);
@@ -400,6 +414,7 @@ impl<E: Ingest, S: BuildHasher + Clone + Send + Sync> Ingest for RowCache<E, S> 
     }
 
     fn ingest(&self, name: &str) -> Result<()> {
+        let _writing = self.gaps.begin_write_all();
         let touched = self.begin_write_all();
         let ingested = self.engine.ingest(name);
         self.end_write(touched);

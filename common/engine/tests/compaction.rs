@@ -99,7 +99,7 @@ fn wait_for_mib(engine: &Rocks, is_idle: bool, wanted: u64) {
             "{:?}",
             engine.statistics()
         );
-        engine.adapt_compaction(is_idle, 0).unwrap();
+        engine.adapt_to_files(is_idle).unwrap();
         std::thread::sleep(Duration::from_millis(10));
     }
 }
@@ -167,7 +167,7 @@ fn blobs_are_rewritten_only_to_free_garbage() {
     let blobs = files(&directory, "blob");
     assert_eq!(blobs.len(), 1);
     assert!(engine.approximate_size(DATA, b"", b"").unwrap().bytes > 3 << 20);
-    engine.adapt_compaction(false, 0).unwrap();
+    engine.adapt_to_files(false).unwrap();
     engine.compact();
     assert_eq!(files(&directory, "blob"), blobs);
 

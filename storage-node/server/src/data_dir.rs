@@ -35,7 +35,6 @@ fn family_options(family: ColumnFamily) -> FamilyOptions {
     // User data dominates the disk, so it gets the least write amplification and best compression.
     let data = FamilyOptions {
         level0_files: 16,
-        reads_ahead_early: true,
         compression: Compression::Lz4ThenZstd,
         ..base.clone()
     };
@@ -58,7 +57,6 @@ fn family_options(family: ColumnFamily) -> FamilyOptions {
         // Every transactional read and write looks up one of these small rows.
         layout::WRITE => FamilyOptions {
             block_bytes: 8 << 10,
-            reads_ahead_early: false,
             level0_files: 8,
             memtable_divisor: 2,
             ..versions
@@ -156,6 +154,8 @@ pub(crate) fn data_options(config: &Config) -> Options {
     options.flush_threads = config.store.compaction_threads.div_ceil(4).min(2);
     options.write_buffer_bytes = config.data_memtable_bytes();
     options.background_rate = config.store.background_rate.as_u64();
+    // By default, the store has half of the machine's memory.
+    options.page_cache_bytes = config.store.memory.as_u64().saturating_mul(2);
     options
 }
 

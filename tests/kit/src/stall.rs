@@ -20,7 +20,7 @@ impl Stall {
 
     /// Stalls their reads of SST files instead.
     pub fn reads(server: &Process, prefix: &str) -> Self {
-        Self::of_calls(server, prefix, "pread64")
+        Self::of_calls(server, prefix, "pread64,io_uring_enter")
     }
 
     fn of_calls(server: &Process, prefix: &str, calls: &str) -> Self {

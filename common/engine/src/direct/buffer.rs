@@ -4,9 +4,9 @@
 //! from the allocator is often scattered over small pages, which makes a write to a virtual disk
 //! several times slower and delays the Raft log fsyncs queued behind it.
 //!
-//! There are two pools, one for each buffer size. A pool maps huge pages on demand, up to
-//! [`PAGES_MAX`] per process, and never returns them to the kernel. A [`Buffer`] falls back to the
-//! heap if its pool is exhausted or no pool suits its size.
+//! Writes have two pools, one for each buffer size, and scans have a third, so that they take no buffer from the Raft
+//! log. A pool maps a bounded number of huge pages on demand, and never returns them to the kernel. A [`Buffer`] falls
+//! back to the heap if its pool is exhausted or no pool suits its size.
 
 use super::BLOCK;
 use memmap2::{Advice, MmapMut};
@@ -19,28 +19,36 @@ const PAGE_BYTES: usize = 2 << 20;
 pub(crate) const POOLED_BYTES: usize = PAGE_BYTES / 2;
 /// The buffer size for bulk writes to many regions. They cause few fsyncs but much of the volume.
 const LARGE_BYTES: usize = 2 * PAGE_BYTES;
+/// The buffer size of a scan, which fits a block of each file of a full level 0 and some readahead.
+#[cfg(feature = "rocks")]
+pub(crate) const SCAN_BYTES: usize = PAGE_BYTES / 4;
 /// Buffers up to this size span too few pages to benefit from a pool.
 const UNPOOLED_BYTES_MAX: usize = 4 * BLOCK;
-/// The number of huge pages per pool. A Raft log uses two buffers at a time, and each thread that
+/// The number of huge pages per pool for writes. A Raft log uses two buffers at a time, and each thread that
 /// writes an SST file uses one.
 const PAGES_MAX: usize = 4;
 
-static STANDARD_POOL: Mutex<Pool> = Mutex::new(Pool::new(POOLED_BYTES));
-static LARGE_POOL: Mutex<Pool> = Mutex::new(Pool::new(LARGE_BYTES));
+static STANDARD_POOL: Mutex<Pool> = Mutex::new(Pool::new(POOLED_BYTES, PAGES_MAX));
+static LARGE_POOL: Mutex<Pool> = Mutex::new(Pool::new(LARGE_BYTES, PAGES_MAX));
+/// It has a buffer for each of the at most 256 scan threads of a store.
+#[cfg(feature = "rocks")]
+static SCAN_POOL: Mutex<Pool> = Mutex::new(Pool::new(SCAN_BYTES, 256 * SCAN_BYTES / PAGE_BYTES));
 
 /// A pool of buffers of one size.
-struct Pool {
+pub(crate) struct Pool {
     bytes: usize,
     free: Vec<&'static mut [u8]>,
     pages: usize,
+    pages_max: usize,
 }
 
 impl Pool {
-    const fn new(bytes: usize) -> Self {
+    const fn new(bytes: usize, pages_max: usize) -> Self {
         Self {
             bytes,
             free: Vec::new(),
             pages: 0,
+            pages_max,
         }
     }
 
@@ -54,7 +62,7 @@ impl Pool {
     }
 
     fn take(&mut self) -> Option<&'static mut [u8]> {
-        if self.free.is_empty() && self.pages < PAGES_MAX {
+        if self.free.is_empty() && self.pages < self.pages_max {
             let pages = self.bytes.div_ceil(PAGE_BYTES);
             self.pages += pages;
             self.free
@@ -76,7 +84,7 @@ fn map_huge_pages(count: usize) -> Option<&'static mut [u8]> {
 
 /// A buffer that is aligned to [`BLOCK`]. It may contain data from an earlier use.
 pub(crate) enum Buffer {
-    Pooled(&'static mut [u8]),
+    Pooled(&'static mut [u8], &'static Mutex<Pool>),
     /// A heap allocation and the offset of its first aligned byte.
     Heap(Vec<u8>, usize),
 }
@@ -84,8 +92,20 @@ pub(crate) enum Buffer {
 impl Buffer {
     /// Allocates at least `bytes` bytes.
     pub(crate) fn new(bytes: usize) -> Self {
-        if let Some(slice) = Pool::for_size(bytes).and_then(|pool| pool.lock().take()) {
-            return Self::Pooled(slice);
+        Self::from_pool(Pool::for_size(bytes), bytes)
+    }
+
+    /// Allocates [`SCAN_BYTES`].
+    #[cfg(feature = "rocks")]
+    pub(crate) fn for_scan() -> Self {
+        Self::from_pool(Some(&SCAN_POOL), SCAN_BYTES)
+    }
+
+    fn from_pool(pool: Option<&'static Mutex<Pool>>, bytes: usize) -> Self {
+        if let Some(pool) = pool
+            && let Some(slice) = pool.lock().take()
+        {
+            return Self::Pooled(slice, pool);
         }
         let memory = vec![0; bytes + BLOCK];
         let start = memory.as_ptr().align_offset(BLOCK);
@@ -104,7 +124,7 @@ impl Deref for Buffer {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Pooled(slice) => slice,
+            Self::Pooled(slice, _) => slice,
             Self::Heap(memory, start) => &memory[*start..],
         }
     }
@@ -113,7 +133,7 @@ impl Deref for Buffer {
 impl DerefMut for Buffer {
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
-            Self::Pooled(slice) => slice,
+            Self::Pooled(slice, _) => slice,
             Self::Heap(memory, start) => &mut memory[*start..],
         }
     }
@@ -121,9 +141,7 @@ impl DerefMut for Buffer {
 
 impl Drop for Buffer {
     fn drop(&mut self) {
-        if let Self::Pooled(slice) = self
-            && let Some(pool) = Pool::for_size(slice.len())
-        {
+        if let Self::Pooled(slice, pool) = self {
             pool.lock().free.push(std::mem::take(slice));
         }
     }
@@ -154,7 +172,7 @@ mod tests {
     #[test]
     fn pools_are_bounded_and_buffers_span_few_huge_pages() {
         for bytes in [POOLED_BYTES, LARGE_BYTES] {
-            let mut pool = Pool::new(bytes);
+            let mut pool = Pool::new(bytes, PAGES_MAX);
             let taken: Vec<_> = std::iter::from_fn(|| pool.take()).take(100).collect();
             assert_eq!(taken.len() * bytes, PAGES_MAX * PAGE_BYTES);
             for slice in taken {
@@ -169,7 +187,7 @@ mod tests {
         let began = Instant::now();
         for bytes in [POOLED_BYTES, LARGE_BYTES].repeat(100) {
             // Concurrent tests may briefly exhaust the pool.
-            while !matches!(&Buffer::new(bytes), Buffer::Pooled(slice) if slice.len() == bytes) {
+            while !matches!(&Buffer::new(bytes), Buffer::Pooled(slice, _) if slice.len() == bytes) {
                 assert!(
                     began.elapsed() < Duration::from_secs(30),
                     "no buffer returned to the pool"

@@ -12,6 +12,8 @@ mod buffer;
 pub(crate) use buffer::Buffer;
 #[cfg(test)]
 pub(crate) use buffer::POOLED_BYTES;
+#[cfg(feature = "rocks")]
+pub(crate) use buffer::SCAN_BYTES;
 
 use rustix::fs::OFlags;
 use std::fs::{self, File};
@@ -41,6 +43,13 @@ fn write_block(path: &Path) -> Result<()> {
 pub(crate) fn open(path: &Path) -> Result<File> {
     let direct = OFlags::DIRECT.bits().cast_signed();
     File::options().write(true).custom_flags(direct).open(path)
+}
+
+/// The same for reads.
+#[cfg(feature = "rocks")]
+pub(crate) fn open_for_reads(path: &Path) -> Result<File> {
+    let direct = OFlags::DIRECT.bits().cast_signed();
+    File::options().read(true).custom_flags(direct).open(path)
 }
 
 /// The magic numbers of file systems that do not overwrite in place, so that zero-filling a file

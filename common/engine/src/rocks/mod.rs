@@ -19,11 +19,12 @@ mod error_location;
 mod files;
 mod flush;
 mod ingest;
+mod level0;
 mod options;
 mod ordered_reader;
 mod pressure;
 mod reclaim;
-mod scan_cost;
+mod scan_counters;
 mod snapshot;
 mod stats;
 mod verify_manifest;
@@ -31,12 +32,12 @@ mod verify_manifest;
 pub use compaction_filter::CompactionFilter;
 pub use options::{BlockCache, Compression, FamilyOptions, Options};
 pub use reclaim::FamilyRange;
-pub use scan_cost::ScanTotals;
+pub use scan_counters::ScanTotals;
 pub use stats::RocksStats;
 
 use crate::{
-    ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability, Engine, Error,
-    LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
+    AFTER_EVERY_KEY, ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability,
+    Engine, Error, LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use approximate_size::SstTotalsCache;
 use bytes::Bytes;
@@ -46,15 +47,12 @@ use error_location::{corruption_error, open_error};
 use parking_lot::Mutex;
 use reclaim::ReclaimState;
 use rocksdb::{DB, ErrorKind, ReadOptions, ReadTier, WriteOptions, properties};
-use scan_cost::ScanCounters;
+use scan_counters::ScanCounters;
 use snapshot::View;
 use std::ffi::CStr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-
-/// The end key for an unbounded range, since RocksDB requires one. Keys are at most 8 KiB, or 9.3
-/// KiB when encoded, so all of them sort before it.
-const AFTER_EVERY_KEY: [u8; 16 * 1024] = [0xFF; 16 * 1024];
 
 /// The maximum overhead of an operation in a RocksDB write batch.
 const OPERATION_BYTES: usize = 16;
@@ -81,6 +79,11 @@ pub struct Rocks {
     reclaim: ReclaimState,
     /// The counters of each column family.
     scans: Vec<ScanCounters>,
+    supports_direct_io: bool,
+    /// True while the database is larger than [`Options::page_cache_bytes`].
+    scans_directly: AtomicBool,
+    /// True during a merge of level 0.
+    is_merging: AtomicBool,
     /// Serializes explicit flushes, because each takes one of the few immutable memtables.
     flushing: Mutex<()>,
     poisoned: OnceLock<String>,
@@ -107,7 +110,8 @@ impl Rocks {
         let mut options = options.clone();
         options.compactions &= damage.is_empty();
         let options = &options;
-        let database = options.database(crate::direct::is_supported(&directory));
+        let supports_direct_io = crate::direct::is_supported(&directory);
+        let database = options.database(supports_direct_io);
         let filters: Vec<_> = options.families.iter().map(|_| Arc::default()).collect();
         let db = DB::open_cf_descriptors(&database, &directory, options.descriptors(&filters))
             .map_err(|error| open_error(&directory, &error))?;
@@ -137,6 +141,9 @@ impl Rocks {
                 .iter()
                 .map(|_| ScanCounters::default())
                 .collect(),
+            supports_direct_io,
+            scans_directly: AtomicBool::new(false),
+            is_merging: AtomicBool::new(false),
             flushing: Mutex::new(()),
             poisoned: OnceLock::new(),
             buffered,

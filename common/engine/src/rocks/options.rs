@@ -40,17 +40,13 @@ const RESTART_INTERVAL: c_int = 4;
 /// The fraction of a memtable used for its Bloom filter, which lets most lookups skip the memtable.
 const MEMTABLE_BLOOM_RATIO: f64 = 0.01;
 
-/// A scan reads 48 KiB ahead from its second block in a file, and RocksDB doubles that up to 256 KiB. Starting at the
-/// first block would multiply the bytes of every seek into level 0.
-const EARLY_READAHEAD: &str = "block_based_table_factory={num_file_reads_for_auto_readahead=1;initial_auto_readahead_size=49152}";
-
 /// The size of a compaction read. Larger reads would delay Raft log writes, which clients wait for.
 /// At 5 ms per read, this size allows a compaction 50 MB/s.
-const COMPACTION_READ_BYTES: usize = 256 * 1024;
+pub(super) const COMPACTION_READ_BYTES: usize = 256 * 1024;
 
 /// The size of a flush or compaction write. A Raft log fsync waits for the writes queued ahead of
 /// it.
-const TABLE_WRITE_BYTES: u64 = 256 * 1024;
+pub(super) const TABLE_WRITE_BYTES: u64 = 256 * 1024;
 
 /// The refill period of the [`Options::background_rate`] limiter. It is short to avoid bursts.
 const RATE_PERIOD_MICROS: i64 = 10_000;
@@ -100,9 +96,6 @@ pub struct FamilyOptions {
     /// The uncompressed block size, from 4 to 64 KiB. Small blocks suit point lookups, and large
     /// ones compress better.
     pub block_bytes: usize,
-    /// Starts a scan's readahead at its second block instead of its third, and with 48 KiB instead of 8. That suits
-    /// large rows, but a short scan of small rows usually ends in its second block.
-    pub reads_ahead_early: bool,
     /// The Bloom filter size, or 0 for no filter. With 10 bits, about 1% of probes are false
     /// positives.
     pub bloom_bits_per_key: f64,
@@ -130,7 +123,6 @@ impl FamilyOptions {
         Self {
             name: name.into(),
             block_bytes: 16 * 1024,
-            reads_ahead_early: false,
             bloom_bits_per_key: 10.0,
             compression: Compression::Lz4,
             level0_files: 4,
@@ -174,6 +166,9 @@ pub struct Options {
     /// keeps their bursts from delaying Raft log fsyncs on the same disk. Too low a limit causes
     /// write stalls.
     pub background_rate: u64,
+    /// The size of the SST files up to which the kernel is likely to cache them. Scans of a larger database use direct
+    /// I/O, because filling the page cache would cost more than its few hits save.
+    pub page_cache_bytes: u64,
     /// Enables background compactions. They stay disabled while a corrupt file is known.
     pub compactions: bool,
     /// Opens SST files only when they are read, so that a missing one does not prevent the rest.
@@ -193,6 +188,7 @@ impl Options {
             compaction_threads: 1,
             flush_threads: 1,
             background_rate: 0,
+            page_cache_bytes: u64::MAX,
             compactions: true,
             tolerates_missing_files: false,
         }
@@ -201,7 +197,7 @@ impl Options {
     /// Builds the database options. `direct` enables direct I/O for flushes and compactions.
     pub(super) fn database(&self, direct: bool) -> rocksdb::Options {
         let text = format!(
-            "{};max_background_compactions={};max_background_flushes={}",
+            "{};max_background_compactions={};max_background_flushes={};use_direct_io_for_compaction_reads={direct}",
             files::option(),
             self.compaction_threads,
             self.flush_threads
@@ -303,11 +299,6 @@ impl Options {
         options
             .set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO / family.memtable_divisor as f64);
         options.set_block_based_table_factory(&self.table(family));
-        if family.reads_ahead_early {
-            options = options
-                .get_options_from_string(EARLY_READAHEAD)
-                .expect("invariant: RocksDB knows these options");
-        }
         options.set_write_buffer_size(self.memtable_bytes());
         let arena = (self.write_buffer_bytes / 256).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX);
         options.set_arena_block_size(arena);

@@ -3,12 +3,12 @@
 //! The caller decides when these operations run. None of them starts a compaction while a corrupt
 //! file is known.
 
-use super::scan_cost::{Level0, ScanDebt};
 use super::{AFTER_EVERY_KEY, BLOB_BYTES, BLOB_GARBAGE_BYTES, Options, Rocks};
 use crate::{ColumnFamily, Error, Operation, Result, WriteBatch};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, BottommostLevelCompaction, CompactOptions, properties};
+use std::sync::atomic::Ordering;
 
 /// Further deleted ranges are not recorded, and wait for automatic compaction.
 const DELETED_RANGES_MAX: usize = 4096;
@@ -20,8 +20,6 @@ const BLOB_GC_BYTES: u64 = 4 << 30;
 const IDLE_AMPLIFICATION_MAX: u64 = 8;
 /// A smaller level 0 is not worth compacting.
 const IDLE_BYTES_MIN: u64 = 4 << 20;
-/// A compaction for scans may take this part of the spare space, because other column families may start theirs too.
-const SPARE_SPACE_DIVISOR: u64 = 4;
 
 /// The keys `[start, end)` of a column family. An empty end is unbounded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,12 +48,12 @@ pub(super) struct ReclaimState {
     deleted: Mutex<Vec<FamilyRange>>,
     /// The current tuning of each column family. Changing it rewrites RocksDB's options file.
     tuning: Mutex<Vec<Tuning>>,
-    scan_debts: Mutex<Vec<ScanDebt>>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Tuning {
-    drains_level0: bool,
+    /// The number of files by which the trigger of level 0 is lowered.
+    level0_discount: u64,
     collects_blobs: bool,
 }
 
@@ -64,7 +62,6 @@ impl ReclaimState {
         Self {
             deleted: Mutex::default(),
             tuning: Mutex::new(vec![Tuning::default(); options.families.len()]),
-            scan_debts: Mutex::new(vec![ScanDebt::default(); options.families.len()]),
         }
     }
 
@@ -113,11 +110,12 @@ impl Rocks {
             .compact_range_cf_opt(self.family(*family), Some(start), Some(end), &options);
     }
 
-    /// Aborts all current and future calls of [`Self::compact_range`], before a shutdown.
+    /// Aborts all current and future calls of [`Self::compact_range`] and [`Self::merge_for_scans`], before a shutdown.
     #[allow(unsafe_code)]
     pub fn cancel_range_compactions(&self) {
         // SAFETY: The database is open, and the function is thread-safe.
         unsafe { librocksdb_sys::rocksdb_disable_manual_compaction(self.db.as_raw_ptr()) };
+        self.abort_merge();
     }
 
     /// Returns the number of point deletions in the active memtables.
@@ -130,31 +128,16 @@ impl Rocks {
         self.property(properties::CURRENT_SUPER_VERSION_NUMBER)
     }
 
-    /// Returns whether scans have spent more on a column family's level 0 than its compaction costs.
-    fn scans_need_compaction(&self, index: usize, level_bytes: &[u64], spare_bytes: u64) -> bool {
-        let family = &self.options.families[index];
-        let base = self.property_of(&family.name, properties::BASE_LEVEL) as usize;
-        let bytes = |level| level_bytes.get(level).copied().unwrap_or(0);
-        let level0 = Level0 {
-            files: self.level0_files_of(&family.name),
-            block_bytes: family.block_bytes as u64,
-            compaction_bytes: IDLE_BYTES_MIN.max(bytes(0) + bytes(base)),
-        };
-        let totals = self.scans[index].totals();
-        let is_due = self.reclaim.scan_debts.lock()[index].update(totals, level0);
-        // A compaction that fills the disk stops the store, which reads must never cause.
-        is_due && level0.compaction_bytes <= spare_bytes / SPARE_SPACE_DIVISOR
-    }
-
-    /// Adapts automatic compaction to the garbage on disk and to scans. Call this every few seconds.
+    /// Adapts automatic compaction and the reads of scans to the files on disk. Call this every few seconds.
     ///
     /// RocksDB's blob GC rewrites the oldest files in every compaction, even if all their values
     /// are live, so it is enabled only while there is enough garbage. An idle database also
     /// compacts level 0, which drops the values that it has overwritten.
-    ///
-    /// `spare_bytes` is the free disk space that compactions for scans may use.
-    pub fn adapt_compaction(&self, is_idle: bool, spare_bytes: u64) -> Result<()> {
+    pub fn adapt_to_files(&self, is_idle: bool) -> Result<()> {
         let options = &self.options;
+        let is_large = self.property(properties::LIVE_SST_FILES_SIZE) > options.page_cache_bytes;
+        self.scans_directly
+            .store(is_large && self.supports_direct_io, Ordering::Relaxed);
         for (index, current) in self.reclaim.tuning.lock().iter_mut().enumerate() {
             let family = &options.families[index];
             let name = &family.name;
@@ -166,20 +149,21 @@ impl Rocks {
             let worthwhile = IDLE_BYTES_MIN.max(rewritten / IDLE_AMPLIFICATION_MAX);
             let levels = self.level_bytes(name);
             let level0 = levels.first().copied().unwrap_or(0);
-            let slows_scans = self.scans_need_compaction(index, &levels, spare_bytes);
+            let level0_files = u64::from(family.level0_files);
+            let level0_discount = if is_idle && level0 >= worthwhile {
+                level0_files
+            } else {
+                self.merged_files(family, level0)
+            };
             let wanted = Tuning {
-                drains_level0: slows_scans || (is_idle && level0 >= worthwhile),
+                level0_discount,
                 collects_blobs: garbage > blobs / BLOB_GARBAGE_DIVISOR
                     && !self.has_unlocated_corruption(),
             };
             if wanted == *current {
                 continue;
             }
-            let trigger = if wanted.drains_level0 {
-                1
-            } else {
-                family.level0_files
-            };
+            let trigger = level0_files.saturating_sub(level0_discount).max(1);
             let oldest = BLOB_GC_BYTES as f64 / blobs.max(BLOB_GC_BYTES) as f64;
             // Only a pass that covers every file can tell by itself when the garbage is gone.
             let threshold = if oldest < 1.0 {

@@ -1,20 +1,36 @@
 //! Snapshots and scans.
 
-use super::files::{self, FileReads};
+use super::files::{self, FileReads, Plan};
 use super::{Rocks, ordered_reader};
-use crate::{ColumnFamily, Direction, OrderedReader, Result, Snapshot, Visitor};
+use crate::{
+    ColumnFamily, Direction, LONG_SKIP_ROWS, OrderedReader, PageScan, PageVisitor, Result,
+    Snapshot, Step, Visitor,
+};
 use bytes::Bytes;
-use rocksdb::{DBRawIterator, ReadOptions};
+use rocksdb::{DBRawIterator, ErrorKind, ReadOptions};
 use self_cell::self_cell;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A scan renews its iterator after this many bytes. An iterator pins the memtables and files that
 /// existed at its creation, so a long scan would otherwise exceed the memtable budget.
 const ITERATOR_BYTES_MAX: usize = 16 << 20;
-/// An ordered reader knows its last key, at which RocksDB stops reading ahead, so it may start with the first block.
-const ORDERED_READAHEAD_BYTES: usize = 64 << 10;
+
+/// The keys `[start, end)` of a column family, in the order of a scan. An empty end is unbounded.
+struct Range<'a> {
+    family: ColumnFamily,
+    start: &'a [u8],
+    end: &'a [u8],
+    direction: Direction,
+}
+
+impl Range<'_> {
+    fn is_empty(&self) -> bool {
+        !self.end.is_empty() && self.start >= self.end
+    }
+}
 
 pub(super) struct View<'a> {
     engine: &'a Rocks,
@@ -22,6 +38,7 @@ pub(super) struct View<'a> {
     /// True if scans add blocks to the block cache.
     fills_cache: bool,
     has_waited: Cell<bool>,
+    has_skipped: Cell<bool>,
 }
 
 impl<'a> View<'a> {
@@ -31,64 +48,94 @@ impl<'a> View<'a> {
             snapshot: engine.db.snapshot(),
             fills_cache,
             has_waited: Cell::new(false),
+            has_skipped: Cell::new(false),
         }
     }
 
-    fn iterator(
+    /// Returns an iterator at the first pair of the range, or else at `from`. With `stops_at_long_skip`, it fails
+    /// instead of making a long skip.
+    fn seek(
         &self,
-        family: ColumnFamily,
-        start: &[u8],
-        end: &[u8],
-        mut options: ReadOptions,
+        range: &Range<'_>,
+        from: Option<&[u8]>,
+        stops_at_long_skip: bool,
     ) -> DBRawIterator<'_> {
+        let mut options = ReadOptions::default();
         options.fill_cache(self.fills_cache);
         options.set_total_order_seek(true);
-        options.set_iterate_lower_bound(start);
-        if !end.is_empty() {
-            options.set_iterate_upper_bound(end);
+        options.set_iterate_lower_bound(range.start);
+        if !range.end.is_empty() {
+            options.set_iterate_upper_bound(range.end);
         }
-        self.snapshot
-            .raw_iterator_cf_opt(self.engine.family(family), options)
-    }
-
-    fn visit_range(
-        &self,
-        family: ColumnFamily,
-        start: &[u8],
-        end: &[u8],
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<()> {
-        let iterator = || self.iterator(family, start, end, ReadOptions::default());
-        let mut pairs = iterator();
-        let mut bytes = 0;
-        match direction {
-            Direction::Forward => pairs.seek_to_first(),
-            Direction::Backward => pairs.seek_to_last(),
+        if stops_at_long_skip {
+            options.set_max_skippable_internal_keys(LONG_SKIP_ROWS as u64);
         }
-        while let Some((key, value)) = pairs.item() {
-            if bytes >= ITERATOR_BYTES_MAX {
-                let mut renewed = iterator();
-                match direction {
-                    Direction::Forward => renewed.seek(key),
-                    Direction::Backward => renewed.seek_for_prev(key),
-                }
-                pairs = renewed;
-                bytes = 0;
-                continue;
-            }
-            bytes += key.len() + value.len();
-            if visit(key, value) == ControlFlow::Break(()) {
-                return Ok(());
-            }
-            match direction {
-                Direction::Forward => pairs.next(),
-                Direction::Backward => pairs.prev(),
-            }
+        let family = self.engine.family(range.family);
+        let mut pairs = self.snapshot.raw_iterator_cf_opt(family, options);
+        match (range.direction, from) {
+            (Direction::Forward, None) => pairs.seek_to_first(),
+            (Direction::Backward, None) => pairs.seek_to_last(),
+            (Direction::Forward, Some(key)) => pairs.seek(key),
+            (Direction::Backward, Some(key)) => pairs.seek_for_prev(key),
         }
         pairs
-            .status()
-            .map_err(|error| self.engine.scan_error(family, (start, end), &error))
+    }
+
+    fn plan(&self, range: &Range<'_>, keys: usize) -> Plan<'_> {
+        let is_direct = self.engine.scans_directly.load(Ordering::Relaxed);
+        let files = &self.engine.scan_counters(range.family).files;
+        Plan::new(files, range.direction, keys, is_direct)
+    }
+
+    /// Visits a range. A scan with a plan also notes its first long skip.
+    fn visit_range(
+        &self,
+        range: &Range<'_>,
+        plan: Option<&Plan<'_>>,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        let step = match range.direction {
+            Direction::Forward => DBRawIterator::next,
+            Direction::Backward => DBRawIterator::prev,
+        };
+        let mut stops_at_long_skip = plan.is_some();
+        let mut visited: Option<Vec<u8>> = None;
+        loop {
+            let seek = || self.seek(range, visited.as_deref(), stops_at_long_skip);
+            let mut pairs = match plan {
+                Some(plan) => plan.position(seek),
+                None => seek(),
+            };
+            if visited.is_some() && pairs.key() == visited.as_deref() {
+                step(&mut pairs);
+            }
+            let mut bytes = 0;
+            while let Some((key, value)) = pairs.item()
+                && bytes < ITERATOR_BYTES_MAX
+            {
+                if visit(key, value) == ControlFlow::Break(()) {
+                    return Ok(());
+                }
+                bytes += key.len() + value.len();
+                key.clone_into(visited.get_or_insert_default());
+                step(&mut pairs);
+            }
+            match pairs.status() {
+                Ok(()) if pairs.valid() => {}
+                Ok(()) => return Ok(()),
+                Err(error) if stops_at_long_skip && error.kind() == ErrorKind::Incomplete => {
+                    stops_at_long_skip = false;
+                    self.has_skipped.set(true);
+                }
+                Err(error) => {
+                    return Err(self.engine.scan_error(
+                        range.family,
+                        (range.start, range.end),
+                        &error,
+                    ));
+                }
+            }
+        }
     }
 }
 
@@ -112,10 +159,16 @@ impl Snapshot for View<'_> {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
-        if !end.is_empty() && start >= end {
+        let range = Range {
+            family,
+            start,
+            end,
+            direction,
+        };
+        if range.is_empty() {
             return Ok(());
         }
-        let mut scan = || self.visit_range(family, start, end, direction, visit);
+        let mut scan = || self.visit_range(&range, None, visit);
         if !self.fills_cache {
             return scan();
         }
@@ -124,11 +177,37 @@ impl Snapshot for View<'_> {
         counters.measure(scan)
     }
 
+    fn scan_page(&self, page: &PageScan<'_>, visit: &mut PageVisitor<'_>) -> Result<()> {
+        let range = Range {
+            family: page.family,
+            start: page.start,
+            end: page.end,
+            direction: page.direction,
+        };
+        if range.is_empty() {
+            return Ok(());
+        }
+        let visit = &mut |key: &[u8], value: &[u8]| match visit(key, value) {
+            Step::Stop => ControlFlow::Break(()),
+            _ => ControlFlow::Continue(()),
+        };
+        let plan = self.plan(&range, page.keys);
+        let counters = self.engine.scan_counters(page.family);
+        counters.count_scan();
+        counters
+            .measure(|| files::following(&plan, || self.visit_range(&range, Some(&plan), visit)))
+    }
+
+    fn take_long_skip(&self) -> bool {
+        self.has_skipped.take()
+    }
+
     fn ordered_reader(
         &self,
         family: ColumnFamily,
         first: &[u8],
         last: &[u8],
+        count: usize,
     ) -> Box<OrderedReader<'_>> {
         let direction = if first <= last {
             Direction::Forward
@@ -137,15 +216,20 @@ impl Snapshot for View<'_> {
         };
         let start = first.min(last).to_vec();
         let end = [first.max(last), &[0]].concat();
+        let range = Range {
+            family,
+            start: &start,
+            end: &end,
+            direction,
+        };
+        let plan = self.plan(&range, count);
         let counters = self.engine.scan_counters(family);
         counters.count_scan();
-        let mut options = ReadOptions::default();
-        if direction == Direction::Forward {
-            options.set_readahead_size(ORDERED_READAHEAD_BYTES);
-        }
-        let mut pairs = self.iterator(family, &start, &end, options);
+        let position = || plan.position(|| self.seek(&range, None, false));
+        let mut pairs = counters.measure(|| files::following(&plan, position));
         Box::new(move |key| {
-            let found = counters.measure(|| ordered_reader::find(&mut pairs, direction, key));
+            let find = || ordered_reader::find(&mut pairs, direction, key);
+            let found = counters.measure(|| files::following(&plan, find));
             match pairs.status() {
                 Ok(()) => Ok(found),
                 Err(error) => Err(self.engine.scan_error(family, (&start, &end), &error)),

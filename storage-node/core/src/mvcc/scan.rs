@@ -13,8 +13,7 @@ use crate::region::layout::{DEFAULT, LOCK, WRITE};
 use crate::request::read_result::{ReadError, ReadResult};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-use yadkv_engine::{ColumnFamily, Direction, OrderedReader};
+use yadkv_engine::{Direction, OrderedReader, PageScan, Step};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     KeyError, ScanLockRequest, ScanLockResponse, ScanRequest, ScanResponse,
@@ -26,6 +25,8 @@ use yadkv_proto::ts::Ts;
 const CANCEL_CHECK_ROWS: usize = 4096;
 /// Keys that a scan holds in memory beside its page.
 const BATCH_MAX: usize = 4096;
+/// Maximum keys to preallocate.
+const KEYS_EXPECTED_MAX: usize = 256;
 /// The number of one key's versions that a scan steps over. It then looks the key up, and seeks past it.
 const VERSION_STEPS_MAX: usize = 32;
 /// Fewer long values are looked up one by one, which lets Bloom filters skip most files.
@@ -35,7 +36,7 @@ const ORDERED_VALUES_MIN: usize = 8;
 enum Row {
     Version(Version),
     /// A lock that hides the key's versions, and whether its transaction is known to be committed.
-    Lock(LockRecord, LockCheck),
+    Lock(Box<LockRecord>, LockCheck),
 }
 
 /// The progress of one `KvScan`.
@@ -155,14 +156,15 @@ impl MvccReader<'_> {
             }
             _ => None,
         });
+        let count = long.clone().count();
         if !request.key_only
-            && long.clone().count() >= ORDERED_VALUES_MIN
+            && count >= ORDERED_VALUES_MIN
             && let Some((first, first_ts)) = long.next()
             && let Some((last, last_ts)) = long.next_back()
         {
             let first = versioned(first, first_ts);
             let last = versioned(last, last_ts);
-            return self.snapshot.ordered_reader(DEFAULT, &first, &last);
+            return self.snapshot.ordered_reader(DEFAULT, &first, &last, count);
         }
         Box::new(|key| self.snapshot.get(DEFAULT, key))
     }
@@ -178,7 +180,7 @@ impl MvccReader<'_> {
         let reader = KeyReader::new(self.snapshot, key);
         let read = page.read;
         Ok(match row {
-            Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, lock, read)?),
+            Row::Lock(lock, LockCheck::ReadThrough) => Ok(self.lock_value(&reader, *lock, read)?),
             Row::Lock(lock, _) => Err(read.blocked_by(user_key, &lock)),
             Row::Version(version) if version.commit.commit_ts > read.version => {
                 Err(newer_than_read(user_key, read.version, version.commit))
@@ -219,22 +221,28 @@ impl MvccReader<'_> {
             (Some((last, _)), Direction::Backward) => range.start = last.clone(),
             (None, _) => {}
         }
-        let row = |(key, version)| (key, Row::Version(version));
-        let mut rows: BTreeMap<Bytes, Row> = versions.into_iter().map(row).collect();
-        let mut locks = 0;
-        self.each_lock(&range, direction, |key, user_key, lock| {
+        let mut locks = BTreeMap::new();
+        self.each_lock(&range, direction, wanted, |key, user_key, lock| {
             let seen = check_lock(&lock, &user_key, read);
             if !matches!(seen, LockCheck::Ignore) {
-                rows.insert(Bytes::copy_from_slice(key), Row::Lock(lock, seen));
-                locks += 1;
+                locks.insert(Bytes::copy_from_slice(key), Row::Lock(Box::new(lock), seen));
             }
-            locks < wanted
+            locks.len() < wanted
         })?;
         for key in self.memory_locks.keys().filter(|key| range.contains(key)) {
             if let Some(lock) = self.memory_lock(key, read.context) {
-                rows.insert(key.clone(), Row::Lock(lock.clone(), LockCheck::Blocked));
+                locks.insert(
+                    key.clone(),
+                    Row::Lock(Box::new(lock.clone()), LockCheck::Blocked),
+                );
             }
         }
+        if locks.is_empty() {
+            return Ok(versions);
+        }
+        // A lock replaces the version of its key.
+        let mut rows = BTreeMap::from_iter(versions);
+        rows.append(&mut locks);
         Ok(match direction {
             Direction::Forward => rows.into_iter().take(wanted).collect(),
             Direction::Backward => rows.into_iter().rev().take(wanted).collect(),
@@ -248,8 +256,8 @@ impl MvccReader<'_> {
         direction: Direction,
         read: ReadOptions<'_>,
         wanted: usize,
-    ) -> Result<Vec<(Bytes, Version)>, ReadError> {
-        let mut found = Vec::new();
+    ) -> Result<Vec<(Bytes, Row)>, ReadError> {
+        let mut found = Vec::with_capacity(wanted.min(KEYS_EXPECTED_MAX));
         let mut range = range.clone();
         while found.len() < wanted && !range.is_empty() {
             let mut picker = VersionPicker {
@@ -258,11 +266,31 @@ impl MvccReader<'_> {
                 candidate: None,
                 steps: 0,
             };
-            self.each_row(WRITE, &range, direction, |stored_key, stored| {
+            let page = PageScan {
+                family: WRITE,
+                start: &range.start,
+                end: &range.end,
+                direction,
+                keys: wanted - found.len(),
+                as_of: read.version.0,
+                key_of: Some(|stored_key| split_ts(stored_key).0),
+            };
+            self.each_row(&page, |stored_key, stored| {
                 let version =
                     Version::decode(stored).map_err(|error| corrupt(stored_key, &error))?;
-                found.extend(picker.take(split_ts(stored_key).0, version, direction));
-                Ok(found.len() < wanted && picker.steps < VERSION_STEPS_MAX)
+                let (key, superseded) = split_ts(stored_key);
+                // The latest version hides all others from the reads at or after it.
+                let step = match (superseded, &version.content) {
+                    (Some(_), _) => Step::Superseded,
+                    (None, Content::Deleted) => Step::Deleted(version.commit.commit_ts.0),
+                    (None, _) => Step::Live,
+                };
+                found.extend(picker.take(key, version, direction));
+                if found.len() < wanted && picker.steps < VERSION_STEPS_MAX {
+                    Ok(step)
+                } else {
+                    Ok(Step::Stop)
+                }
             })?;
             if picker.steps < VERSION_STEPS_MAX {
                 found.extend(picker.end());
@@ -290,18 +318,23 @@ impl MvccReader<'_> {
         let rights = self.caller.tenant().map(|tenant| &tenant.rights);
         let mut response = ScanLockResponse::default();
         if !range.is_empty() {
-            self.each_lock(&range, Direction::Forward, |_, user_key, lock| {
-                // A short page ends the region for the client, so the filter comes before the limit.
-                let is_visible = rights.is_none_or(|rights| {
-                    rights.may_resolve(&user_key, &lock.primary, lock.async_commit)
-                });
-                if !is_visible {
-                    response.is_incomplete = true;
-                } else if lock.start_ts <= request.max_version {
-                    response.locks.push(lock_info(&user_key, &lock));
-                }
-                request.limit == 0 || response.locks.len() < request.limit as usize
-            })?;
+            self.each_lock(
+                &range,
+                Direction::Forward,
+                BATCH_MAX,
+                |_, user_key, lock| {
+                    // A short page ends the region for the client, so the filter comes before the limit.
+                    let is_visible = rights.is_none_or(|rights| {
+                        rights.may_resolve(&user_key, &lock.primary, lock.async_commit)
+                    });
+                    if !is_visible {
+                        response.is_incomplete = true;
+                    } else if lock.start_ts <= request.max_version {
+                        response.locks.push(lock_info(&user_key, &lock));
+                    }
+                    request.limit == 0 || response.locks.len() < request.limit as usize
+                },
+            )?;
         }
         // A flag that depended on foreign locks would let the caller find their keys by bisection.
         response.is_incomplete |=
@@ -310,44 +343,54 @@ impl MvccReader<'_> {
     }
 
     /// Visits the stored key, the client's key and the record of each lock, until the visitor
-    /// returns false.
+    /// returns false, which it is likely to do after `keys`.
     fn each_lock(
         &self,
         range: &KeyRange,
         direction: Direction,
+        keys: usize,
         mut wants_more: impl FnMut(&[u8], Bytes, LockRecord) -> bool,
     ) -> Result<(), ReadError> {
-        self.each_row(LOCK, range, direction, |key, stored| {
+        let page = PageScan {
+            family: LOCK,
+            start: &range.start,
+            end: &range.end,
+            direction,
+            keys,
+            as_of: 0,
+            key_of: None,
+        };
+        self.each_row(&page, |key, stored| {
             let lock = format::decode_lock(stored).map_err(|error| corrupt(key, &error))?;
-            Ok(wants_more(key, client_key(key)?, lock))
+            if wants_more(key, client_key(key)?, lock) {
+                Ok(Step::Live)
+            } else {
+                Ok(Step::Stop)
+            }
         })
     }
 
-    /// Visits rows until the visitor returns false or fails, or the client stops waiting.
+    /// Visits rows until the visitor stops or fails, or the client stops waiting.
     fn each_row(
         &self,
-        family: ColumnFamily,
-        range: &KeyRange,
-        direction: Direction,
-        mut wants_more: impl FnMut(&[u8], Bytes) -> Result<bool, ReadError>,
+        page: &PageScan<'_>,
+        mut visit: impl FnMut(&[u8], Bytes) -> Result<Step, ReadError>,
     ) -> Result<(), ReadError> {
-        let mut outcome = Ok(true);
+        let mut failure = None;
         let mut seen = 0;
-        let visit = &mut |key: &[u8], stored: &[u8]| {
+        self.snapshot.scan_page(page, &mut |key, stored| {
             seen += 1;
-            outcome = if seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
+            let step = if seen % CANCEL_CHECK_ROWS == 0 && !self.caller.is_waiting() {
                 Err(ReadError::Abandoned)
             } else {
-                wants_more(key, Bytes::copy_from_slice(stored))
+                visit(key, Bytes::copy_from_slice(stored))
             };
-            match outcome {
-                Ok(true) => ControlFlow::Continue(()),
-                _ => ControlFlow::Break(()),
-            }
-        };
-        self.snapshot
-            .scan(family, &range.start, &range.end, direction, visit)?;
-        outcome.map(drop)
+            step.unwrap_or_else(|error| {
+                failure = Some(error);
+                Step::Stop
+            })
+        })?;
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -370,12 +413,7 @@ struct VersionPicker<'a> {
 
 impl VersionPicker<'_> {
     /// Takes the next version. When the key changes, returns the result for the previous key.
-    fn take(
-        &mut self,
-        key: &[u8],
-        version: Version,
-        direction: Direction,
-    ) -> Option<(Bytes, Version)> {
+    fn take(&mut self, key: &[u8], version: Version, direction: Direction) -> Option<(Bytes, Row)> {
         let before = if self.key[..] == *key {
             None
         } else {
@@ -395,10 +433,10 @@ impl VersionPicker<'_> {
     }
 
     /// The result for the current key, unless the read sees it as absent.
-    fn end(&mut self) -> Option<(Bytes, Version)> {
+    fn end(&mut self) -> Option<(Bytes, Row)> {
         let version = self.candidate.take()?;
         let matters =
             version.content != Content::Deleted || version.commit.commit_ts > self.read.version;
-        matters.then(|| (Bytes::copy_from_slice(&self.key), version))
+        matters.then(|| (Bytes::copy_from_slice(&self.key), Row::Version(version)))
     }
 }

@@ -19,7 +19,7 @@ use crate::request::region_error;
 use crate::request::responder::Caller;
 use bytes::{Bytes, BytesMut};
 use std::ops::ControlFlow;
-use yadkv_engine::{Cached, Direction, Engine, Snapshot, Visitor};
+use yadkv_engine::{Cached, Direction, Engine, PageScan, Snapshot, Step, Visitor};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::{
     self, ChecksumAlgorithm, Context, RawBatchGetResponse, RawBatchScanRequest,
@@ -269,15 +269,21 @@ impl RawReader<'_> {
         let mut response = RawChecksumResponse::default();
         for range in &request.ranges {
             let stored = keys.stored_range(&range.start_key, &range.end_key);
-            self.walk(keys, &stored, Direction::Forward, &mut |key, value| {
-                let mut digest = CRC64.digest();
-                digest.update(key);
-                digest.update(value);
-                response.checksum ^= digest.finalize();
-                response.total_kvs += 1;
-                response.total_bytes += (key.len() + value.len()) as u64;
-                ControlFlow::Continue(())
-            })?;
+            self.walk(
+                keys,
+                &stored,
+                Direction::Forward,
+                u32::MAX,
+                &mut |key, value| {
+                    let mut digest = CRC64.digest();
+                    digest.update(key);
+                    digest.update(value);
+                    response.checksum ^= digest.finalize();
+                    response.total_kvs += 1;
+                    response.total_bytes += (key.len() + value.len()) as u64;
+                    ControlFlow::Continue(())
+                },
+            )?;
         }
         Ok(response)
     }
@@ -297,7 +303,7 @@ impl RawReader<'_> {
         }
         let mut pushed = Ok(());
         result.pairs.reserve(left.min(PAIRS_EXPECTED_MAX) as usize);
-        self.walk(keys, range, direction, &mut |key, value| {
+        self.walk(keys, range, direction, limit, &mut |key, value| {
             let returned: &[u8] = if key_only { &[] } else { value };
             let (key, value) = result.packer.pack(key, returned, left);
             pushed = result.push(key, value);
@@ -311,12 +317,14 @@ impl RawReader<'_> {
         pushed
     }
 
-    /// Visits the live pairs of a range inside the region, keys in the caller's form.
+    /// Visits the live pairs of a range inside the region, keys in the caller's form. The visitor is likely to stop
+    /// after `limit` pairs.
     fn walk(
         &self,
         keys: KeySpace,
         range: &KeyRange,
         direction: Direction,
+        limit: u32,
         visit: &mut Visitor<'_>,
     ) -> Result<(), ReadError> {
         let KeyRange { start, end } = range.intersect(self.region.range());
@@ -326,37 +334,43 @@ impl RawReader<'_> {
         let mut failure: Option<ReadError> = None;
         let mut scratch = BytesMut::new();
         let mut unchecked_bytes = 0;
-        self.snapshot.scan(
-            keys.family(),
-            &start,
-            &end,
+        let page = PageScan {
+            family: keys.family(),
+            start: &start,
+            end: &end,
             direction,
-            &mut |key, stored| {
-                unchecked_bytes += PAIR_BYTES + key.len() + stored.len();
-                if unchecked_bytes > CANCEL_CHECK_BYTES {
-                    unchecked_bytes = 0;
-                    if !self.caller.is_waiting() {
-                        failure = Some(ReadError::Abandoned);
-                        return ControlFlow::Break(());
-                    }
+            keys: limit as usize,
+            as_of: self.clock_ms,
+            key_of: None,
+        };
+        self.snapshot.scan_page(&page, &mut |key, stored| {
+            unchecked_bytes += PAIR_BYTES + key.len() + stored.len();
+            if unchecked_bytes > CANCEL_CHECK_BYTES {
+                unchecked_bytes = 0;
+                if !self.caller.is_waiting() {
+                    failure = Some(ReadError::Abandoned);
+                    return Step::Stop;
                 }
-                let value = match RawValue::parse(stored) {
-                    Ok((value, expires)) if layout::is_live(expires, self.clock_ms) => value,
-                    Ok(_) => return ControlFlow::Continue(()),
-                    Err(error) => {
-                        failure = Some(corrupt(key, error).into());
-                        return ControlFlow::Break(());
-                    }
-                };
-                match keys.client_key(key, &mut scratch) {
-                    Some(key) => visit(key, value),
-                    None => {
-                        failure = Some(corrupt(key, "no memcomparable encoding").into());
-                        ControlFlow::Break(())
-                    }
+            }
+            let value = match RawValue::parse(stored) {
+                Ok((_, expires @ Some(expires_ms))) if !layout::is_live(expires, self.clock_ms) => {
+                    return Step::Deleted(expires_ms);
                 }
-            },
-        )?;
+                Ok((value, _)) => value,
+                Err(error) => {
+                    failure = Some(corrupt(key, error).into());
+                    return Step::Stop;
+                }
+            };
+            let Some(client_key) = keys.client_key(key, &mut scratch) else {
+                failure = Some(corrupt(key, "no memcomparable encoding").into());
+                return Step::Stop;
+            };
+            match visit(client_key, value) {
+                ControlFlow::Continue(()) => Step::Live,
+                ControlFlow::Break(()) => Step::Stop,
+            }
+        })?;
         failure.map_or(Ok(()), Err)
     }
 }

@@ -21,6 +21,7 @@ use crate::threads::apply::{ApplyQueues, ApplyThread};
 use crate::threads::digests::DigestThread;
 use crate::threads::flush::{FlushRequests, FlushThread};
 use crate::threads::heartbeat_buffer::HeartbeatBuffer;
+use crate::threads::level0::Level0Thread;
 use crate::threads::peer_lifecycle::LifecycleThread;
 use crate::threads::reclaim::ReclaimThread;
 use crate::threads::size_check::SizeCheckThread;
@@ -388,8 +389,13 @@ impl Node {
             failure: self.failure.clone(),
         };
         self.threads.push(spawn("flush", move || thread.run())?);
-        let thread = ReclaimThread {
+        let thread = Level0Thread {
             data_dir: config.store.data_dir.clone(),
+            rocks: self.data.rocks.clone(),
+            failure: self.failure.clone(),
+        };
+        self.threads.push(spawn("level0", move || thread.run())?);
+        let thread = ReclaimThread {
             rocks: self.data.rocks.clone(),
             log: self.data.log.engine().clone(),
             store_state: self.handler.dispatcher.store_state.clone(),

@@ -1,6 +1,6 @@
 //! The read pool: threads for reads and transactional commands that may block on the disk.
 //!
-//! Each thread has one disk read in flight, so their number follows the disk rather than the cores. Scans have a queue
+//! Each thread waits for the disk reads of one request, so their number follows the disk rather than the cores. Scans have a queue
 //! and threads of their own, so that no other request waits behind one.
 
 use super::job_queue::JobQueue;
@@ -24,7 +24,7 @@ use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler, TxnCommand, Work}
 /// Maximum jobs in each queue. Beyond it, one gets `ServerIsBusy`, so a worker never blocks.
 const QUEUE: usize = 4096;
 /// On busy cores, a scan thread gets a third of another thread's time. At equal priority, their number would let them
-/// starve the compaction that makes scans cheap.
+/// starve the merge that makes scans cheap.
 const SCAN_NICENESS: i32 = 5;
 
 #[derive(Debug)]

@@ -335,12 +335,12 @@ impl Engine {
             )?,
             scan_reads: counter(
                 "engine_scan_file_reads_total",
-                "File reads of those scans, each of one block or of several that are read ahead.",
+                "Blocks that those scans have read from files.",
                 "How many disk reads does a scan cost?",
             )?,
             scan_bytes: counter(
                 "engine_scan_file_bytes_total",
-                "Bytes of those file reads.",
+                "Bytes of those blocks.",
                 "How much disk bandwidth do scans use?",
             )?,
             written: meters.counters(

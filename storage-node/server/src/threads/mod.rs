@@ -10,6 +10,7 @@ pub mod apply;
 pub mod digests;
 pub mod flush;
 pub mod heartbeat_buffer;
+pub mod level0;
 pub mod log_sync;
 pub mod peer_lifecycle;
 pub mod reclaim;

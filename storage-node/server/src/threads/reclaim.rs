@@ -6,11 +6,9 @@
 //! next pass continues.
 
 use super::Failure;
-use crate::disk::RESERVE_BYTES;
 use crate::metrics::Metrics;
 use crate::router::Router;
 use crate::timing::Timing;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use yadkv_engine::rocks::{CompactionFilter, FamilyRange, Rocks};
@@ -33,7 +31,6 @@ const BYTES_MIN: u64 = 1 << 20;
 const DELETIONS_MIN: u64 = 64;
 
 pub struct ReclaimThread {
-    pub data_dir: PathBuf,
     pub rocks: Arc<Rocks>,
     pub log: Arc<dyn LogEngine>,
     pub store_state: Arc<StoreState>,
@@ -80,12 +77,8 @@ impl ReclaimThread {
             schedule.busy = (began, logged);
         }
         let idle = began - schedule.busy.0;
-        // A disk that cannot be queried counts as full.
-        let free = fs4::available_space(&self.data_dir).unwrap_or(0);
-        self.rocks.adapt_compaction(
-            idle >= self.timing.compact_after,
-            free.saturating_sub(RESERVE_BYTES),
-        )?;
+        self.rocks
+            .adapt_to_files(idle >= self.timing.compact_after)?;
         // A flush lets compaction see the deletions, and the Raft logs be truncated.
         if idle >= self.timing.flush_after
             && began - schedule.flushed >= self.timing.flush_after

@@ -4,29 +4,55 @@
 //! - A direct write is copied into a [`Buffer`], which is backed by huge pages.
 //! - Reads are counted for each thread ([`FileReads`]).
 //! - A lookup can start its read without waiting for it ([`prefetching`]).
+//! - A scan reads its blocks of all files together ([`plan`]).
 //! - An SST file can be checked before it belongs to a database ([`verify_table`]).
 
 #![allow(unsafe_code)]
 
+mod plan;
+mod ring;
+mod table_file;
+
+pub(super) use plan::Plan;
+pub(super) use table_file::ScannedFiles;
+
 use crate::direct::Buffer;
-use std::ffi::CStr;
+use plan::Outcome;
+use std::ffi::{CStr, OsStr};
+use std::mem::MaybeUninit;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::Once;
+use std::sync::{Arc, Once};
+use table_file::TableFile;
 
 /// Registers the file system and returns the database option that selects it.
 pub(super) fn option() -> &'static str {
     static REGISTERED: Once = Once::new();
+    let callbacks = Callbacks {
+        allocate,
+        release,
+        open,
+        close,
+        read,
+    };
     // SAFETY: `adapter.cc` declares the same signatures and only stores the function pointers.
-    REGISTERED.call_once(|| unsafe { yadkv_register_files(allocate, release) });
+    REGISTERED.call_once(|| unsafe { yadkv_register_files(callbacks) });
     "env=yadkv"
 }
 
-#[allow(improper_ctypes, reason = "C++ treats the buffer as opaque")]
+#[repr(C)]
+struct Callbacks {
+    allocate: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
+    release: extern "C" fn(Box<Buffer>),
+    open: unsafe extern "C" fn(*const u8, usize) -> Box<Arc<TableFile>>,
+    close: extern "C" fn(Box<Arc<TableFile>>),
+    read: unsafe extern "C" fn(&Plan<'_>, &Arc<TableFile>, u64, *mut u8, usize) -> Outcome,
+}
+
+#[allow(improper_ctypes, reason = "C++ treats Rust's types as opaque")]
 unsafe extern "C" {
-    fn yadkv_register_files(
-        allocate: extern "C" fn(usize, &mut *mut u8) -> Box<Buffer>,
-        release: extern "C" fn(Box<Buffer>),
-    );
+    fn yadkv_register_files(callbacks: Callbacks);
+    fn yadkv_swap_plan<'a>(next: *const Plan<'a>) -> *const Plan<'a>;
     fn yadkv_verify_table(
         path: *const u8,
         path_bytes: usize,
@@ -62,6 +88,20 @@ pub(super) fn prefetching(lookup: impl FnOnce()) {
     yadkv_set_prefetching(false);
 }
 
+/// Runs a part of a scan, whose file reads go through its plan.
+pub(super) fn following<T>(plan: &Plan<'_>, work: impl FnOnce() -> T) -> T {
+    struct Previous<'a>(*const Plan<'a>);
+    impl Drop for Previous<'_> {
+        fn drop(&mut self) {
+            // SAFETY: The pointer is null, or belongs to a call of this function that has not returned.
+            unsafe { yadkv_swap_plan(self.0) };
+        }
+    }
+    // SAFETY: Only this thread uses the pointer, and only until the guard is dropped, also in a panic.
+    let _previous = Previous(unsafe { yadkv_swap_plan(plan) });
+    work()
+}
+
 /// Reads every block of an SST file and compares its checksum. The error is RocksDB's message.
 pub(super) fn verify_table(path: &Path) -> Result<(), String> {
     let path = path.as_os_str().as_encoded_bytes();
@@ -85,6 +125,29 @@ extern "C" fn allocate(bytes: usize, start: &mut *mut u8) -> Box<Buffer> {
 }
 
 extern "C" fn release(_: Box<Buffer>) {}
+
+#[allow(clippy::redundant_allocation, reason = "C++ keeps an opaque pointer")]
+unsafe extern "C" fn open(path: *const u8, path_bytes: usize) -> Box<Arc<TableFile>> {
+    // SAFETY: The adapter passes the contents of a string.
+    let path = unsafe { std::slice::from_raw_parts(path, path_bytes) };
+    Box::new(Arc::new(TableFile::new(OsStr::from_bytes(path).into())))
+}
+
+#[allow(clippy::redundant_allocation, reason = "C++ keeps an opaque pointer")]
+extern "C" fn close(_: Box<Arc<TableFile>>) {}
+
+unsafe extern "C" fn read(
+    plan: &Plan<'_>,
+    file: &Arc<TableFile>,
+    offset: u64,
+    scratch: *mut u8,
+    bytes: usize,
+) -> Outcome {
+    // SAFETY: RocksDB lends this many bytes for the result.
+    let scratch =
+        unsafe { std::slice::from_raw_parts_mut(scratch.cast::<MaybeUninit<u8>>(), bytes) };
+    plan.read(file, offset, scratch)
+}
 
 #[cfg(test)]
 mod tests {

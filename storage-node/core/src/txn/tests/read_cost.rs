@@ -5,7 +5,9 @@ use crate::raw::read::RawReader;
 use crate::request::read_result::ReadError;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use yadkv_engine::{ColumnFamily, Direction, Snapshot, Visitor};
+use std::hash::{BuildHasherDefault, DefaultHasher};
+use yadkv_engine::row_cache::RowCache;
+use yadkv_engine::{ColumnFamily, Direction, PageScan, PageVisitor, Snapshot, Visitor};
 
 /// A snapshot in which the first get of a row waits for the disk, unless the row was prefetched. Locks are in memory.
 struct ColdSnapshot<'a> {
@@ -61,6 +63,17 @@ impl Snapshot for ColdSnapshot<'_> {
                 self.scanned.update(|rows| rows + 1);
                 visit(key, value)
             })
+    }
+
+    fn scan_page(
+        &self,
+        page: &PageScan<'_>,
+        visit: &mut PageVisitor<'_>,
+    ) -> yadkv_engine::Result<()> {
+        self.inner.scan_page(page, &mut |key, value| {
+            self.scanned.update(|rows| rows + 1);
+            visit(key, value)
+        })
     }
 
     fn take_disk_wait(&self) -> bool {
@@ -221,4 +234,69 @@ fn a_cold_batch_get_waits_only_for_the_first_key_of_each_window() {
     };
     raw.batch_get(&request).expect("a valid read");
     assert_eq!((snapshot.waits.get(), snapshot.prefetches.get()), (2, 98));
+}
+
+#[test]
+fn repeated_scans_skip_deleted_keys_but_find_them_in_the_past_and_once_they_are_back() {
+    let fixture = Fixture::new();
+    for name in 1..=200 {
+        write_version(&fixture, name, 6);
+        if name != 100 {
+            write_version(&fixture, name, 7);
+        }
+    }
+    let engine = RowCache::new(
+        Arc::new(fixture.engine.clone()),
+        &[],
+        0,
+        BuildHasherDefault::<DefaultHasher>::default(),
+    );
+    let scan = |version, reverse| {
+        let (start, end) = if reverse { (255, 0) } else { (0, 255) };
+        let request = ScanRequest {
+            context: context(),
+            start_key: key(start),
+            end_key: key(end),
+            reverse,
+            limit: 300,
+            version,
+            ..Default::default()
+        };
+        let snapshot = ColdSnapshot {
+            inner: engine.snapshot(),
+            ..ColdSnapshot::new(&fixture)
+        };
+        let response = snapshot.read(&fixture, |reader| reader.scan(&request));
+        (
+            response.expect("a valid scan").pairs.len(),
+            snapshot.scanned.get(),
+        )
+    };
+    assert_eq!(scan(75, false), (1, 399));
+    for reverse in [false, true] {
+        assert_eq!(scan(75, reverse), (1, 1));
+        assert_eq!(scan(70, reverse), (200, 399));
+    }
+    // The fixture writes to the engine behind the cache, so this repeats the rows of the commit through it.
+    write_version(&fixture, 50, 8);
+    let stored = crate::mvcc::keys::stored_range(&key(50), &key(51));
+    let mut batch = WriteBatch::new();
+    let copy = &mut |row: &[u8], value: &[u8]| {
+        batch.put(layout::WRITE, row.to_vec(), value.to_vec());
+        std::ops::ControlFlow::Continue(())
+    };
+    engine
+        .scan(
+            layout::WRITE,
+            &stored.start,
+            &stored.end,
+            Direction::Forward,
+            copy,
+        )
+        .expect("a scan");
+    engine.write(batch, Durability::Buffered).expect("a write");
+    for reverse in [false, true] {
+        assert_eq!(scan(85, reverse).0, 2);
+        assert_eq!(scan(75, reverse).0, 1);
+    }
 }

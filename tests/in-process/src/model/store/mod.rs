@@ -351,7 +351,8 @@ impl StoreHost {
         }
         let disk = Arc::new(self.kv.clone());
         let families = [layout::RAW, layout::RAW2];
-        let rows = Arc::new(RowCache::new(disk, &families, ROW_BYTES, Hashes::default()));
+        let rows = RowCache::new(disk, &families, ROW_BYTES, Hashes::default());
+        let rows = Arc::new(rows.with_gaps_from(1));
         let kv: Arc<dyn Engine> = rows.clone();
         let log =
             LogStore::open(Arc::new(self.raft.clone()), CACHE_BYTES).expect("the log store opens");
