@@ -50,7 +50,7 @@ pub struct RoleChange {
 }
 
 /// The sequence number of a node's [`Ready`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadyNumber(pub(crate) u64);
 
 // ANCHOR: ready

@@ -1,7 +1,7 @@
 //! Reads the system clocks. The core receives the time as an argument.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use yadkv_proto::time::{Moment, Now};
 
 /// Returns the monotonic time and the wall time.
@@ -19,6 +19,11 @@ pub fn now() -> Now {
 /// suspend.
 pub fn moment() -> Moment {
     Moment(nanos(clock_gettime(ClockId::Boottime)))
+}
+
+/// Returns the CPU time that the calling thread has used.
+pub fn thread_cpu_time() -> Duration {
+    Duration::from_nanos(nanos(clock_gettime(ClockId::ThreadCPUTime)))
 }
 
 fn nanos(time: Timespec) -> u64 {

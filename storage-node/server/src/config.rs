@@ -81,7 +81,8 @@ pub struct StoreSection {
     /// Total size of the Raft logs at which writes are rejected. Default 64 GiB; at least 64 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub log_size: ByteSize,
-    /// Raft worker threads. Defaults to a quarter of the CPU cores, at most 16; 1 to 64.
+    /// Raft workers, which share as few threads as their load allows. Defaults to a quarter of the CPU cores, at most 16;
+    /// 1 to 64.
     pub workers: usize,
     /// Threads that apply committed entries. Defaults to a quarter of the CPU cores, at most 16; 1
     /// to 64.
@@ -89,7 +90,7 @@ pub struct StoreSection {
     /// Threads for point reads and transactional commands that need the disk, each with one disk read in flight.
     /// Defaults to four times the CPU cores, at least 32 and at most 128; 1 to 256.
     pub read_threads: usize,
-    /// Threads for scans, each with one disk read in flight. Defaults to twice the CPU cores, at least 16 and at most
+    /// Threads for scans, each of which waits for the disk reads of one. Defaults to twice the CPU cores, at least 16 and at most
     /// 64; 1 to 256.
     pub scan_threads: usize,
     /// Threads for connections and cached reads. Defaults to half the CPU cores, at most 32; 1 to

@@ -19,6 +19,8 @@ pub struct Timing {
     /// The least time for which those keys stay after the store has learned of the deletion. A continuous backup ends the
     /// keyspace's window well before that.
     pub purge_delay: Duration,
+    /// Raft workers change their threads whatever the load, since a test's is too low for that.
+    pub has_restless_workers: bool,
 }
 
 impl Timing {
@@ -33,6 +35,7 @@ impl Timing {
             compact_after: seconds(150),
             purge_interval: seconds(3),
             purge_delay: seconds(10),
+            has_restless_workers: speed.get() > 1,
         }
     }
 }

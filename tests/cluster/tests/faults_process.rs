@@ -14,7 +14,7 @@ const CLIENTS: usize = 16;
 const FAULT_DURATION: Duration = Duration::from_secs(12);
 
 /// Injects one kind of fault repeatedly. The worker count is explicit because its default depends
-/// on the machine.
+/// on the machine. With short timers, several workers keep changing their threads.
 async fn run_with_faults(fault: Fault, workers: u8) {
     let settings = [
         &*presplit_setting(8),
@@ -27,6 +27,7 @@ async fn run_with_faults(fault: Fault, workers: u8) {
     let mut cluster = Cluster::start_with(Setup {
         settings: &settings,
         clocks: matches!(fault, Fault::ClockJump),
+        timer_speed: (workers > 1).then_some(2),
         ..Setup::default()
     });
     let mut injector = FaultInjector::new(seed());

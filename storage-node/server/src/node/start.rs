@@ -25,7 +25,7 @@ use crate::threads::level0::Level0Thread;
 use crate::threads::peer_lifecycle::LifecycleThread;
 use crate::threads::reclaim::ReclaimThread;
 use crate::threads::size_check::SizeCheckThread;
-use crate::threads::worker::WorkerThread;
+use crate::threads::worker::{EffectChannels, HostedWorker, WorkerPool, WorkerThread};
 use crate::threads::{Failure, digests, peer_lifecycle, size_check};
 use crate::timing::Timing;
 use crate::transport::AddressResolver;
@@ -225,20 +225,10 @@ impl Node {
         self.register_gauges(config, outgoing.clone())
             .map_err(metrics_error)?;
         let of = config.store.workers as u64;
-        let mut threads = Vec::new();
-        for (number, (inbox, mailbox)) in inboxes.into_iter().enumerate() {
-            let shard = Shard {
-                number: number as u64,
-                of,
-            };
-            let thread = WorkerThread {
-                worker: Worker::open(shared.clone(), shard, clock::now())?,
-                inbox,
-                mailbox,
-                raft: self.data.log.engine().clone(),
-                number: shard.number,
-                dispatcher: self.handler.dispatcher.clone(),
-                outgoing: outgoing.clone(),
+        let mut workers = Vec::new();
+        for (number, (inbox, mailbox)) in (0..).zip(inboxes) {
+            let worker = Worker::open(shared.clone(), Shard { number, of }, clock::now())?;
+            let channels = EffectChannels {
                 apply: outputs.apply.clone(),
                 snapshots: snapshots.clone(),
                 reads: self.handler.reads.clone(),
@@ -248,16 +238,31 @@ impl Node {
                 splits: outputs.splits.clone(),
                 router: self.router.clone(),
                 heartbeats: HeartbeatBuffer::new(outputs.reports.clone()),
-                tick: config.region.tick,
-                settings: self.settings.watch(),
+                metrics: self.handler.metrics.clone(),
+            };
+            workers.push(HostedWorker::new(
+                worker,
+                inbox,
+                mailbox,
+                channels,
+                self.settings.watch(),
+            ));
+        }
+        // Start no worker unless all have opened.
+        let is_restless = Timing::from_environment().has_restless_workers;
+        let pool = Arc::new(WorkerPool::new(workers, is_restless));
+        for number in 0..config.store.workers {
+            let thread = WorkerThread {
+                number,
+                pool: pool.clone(),
+                workers: Vec::new(),
+                raft: self.data.log.engine().clone(),
+                dispatcher: self.handler.dispatcher.clone(),
+                outgoing: outgoing.clone(),
                 metrics: self.handler.metrics.clone(),
                 failure: self.failure.clone(),
                 blocked_since: None,
             };
-            threads.push(thread);
-        }
-        // Start no worker unless all have opened.
-        for (number, thread) in threads.into_iter().enumerate() {
             self.threads
                 .push(spawn(&format!("worker-{number}"), move || thread.run())?);
         }

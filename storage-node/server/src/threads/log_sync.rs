@@ -1,4 +1,4 @@
-//! Per-worker threads that fsync the Raft log while the worker continues.
+//! The threads that fsync the Raft log for one worker thread, while that continues.
 //!
 //! On a fast disk the worker syncs inline instead. On a [`SLOW`] one, up to [`SYNCS_MAX`] syncs
 //! overlap, evenly spaced. A sync error stops the node.
@@ -99,6 +99,10 @@ impl LogSync {
     /// Returns the start time of the oldest sync in flight.
     pub fn since(&self) -> Option<Instant> {
         self.begun.front().copied()
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.begun.len()
     }
 
     /// Returns the earliest start of another sync, or `None` if one must finish first.

@@ -228,6 +228,11 @@ impl Worker {
         self.unsynced.sync_started();
     }
 
+    /// Records that the worker has come to another driver, which has this many syncs in flight.
+    pub fn change_driver(&mut self, syncs: usize) {
+        self.unsynced.change_driver(syncs);
+    }
+
     /// Records that a sync has finished, and returns the messages to send.
     pub fn sync_finished(&mut self, now: Now) -> Vec<Envelope> {
         self.unsynced.sync_finished(&mut self.core, now)

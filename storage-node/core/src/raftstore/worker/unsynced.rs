@@ -92,7 +92,19 @@ impl Unsynced {
         self.syncing.push_back(self.rounds.len());
     }
 
+    pub(super) fn change_driver(&mut self, syncs: usize) {
+        // The old driver's syncs will not be reported. The new one's may have begun before the rounds were written, and
+        // counting them would acknowledge entries that are not durable.
+        self.syncing = VecDeque::from(vec![0; syncs]);
+    }
+
     pub(super) fn sync_finished(&mut self, worker: &mut WorkerCore, now: Now) -> Vec<Envelope> {
+        let durable = self.finish_oldest_sync();
+        self.release(worker, durable, now)
+    }
+
+    /// Returns the number of rounds that have become durable.
+    fn finish_oldest_sync(&mut self) -> usize {
         self.assert_written();
         let Self {
             rounds, syncing, ..
@@ -106,7 +118,7 @@ impl Unsynced {
         for count in syncing {
             *count = count.saturating_sub(durable);
         }
-        self.release(worker, durable, now)
+        durable
     }
 
     /// Completes the oldest `durable` rounds.
@@ -128,5 +140,26 @@ impl Unsynced {
             }
         }
         send
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sync_that_the_new_driver_begins_afterwards_counts() {
+        let round = RegionRound {
+            region: RegionId(1),
+            node: 1,
+            number: ReadyNumber::default(),
+        };
+        let mut unsynced = Unsynced::default();
+        unsynced.rounds.push(round);
+        unsynced.sync_started();
+        unsynced.change_driver(2);
+        assert!(unsynced.wants_sync());
+        unsynced.sync_started();
+        assert_eq!([(); 3].map(|()| unsynced.finish_oldest_sync()), [0, 0, 1]);
     }
 }
