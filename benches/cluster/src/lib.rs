@@ -24,6 +24,7 @@ mod pd_scale;
 mod puts;
 mod recovery;
 mod rolling;
+mod scaling;
 mod service;
 mod store_kill;
 mod transactions;
@@ -67,13 +68,14 @@ impl Measurement {
 }
 
 type Measure = fn() -> Vec<Measurement>;
-const BENCHMARKS: [(&str, Measure); 19] = [
+const BENCHMARKS: [(&str, Measure); 20] = [
     ("hibernation", hibernation::measure),
     ("balance", balance::grow),
     ("drain", balance::shrink),
     ("hot-range", balance::hot_range),
     ("fleet", fleet::measure),
     ("pd-scale", pd_scale::measure),
+    ("scaling", scaling::measure),
     ("store-kill", store_kill::measure),
     ("pd-kill", pd_kill::measure),
     ("rolling-restart", rolling::measure),

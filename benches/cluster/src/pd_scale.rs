@@ -1,4 +1,4 @@
-//! PD's CPU, memory, lookup latency and restart time with a million regions on a thousand mock
+//! PD's CPU, memory, lookup and timestamp latency and restart time with a million regions on a thousand mock
 //! stores, over real connections.
 
 use crate::Measurement;
@@ -31,6 +31,8 @@ pub(crate) fn measure() -> Vec<Measurement> {
         let times = [500, 900, 990, 999].map(|nth| took[took.len() * nth / 1000]);
         eprintln!("  {what} p50, p90, p99, p99.9: {times:.2?}");
     }
+    let timestamps = fleet.time_timestamps(LOOK_UPS);
+    let slow_timestamp = timestamps[timestamps.len() * 99 / 100].as_secs_f64() * 1e3;
     let resident = resident_mib(id).expect("the process is running");
     fleet.pd.kill();
     fleet.pd.start();
@@ -42,6 +44,12 @@ pub(crate) fn measure() -> Vec<Measurement> {
         Measurement::at_most(format!("{of}: CPU"), CORES_MAX, cores, "of a core"),
         Measurement::at_most(format!("{of}: RSS"), RESIDENT_MIB_MAX, resident, "MiB"),
         Measurement::at_most(format!("{of}: GetRegion p99"), LOOK_UP_MS_MAX, slow, "ms"),
+        Measurement::at_most(
+            format!("{of}: timestamp p99"),
+            LOOK_UP_MS_MAX,
+            slow_timestamp,
+            "ms",
+        ),
         Measurement::at_most(
             format!("{of}: restart time after SIGKILL"),
             READY_SECONDS_MAX,

@@ -1,6 +1,7 @@
 //! The SDK's counters, queues and range deletion, each against the loop that it replaces.
 
 use crate::Measurement;
+use crate::puts::percentile;
 use futures::TryStreamExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,8 +18,10 @@ const DURATION: Duration = Duration::from_secs(5);
 const RAW_CLIENTS: usize = 256;
 const COUNTING_CLIENTS: usize = 32;
 const CONSUMERS: usize = 16;
-/// Both runs take the same number of jobs, because a scan slows down behind deleted keys.
 const JOBS: u64 = 3000;
+/// The deleted keys before the head of a queue, and the number of scans for it.
+const TAKEN_JOBS: u64 = 200_000;
+const HEAD_SCANS: usize = 200;
 const DELETED_KEYS: u64 = 1_000_000;
 /// The keys in each transaction of a client's loop.
 const BATCH_KEYS: u64 = 1000;
@@ -44,6 +47,7 @@ pub(crate) fn measure() -> Vec<Measurement> {
         results.push(counters(db, "x", "in another region", 1.0).await);
         results.push(queue(db, Duration::ZERO).await);
         results.push(queue(db, Duration::from_millis(5)).await);
+        results.push(head_of_queue(db).await);
         results.push(deletion(db).await);
     });
     results
@@ -210,6 +214,44 @@ async fn queue(db: &TransactionClient, work: Duration) -> Measurement {
         5.0,
         rates[0],
         rates[1],
+    )
+}
+
+async fn head_of_queue(db: &TransactionClient) -> Measurement {
+    fill(db, "fresh/", BATCH_KEYS).await;
+    fill(db, "used/a", TAKEN_JOBS).await;
+    fill(db, "used/b", BATCH_KEYS).await;
+    db.delete_prefix("used/a")
+        .await
+        .expect("the deletion succeeds");
+    let mut medians = [0.0; 2];
+    for (median, (start, end)) in medians
+        .iter_mut()
+        .zip([("used/", "used0"), ("fresh/", "fresh0")])
+    {
+        let mut times = Vec::new();
+        for _ in 0..HEAD_SCANS {
+            let options = ScanOptions {
+                limit: Some(1),
+                ..ScanOptions::default()
+            };
+            let began = Instant::now();
+            let head = db.run(async |transaction| -> TransactionResult<Vec<Pair>> {
+                transaction.scan(start, end, options).try_collect().await
+            });
+            assert_eq!(head.await.expect("the scan succeeds").len(), 1);
+            times.push(began.elapsed().as_secs_f64() * 1000.0);
+        }
+        *median = percentile(&mut times, 50);
+    }
+    let [used, fresh] = medians;
+    Measurement::at_most(
+        format!(
+            "the head of a queue behind {TAKEN_JOBS} deleted keys: {used:.2} against {fresh:.2} ms"
+        ),
+        3.0,
+        used / fresh,
+        "times",
     )
 }
 

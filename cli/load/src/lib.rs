@@ -18,6 +18,7 @@ mod pace;
 pub mod ports;
 pub mod proc_file;
 pub mod report;
+mod scrape;
 pub mod targets;
 mod values;
 pub mod workload;

@@ -1,6 +1,7 @@
 //! Breaks down the stores' write latency, from metrics scraped before and after a write-only
 //! workload.
 
+use crate::scrape;
 use serde::Serialize;
 use std::fmt;
 
@@ -40,8 +41,7 @@ impl WriteTimings {
 }
 
 fn total(pages: &str, series: &str) -> f64 {
-    let values = pages.lines().filter_map(|line| line.strip_prefix(series));
-    values.filter_map(|value| value.parse::<f64>().ok()).sum()
+    scrape::values(pages, series).sum()
 }
 
 impl fmt::Display for WriteTimings {

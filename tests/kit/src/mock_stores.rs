@@ -22,7 +22,7 @@ use yadkv_proto::pdpb::pd_client::PdClient;
 use yadkv_proto::pdpb::{
     AllocIdRequest, GetClusterConfigRequest, GetMembersRequest, GetRegionRequest, PutStoreRequest,
     RegionHeartbeatRequest, ReportBatchSplitRequest, RequestHeader, StoreHeartbeatRequest,
-    StoreStats,
+    StoreStats, TsoRequest,
 };
 use yadkv_proto::release;
 use yadkv_proto::work::Counts;
@@ -226,6 +226,44 @@ impl MockCluster {
         let staggered = Builder::new_current_thread().enable_all().build();
         let mut took = staggered.expect("a runtime").block_on(asks);
         took.iter_mut().for_each(|times| times.sort_unstable());
+        took
+    }
+
+    /// Returns the sorted latencies of timestamp requests.
+    pub fn time_timestamps(&self, count: u64) -> Vec<Duration> {
+        let asks = async {
+            let (requests, outgoing) = mpsc::channel(1);
+            let request = TsoRequest {
+                header: self.layout.header(),
+                count: 1,
+                ..TsoRequest::default()
+            };
+            // PD may hold the headers of the stream back until its first response.
+            requests
+                .send(request.clone())
+                .await
+                .expect("the stream is open");
+            let mut pd = PdClient::new(channel(&self.address));
+            let opened = pd.tso(ReceiverStream::new(outgoing)).await;
+            let mut responses = opened.expect("PD serves timestamps").into_inner();
+            let mut took = Vec::new();
+            let mut started = Instant::now();
+            for _ in 0..count {
+                let response = responses.message().await.expect("PD serves timestamps");
+                took.push(started.elapsed());
+                assert!(response.is_some_and(|response| response.timestamp.is_some()));
+                tokio::time::sleep(LOOK_UP_PAUSE).await;
+                started = Instant::now();
+                requests
+                    .send(request.clone())
+                    .await
+                    .expect("the stream is open");
+            }
+            took
+        };
+        let staggered = Builder::new_current_thread().enable_all().build();
+        let mut took = staggered.expect("a runtime").block_on(asks);
+        took.sort_unstable();
         took
     }
 

@@ -6,8 +6,10 @@
 
 mod fill;
 mod full_scan;
+mod level0;
 mod stores;
 
+pub use level0::Level0;
 pub use stores::LocalStore;
 
 use crate::report::Report;
@@ -31,6 +33,8 @@ pub struct Phase {
     pub report: Report,
     #[serde(flatten)]
     pub usage: Option<Usage>,
+    /// The caller fills this in from the stores' metrics at the end of the phase.
+    pub level0: Option<Level0>,
 }
 
 /// The resources that an average store has used.
@@ -121,6 +125,10 @@ impl DataSet {
                 .map(|(name, seconds)| (name, seconds * 1e6 / operations))
                 .collect(),
         });
-        Phase { report, usage }
+        Phase {
+            report,
+            usage,
+            level0: None,
+        }
     }
 }

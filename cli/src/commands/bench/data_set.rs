@@ -8,14 +8,14 @@ use bytesize::ByteSize;
 use clap::ValueEnum;
 use std::time::Duration;
 use yadkv_load::Options;
-use yadkv_load::data_set::{DataSet, KEY_BYTES, Phase};
+use yadkv_load::data_set::{DataSet, KEY_BYTES, Level0, Phase};
 use yadkv_load::report::Report;
 use yadkv_load::workload::Workload;
 
 /// The default memory of the playground's stores.
 pub(super) const STORE_MEMORY: &str = "store.memory=512MiB";
-const HEADER: &str = "| phase | ops/s | p99 | longest stall | errors | bytes written per byte | disk per live byte | its peak | peak memory |\n\
-    |---|---:|---:|---:|---:|---:|---:|---:|---:|";
+const HEADER: &str = "| phase | ops/s | p99 | longest stall | errors | bytes written per byte | disk per live byte | its peak | peak memory | level 0 files |\n\
+    |---|---:|---:|---:|---:|---:|---:|---:|---:|---:|";
 
 /// The values of `--phases`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -69,8 +69,9 @@ pub(super) async fn run(
 ) -> CliResult {
     options.shape.records = size.as_u64() / (KEY_BYTES + options.shape.value_bytes as u64);
     let data_set = DataSet::new(running.target.clone(), options, running.local_stores());
-    let print = |phase: Result<Phase, yadkv_load::Error>| {
-        let phase = phase.context("benchmark")?;
+    let print = async |phase: Result<Phase, yadkv_load::Error>| {
+        let mut phase = phase.context("benchmark")?;
+        phase.level0 = running.metrics().await.and_then(|pages| Level0::of(&pages));
         if json {
             print_line(serde_json::to_string(&phase).context("report")?)?;
         } else {
@@ -88,7 +89,8 @@ pub(super) async fn run(
                 PhaseName::Load => data_set.fill("load", Duration::ZERO).await,
                 PhaseName::CBesideScan => data_set.run_beside_scan("c-beside-scan").await,
                 _ => data_set.run(workload).await,
-            })?;
+            })
+            .await?;
         } else {
             let target = running.target.name();
             notice!(
@@ -98,7 +100,7 @@ pub(super) async fn run(
         }
     }
     match overwrite {
-        Some(idle) => print(data_set.fill("overwrite", idle).await),
+        Some(idle) => print(data_set.fill("overwrite", idle).await).await,
         None => Ok(()),
     }
 }
@@ -131,11 +133,17 @@ pub(super) fn kinds(report: &Report) -> String {
     }
 }
 
-fn row(Phase { report, usage }: &Phase) -> String {
+fn row(
+    Phase {
+        report,
+        usage,
+        level0,
+    }: &Phase,
+) -> String {
     let usage = usage.as_ref();
     let ratio = |ratio: Option<f64>| ratio.map_or("–".into(), |ratio| format!("{ratio:.2}"));
     format!(
-        "| {} | {:.0} | {:.1} ms | {} ms | {} | {} | {} | {} | {} |",
+        "| {} | {:.0} | {:.1} ms | {} ms | {} | {} | {} | {} | {} | {} |",
         report.workload,
         report.ops_per_s,
         report.p99_us as f64 / 1000.0,
@@ -148,5 +156,6 @@ fn row(Phase { report, usage }: &Phase) -> String {
             "{} MiB",
             usage.peak_memory_bytes >> 20
         )),
+        level0.map_or("–".into(), |level0| format!("{:.0}", level0.files)),
     )
 }

@@ -56,6 +56,7 @@ fn a_playground_is_measured_from_outside() {
             "a quorum has logged every byte: {load}"
         );
     }
+    assert!(load["level0"]["files"].is_f64(), "{load}");
     assert!(load["peak_memory_bytes"].as_u64() > Some(8 << 20), "{load}");
     assert!(
         load["thread_us_per_op"]["worker-0"].as_f64() > Some(0.0),

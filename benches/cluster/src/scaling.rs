@@ -1,0 +1,192 @@
+//! What a small machine can tell about a large one: whether more threads or stores make an operation dearer, and how
+//! many operations one thread of each kind could serve. Contention for cache lines and locks stays invisible here.
+
+use crate::Measurement;
+use crate::puts::{start_cluster, target};
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+use tokio::runtime::Runtime;
+use yadkv_load::workload::{Shape, Workload};
+use yadkv_load::{Keys, Options};
+use yadkv_test_kit::stall::threads;
+use yadkv_test_kit::{Cluster, eventually};
+
+const TIME: Duration = Duration::from_secs(5);
+const CLIENTS: usize = 256;
+/// The ratio is that of the medians of this many alternating runs.
+const RUNS: usize = 3;
+const TWO_CORES: [&str; 4] = [
+    "store.workers=1",
+    "store.apply_threads=1",
+    "store.network_threads=1",
+    "store.compaction_threads=2",
+];
+const THIRTY_TWO_CORES: [&str; 4] = [
+    "store.workers=8",
+    "store.apply_threads=8",
+    "store.network_threads=16",
+    "store.compaction_threads=16",
+];
+const MANY_STORES: usize = 12;
+const COST_RATIO_MAX: f64 = 1.3;
+const GETS_MIN: f64 = 1_000_000.0;
+const PUTS_MIN: f64 = 300_000.0;
+
+/// The totals of all stores.
+struct Usage {
+    /// By the name of the threads, without their numbers.
+    cpu_seconds: BTreeMap<String, f64>,
+    context_switches: f64,
+    syncs: f64,
+}
+
+impl Usage {
+    fn of(cluster: &Cluster) -> Self {
+        let mut usage = Self {
+            cpu_seconds: BTreeMap::new(),
+            context_switches: 0.0,
+            syncs: cluster
+                .metric("yadkv_store_raft_log_sync_seconds_count")
+                .expect("the stores respond"),
+        };
+        for thread in cluster.stores.iter().flat_map(|store| threads(store, "")) {
+            // A thread that has ended counts as idle.
+            let read = |file| fs::read_to_string(thread.join(file)).unwrap_or_default();
+            let name = read("comm");
+            let name = name
+                .trim_end()
+                .trim_end_matches(|letter: char| letter == '-' || letter.is_ascii_digit());
+            // The fields are the nanoseconds on a core, those in its queue, and the number of time slices.
+            let fields: Vec<f64> = read("schedstat")
+                .split_whitespace()
+                .flat_map(str::parse)
+                .collect();
+            if let [nanoseconds, _, slices] = fields[..] {
+                *usage.cpu_seconds.entry(name.to_owned()).or_default() += nanoseconds / 1e9;
+                usage.context_switches += slices;
+            }
+        }
+        usage
+    }
+
+    fn per_operation(mut self, before: &Self, operations: f64) -> Self {
+        for (name, seconds) in &mut self.cpu_seconds {
+            *seconds = (*seconds - before.cpu_seconds.get(name).unwrap_or(&0.0)) / operations;
+        }
+        self.context_switches = (self.context_switches - before.context_switches) / operations;
+        self.syncs = (self.syncs - before.syncs) / operations;
+        self
+    }
+
+    fn microseconds(&self) -> f64 {
+        self.cpu_seconds.values().sum::<f64>() * 1e6
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "{:.0} µs, {:.2} context switches and {:.3} log syncs",
+            self.microseconds(),
+            self.context_switches,
+            self.syncs
+        )
+    }
+}
+
+/// Returns what one operation costs the stores. Gets need the records of earlier puts.
+fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload) -> Usage {
+    let options = Options {
+        workload,
+        shape: Shape {
+            records: 10_000,
+            value_bytes: 1024,
+            batch: 1,
+            keys: Keys::Uniform,
+        },
+        preload: false,
+        clients: CLIENTS,
+        rate: None,
+        warm_up: Duration::ZERO,
+        time: TIME,
+    };
+    let target = runtime.block_on(target(cluster));
+    let before = Usage::of(cluster);
+    let report = runtime
+        .block_on(yadkv_load::run(target, options))
+        .expect("the load runs");
+    assert_eq!(report.errors, 0, "{:?}", report.errors_by_kind);
+    Usage::of(cluster).per_operation(&before, report.ops_per_s * TIME.as_secs_f64())
+}
+
+fn median(mut runs: Vec<Usage>) -> Usage {
+    runs.sort_by(|left, right| left.microseconds().total_cmp(&right.microseconds()));
+    runs.swap_remove(runs.len() / 2)
+}
+
+fn cost_ratio(what: &str, large: &Usage, small: &Usage) -> Measurement {
+    Measurement::at_most(
+        format!(
+            "a put {what}: {}, against {}",
+            large.describe(),
+            small.describe()
+        ),
+        COST_RATIO_MAX,
+        large.microseconds() / small.microseconds(),
+        "times",
+    )
+}
+
+/// `stores` is the number of stores among which an operation's cost is divided.
+fn ceiling(what: &str, usage: &Usage, threads: &str, stores: f64, target: f64) -> Measurement {
+    let rate = stores / usage.cpu_seconds[threads];
+    Measurement::at_least(
+        format!("{what}, by CPU time"),
+        target / 1000.0,
+        rate / 1000.0,
+        "thousand per second",
+    )
+}
+
+/// Adds stores, and waits until each has a replica.
+fn grow(cluster: &mut Cluster) {
+    while cluster.stores.len() < MANY_STORES {
+        cluster.add_store();
+    }
+    eventually(
+        "every store has a replica",
+        Duration::from_secs(300),
+        || {
+            let stores = cluster.rows(&["store"])?;
+            let has_replica =
+                |store: &&serde_json::Value| store["status"]["region_count"].as_u64() > Some(0);
+            let is_settled = cluster.rows(&["operator"])?.is_empty();
+            (is_settled && stores.iter().filter(has_replica).count() == MANY_STORES).then_some(())
+        },
+    );
+}
+
+pub(crate) fn measure() -> Vec<Measurement> {
+    let runtime = Runtime::new().expect("a runtime");
+    let mut small_cluster = start_cluster(&TWO_CORES);
+    let large_cluster = start_cluster(&THIRTY_TWO_CORES);
+    let (mut small, mut large) = (Vec::new(), Vec::new());
+    for _ in 0..RUNS {
+        small.push(run(&runtime, &small_cluster, Workload::Put));
+        large.push(run(&runtime, &large_cluster, Workload::Put));
+    }
+    drop(large_cluster);
+    let (small, large) = (median(small), median(large));
+    let gets = run(&runtime, &small_cluster, Workload::Get);
+    grow(&mut small_cluster);
+    let spread = run(&runtime, &small_cluster, Workload::Put);
+    // Each store has one client connection, and each of the three executes every put.
+    let network = "tokio-rt-worker";
+    vec![
+        cost_ratio("with the threads of 32 cores", &large, &small),
+        cost_ratio(&format!("on {MANY_STORES} stores"), &spread, &small),
+        ceiling("gets of one connection", &gets, network, 1.0, GETS_MIN),
+        ceiling("puts of one network thread", &small, network, 3.0, PUTS_MIN),
+        ceiling("puts of one Raft worker", &small, "worker", 3.0, PUTS_MIN),
+        ceiling("puts of one apply thread", &small, "apply", 3.0, PUTS_MIN),
+    ]
+}
