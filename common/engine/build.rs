@@ -8,7 +8,11 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     #[cfg(feature = "rocks")]
     {
-        const ADAPTERS: [&str; 2] = ["src/rocks/files/adapter.cc", "src/rocks/level0/adapter.cc"];
+        const ADAPTERS: [&str; 3] = [
+            "src/rocks/files/adapter.cc",
+            "src/rocks/flush_blocks/adapter.cc",
+            "src/rocks/level0/adapter.cc",
+        ];
         for adapter in ADAPTERS {
             println!("cargo::rerun-if-changed={adapter}");
         }

@@ -202,7 +202,7 @@ fn a_scan_learns_how_far_to_read_ahead_in_either_direction() {
             let (calls, bytes) =
                 cost_per_scan(|first| _ = scan_with_limit(&engine, first, 80, direction, 80));
             let case = format!("{direction:?}, direct: {is_direct}: {calls} calls, {bytes} bytes");
-            // Without readahead, it would read six blocks one by one.
+            // Without readahead, it would read twenty blocks one by one.
             assert!(calls <= 2 && (80_000..150_000).contains(&bytes), "{case}");
         }
     }
@@ -221,7 +221,11 @@ fn scans_that_end_long_before_their_limit_read_little_ahead() {
 fn a_scan_reads_all_files_of_level_0_together_unless_the_kernel_refuses() {
     let directory = tempdir().unwrap();
     let engine = filled(&directory, 10);
-    let (calls, _) = cost_per_scan(|first| assert!(scan(&engine, first, 10) >= 10));
+    let (calls, bytes) = cost_per_scan(|first| assert!(scan(&engine, first, 10) >= 10));
+    assert!(
+        bytes < 140_000,
+        "{bytes} bytes: a flush writes small blocks"
+    );
     // The kernel does not count the reads of a ring as calls.
     let has_ring = io_uring::IoUring::new(1).is_ok();
     assert_eq!(calls <= 2, has_ring, "{calls} calls");
@@ -330,7 +334,7 @@ fn a_prefetch_starts_the_disk_read_that_the_get_then_needs() {
         }
         if counts {
             assert!(
-                prefetched - before >= 40 * 15_000,
+                prefetched - before >= 40 * 4000,
                 "TMPDIR must support direct I/O"
             );
             assert_eq!(thread_io("read_bytes:"), prefetched);

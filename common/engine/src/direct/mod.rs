@@ -52,6 +52,18 @@ pub(crate) fn open_for_reads(path: &Path) -> Result<File> {
     File::options().read(true).custom_flags(direct).open(path)
 }
 
+/// Returns the alignment that direct reads of a file need, which is [`BLOCK`] unless the kernel names a smaller one.
+#[cfg(feature = "rocks")]
+pub(crate) fn read_alignment(path: &Path) -> usize {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::DIOALIGN);
+    // Before Linux 6.1, both are 0.
+    match found.map(|file| file.stx_dio_offset_align.max(file.stx_dio_mem_align) as usize) {
+        Ok(bytes @ 1..BLOCK) => bytes,
+        _ => BLOCK,
+    }
+}
+
 /// The magic numbers of file systems that do not overwrite in place, so that zero-filling a file
 /// gains nothing: btrfs, ZFS, bcachefs and F2FS. They come from `linux/magic.h` and the ZFS and
 /// bcachefs sources.

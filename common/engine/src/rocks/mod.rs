@@ -18,6 +18,7 @@ mod corruption;
 mod error_location;
 mod files;
 mod flush;
+mod flush_blocks;
 mod ingest;
 mod level0;
 mod options;
@@ -80,6 +81,7 @@ pub struct Rocks {
     /// The counters of each column family.
     scans: Vec<ScanCounters>,
     supports_direct_io: bool,
+    read_alignment: usize,
     /// True while the database is larger than [`Options::page_cache_bytes`].
     scans_directly: AtomicBool,
     /// True during a merge of level 0.
@@ -123,6 +125,7 @@ impl Rocks {
         read_durable.set_read_tier(ReadTier::Persisted);
         Ok(Self {
             db,
+            read_alignment: crate::direct::read_alignment(&directory.join("CURRENT")),
             directory,
             families: options
                 .families

@@ -2,8 +2,8 @@
 //! translates them.
 
 use super::compaction_filter::{self, FilterSlot};
-use super::files;
 use super::pressure::{LEVEL0_STALL, PENDING_BYTES_STALL};
+use super::{files, flush_blocks};
 use rocksdb::statistics::StatsLevel;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
@@ -94,7 +94,7 @@ pub struct FamilyOptions {
     /// The name on disk.
     pub name: String,
     /// The uncompressed block size, from 4 to 64 KiB. Small blocks suit point lookups, and large
-    /// ones compress better.
+    /// ones compress better. Flushes always write small ones.
     pub block_bytes: usize,
     /// The Bloom filter size, or 0 for no filter. With 10 bits, about 1% of probes are false
     /// positives.
@@ -197,8 +197,9 @@ impl Options {
     /// Builds the database options. `direct` enables direct I/O for flushes and compactions.
     pub(super) fn database(&self, direct: bool) -> rocksdb::Options {
         let text = format!(
-            "{};max_background_compactions={};max_background_flushes={};use_direct_io_for_compaction_reads={direct}",
+            "{};{};max_background_compactions={};max_background_flushes={};use_direct_io_for_compaction_reads={direct}",
             files::option(),
+            flush_blocks::database_option(),
             self.compaction_threads,
             self.flush_threads
         );
@@ -299,6 +300,8 @@ impl Options {
         options
             .set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO / family.memtable_divisor as f64);
         options.set_block_based_table_factory(&self.table(family));
+        let with_blocks = options.get_options_from_string(flush_blocks::family_option());
+        let mut options = with_blocks.expect("invariant: RocksDB knows this option");
         options.set_write_buffer_size(self.memtable_bytes());
         let arena = (self.write_buffer_bytes / 256).clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX);
         options.set_arena_block_size(arena);

@@ -1,6 +1,6 @@
 //! Snapshots and scans.
 
-use super::files::{self, FileReads, Plan};
+use super::files::{self, FileReads, Plan, Reading};
 use super::{Rocks, ordered_reader};
 use crate::{
     ColumnFamily, Direction, LONG_SKIP_ROWS, OrderedReader, PageScan, PageVisitor, Result,
@@ -82,9 +82,13 @@ impl<'a> View<'a> {
     }
 
     fn plan(&self, range: &Range<'_>, keys: usize) -> Plan<'_> {
-        let is_direct = self.engine.scans_directly.load(Ordering::Relaxed);
+        let reading = Reading {
+            direction: range.direction,
+            is_direct: self.engine.scans_directly.load(Ordering::Relaxed),
+            alignment: self.engine.read_alignment as u64,
+        };
         let files = &self.engine.scan_counters(range.family).files;
-        Plan::new(files, range.direction, keys, is_direct)
+        Plan::new(files, keys, reading)
     }
 
     /// Visits a range. A scan with a plan also notes its first long skip.

@@ -13,7 +13,7 @@ mod plan;
 mod ring;
 mod table_file;
 
-pub(super) use plan::Plan;
+pub(super) use plan::{Plan, Reading};
 pub(super) use table_file::ScannedFiles;
 
 use crate::direct::Buffer;

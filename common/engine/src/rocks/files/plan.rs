@@ -13,7 +13,7 @@
 use super::ring::{self, Read};
 use super::table_file::{ScannedFiles, TableFile};
 use crate::Direction;
-use crate::direct::{BLOCK, Buffer, SCAN_BYTES};
+use crate::direct::{Buffer, SCAN_BYTES};
 use std::cell::RefCell;
 use std::mem::MaybeUninit;
 use std::ops::Range;
@@ -25,6 +25,8 @@ const ROUNDS_MAX: usize = 2;
 const KEYS_MAX: usize = 256;
 /// The most readahead in one file. A larger block or blob is worth a read of its own.
 const AHEAD_BYTES_MAX: u64 = SCAN_BYTES as u64 / 4;
+/// One more read costs as much as making another one longer by this.
+const READ_COST_BYTES: u64 = 64 << 10;
 /// The number of files that a plan follows. Further ones get ordinary reads.
 const FILES_MAX: usize = 128;
 
@@ -44,10 +46,18 @@ pub(in crate::rocks) struct Plan<'a> {
     state: RefCell<State>,
 }
 
-struct State {
-    direction: Direction,
+/// How a scan reads its files.
+#[derive(Clone, Copy)]
+pub(in crate::rocks) struct Reading {
+    pub(in crate::rocks) direction: Direction,
     /// True if the reads bypass the page cache.
-    is_direct: bool,
+    pub(in crate::rocks) is_direct: bool,
+    /// Each read starts and ends at a multiple of this, in the file and in the buffer.
+    pub(in crate::rocks) alignment: u64,
+}
+
+struct State {
+    reading: Reading,
     is_refusing: bool,
     extents: Vec<Extent>,
     /// It is allocated at the first miss.
@@ -76,18 +86,12 @@ struct Wanted {
 
 impl<'a> Plan<'a> {
     /// Starts the plan of a scan that is likely to stop after `keys`.
-    pub(in crate::rocks) fn new(
-        files: &'a ScannedFiles,
-        direction: Direction,
-        keys: usize,
-        is_direct: bool,
-    ) -> Self {
+    pub(in crate::rocks) fn new(files: &'a ScannedFiles, keys: usize, reading: Reading) -> Self {
         Self {
             files,
             keys: keys.clamp(1, KEYS_MAX) as u64,
             state: RefCell::new(State {
-                direction,
-                is_direct,
+                reading,
                 is_refusing: false,
                 extents: Vec::new(),
                 buffer: None,
@@ -120,7 +124,7 @@ impl<'a> Plan<'a> {
     ) -> Outcome {
         let state = &mut *self.state.borrow_mut();
         let bytes = result.len() as u64;
-        if bytes > AHEAD_BYTES_MAX {
+        if bytes == 0 || bytes > AHEAD_BYTES_MAX {
             return Outcome::Passed;
         }
         let Some(index) = state.follow(file) else {
@@ -163,10 +167,11 @@ impl Drop for Plan<'_> {
     }
 }
 
-/// Rounds readahead to whole blocks of about the given size, because a part of one is useless. A block is included if
-/// at least a quarter of the scans need it.
+/// Rounds readahead to whole blocks of about the given size, because a part of one is useless. The last block is
+/// included if it costs less than the read that it is likely to save.
 fn whole_blocks(bytes: u64, block_bytes: u64) -> u64 {
-    let blocks = (bytes + block_bytes * 3 / 4) / block_bytes.max(1);
+    let is_worthwhile = (bytes % block_bytes) * READ_COST_BYTES >= block_bytes * block_bytes;
+    let blocks = bytes / block_bytes + u64::from(is_worthwhile);
     blocks * (block_bytes + block_bytes / 32)
 }
 
@@ -183,13 +188,13 @@ impl Extent {
 
 impl Wanted {
     /// Returns the aligned part of the file with the block, and with as much of the readahead as fits into `room`.
-    fn range(&self, direction: Direction, room: usize) -> Range<u64> {
-        let align = BLOCK as u64;
+    fn range(&self, reading: Reading, room: usize) -> Range<u64> {
+        let align = reading.alignment;
         let down = |offset: u64| offset - offset % align;
         let start = down(self.block.start);
         let end = self.block.end.next_multiple_of(align);
         let spare = (room as u64).saturating_sub(end - start);
-        match direction {
+        match reading.direction {
             Direction::Forward => {
                 start
                     ..(self.block.end + self.ahead)
@@ -204,8 +209,8 @@ impl Wanted {
     }
 
     /// Returns the room that the block needs without readahead.
-    fn bytes_min(&self) -> usize {
-        let range = self.range(Direction::Forward, 0);
+    fn bytes_min(&self, reading: Reading) -> usize {
+        let range = self.range(reading, 0);
         (range.end - range.start) as usize
     }
 }
@@ -237,22 +242,22 @@ impl State {
             .iter()
             .filter_map(|extent| extent.wanted.as_ref());
         // One file's readahead must leave room for the blocks of the others.
-        let mut reserved: usize = wanted.map(Wanted::bytes_min).sum();
+        let mut reserved: usize = wanted.map(|wanted| wanted.bytes_min(self.reading)).sum();
         let mut reads = Vec::new();
         let mut loading = Vec::new();
         for extent in &mut self.extents {
             let Some(wanted) = extent.wanted.take() else {
                 continue;
             };
-            reserved -= wanted.bytes_min();
+            reserved -= wanted.bytes_min(self.reading);
             let free = SCAN_BYTES - self.taken;
             let room = free.saturating_sub(reserved).max(extent.slot.len());
-            let range = wanted.range(self.direction, room);
+            let range = wanted.range(self.reading, room);
             let bytes = (range.end - range.start) as usize;
             if bytes > free.max(extent.slot.len()) {
                 continue;
             }
-            let Some(file) = extent.file.open(self.is_direct) else {
+            let Some(file) = extent.file.open(self.reading.is_direct) else {
                 continue;
             };
             if bytes > extent.slot.len() {
