@@ -29,6 +29,7 @@ const THIRTY_TWO_CORES: [&str; 4] = [
     "store.compaction_threads=16",
 ];
 const MANY_STORES: usize = 12;
+const REPLICAS: usize = 3;
 const COST_RATIO_MAX: f64 = 1.3;
 const GETS_MIN: f64 = 1_000_000.0;
 const PUTS_MIN: f64 = 300_000.0;
@@ -137,8 +138,8 @@ fn cost_ratio(what: &str, large: &Usage, small: &Usage) -> Measurement {
 }
 
 /// `stores` is the number of stores among which an operation's cost is divided.
-fn ceiling(what: &str, usage: &Usage, threads: &str, stores: f64, target: f64) -> Measurement {
-    let rate = stores / usage.cpu_seconds[threads];
+fn ceiling(what: &str, usage: &Usage, threads: &str, stores: usize, target: f64) -> Measurement {
+    let rate = stores as f64 / usage.cpu_seconds[threads];
     Measurement::at_least(
         format!("{what}, by CPU time"),
         target / 1000.0,
@@ -147,22 +148,25 @@ fn ceiling(what: &str, usage: &Usage, threads: &str, stores: f64, target: f64) -
     )
 }
 
-/// Adds stores, and waits until each has a replica.
+/// Adds stores, and spreads the regions over them. PD would leave such small regions where they are for minutes.
 fn grow(cluster: &mut Cluster) {
     while cluster.stores.len() < MANY_STORES {
         cluster.add_store();
     }
-    eventually(
-        "every store has a replica",
-        Duration::from_secs(300),
-        || {
-            let stores = cluster.rows(&["store"])?;
-            let has_replica =
-                |store: &&serde_json::Value| store["status"]["region_count"].as_u64() > Some(0);
-            let is_settled = cluster.rows(&["operator"])?.is_empty();
-            (is_settled && stores.iter().filter(has_replica).count() == MANY_STORES).then_some(())
-        },
-    );
+    let ids = Vec::from_iter((0..MANY_STORES).map(|place| cluster.store_id(place).to_string()));
+    let groups = ids.chunks(REPLICAS).cycle();
+    for (region, group) in cluster.ctl(&["region"]).iter().zip(groups) {
+        let region = region["id"].to_string();
+        for (from, to) in ids.iter().zip(group).filter(|(from, to)| from != to) {
+            // This fails if PD is moving the region itself, which spreads it too.
+            cluster.rows(&["region", "move-peer", &region, from, to]);
+        }
+    }
+    eventually("every store has a replica", Duration::from_secs(60), || {
+        let stores = cluster.rows(&["store"])?;
+        let has_replica = |store: &serde_json::Value| store["region_count"].as_u64() > Some(0);
+        stores.iter().all(has_replica).then_some(())
+    });
 }
 
 pub(crate) fn measure() -> Vec<Measurement> {
@@ -184,9 +188,27 @@ pub(crate) fn measure() -> Vec<Measurement> {
     vec![
         cost_ratio("with the threads of 32 cores", &large, &small),
         cost_ratio(&format!("on {MANY_STORES} stores"), &spread, &small),
-        ceiling("gets of one connection", &gets, network, 1.0, GETS_MIN),
-        ceiling("puts of one network thread", &small, network, 3.0, PUTS_MIN),
-        ceiling("puts of one Raft worker", &small, "worker", 3.0, PUTS_MIN),
-        ceiling("puts of one apply thread", &small, "apply", 3.0, PUTS_MIN),
+        ceiling("gets of one connection", &gets, network, 1, GETS_MIN),
+        ceiling(
+            "puts of one network thread",
+            &small,
+            network,
+            REPLICAS,
+            PUTS_MIN,
+        ),
+        ceiling(
+            "puts of one Raft worker",
+            &small,
+            "worker",
+            REPLICAS,
+            PUTS_MIN,
+        ),
+        ceiling(
+            "puts of one apply thread",
+            &small,
+            "apply",
+            REPLICAS,
+            PUTS_MIN,
+        ),
     ]
 }
