@@ -162,12 +162,11 @@ fn merged_files_count_towards_the_compaction_of_level_0() {
         engine.adapt_to_files(false).unwrap();
     };
     (0..7).for_each(flush);
-    while engine.stats().level0_files > 1 {
-        (0..KEYS)
-            .step_by(100)
-            .for_each(|first| _ = scan(&engine, first, 7));
-        engine.merge_for_scans(1 << 30).unwrap();
+    for first in (0..KEYS).step_by(20) {
+        scan(&engine, first, 7);
     }
+    engine.merge_for_scans(1 << 30).unwrap();
+    assert_eq!(engine.stats().level0_files, 1);
     (7..10).for_each(flush);
     let began = Instant::now();
     while engine.stats().level0_files > 1 {
