@@ -47,7 +47,7 @@ async fn console_shows_cluster_health_and_escapes_keys() {
         &presplit_setting(24)[..],
         "schedule.store_disconnect_time=5s",
     ];
-    let mut cluster = Cluster::start(&settings);
+    let mut cluster = Cluster::start_on_healthy_disk(&settings);
     let client = yadkv_client::Client::connect(cluster.endpoints.clone(), Options::default());
     let raw = client.await.unwrap().raw();
     raw.put(format!("{SCRIPT}a"), "one").await.unwrap();

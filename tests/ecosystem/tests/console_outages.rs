@@ -88,7 +88,7 @@ async fn follow_links(browser: &Browser, address: &str) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn console_finds_a_key_and_shows_its_real_load() {
     let driver = Driver::start();
-    let cluster = Cluster::start(&[&presplit_setting(8)]);
+    let cluster = Cluster::start_on_healthy_disk(&[&presplit_setting(8)]);
     cluster.command("ctl keyspace create shop").unwrap();
     let long = "m".repeat(2000);
     cluster
@@ -178,7 +178,10 @@ async fn console_finds_a_key_and_shows_its_real_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn console_shows_dead_stores_a_dead_member_and_a_silent_pd() {
     let driver = Driver::start();
-    let mut cluster = Cluster::start(&[&presplit_setting(64), "schedule.store_disconnect_time=5s"]);
+    let mut cluster = Cluster::start_on_healthy_disk(&[
+        &presplit_setting(64),
+        "schedule.store_disconnect_time=5s",
+    ]);
     cluster.add_store();
     let ids = Vec::from_iter((0..4).map(|place| cluster.store_id(place)));
     wait_for("the fourth store has replicas", async || {

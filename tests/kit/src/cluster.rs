@@ -118,6 +118,17 @@ impl Cluster {
         })
     }
 
+    /// Starts a cluster on an empty disk of its own, because every server reports a problem if the machine's disk is
+    /// 80 % full or a tmpfs. Without root, it has to use that one.
+    pub fn start_on_healthy_disk(settings: &[&str]) -> Self {
+        let mount: DiskFactory<'_> = Box::new(|folder| vec![Disk::in_file(folder.into(), 8192)]);
+        Self::start_with(Setup {
+            settings,
+            disks: Disk::may_mount().then_some(mount),
+            ..Setup::default()
+        })
+    }
+
     /// Starts a cluster whose network the test can partition.
     pub fn start_with_proxies(settings: &[&str]) -> Self {
         Self::start_with(Setup {

@@ -68,6 +68,8 @@ impl Disk {
         file.set_len(mebibytes << 20).expect("space for the disk");
         run(mkfs, &["-q", text(&image)]);
         run("mount", &["-o", "loop", text(&image), text(&mount_point)]);
+        // The loop device keeps the image until it is unmounted.
+        fs::remove_file(&image).expect("the image");
         Self { mount_point }
     }
 
