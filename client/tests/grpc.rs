@@ -8,7 +8,7 @@
 
 use futures::FutureExt;
 use futures::future::join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,6 +18,8 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
+use yadkv_client::grpc::{GrpcRuntime, Tls};
+use yadkv_client::runtime::Runtime as _;
 use yadkv_client::{Api, Client, Error, Options};
 use yadkv_proto::pdpb::pd_server::{Pd, PdServer};
 use yadkv_proto::tikvpb::batch_commands_request::request::Cmd as Command;
@@ -36,6 +38,11 @@ struct Store {
     data: Data,
     frames: Arc<AtomicUsize>,
     commands: Arc<AtomicUsize>,
+    /// The client ports from which gets have come.
+    readers: Arc<Mutex<BTreeSet<u16>>>,
+    /// Set if it closes every connection after its first.
+    is_full: bool,
+    accepted: Arc<AtomicUsize>,
 }
 
 #[tonic::async_trait]
@@ -45,13 +52,14 @@ impl Tikv for Store {
         request: Request<Streaming<BatchCommandsRequest>>,
     ) -> Result<Response<BoxStream<BatchCommandsResponse>>, Status> {
         let this = self.clone();
+        let port = request.remote_addr().unwrap().port();
         let responses = request.into_inner().map(move |frame| {
             let frame = frame?;
             this.frames.fetch_add(1, Ordering::Relaxed);
             this.commands
                 .fetch_add(frame.requests.len(), Ordering::Relaxed);
             let answer = |request: yadkv_proto::tikvpb::batch_commands_request::Request| Answer {
-                cmd: request.cmd.map(|command| this.answer(command)),
+                cmd: request.cmd.map(|command| this.answer(command, port)),
             };
             // Responding out of order checks that the client matches responses by id.
             let mut both: Vec<_> = frame
@@ -92,10 +100,12 @@ impl Tikv for Store {
 }
 
 impl Store {
-    fn answer(&self, command: Command) -> AnswerCmd {
+    fn answer(&self, command: Command, port: u16) -> AnswerCmd {
         let mut data = self.data.lock().unwrap();
         match command {
+            Command::Empty(_) => AnswerCmd::Empty(Default::default()),
             Command::RawGet(request) => {
+                self.readers.lock().unwrap().insert(port);
                 let value = data.get(&request.key[..]).cloned();
                 AnswerCmd::RawGet(kvrpcpb::RawGetResponse {
                     not_found: value.is_none(),
@@ -210,15 +220,14 @@ async fn serve_store(store: Store) -> (String, Runtime) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap().to_string();
+    let (accepted, is_full) = (store.accepted.clone(), store.is_full);
     let service = TikvServer::new(store).max_decoding_message_size(usize::MAX);
     let server = tonic::transport::Server::builder().add_service(service);
     let runtime = Runtime::new().unwrap();
     runtime.spawn(async move {
-        let listener = TcpListener::from_std(listener).unwrap();
-        server
-            .serve_with_incoming(TcpListenerStream::new(listener))
-            .await
-            .unwrap();
+        let connections = TcpListenerStream::new(TcpListener::from_std(listener).unwrap())
+            .filter(move |_| accepted.fetch_add(1, Ordering::Relaxed) == 0 || !is_full);
+        server.serve_with_incoming(connections).await.unwrap();
     });
     (address, runtime)
 }
@@ -283,6 +292,64 @@ async fn commands_share_frames_and_find_their_callers() {
         .await
         .unwrap();
     assert!(swap.swapped);
+    server.shutdown_background();
+}
+
+/// Sends gets in rounds until the condition holds, and fails if any of them does.
+async fn get_until(
+    runtime: &GrpcRuntime,
+    address: &str,
+    at_once: usize,
+    mut is_done: impl FnMut() -> bool,
+) {
+    let timeout = Duration::from_secs(30);
+    let get = |_| runtime.store(address, kvrpcpb::RawGetRequest::default().into(), timeout);
+    let rounds = async {
+        while !is_done() {
+            for response in join_all((0..at_once).map(get)).await {
+                response.unwrap();
+            }
+        }
+    };
+    tokio::time::timeout(timeout, rounds)
+        .await
+        .expect("the condition holds");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+async fn a_busy_client_opens_a_connection_for_every_two_threads() {
+    let store = Store::default();
+    let (address, server) = serve_store(store.clone()).await;
+    let runtime = GrpcRuntime::new(Tls::off());
+    let commands = || store.commands.load(Ordering::Relaxed);
+    let readers = || store.readers.lock().unwrap().len();
+    get_until(&runtime, &address, 128, || commands() > 2000).await;
+    assert_eq!(store.accepted.load(Ordering::Relaxed), 1);
+
+    get_until(&runtime, &address, 2000, || readers() == 4).await;
+    let before = commands();
+    get_until(&runtime, &address, 2000, || commands() > before + 10_000).await;
+    assert_eq!(store.accepted.load(Ordering::Relaxed), 4);
+
+    // Few commands share the frames of one connection again.
+    store.readers.lock().unwrap().clear();
+    let before = commands();
+    get_until(&runtime, &address, 128, || commands() > before + 2000).await;
+    assert_eq!(readers(), 1);
+    server.shutdown_background();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 8)]
+async fn no_command_is_lost_on_a_further_connection_that_the_store_closes() {
+    let store = Store {
+        is_full: true,
+        ..Store::default()
+    };
+    let (address, server) = serve_store(store.clone()).await;
+    let runtime = GrpcRuntime::new(Tls::off());
+    let accepted = || store.accepted.load(Ordering::Relaxed);
+    get_until(&runtime, &address, 1, || accepted() == 1).await;
+    get_until(&runtime, &address, 1000, || accepted() >= 3).await;
     server.shutdown_background();
 }
 

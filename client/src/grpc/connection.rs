@@ -51,6 +51,11 @@ impl Connection {
         }
     }
 
+    /// Returns a second connection to the same server.
+    pub(super) fn another(&self) -> Self {
+        Self::new(&self.address, &self.tls)
+    }
+
     /// Returns the channel and its generation, connecting if necessary.
     pub(super) async fn channel(&self) -> Result<(Channel, u64), CallError> {
         if let Some(ready) = self.ready()? {

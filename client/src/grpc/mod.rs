@@ -1,7 +1,7 @@
 //! The production [`Runtime`], built on tokio and gRPC.
 //!
-//! All tasks share one connection per server. Store requests are multiplexed over a `BatchCommands`
-//! stream where the protocol allows it, and are unary calls otherwise.
+//! All tasks share one connection per server, or [several](lanes) to a store that they keep busy. Store requests are
+//! multiplexed over a `BatchCommands` stream where the protocol allows it, and are unary calls otherwise.
 //!
 //! A failure is `NotSent` only if the request never reached an open stream or connection. Queues
 //! are bounded, and callers wait for capacity within their timeout. A broken connection fails its
@@ -12,6 +12,7 @@
 
 mod calls;
 mod connection;
+mod lanes;
 mod pd;
 mod pool;
 mod stream;
@@ -23,12 +24,12 @@ use arc_swap::{ArcSwap, Guard};
 use connection::Connection;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
+use lanes::Lanes;
 use pool::Pool;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use stream::BatchSender;
 pub use tls::Tls;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
@@ -65,7 +66,7 @@ struct Home {
     handle: Handle,
     /// Closed when the runtime shuts down, which drops the task that holds the receiver.
     is_running: oneshot::Sender<()>,
-    stores: Pool<StoreConnection>,
+    stores: Pool<Lanes>,
     pds: Pool<pd::PdConnection>,
 }
 
@@ -118,11 +119,6 @@ pub(crate) fn check_address(address: &str) -> crate::Result<()> {
     )))
 }
 
-struct StoreConnection {
-    connection: Arc<Connection>,
-    frames: BatchSender,
-}
-
 impl GrpcRuntime {
     /// Creates a runtime whose connections use `tls`.
     ///
@@ -150,18 +146,6 @@ impl GrpcRuntime {
             return self.home.load();
         }
         home
-    }
-
-    fn connection(&self, address: &str) -> Arc<Connection> {
-        Arc::new(Connection::new(address, &self.tls))
-    }
-
-    fn store_connection(&self, handle: &Handle, address: &str) -> StoreConnection {
-        let connection = self.connection(address);
-        StoreConnection {
-            frames: BatchSender::new(handle, connection.clone()),
-            connection,
-        }
     }
 }
 
@@ -194,7 +178,7 @@ impl Runtime for GrpcRuntime {
         request: PdRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PdResponse, CallError>> {
-        let make = || pd::PdConnection::new(self.connection(address));
+        let make = || pd::PdConnection::new(Arc::new(Connection::new(address, &self.tls)));
         let home = self.home();
         let connection = home.pds.with(address, make, Arc::clone);
         let call = async move { within(timeout, connection.call(request)).await };
@@ -208,31 +192,31 @@ impl Runtime for GrpcRuntime {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
         let home = self.home();
-        let make = || self.store_connection(&home.handle, address);
-        let call = home.stores.with(address, make, |connection| {
-            call_store(connection, request, timeout)
-        });
+        let make = || Lanes::new(&home.handle, Connection::new(address, &self.tls));
+        let call = home
+            .stores
+            .with(address, make, |lanes| call_store(lanes, request, timeout));
         home.detect_stall(timeout, call)
     }
 }
 
 fn call_store(
-    connection: &Arc<StoreConnection>,
+    lanes: &Arc<Lanes>,
     request: StoreRequest,
     timeout: Duration,
 ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
     match calls::framed(request) {
         // Enqueueing immediately keeps the command out of the returned future.
-        Ok(command) => match connection.frames.enqueue(command) {
+        Ok(command) => match lanes.choose().frames.enqueue(command) {
             Ok(answer) => answer.within(timeout).boxed(),
             Err(call) => {
-                let connection = connection.clone();
-                async move { connection.frames.call_when_ready(call, timeout).await }.boxed()
+                let lanes = lanes.clone();
+                async move { lanes.choose().frames.call_when_ready(call, timeout).await }.boxed()
             }
         },
         Err(request) => {
-            let connection = connection.clone();
-            async move { within(timeout, calls::unary(&connection.connection, *request)).await }
+            let lanes = lanes.clone();
+            async move { within(timeout, calls::unary(&lanes.first.connection, *request)).await }
                 .boxed()
         }
     }

@@ -14,6 +14,7 @@ use crate::runtime::CallError;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -39,6 +40,7 @@ const FRAMES_MAX: usize = 4;
 const PENDING_MAX: usize = 65_536;
 
 type Reply = oneshot::Sender<Result<StoreResponse, CallError>>;
+type Answer = oneshot::Receiver<Result<StoreResponse, CallError>>;
 
 pub(super) struct Call {
     command: Command,
@@ -48,21 +50,46 @@ pub(super) struct Call {
 /// The handle through which callers submit commands.
 pub(super) struct BatchSender {
     queue: mpsc::Sender<Call>,
+    /// Each [`PendingResponse`] has a clone, so its reference count is the number of callers that wait.
+    callers: Arc<()>,
+    /// True from a stream's first response until its end.
+    is_responding: Arc<AtomicBool>,
 }
 
 impl BatchSender {
     pub(super) fn new(handle: &tokio::runtime::Handle, connection: Arc<Connection>) -> Self {
         let (queue, calls) = mpsc::channel(QUEUE_MAX);
+        let is_responding = Arc::new(AtomicBool::new(false));
         // The task ends when the queue's sender is dropped.
-        handle.spawn(send_all(connection, calls));
-        Self { queue }
+        handle.spawn(send_all(connection, calls, is_responding.clone()));
+        Self {
+            queue,
+            callers: Arc::default(),
+            is_responding,
+        }
+    }
+
+    pub(super) fn is_responding(&self) -> bool {
+        self.is_responding.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of commands that are queued or sent, and whose callers still wait.
+    pub(super) fn in_flight(&self) -> usize {
+        Arc::strong_count(&self.callers) - 1
+    }
+
+    fn pending(&self, answer: Answer) -> PendingResponse {
+        PendingResponse {
+            answer,
+            _caller: self.callers.clone(),
+        }
     }
 
     /// Queues a command, or returns it if the queue is full.
     pub(super) fn enqueue(&self, command: Command) -> Result<PendingResponse, Box<Call>> {
         let (reply, answer) = oneshot::channel();
         match self.queue.try_send(Call { command, reply }) {
-            Ok(()) => Ok(PendingResponse(answer)),
+            Ok(()) => Ok(self.pending(answer)),
             Err(TrySendError::Full(call) | TrySendError::Closed(call)) => Err(Box::new(call)),
         }
     }
@@ -80,15 +107,18 @@ impl BatchSender {
         let queued = queued.map_err(|_| CallError::NotSent("the request queue is full".into()))?;
         queued.map_err(|_| CallError::NotSent("the client is shutting down".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());
-        PendingResponse(answer).within(left).await
+        self.pending(answer).within(left).await
     }
 }
 
-pub(super) struct PendingResponse(oneshot::Receiver<Result<StoreResponse, CallError>>);
+pub(super) struct PendingResponse {
+    answer: Answer,
+    _caller: Arc<()>,
+}
 
 impl PendingResponse {
     pub(super) async fn within(self, timeout: Duration) -> Result<StoreResponse, CallError> {
-        match tokio::time::timeout(timeout, self.0).await {
+        match tokio::time::timeout(timeout, self.answer).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(CallError::Lost("the stream ended".into())),
             Err(_) => Err(timed_out(timeout)),
@@ -105,7 +135,11 @@ struct Stream {
     next_id: u64,
 }
 
-async fn send_all(connection: Arc<Connection>, mut calls: mpsc::Receiver<Call>) {
+async fn send_all(
+    connection: Arc<Connection>,
+    mut calls: mpsc::Receiver<Call>,
+    is_responding: Arc<AtomicBool>,
+) {
     let mut stream: Option<Stream> = None;
     let mut batch = Vec::with_capacity(FRAME_COMMANDS_MAX);
     while calls.recv_many(&mut batch, FRAME_COMMANDS_MAX).await > 0 {
@@ -120,7 +154,13 @@ async fn send_all(connection: Arc<Connection>, mut calls: mpsc::Receiver<Call>) 
         if stream.as_ref().is_none_or(Stream::ended) {
             match connection.channel().await {
                 Ok((channel, generation)) => {
-                    stream = Some(Stream::open(channel, connection.clone(), generation));
+                    let receiver = Receiver {
+                        connection: connection.clone(),
+                        generation,
+                        pending: Arc::new(Mutex::new(Some(FxHashMap::default()))),
+                        is_responding: is_responding.clone(),
+                    };
+                    stream = Some(Stream::open(channel, receiver));
                 }
                 Err(error) => {
                     fail(batch.drain(..).map(|call| call.reply), &error);
@@ -150,14 +190,9 @@ fn fail(replies: impl Iterator<Item = Reply>, error: &CallError) {
 }
 
 impl Stream {
-    fn open(channel: Channel, connection: Arc<Connection>, generation: u64) -> Self {
+    fn open(channel: Channel, receiver: Receiver) -> Self {
         let (frames, outgoing) = mpsc::channel(FRAMES_MAX);
-        let pending: Pending = Arc::new(Mutex::new(Some(FxHashMap::default())));
-        let receiver = Receiver {
-            connection,
-            generation,
-            pending: pending.clone(),
-        };
+        let pending = receiver.pending.clone();
         tokio::spawn(receiver.run(channel, ReceiverStream::new(outgoing)));
         Self {
             frames,
@@ -224,6 +259,7 @@ struct Receiver {
     connection: Arc<Connection>,
     generation: u64,
     pending: Pending,
+    is_responding: Arc<AtomicBool>,
 }
 
 impl Receiver {
@@ -236,6 +272,7 @@ impl Receiver {
                 error => CallError::Lost(error.to_string()),
             },
         };
+        self.is_responding.store(false, Ordering::Relaxed);
         self.connection.mark_broken(self.generation);
         let pending = self.pending.lock().take().unwrap_or_default();
         fail(pending.into_values(), &error);
@@ -252,6 +289,7 @@ impl Receiver {
         // This must not block the sender: some servers send headers only with the first response.
         let mut frames = client.batch_commands(outgoing).await?.into_inner();
         while let Some(frame) = frames.message().await? {
+            self.is_responding.store(true, Ordering::Relaxed);
             self.dispatch(frame);
         }
         Ok(())
