@@ -6,14 +6,16 @@
 //! only counts its pairs.
 
 use crate::keyspace::Keyspace;
-use crate::routing::Target;
 use crate::routing::cache::Route;
+use crate::routing::{Router, Target};
 use bytes::{BufMut, Bytes, BytesMut};
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::kvrpcpb::KvPair;
 
 /// The number of pairs in the first page.
 const PAGE_FIRST: u32 = 128;
+/// The same for a scan that wants no more than this, from stores that are known to end a page at [`PAGE_BYTES`].
+const PAGE_FIRST_LIMITED: u32 = 1024;
 /// The maximum number of pairs in a page, as in TiKV's clients.
 const PAGE_MAX: u32 = 10_240;
 pub(crate) const PAGE_BYTES: u32 = 1024 * 1024;
@@ -35,6 +37,23 @@ impl Cursor {
             reverse,
             page: PAGE_FIRST,
         }
+    }
+
+    /// Starts an application's scan, which takes a single round trip if it has a moderate limit.
+    pub(crate) fn for_scan(
+        router: &Router,
+        range: KeyRange,
+        reverse: bool,
+        limit: Option<usize>,
+    ) -> Self {
+        let mut cursor = Self::new(range, reverse);
+        if let Some(limit) = limit
+            && (PAGE_FIRST as usize + 1..=PAGE_FIRST_LIMITED as usize).contains(&limit)
+            && router.writers.are_stores_upgraded()
+        {
+            cursor.page = limit as u32;
+        }
+        cursor
     }
 
     pub(crate) fn is_done(&self) -> bool {

@@ -130,7 +130,12 @@ impl RawClient {
     ) -> Result<Scan> {
         let range = range(CALL, start, end)?;
         Ok(Scan {
-            cursor: Cursor::new(self.router.keyspace.wire_range(&range), options.reverse),
+            cursor: Cursor::for_scan(
+                &self.router,
+                self.router.keyspace.wire_range(&range),
+                options.reverse,
+                options.limit,
+            ),
             router: self.router.clone(),
             reads: self.reads,
             remaining: options.limit.unwrap_or(usize::MAX),

@@ -11,7 +11,7 @@ use yadkv_proto::kvrpcpb::{KvPair, ScanRequest, ScanResponse};
 
 pub(super) const CALL: &str = "transaction scan";
 
-/// The position of a scan. It ignores the limit in its options.
+/// The position of a scan. The limit in its options only sizes its first page.
 pub(super) struct Pages {
     pub(super) snapshot: Snapshot,
     pub(super) options: ScanOptions,
@@ -27,8 +27,13 @@ pub(super) struct Page {
 impl Pages {
     pub(super) fn new(snapshot: Snapshot, wire_range: KeyRange, options: ScanOptions) -> Self {
         Self {
+            cursor: Cursor::for_scan(
+                &snapshot.shared.router,
+                wire_range,
+                options.reverse,
+                options.limit,
+            ),
             snapshot,
-            cursor: Cursor::new(wire_range, options.reverse),
             options,
         }
     }

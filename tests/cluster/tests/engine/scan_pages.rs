@@ -73,3 +73,33 @@ async fn a_page_ends_at_a_large_value_and_the_next_one_continues_there() {
         assert!(pages >= 2 * LARGE.count(), "{pages} pages of {call}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_with_a_moderate_limit_takes_one_request() {
+    let cluster = Cluster::start(&[]);
+    let client = connect(&cluster).await;
+    let pairs = (0..1100).map(|number| (format!("{number:04}"), "value"));
+    client.raw().batch_put(pairs.clone()).await.unwrap();
+    let transactions = client.transactions().with_large_one_phase_commits();
+    let transaction = transactions.begin().await.unwrap();
+    for (key, value) in pairs {
+        transaction.put(key, value).unwrap();
+    }
+    let snapshot = transactions.snapshot(transaction.commit().await.unwrap());
+
+    let options = ScanOptions {
+        limit: Some(1000),
+        ..ScanOptions::default()
+    };
+    let raw = client.raw().scan_all("0", "9", options).await.unwrap();
+    let found: Vec<Pair> = snapshot
+        .scan("0", "9", options)
+        .try_collect()
+        .await
+        .unwrap();
+    assert!(raw.len() == 1000 && found == raw);
+    for call in ["RawScan", "KvScan"] {
+        let series = format!("yadkv_store_request_seconds_count{{call=\"{call}\"}}");
+        assert_eq!(total(&cluster, &series) as usize, 1, "{call}");
+    }
+}
