@@ -8,6 +8,7 @@ mod mistakes;
 mod startup;
 mod takeover;
 mod tls;
+mod uncached;
 mod users;
 mod wire;
 

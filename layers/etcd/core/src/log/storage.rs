@@ -371,6 +371,43 @@ impl Log {
         self.transactions.snapshot(timestamp).batch_get(keys).await
     }
 
+    /// Returns the same as [`Self::values`] for the first of some ascending keys, with a scan of at most `rows`. It ends
+    /// early once the values of other rows exceed `wasted_bytes_max`.
+    pub(crate) async fn scan_values(
+        &self,
+        timestamp: Timestamp,
+        keys: &[Bytes],
+        rows: usize,
+        wasted_bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, TransactionError> {
+        let mut values = Vec::with_capacity(keys.len());
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
+            return Ok(values);
+        };
+        let options = ScanOptions {
+            limit: Some(rows),
+            ..ScanOptions::default()
+        };
+        let snapshot = self.transactions.snapshot(timestamp);
+        let mut pairs = snapshot.scan(first, [last, &[0][..]].concat(), options);
+        let mut wasted_bytes = 0;
+        while values.len() < keys.len()
+            && wasted_bytes <= wasted_bytes_max
+            && let Some(pair) = pairs.try_next().await?
+        {
+            let mut is_wanted = false;
+            // A key may be wanted twice, and one that the scan has passed is missing.
+            while let Some(key) = keys.get(values.len()).filter(|key| **key <= pair.key) {
+                is_wanted = *key == pair.key;
+                values.push(is_wanted.then(|| pair.value.clone()));
+            }
+            if !is_wanted {
+                wasted_bytes += pair.value.len();
+            }
+        }
+        Ok(values)
+    }
+
     /// Watches the rows after a head. All of them are committed after `timestamp`.
     pub(crate) async fn follow(
         &self,

@@ -1,6 +1,9 @@
 //! Reads values from the stores, through a cache.
 //!
 //! The cache is keyed by position, and has only committed rows. Those never change, so nothing is ever invalidated.
+//!
+//! Missing values are read in the order of the log, so that a request concerns few regions and blocks. Those that lie
+//! side by side, as after an import or for a watcher that is behind, are scanned, which is cheaper than looking each up.
 
 use crate::error::{Error, Result};
 use crate::ids::Position;
@@ -12,8 +15,8 @@ use futures::{StreamExt, stream};
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxBuildHasher;
-use std::sync::atomic::{AtomicU64, Ordering};
-use yadkv_client::Timestamp;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use yadkv_client::{Timestamp, TransactionResult};
 use yadkv_fair::{Budget, Client, Share};
 use yadkv_planted::{self as planted, Planted};
 
@@ -28,6 +31,12 @@ const READ_ROWS: usize = 256;
 const READ_BYTES: usize = 1 << 20;
 /// The requests that one call has in flight.
 const READS_MAX: usize = 4;
+/// A scan seeks into every file, so it pays only for this many values.
+const SCAN_ROWS_MIN: usize = 32;
+/// A scan may pass this many positions for each value. A lone writer leaves a deleted head after each of its rows.
+const SCAN_POSITIONS_PER_ROW: usize = 2;
+/// Once a scan has passed values of this size that nobody wants, the call looks up all further ones.
+const SCAN_WASTED_BYTES_MAX: usize = 256 << 10;
 /// Smaller loads never wait, so that large lists do not delay gets and watchers.
 const COUNTED_BYTES_MIN: usize = 4 << 20;
 
@@ -100,39 +109,50 @@ impl Values {
         entries: &[&Entry],
     ) -> Result<Vec<Bytes>> {
         let mut values = Vec::with_capacity(entries.len());
-        // The places in `entries` that each request reads.
-        let mut requests: Vec<Vec<usize>> = Vec::new();
-        let mut bytes = 0;
+        // The places in `entries` whose values the cache lacks.
+        let mut missing = Vec::new();
         for (place, entry) in entries.iter().enumerate() {
-            if let Some(value) = self.cached(entry) {
-                values.push(value);
-                continue;
+            let cached = self.cached(entry);
+            if cached.is_none() {
+                missing.push(place);
             }
-            values.push(Bytes::new());
-            match requests.last_mut() {
-                Some(last) if last.len() < READ_ROWS && bytes < READ_BYTES => last.push(place),
-                _ => {
-                    requests.push(vec![place]);
-                    bytes = 0;
-                }
-            }
-            bytes += entry.value_bytes();
+            values.push(cached.unwrap_or_default());
         }
-        if requests.is_empty() {
+        if missing.is_empty() {
             return Ok(values);
         }
-        let missing = requests.iter().flatten();
         self.misses
-            .fetch_add(missing.clone().count() as u64, Ordering::Relaxed);
-        let missing_bytes = missing.map(|place| entries[*place].value_bytes()).sum();
+            .fetch_add(missing.len() as u64, Ordering::Relaxed);
+        missing.sort_unstable_by_key(|place| entries[*place].version.position);
+        let mut requests: Vec<Vec<usize>> = Vec::new();
+        let mut missing_bytes = 0;
+        let mut request_bytes = 0;
+        for place in missing {
+            match requests.last_mut() {
+                Some(last) if last.len() < READ_ROWS && request_bytes < READ_BYTES => {
+                    last.push(place)
+                }
+                _ => {
+                    requests.push(vec![place]);
+                    request_bytes = 0;
+                }
+            }
+            request_bytes += entries[place].value_bytes();
+            missing_bytes += entries[place].value_bytes();
+        }
         let _load = if missing_bytes >= COUNTED_BYTES_MIN {
             Some(self.loads.take(missing_bytes).await)
         } else {
             None
         };
+        let loader = &Loader {
+            log,
+            timestamp,
+            scans_waste: AtomicBool::new(false),
+        };
         let reads = stream::iter(requests).map(|places| async move {
-            let keys = places.iter().map(|place| entries[*place].row_key());
-            let found = log.values(timestamp, keys.collect()).await;
+            let wanted = Vec::from_iter(places.iter().map(|place| entries[*place]));
+            let found = loader.load(&wanted).await;
             (places, found)
         });
         let mut reads = Box::pin(reads.buffer_unordered(READS_MAX));
@@ -163,5 +183,40 @@ impl Values {
                 Err(Error::Corrupt(reason))
             }
         }
+    }
+}
+
+/// Makes the requests of one call.
+struct Loader<'a> {
+    log: &'a Log,
+    timestamp: Timestamp,
+    /// The index does not tell the sizes of the values between the wanted ones, so a scan has to find that out.
+    scans_waste: AtomicBool,
+}
+
+impl Loader<'_> {
+    /// Returns the values of some entries, which are in the order of the log.
+    async fn load(&self, entries: &[&Entry]) -> TransactionResult<Vec<Option<Bytes>>> {
+        let mut keys = Vec::from_iter(entries.iter().map(|entry| entry.row_key()));
+        let mut values = Vec::new();
+        if let [first, .., last] = entries
+            && entries.len() >= SCAN_ROWS_MIN
+            && !self.scans_waste.load(Ordering::Relaxed)
+        {
+            let rows = (last.version.position.0 - first.version.position.0) as usize + 1;
+            if rows <= entries.len() * SCAN_POSITIONS_PER_ROW {
+                values = self
+                    .log
+                    .scan_values(self.timestamp, &keys, rows, SCAN_WASTED_BYTES_MAX)
+                    .await?;
+                if values.len() == keys.len() {
+                    return Ok(values);
+                }
+                self.scans_waste.store(true, Ordering::Relaxed);
+            }
+        }
+        let rest = keys.split_off(values.len());
+        values.extend(self.log.values(self.timestamp, rest).await?);
+        Ok(values)
     }
 }
