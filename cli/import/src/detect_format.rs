@@ -17,7 +17,7 @@ use super::decode::Charset;
 use super::heading::{Heading, Objection};
 use super::quoted::{Quoting, content};
 use super::source::Source;
-use super::tsv::{FileFormat, Record, Records};
+use super::tsv::{FileFormat, Record, Records, split_at_tabs};
 use crate::Error;
 use bytes::Bytes;
 use encoding_rs::Encoding;
@@ -215,7 +215,7 @@ impl TrialParse {
     fn take(&mut self, lines: &[u8], number: u64) {
         self.is_ascii &= lines.is_ascii();
         self.is_sorted &= !lines.ends_with(b"\r\n");
-        for field in content(lines).split(|byte| *byte == b'\t') {
+        for field in split_at_tabs(content(lines)) {
             let quoting = Quoting::of(field);
             self.is_all_quoted &= matches!(quoting, Quoting::Simple | Quoting::Doubled);
             self.is_doubled |= quoting == Quoting::Doubled;
@@ -397,11 +397,11 @@ mod tests {
         // The small buffer splits characters across reads.
         let reader = std::io::BufReader::with_capacity(3, bytes);
         let mut records = Records::new(reader, "f".into(), form);
-        let mut text = String::new();
+        let mut text = Vec::new();
         while let Some(record) = records.next()? {
-            text += &(record.line(false) + "\n");
+            record.push_line(&mut text, false);
         }
-        Ok(text)
+        Ok(String::from_utf8(text).unwrap())
     }
 
     #[test]

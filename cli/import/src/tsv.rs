@@ -16,8 +16,9 @@ use super::quoted::{Quoted, Quoting, content};
 use crate::Error;
 use bytes::Bytes;
 use encoding_rs_rw::MalformedError;
+use memchr::{memchr, memchr_iter};
 use std::io::{self, BufRead, Read};
-use yadkv_util::text::{self, show};
+use yadkv_util::text;
 
 /// Large enough for any key and value that a store accepts, with every byte escaped.
 const LINE_BYTES_MAX: u64 = 64 << 20;
@@ -29,25 +30,33 @@ const EMPTY_KEY: &str = "\\empty";
 /// Begins the third field of a key that expires.
 const TTL_LABEL: &str = "ttl=";
 
-/// Formats a record for `raw export` and `raw scan`, without the line terminator.
-///
-/// A leading quote that could be mistaken for spreadsheet quoting is escaped, so that importing the
-/// output is never ambiguous.
+/// Formats a record for `raw scan`, as an export does, without the line terminator.
 pub fn line(key: &[u8], value: &[u8]) -> String {
-    let field = |bytes, is_safe| match (show(bytes), is_safe) {
-        (text, true) => text,
-        (text, false) => format!("\\x22{}", &text[1..]),
+    let mut out = Vec::new();
+    push_fields(&mut out, key, value);
+    String::from_utf8(out).expect("invariant: escaped text is UTF-8")
+}
+
+/// A leading quote that could be mistaken for spreadsheet quoting is escaped, so that importing the output is never
+/// ambiguous.
+fn push_fields(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    let push = |out: &mut Vec<u8>, field, looks_quoted| {
+        let start = out.len();
+        text::push_shown(out, field);
+        if looks_quoted {
+            out.splice(start..=start, *b"\\x22");
+        }
     };
-    let key = if key.is_empty() {
-        EMPTY_KEY.to_owned()
-    } else {
-        field(
-            key,
-            matches!(Quoting::of(key), Quoting::None | Quoting::Stray),
-        )
-    };
-    let value = field(value, Quoting::of(value) != Quoting::Doubled);
-    format!("{key}\t{value}")
+    if key.is_empty() {
+        out.extend_from_slice(EMPTY_KEY.as_bytes());
+    }
+    push(
+        out,
+        key,
+        matches!(Quoting::of(key), Quoting::Simple | Quoting::Doubled),
+    );
+    out.push(b'\t');
+    push(out, value, Quoting::of(value) == Quoting::Doubled);
 }
 
 /// The format of an import file.
@@ -113,17 +122,27 @@ pub struct Record {
 }
 
 impl Record {
-    /// Formats the record as an export does, without the line terminator.
-    pub fn line(&self, with_ttl: bool) -> String {
-        let line = line(&self.key, &self.value);
-        if with_ttl {
-            format!("{line}\t{}", self.ttl_s)
-        } else if self.ttl_s != 0 {
-            format!("{line}\t{TTL_LABEL}{}", self.ttl_s)
-        } else {
-            line
+    /// Appends the record's line in an export, with its terminator.
+    pub fn push_line(&self, out: &mut Vec<u8>, with_ttl: bool) {
+        push_fields(out, &self.key, &self.value);
+        if with_ttl || self.ttl_s != 0 {
+            let label = if with_ttl { "" } else { TTL_LABEL };
+            out.extend_from_slice(format!("\t{label}{}", self.ttl_s).as_bytes());
         }
+        out.push(b'\n');
     }
+}
+
+/// Returns the fields of a line that has no spreadsheet quoting.
+pub(super) fn split_at_tabs(line: &[u8]) -> Vec<&[u8]> {
+    let mut fields = Vec::new();
+    let mut start = 0;
+    for tab in memchr_iter(b'\t', line) {
+        fields.push(&line[start..tab]);
+        start = tab + 1;
+    }
+    fields.push(&line[start..]);
+    fields
 }
 
 /// A reader of TSV records.
@@ -241,7 +260,7 @@ impl<'a> Records<'a> {
         let read = limited.read_until(b'\n', &mut self.lines);
         let line = &self.lines[begin..];
         // UTF-16 often passes for UTF-8, but each of its tabs and line ends contains a zero byte.
-        if self.form.charset != Charset::Bytes && line.contains(&0) {
+        if self.form.charset != Charset::Bytes && memchr(0, line).is_some() {
             return Err(
                 "found a NUL character: for UTF-16 without a byte-order mark, pass --encoding utf-16le or \
                  utf-16be; otherwise escape it as \\x00 (--encoding bytes stores the data unchanged)"
@@ -249,7 +268,7 @@ impl<'a> Records<'a> {
             );
         }
         // A file whose lines end with a lone CR is a single line, which must not be skipped as a title.
-        if (is_skipped || !self.form.quoted) && content(line).contains(&b'\r') {
+        if (is_skipped || !self.form.quoted) && memchr(b'\r', content(line)).is_some() {
             return Err(
                 "found a stray carriage return: end lines with LF or CRLF, and escape a line break in a \
                  value as \\r or \\n"
@@ -289,7 +308,7 @@ impl<'a> Records<'a> {
         let fields = if self.form.quoted {
             self.quoted.fields(&self.lines)?
         } else {
-            line.split(|byte| *byte == b'\t').collect()
+            split_at_tabs(line)
         };
         if fields.len() > 1 && fields.iter().all(|field| field.is_empty()) {
             return Ok(None);
@@ -390,10 +409,17 @@ mod tests {
             [0, 60, 0]
         );
         assert_eq!(
-            Vec::from_iter(records.iter().map(|one| one.line(false))),
+            Vec::from_iter(records.iter().map(|one| exported(one, false))),
             lines
         );
         read_as(b"a\t1\tttl=soon\n", FileFormat::plain()).unwrap_err();
+    }
+
+    fn exported(record: &Record, with_ttl: bool) -> String {
+        let mut line = Vec::new();
+        record.push_line(&mut line, with_ttl);
+        assert_eq!(line.pop(), Some(b'\n'));
+        String::from_utf8(line).unwrap()
     }
 
     #[test]
@@ -403,7 +429,10 @@ mod tests {
             ..FileFormat::plain()
         };
         let records = read_as(b"a\t1\nb\t2\t60\nc\t3\t\n", with_ttl).unwrap();
-        let lines: Vec<_> = records.iter().map(|record| record.line(true)).collect();
+        let lines: Vec<_> = records
+            .iter()
+            .map(|record| exported(record, true))
+            .collect();
         assert_eq!(lines, ["a\t1\t0", "b\t2\t60", "c\t3\t0"]);
         for (text, form, reason) in [
             ("a\t1\t60\n", FileFormat::plain(), "pass --ttl"),

@@ -104,3 +104,18 @@ async fn a_key_that_must_exist_is_deleted_only_once() {
         assert_eq!(client.get(again).await, Ok(None));
     }
 }
+
+#[test]
+fn an_import_into_one_region_commits_its_batches_in_one_phase() {
+    let cluster = Cluster::start(&[]);
+    let file = cluster.folder.path().join("keys.tsv");
+    let text = String::from_iter((0..3000).map(|number| format!("k{number:04}\t{number}\n")));
+    std::fs::write(&file, &text).unwrap();
+    let pd = cluster.pd();
+    let import = cluster.yadkv(&["txn", "--pd", &pd, "import", file.to_str().unwrap()]);
+    assert!(import.status.success(), "{import:?}");
+    let commits = cluster.metric("yadkv_store_request_seconds_count{call=\"KvCommit\"} ");
+    assert_eq!(commits, Some(0.0));
+    let export = cluster.yadkv(&["txn", "--pd", &pd, "export"]);
+    assert!(export.stdout == text.as_bytes(), "{export:?}");
+}

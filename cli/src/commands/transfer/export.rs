@@ -20,6 +20,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use yadkv_backup::JobLimits;
 use yadkv_backup::job::Barrier;
 use yadkv_client::bulk::ExportOptions;
@@ -30,8 +31,25 @@ use yadkv_proto::checksum::RowChecksum;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::ts::Ts;
 
-/// The number of pairs between updates of the progress bar.
-const BAR_PAIRS: u64 = 1000;
+/// A batch ends with this many records, or earlier with its page.
+const BATCH_RECORDS: usize = 16_384;
+
+type Records = BoxStream<'static, TransactionResult<Record>>;
+
+/// Reads the next batch while the caller writes one.
+///
+/// A task of its own keeps a request going while the output blocks, so that a slow reader causes no timeout. The
+/// batches end early only if that task panics, which ends the process.
+fn read_ahead(records: Records) -> mpsc::Receiver<Vec<TransactionResult<Record>>> {
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut batches = records.ready_chunks(BATCH_RECORDS);
+        while let Some(batch) = batches.next().await
+            && sender.send(batch).await.is_ok()
+        {}
+    });
+    receiver
+}
 
 /// An export in progress.
 struct Export<'a> {
@@ -167,30 +185,33 @@ impl Export<'_> {
         check_write: impl Fn(std::io::Result<()>) -> CliResult<bool>,
     ) -> CliResult<u64> {
         let mut out = BufWriter::with_capacity(1 << 20, out);
-        let (mut records, mut count) = (self.records(KeyRange::new(start, end)), 0);
-        while let Some(record) = records.next().await {
-            let record = match record {
-                Ok(record) => record,
-                Err(error) => {
-                    // Flush the complete lines, so that the export can resume after them.
-                    check_write(out.flush())?;
-                    bail!("after {count} records: {error}");
+        let mut batches = read_ahead(self.records(KeyRange::new(start, end)));
+        let mut line = Vec::new();
+        let mut count = 0;
+        while let Some(batch) = batches.recv().await {
+            for record in batch {
+                let record = match record {
+                    Ok(record) => record,
+                    Err(error) => {
+                        // Flush the complete lines, so that the export can resume after them.
+                        check_write(out.flush())?;
+                        bail!("after {count} records: {error}");
+                    }
+                };
+                line.clear();
+                record.push_line(&mut line, self.keys.kind == KeyKind::RawWithTtl);
+                if !check_write(out.write_all(&line))? {
+                    return Ok(count);
                 }
-            };
-            let line = record.line(self.keys.kind == KeyKind::RawWithTtl);
-            if !check_write(writeln!(out, "{line}"))? {
-                return Ok(count);
+                count += 1;
             }
-            count += 1;
-            if count % BAR_PAIRS == 0 {
-                self.bar.set_message(format!("{count} records"));
-            }
+            self.bar.set_message(format!("{count} records"));
         }
         check_write(out.flush())?;
         Ok(count)
     }
 
-    fn records(&self, range: KeyRange) -> BoxStream<'_, TransactionResult<Record>> {
+    fn records(&self, range: KeyRange) -> Records {
         let (client, options) = (&self.keys.client, ScanOptions::default());
         let record = |Pair { key, value }| Record {
             key,
@@ -217,24 +238,27 @@ impl Export<'_> {
         }
     }
 
-    fn records_with_ttl(&self, range: KeyRange) -> BoxStream<'_, TransactionResult<Record>> {
+    fn records_with_ttl(&self, range: KeyRange) -> Records {
         let client = &self.keys.client;
         let options = ExportOptions {
             page_bytes: JobLimits::default().page_bytes,
             ..ExportOptions::default()
         };
         let export = client.space(client.own_space(false)).export(range, options);
-        let pages = stream::try_unfold(export, move |mut export| async move {
-            let Some(page) = export.next_page().await? else {
-                return Ok::<_, TransactionError>(None);
-            };
-            let now_ms = client.timestamp().await?.physical_ms;
-            let records = page
-                .rows
-                .into_iter()
-                .map(move |row| Ok(record_at(row, now_ms)));
-            Ok(Some((stream::iter(records), export)))
-        });
+        let pages = stream::try_unfold(
+            (export, client.clone()),
+            |(mut export, client)| async move {
+                let Some(page) = export.next_page().await? else {
+                    return Ok::<_, TransactionError>(None);
+                };
+                let now_ms = client.timestamp().await?.physical_ms;
+                let records = page
+                    .rows
+                    .into_iter()
+                    .map(move |row| Ok(record_at(row, now_ms)));
+                Ok(Some((stream::iter(records), (export, client))))
+            },
+        );
         pages.try_flatten().boxed()
     }
 }

@@ -114,7 +114,9 @@ async fn write(client: Client, kind: KeyKind, batch: Vec<Record>) -> Transaction
                 )
             }))
         };
-        return client.transactions().retry(put_all).await;
+        // One phase writes no locks, and delays the region's other writes no longer than the prewrite of two phases.
+        let transactions = client.transactions().with_large_one_phase_commits();
+        return transactions.retry(put_all).await;
     }
     let pairs = batch
         .into_iter()

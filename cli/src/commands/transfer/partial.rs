@@ -200,11 +200,10 @@ impl Partial {
         );
         let (mut checksum, mut end, mut last) = (RowChecksum::default(), 0, None);
         while let Ok(Some(record)) = records.next() {
-            let written = record.line(with_ttl) + "\n";
+            let mut written = Vec::new();
+            record.push_line(&mut written, with_ttl);
             // A remaining TTL is out of date by now.
-            if records.lines() != written.as_bytes()
-                || last.as_ref() >= Some(&record.key)
-                || record.ttl_s != 0
+            if records.lines() != written || last.as_ref() >= Some(&record.key) || record.ttl_s != 0
             {
                 break;
             }
