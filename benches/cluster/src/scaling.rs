@@ -6,7 +6,7 @@ use crate::puts::{start_cluster, target};
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use yadkv_load::workload::{Shape, Workload};
 use yadkv_load::{Keys, Options};
 use yadkv_test_kit::stall::threads;
@@ -14,6 +14,9 @@ use yadkv_test_kit::{Cluster, eventually};
 
 const TIME: Duration = Duration::from_secs(5);
 const CLIENTS: usize = 256;
+/// The threads and the concurrent calls of an application that keeps a large store busy.
+const BUSY_THREADS: usize = 16;
+const BUSY_CLIENTS: usize = 4096;
 /// The ratio is that of the medians of this many alternating runs.
 const RUNS: usize = 3;
 const TWO_CORES: [&str; 4] = [
@@ -40,16 +43,21 @@ struct Usage {
     cpu_seconds: BTreeMap<String, f64>,
     context_switches: f64,
     syncs: f64,
+    /// The wall time of appends to the Raft log, which includes all the time for which they hold its lock.
+    log_seconds: f64,
+    /// The files and sockets that are open. Only its growth is of interest, and not per operation.
+    descriptors: f64,
 }
 
 impl Usage {
     fn of(cluster: &Cluster) -> Self {
+        let metric = |name| cluster.metric(name).expect("the stores respond");
         let mut usage = Self {
             cpu_seconds: BTreeMap::new(),
             context_switches: 0.0,
-            syncs: cluster
-                .metric("yadkv_store_raft_log_sync_seconds_count")
-                .expect("the stores respond"),
+            syncs: metric("yadkv_store_raft_log_sync_seconds_count"),
+            log_seconds: metric("yadkv_store_raft_log_write_seconds_sum"),
+            descriptors: metric("process_open_fds"),
         };
         for thread in cluster.stores.iter().flat_map(|store| threads(store, "")) {
             // A thread that has ended counts as idle.
@@ -77,6 +85,8 @@ impl Usage {
         }
         self.context_switches = (self.context_switches - before.context_switches) / operations;
         self.syncs = (self.syncs - before.syncs) / operations;
+        self.log_seconds = (self.log_seconds - before.log_seconds) / operations;
+        self.descriptors -= before.descriptors;
         self
     }
 
@@ -95,7 +105,7 @@ impl Usage {
 }
 
 /// Returns what one operation costs the stores. Gets need the records of earlier puts.
-fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload) -> Usage {
+fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload, clients: usize) -> Usage {
     let options = Options {
         workload,
         shape: Shape {
@@ -105,7 +115,7 @@ fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload) -> Usage {
             keys: Keys::Uniform,
         },
         preload: false,
-        clients: CLIENTS,
+        clients,
         rate: None,
         warm_up: Duration::ZERO,
         time: TIME,
@@ -113,7 +123,7 @@ fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload) -> Usage {
     let target = runtime.block_on(target(cluster));
     let before = Usage::of(cluster);
     let report = runtime
-        .block_on(yadkv_load::run(target, options))
+        .block_on(yadkv_load::run(target.clone(), options))
         .expect("the load runs");
     assert_eq!(report.errors, 0, "{:?}", report.errors_by_kind);
     Usage::of(cluster).per_operation(&before, report.ops_per_s * TIME.as_secs_f64())
@@ -137,13 +147,12 @@ fn cost_ratio(what: &str, large: &Usage, small: &Usage) -> Measurement {
     )
 }
 
-/// `stores` is the number of stores among which an operation's cost is divided.
-fn ceiling(what: &str, usage: &Usage, threads: &str, stores: usize, target: f64) -> Measurement {
-    let rate = stores as f64 / usage.cpu_seconds[threads];
+/// `seconds` is the time for which an operation occupies something that a store has only once.
+fn ceiling(what: &str, seconds: f64, target: f64) -> Measurement {
     Measurement::at_least(
-        format!("{what}, by CPU time"),
+        format!("the ceiling of {what}"),
         target / 1000.0,
-        rate / 1000.0,
+        1.0 / seconds / 1000.0,
         "thousand per second",
     )
 }
@@ -175,40 +184,40 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let large_cluster = start_cluster(&THIRTY_TWO_CORES);
     let (mut small, mut large) = (Vec::new(), Vec::new());
     for _ in 0..RUNS {
-        small.push(run(&runtime, &small_cluster, Workload::Put));
-        large.push(run(&runtime, &large_cluster, Workload::Put));
+        small.push(run(&runtime, &small_cluster, Workload::Put, CLIENTS));
+        large.push(run(&runtime, &large_cluster, Workload::Put, CLIENTS));
     }
     drop(large_cluster);
     let (small, large) = (median(small), median(large));
-    let gets = run(&runtime, &small_cluster, Workload::Get);
+    let busy_runtime = Builder::new_multi_thread()
+        .worker_threads(BUSY_THREADS)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let gets = run(&busy_runtime, &small_cluster, Workload::Get, BUSY_CLIENTS);
+    drop(busy_runtime);
     grow(&mut small_cluster);
-    let spread = run(&runtime, &small_cluster, Workload::Put);
-    // Each store has one client connection, and each of the three executes every put.
+    let spread = run(&runtime, &small_cluster, Workload::Put, CLIENTS);
     let network = "tokio-rt-worker";
+    let connections = (gets.descriptors / REPLICAS as f64).round().max(1.0);
+    // Each of the three stores executes every put.
+    let per_store = |seconds: f64| seconds / REPLICAS as f64;
+    let put = |threads: &str| per_store(small.cpu_seconds[threads]);
     vec![
         cost_ratio("with the threads of 32 cores", &large, &small),
         cost_ratio(&format!("on {MANY_STORES} stores"), &spread, &small),
-        ceiling("gets of one connection", &gets, network, 1, GETS_MIN),
         ceiling(
-            "puts of one network thread",
-            &small,
-            network,
-            REPLICAS,
-            PUTS_MIN,
+            &format!("one client's gets over {connections} connections"),
+            gets.cpu_seconds[network] / connections,
+            GETS_MIN,
         ),
         ceiling(
-            "puts of one Raft worker",
-            &small,
-            "worker",
-            REPLICAS,
+            "the Raft log's puts",
+            per_store(small.log_seconds),
             PUTS_MIN,
         ),
-        ceiling(
-            "puts of one apply thread",
-            &small,
-            "apply",
-            REPLICAS,
-            PUTS_MIN,
-        ),
+        ceiling("a network thread's puts", put(network), PUTS_MIN),
+        ceiling("a Raft worker's puts", put("worker"), PUTS_MIN),
+        ceiling("an apply thread's puts", put("apply"), PUTS_MIN),
     ]
 }
