@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use yadkv_test_kit::access::Secured;
 use yadkv_test_kit::certificates::NODE;
+use yadkv_test_kit::shared_cluster::OwnKeyspace;
 use yadkv_test_kit::{Cluster, assert_has, binary, eventually, presplit_setting};
 
 const RECORDS: u64 = 400_000;
@@ -256,4 +257,28 @@ fn resumed_import_does_not_skip_a_failed_batch() {
         "40002 records imported\n"
     );
     assert_eq!(["a", "b", "k39999"].map(get), ["1\n", "2\n", "39999\n"]);
+}
+
+#[test]
+fn an_export_fails_if_its_reader_has_gone() {
+    let keyspace = OwnKeyspace::create("closed-pipe");
+    let pd = keyspace.cluster.pd();
+    for kind in ["raw", "txn"] {
+        let flags = [kind, "--pd", &pd, "--keyspace", keyspace.name];
+        keyspace
+            .cluster
+            .run(&[&flags[..], &["put", "key", "value"]].concat());
+        let (reader, writer) = std::io::pipe().unwrap();
+        drop(reader);
+        let mut export = Command::new(binary());
+        let output = export
+            .args(flags)
+            .arg("export")
+            .stdout(writer)
+            .output()
+            .unwrap();
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success(), "{message}");
+        assert_has(&message, &["standard output: Broken pipe"]);
+    }
 }

@@ -6,6 +6,7 @@ use std::io::{Seek, Write};
 use std::process::{Command, Output};
 use yadkv_client::raw::ScanOptions;
 use yadkv_client::{DEFAULT_KEYSPACE, TransactionClient};
+use yadkv_test_kit::poll::wait_for;
 use yadkv_test_kit::shared_cluster::OwnKeyspace;
 use yadkv_test_kit::{Cluster, binary, txn_split_key};
 
@@ -146,4 +147,37 @@ fn a_script_counts_sets_ttls_and_deletes_prefixes() {
         "begin\ndelete-range a z\nrollback\n",
     );
     assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot be part of a transaction"));
+}
+
+/// A blind write may overwrite only the commits of its first second, so the holder's later one is a conflict.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_outside_a_transaction_is_repeated_after_a_conflict() {
+    let keyspace = OwnKeyspace::create("shell-conflict");
+    let client = keyspace.connect().await;
+    let holder = client.transactions().begin().await.unwrap();
+    for key in ["a", "b", "c"] {
+        holder.get_for_update(key).await.unwrap();
+        holder.put(key, "held").unwrap();
+    }
+    let pd = keyspace.cluster.pd();
+    let writers = [&["put", "a", "1"][..], &["delete", "b"], &["shell"]].map(|words| {
+        let mut script = tempfile::tempfile().unwrap();
+        script.write_all(b"put c 3\n").unwrap();
+        script.rewind().unwrap();
+        let mut command = Command::new(binary());
+        command.args(["txn", "--pd", &pd, "--keyspace", keyspace.name]);
+        command.args(words).stdin(script).spawn().unwrap()
+    });
+    let now_ms = async || client.timestamp().await.unwrap().physical_ms;
+    let started_ms = now_ms().await;
+    wait_for("the writers' first second is over", async || {
+        (now_ms().await > started_ms + 2500).then_some(())
+    })
+    .await;
+    holder.commit().await.unwrap();
+    for mut writer in writers {
+        assert!(writer.wait().unwrap().success());
+    }
+    let expected = [("a", "1"), ("c", "3")].map(|(key, value)| (key.into(), value.into()));
+    assert_eq!(stored(&client.transactions()).await, expected);
 }

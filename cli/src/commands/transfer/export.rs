@@ -11,11 +11,12 @@
 use super::partial::{Partial, Range, Written, check_destination};
 use super::{KeyKind, Keys};
 use crate::error::{CliResult, Context};
-use crate::output::{ignore_broken_pipe, notice};
+use crate::output::notice;
 use anyhow::{anyhow, bail};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -108,8 +109,9 @@ pub(super) async fn run(keys: &Keys, mut range: Range, file: Option<&Path>) -> C
 impl Export<'_> {
     async fn write(&self, range: &Range, file: Option<&Path>) -> CliResult<u64> {
         match file.filter(|file| *file != Path::new("-")) {
+            // Unlike a scan, an export fails if its reader goes away, because a script takes success for a whole copy.
             None => {
-                self.write_range(range.bounds(), std::io::stdout().lock(), ignore_broken_pipe)
+                self.write_range(range.bounds(), std::io::stdout().lock(), &"standard output")
                     .await
             }
             Some(file) => self.write_file(range, file).await,
@@ -118,7 +120,6 @@ impl Export<'_> {
 
     async fn write_file(&self, range: &Range, file: &Path) -> CliResult<u64> {
         let name = file.display();
-        let written = |written: std::io::Result<()>| written.context(&name).map(|()| true);
         // Replace the target of a symbolic link, not the link itself.
         let destination = file.canonicalize().unwrap_or_else(|_| file.to_owned());
         if destination.metadata().is_ok_and(|there| !there.is_file()) {
@@ -127,7 +128,7 @@ impl Export<'_> {
                 .write(true)
                 .open(&destination)
                 .context(&name)?;
-            return self.write_range(range.bounds(), out, written).await;
+            return self.write_range(range.bounds(), out, &name).await;
         }
         check_destination(&destination)?;
         let mut partial = Partial::open(&destination, range)?;
@@ -143,9 +144,7 @@ impl Export<'_> {
                 partial.truncate(0)?;
             }
         }
-        let count = self
-            .write_range((start, end), partial.file(), written)
-            .await;
+        let count = self.write_range((start, end), partial.file(), &name).await;
         let next = if self.snapshot.is_some() {
             "start again"
         } else {
@@ -182,7 +181,7 @@ impl Export<'_> {
         &self,
         (start, end): (Vec<u8>, Vec<u8>),
         out: impl Write,
-        check_write: impl Fn(std::io::Result<()>) -> CliResult<bool>,
+        name: &dyn Display,
     ) -> CliResult<u64> {
         let mut out = BufWriter::with_capacity(1 << 20, out);
         let mut batches = read_ahead(self.records(KeyRange::new(start, end)));
@@ -194,20 +193,18 @@ impl Export<'_> {
                     Ok(record) => record,
                     Err(error) => {
                         // Flush the complete lines, so that the export can resume after them.
-                        check_write(out.flush())?;
+                        out.flush().context(name)?;
                         bail!("after {count} records: {error}");
                     }
                 };
                 line.clear();
                 record.push_line(&mut line, self.keys.kind == KeyKind::RawWithTtl);
-                if !check_write(out.write_all(&line))? {
-                    return Ok(count);
-                }
+                out.write_all(&line).context(name)?;
                 count += 1;
             }
             self.bar.set_message(format!("{count} records"));
         }
-        check_write(out.flush())?;
+        out.flush().context(name)?;
         Ok(count)
     }
 

@@ -27,7 +27,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_client::raw::ScanOptions;
-use yadkv_client::{CommitOutcome, Options, Pair, TransactionClient, TransactionResult};
+use yadkv_client::{
+    CommitOutcome, Options, Pair, Transaction, TransactionClient, TransactionResult,
+};
 use yadkv_proto::key::KeyRange;
 
 /// The longest wait for background commits and rollbacks. The SDK gives up on each of them after 20
@@ -201,11 +203,12 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
             ttl,
         } => {
             let value = value::given(value.as_deref(), file.as_deref(), typed)?;
-            let transaction = begin().await?;
-            transaction
-                .put_with_ttl(unescape(&key)?, value, Duration::from_secs(ttl))
-                .context(&key)?;
-            transaction.commit().await.context(&key)?;
+            let stored_key = unescape(&key)?;
+            let ttl = Duration::from_secs(ttl);
+            let put = |transaction: &Transaction| {
+                transaction.put_with_ttl(&stored_key, value.clone(), ttl)
+            };
+            shell::commit_alone(client, &put).await.context(&key)?;
         }
         TxnCommand::Add(args) => count(client, Counting::Add, args).await?,
         TxnCommand::Min(args) => count(client, Counting::Min, args).await?,
@@ -225,9 +228,9 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
             print_line(client.estimate_size(start, end).await.context("size")?)?;
         }
         TxnCommand::Delete { key } => {
-            let transaction = begin().await?;
-            transaction.delete(unescape(&key)?).context(&key)?;
-            transaction.commit().await.context(&key)?;
+            let stored_key = unescape(&key)?;
+            let delete = |transaction: &Transaction| transaction.delete(&stored_key);
+            shell::commit_alone(client, &delete).await.context(&key)?;
         }
         TxnCommand::Scan {
             range,
@@ -264,9 +267,10 @@ async fn execute(client: &TransactionClient, keys: Keys, command: TxnCommand) ->
 
 async fn count(client: &TransactionClient, counting: Counting, args: CounterArgs) -> CliResult {
     let key = unescape(&args.key)?;
-    let change =
-        |transaction| std::future::ready(shell::count(&transaction, counting, &key, args.number));
-    client.run(change).await.context(&args.key)
+    let change = |transaction: &Transaction| shell::count(transaction, counting, &key, args.number);
+    shell::commit_alone(client, &change)
+        .await
+        .context(&args.key)
 }
 
 /// Prints one pair per line until the stream ends or standard output is closed.

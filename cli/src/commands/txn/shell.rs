@@ -125,43 +125,70 @@ async fn execute(
                 .await
                 .context("size")?,
         )?,
-        Statement::Access(access) => match open {
-            Some(transaction) => apply(transaction, access).await?,
-            None => {
-                let transaction = client.begin().await.context("begin")?;
-                apply(&transaction, access).await?;
-                transaction.commit().await.context("commit")?;
-            }
-        },
+        Statement::Access(access) => apply(client, open.as_ref(), access).await?,
     }
     Ok(ControlFlow::Continue(()))
 }
 
-async fn apply(transaction: &Transaction, access: Access) -> CliResult {
+async fn apply(
+    client: &TransactionClient,
+    open: Option<&Transaction>,
+    access: Access,
+) -> CliResult {
+    let reader = async || match open {
+        Some(transaction) => Ok(transaction.clone()),
+        None => client.begin().await.context("begin"),
+    };
+    let write = async |change: &Change<'_>| match open {
+        Some(transaction) => change(transaction),
+        None => commit_alone(client, change).await,
+    };
     match access {
         Access::Get(key) => {
             let name = show_key(&key);
-            let value = transaction.get(key).await.context(&name)?;
+            let value = reader().await?.get(key).await.context(&name)?;
             print_line(value.map_or_else(|| format!("{name}: not found"), |value| show(&value)))
         }
-        Access::Put(key, value) => transaction.put(key, value).context("put"),
-        Access::PutWithTtl { key, value, ttl_s } => transaction
-            .put_with_ttl(key, value, Duration::from_secs(ttl_s))
-            .context("put-ttl"),
+        Access::Put(key, value) => write(&|transaction| transaction.put(&key, value.clone()))
+            .await
+            .context("put"),
+        Access::PutWithTtl { key, value, ttl_s } => {
+            let ttl = Duration::from_secs(ttl_s);
+            write(&|transaction| transaction.put_with_ttl(&key, value.clone(), ttl))
+                .await
+                .context("put-ttl")
+        }
         Access::Count {
             counting,
             key,
             number,
-        } => count(transaction, counting, &key, number).context(show_key(&key)),
-        Access::Delete(key) => transaction.delete(key).context("delete"),
+        } => write(&|transaction| count(transaction, counting, &key, number))
+            .await
+            .context(show_key(&key)),
+        Access::Delete(key) => write(&|transaction| transaction.delete(&key))
+            .await
+            .context("delete"),
         Access::Scan { start, end, limit } => {
             let options = ScanOptions {
                 limit,
                 ..ScanOptions::default()
             };
+            let transaction = reader().await?;
             print(transaction.scan(start, end, options), false).await
         }
     }
+}
+
+type Change<'a> = dyn Fn(&Transaction) -> TransactionResult<()> + 'a;
+
+/// Commits a write in a transaction of its own. It has read nothing, so it is repeated after a conflict.
+pub(super) async fn commit_alone(
+    client: &TransactionClient,
+    change: &Change<'_>,
+) -> TransactionResult<()> {
+    client
+        .run(|transaction| std::future::ready(change(&transaction)))
+        .await
 }
 
 pub(super) fn count(
