@@ -104,9 +104,8 @@ impl Usage {
     }
 }
 
-/// Returns what one operation costs the stores. Gets need the records of earlier puts.
-fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload, clients: usize) -> Usage {
-    let options = Options {
+fn options(workload: Workload, clients: usize) -> Options {
+    Options {
         workload,
         shape: Shape {
             records: 10_000,
@@ -119,11 +118,28 @@ fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload, clients: usize)
         rate: None,
         warm_up: Duration::ZERO,
         time: TIME,
+    }
+}
+
+/// Writes every record, because random puts leave some out.
+fn preload(runtime: &Runtime, cluster: &Cluster) {
+    let options = Options {
+        preload: true,
+        time: Duration::from_millis(100),
+        ..options(Workload::Get, 1)
     };
+    let target = runtime.block_on(target(cluster));
+    runtime
+        .block_on(yadkv_load::run(target, options))
+        .expect("the load runs");
+}
+
+/// Returns what one operation costs the stores.
+fn run(runtime: &Runtime, cluster: &Cluster, workload: Workload, clients: usize) -> Usage {
     let target = runtime.block_on(target(cluster));
     let before = Usage::of(cluster);
     let report = runtime
-        .block_on(yadkv_load::run(target.clone(), options))
+        .block_on(yadkv_load::run(target.clone(), options(workload, clients)))
         .expect("the load runs");
     assert_eq!(report.errors, 0, "{:?}", report.errors_by_kind);
     Usage::of(cluster).per_operation(&before, report.ops_per_s * TIME.as_secs_f64())
@@ -182,6 +198,8 @@ pub(crate) fn measure() -> Vec<Measurement> {
     let runtime = Runtime::new().expect("a runtime");
     let mut small_cluster = start_cluster(&TWO_CORES);
     let large_cluster = start_cluster(&THIRTY_TWO_CORES);
+    preload(&runtime, &small_cluster);
+    preload(&runtime, &large_cluster);
     let (mut small, mut large) = (Vec::new(), Vec::new());
     for _ in 0..RUNS {
         small.push(run(&runtime, &small_cluster, Workload::Put, CLIENTS));
