@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Stdio;
 use yadkv_test_kit::backup::*;
+use yadkv_test_kit::poll::eventually_ok;
 use yadkv_test_kit::{eventually, free_addresses, http, tools};
 
 const SERVICES: [&str; 4] = ["s3", "filer", "master", "volume"];
@@ -53,9 +54,16 @@ pub(crate) fn start_server(folder: &Path) -> (Background, String) {
     eventually("the S3 server listens", TIMEOUT, || {
         TcpStream::connect(&addresses[0]).ok()
     });
-    // A bucket is a folder of the filer.
-    let (status, body) = http::send(&addresses[1], "POST /buckets/backups/", "").unwrap();
-    assert_eq!(status, 201, "{body}");
+    // A bucket is a folder of the filer. While that starts, a request may time out and still create the folder.
+    eventually_ok("the bucket exists", TIMEOUT, || {
+        let send =
+            |request| http::send(&addresses[1], request, "").map_err(|error| error.to_string());
+        let created = send("POST /buckets/backups/")?;
+        match send("GET /buckets/backups/")? {
+            (200, _) => Ok(()),
+            _ => Err(format!("{created:?}")),
+        }
+    });
     (server, format!("http://{}", addresses[0]))
 }
 
