@@ -523,7 +523,8 @@ fn failed_write_poisons_the_engine() {
     let path = directory.path().join("gone");
     let journal = open(&path).unwrap();
     journal.write(put(1, 10), Durability::Synced).unwrap();
-    std::fs::remove_dir_all(&path).unwrap();
+    // A rename is atomic. A deletion would race with the cleaner, which creates spare segments.
+    std::fs::rename(&path, directory.path().join("moved")).unwrap();
     // Creating the next segment now fails.
     let failed =
         (2..1000).find_map(|number| journal.write(put(number, 1000), Durability::Synced).err());

@@ -313,9 +313,10 @@ fn cold_cache_returns_unknown() {
 #[test]
 fn failed_write_poisons_the_engine() {
     let directory = tempfile::tempdir().unwrap();
-    let engine = Rocks::open(directory.path(), &options()).unwrap();
+    let path = directory.path().join("gone");
+    let engine = Rocks::open(&path, &options()).unwrap();
     fill(&engine, 0..10);
-    std::fs::remove_dir_all(directory.path()).unwrap();
+    std::fs::rename(&path, directory.path().join("moved")).unwrap();
     assert!(matches!(engine.flush(), Err(Error::Poisoned(_))));
     let error = engine.write(put(10, 1), Durability::Buffered).unwrap_err();
     assert!(matches!(error, Error::Poisoned(_)));

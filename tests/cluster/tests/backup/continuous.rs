@@ -106,7 +106,7 @@ async fn an_encrypted_backup_outlasts_a_missing_directory_and_a_cancellation_kee
                 .is_some_and(|error| error.contains("Repair the destination"))
     });
     wait_for_metric(&cluster, "yadkv_pd_backup_lag_seconds", 15);
-    fs::remove_dir_all(&repository).unwrap();
+    fs::rename(&repository, path(folder.path(), "mount-point")).unwrap();
     fs::rename(&away, &repository).unwrap();
     wait_until_restorable(&cluster, "DEFAULT", checkpoint(&client).await);
     assert_eq!(windows(&cluster, "DEFAULT").len(), 1);

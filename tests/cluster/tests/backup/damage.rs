@@ -108,7 +108,7 @@ async fn a_keyspace_that_is_deleted_during_an_outage_is_backed_up_whole() {
         (std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() > u128::from(deleted_ms + 6000))
             .then_some(())
     });
-    fs::remove_dir_all(&repository).unwrap();
+    fs::rename(&repository, path(folder.path(), "mount-point")).unwrap();
     fs::rename(&away, &repository).unwrap();
     wait_until_restorable(&cluster, "shop", written);
     run(&cluster, "restore --from nightly --keyspace shop");
