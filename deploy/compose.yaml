@@ -7,7 +7,7 @@
 name: yadkv
 
 x-server: &server
-  image: yadkv:0.4.0
+  image: yadkv:0.5.0
   build:
     context: ..
     dockerfile: deploy/docker/Dockerfile

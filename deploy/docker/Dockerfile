@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # One image for placement drivers, stores and tools. From the root of the repository:
-#   docker build -f deploy/docker/Dockerfile -t yadkv:0.4.0 .
+#   docker build -f deploy/docker/Dockerfile -t yadkv:0.5.0 .
 ARG RUST_VERSION=1.95
 ARG DEBIAN=bookworm
 
@@ -21,7 +21,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     && install -D --target-directory /out target/dist/yadkv target/dist/yadkv-bench
 
 FROM debian:${DEBIAN}-slim
-ARG VERSION=0.4.0
+ARG VERSION=0.5.0
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="yadkv" \
       org.opencontainers.image.description="A distributed key-value store that speaks TiKV's wire protocol" \

@@ -83,7 +83,7 @@ spec:
             medium: Memory
       containers:
         - name: certificates
-          image: yadkv:0.4.0
+          image: yadkv:0.5.0
           imagePullPolicy: IfNotPresent
           command:
             - bash

@@ -13,4 +13,4 @@ resources:
 images:
   - name: yadkv
     newName: yadkv
-    newTag: 0.4.0
+    newTag: 0.5.0

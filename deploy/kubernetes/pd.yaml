@@ -138,7 +138,7 @@ spec:
           emptyDir: {}
       initContainers:
         - name: hold
-          image: yadkv:0.4.0
+          image: yadkv:0.5.0
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -203,7 +203,7 @@ spec:
               readOnly: true
       containers:
         - name: pd
-          image: yadkv:0.4.0
+          image: yadkv:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - pd

@@ -124,7 +124,7 @@ spec:
           emptyDir: {}
       initContainers:
         - name: hold
-          image: yadkv:0.4.0
+          image: yadkv:0.5.0
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -190,7 +190,7 @@ spec:
               mountPath: /etc/yadkv/tls
               readOnly: true
         - name: prepare
-          image: yadkv:0.4.0
+          image: yadkv:0.5.0
           imagePullPolicy: IfNotPresent
           command:
             - bash
@@ -283,7 +283,7 @@ spec:
               readOnly: true
       containers:
         - name: store
-          image: yadkv:0.4.0
+          image: yadkv:0.5.0
           imagePullPolicy: IfNotPresent
           args:
             - store
