@@ -1,5 +1,6 @@
 //! Connects a client on the application's threads to the model, and injects the faults that a test has asked for.
 
+use crate::commit_points::CommitPoints;
 use crate::driver::{Handle, stopped};
 use crate::model::machine::Machine;
 use crate::model::runtime::MachineRuntime;
@@ -13,7 +14,6 @@ use yadkv_client::runtime::{CallError, Runtime};
 use yadkv_proto::api::{PdRequest, PdResponse, StoreRequest, StoreResponse};
 use yadkv_proto::kvrpcpb::{KeyError, PrewriteRequest, PrewriteResponse, WriteConflict};
 use yadkv_proto::time::Moment;
-use yadkv_storage_core::request::describe;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
@@ -31,14 +31,19 @@ impl Faults {
         self.0.lock().push_back(fault);
     }
 
-    /// `is_commit_point` says whether the request can commit a transaction, or is a raw write.
-    fn take_for(&self, request: &StoreRequest, is_commit_point: bool) -> Option<Fault> {
-        self.0.lock().pop_front_if(|fault| match (fault, request) {
-            // Each attempt has one request with its primary key, so the fault hits it once.
-            (Fault::Conflict, StoreRequest::KvPrewrite(prewrite)) => has_primary(prewrite),
-            (Fault::Conflict, _) => false,
-            _ => is_commit_point,
-        })
+    /// Returns whether the next fault is a conflict, and removes it.
+    fn take_conflict(&self) -> bool {
+        let mut faults = self.0.lock();
+        faults
+            .pop_front_if(|fault| *fault == Fault::Conflict)
+            .is_some()
+    }
+
+    /// Removes the next fault if it loses a response.
+    fn take_loss(&self) -> Option<Fault> {
+        self.0
+            .lock()
+            .pop_front_if(|fault| *fault != Fault::Conflict)
     }
 }
 
@@ -73,8 +78,7 @@ pub(crate) struct ClientRuntime {
     timeout: Duration,
     /// The time by which undetermined writes have moved this client's clock ahead.
     skipped: Arc<Mutex<Duration>>,
-    /// The start timestamp of the last 2PC whose primary key was prewritten, until a commit request has decided it.
-    two_phase: Arc<Mutex<Option<u64>>>,
+    commit_points: Arc<Mutex<CommitPoints>>,
 }
 
 impl ClientRuntime {
@@ -89,21 +93,7 @@ impl ClientRuntime {
             faults,
             timeout,
             skipped: Arc::default(),
-            two_phase: Arc::default(),
-        }
-    }
-
-    fn is_commit_point(&self, request: &StoreRequest) -> bool {
-        match request {
-            StoreRequest::KvPrewrite(prewrite) if has_primary(prewrite) => {
-                let commits = prewrite.try_one_pc || prewrite.use_async_commit;
-                if !commits {
-                    *self.two_phase.lock() = Some(prewrite.start_version);
-                }
-                commits
-            }
-            StoreRequest::KvCommit(commit) => Some(commit.start_version) == *self.two_phase.lock(),
-            _ => describe(request).is_some_and(|(_, context)| context.write_id.is_some()),
+            commit_points: Arc::default(),
         }
     }
 }
@@ -147,37 +137,29 @@ impl Runtime for ClientRuntime {
         request: StoreRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<StoreResponse, CallError>> {
-        let fault = self
-            .faults
-            .take_for(&request, self.is_commit_point(&request));
-        let decides = match &request {
-            StoreRequest::KvCommit(commit) => Some((self.two_phase.clone(), commit.start_version)),
-            _ => None,
-        };
-        if let (Some(Fault::Conflict), StoreRequest::KvPrewrite(prewrite)) = (fault, &request) {
+        // Each attempt has one request with its primary key, so the conflict hits it once.
+        if let StoreRequest::KvPrewrite(prewrite) = &request
+            && has_primary(prewrite)
+            && self.faults.take_conflict()
+        {
             return ready(Ok(conflict(prewrite))).boxed();
         }
         let Some(call) = self
             .driver
-            .unless_stopped(|| self.machine.store(address, request, timeout))
+            .unless_stopped(|| self.machine.store(address, request.clone(), timeout))
         else {
             return ready(Err(stopped())).boxed();
         };
+        let commit_points = self.commit_points.clone();
         let (faults, skipped, timeout) = (self.faults.clone(), self.skipped.clone(), self.timeout);
         async move {
-            let response = call.await;
-            // A request that has reached the wrong store, or has met a lock, has not been executed.
-            let is_executed = response.as_ref().is_ok_and(is_success);
-            if let Some((two_phase, start)) = decides.filter(|_| is_executed) {
-                two_phase.lock().take_if(|undecided| *undecided == start);
+            let response = call.await?;
+            if !commit_points.lock().observe(&request, &response) {
+                return Ok(response);
             }
-            let Some(fault) = fault else {
-                return response;
+            let Some(fault) = faults.take_loss() else {
+                return Ok(response);
             };
-            if !is_executed {
-                faults.0.lock().push_front(fault);
-                return response;
-            }
             if fault == Fault::Undetermined {
                 *skipped.lock() += timeout;
             }
@@ -187,10 +169,4 @@ impl Runtime for ClientRuntime {
         }
         .boxed()
     }
-}
-
-fn is_success(response: &StoreResponse) -> bool {
-    let mut has_key_error = false;
-    yadkv_proto::key_error::visit(response, &mut |_| has_key_error = true);
-    !has_key_error && response.region_error().is_none()
 }

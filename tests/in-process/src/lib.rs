@@ -18,6 +18,7 @@
 //! clock. There is one keyspace, and neither TLS nor access control.
 
 mod client_runtime;
+mod commit_points;
 mod driver;
 #[doc(hidden)]
 pub mod model;

@@ -42,12 +42,32 @@ async fn each_fault_hits_a_commit_of_every_protocol_once() {
         let Err(TransactionError::Undetermined { token, .. }) = ended else {
             panic!("{shape:?}: {ended:?}");
         };
+        let outcome = db.outcome(&token).await;
         assert!(
-            matches!(db.outcome(&token).await, Ok(CommitOutcome::Committed(_))),
-            "{shape:?}"
+            matches!(outcome, Ok(CommitOutcome::Committed(_))),
+            "{shape:?}: {outcome:?}"
         );
         assert_eq!(text(&db, shape.1).await.unwrap(), "second");
     }
+}
+
+#[tokio::test]
+async fn an_undetermined_commit_is_executed_although_one_of_its_keys_has_to_wait() {
+    let (cluster, db) = start().await;
+    split(&cluster, "m").await;
+    // The first commit leaves a lock on "x", so the second locks its primary key long before that one.
+    for primary in ["a", "b"] {
+        let transaction = db.begin().await.unwrap();
+        transaction.put(primary, primary).unwrap();
+        transaction.put("x", primary).unwrap();
+        cluster.leave_next_write_undetermined();
+        let ended = transaction.commit().await;
+        assert!(
+            matches!(ended, Err(TransactionError::Undetermined { .. })),
+            "{ended:?}"
+        );
+    }
+    assert_eq!(text(&db, "x").await.unwrap(), "b");
 }
 
 #[tokio::test]
