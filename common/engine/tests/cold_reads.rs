@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use std::hash::RandomState;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tempfile::{TempDir, tempdir};
-use yadkv_engine::rocks::{BlockCache, Compression, FamilyOptions, Options, Rocks};
+use yadkv_engine::rocks::{
+    BlockCache, CompactionFilter, Compression, FamilyOptions, Options, Rocks, RocksStats,
+};
 use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{
     Cached, ColumnFamily, Direction, Durability, Engine, Error, LogEngine, PageScan, Step,
@@ -22,12 +24,15 @@ const KEYS: u16 = 8000;
 fn open(directory: &TempDir, is_direct: bool) -> Rocks {
     let data = FamilyOptions {
         blobs: true,
+        filtered: true,
         level0_files: 16,
         compression: Compression::None,
         ..FamilyOptions::new("data")
     };
     let mut options = Options::new(vec![data], BlockCache::new(1 << 20));
     options.write_buffer_bytes = 32 << 20;
+    // RocksDB rewrites the oldest file once a snapshot is released, and a merge would leave that one out meanwhile.
+    options.compactions = false;
     if is_direct {
         options.page_cache_bytes = 0;
     }
@@ -143,6 +148,26 @@ fn short_scans_get_the_files_of_level_0_merged() {
 }
 
 #[test]
+fn a_merge_counts_as_a_running_compaction() {
+    let directory = tempdir().unwrap();
+    let engine = Arc::new(filled(&directory, 10));
+    // The merge calls the filter, which therefore sees the statistics during the merge.
+    let running = Arc::new(OnceLock::new());
+    let (seen, weak) = (running.clone(), Arc::downgrade(&engine));
+    let filter: CompactionFilter = Arc::new(move |_, _| {
+        seen.get_or_init(|| weak.upgrade().unwrap().stats().compactions);
+        false
+    });
+    engine.set_compaction_filter(&filter, || false);
+    for first in (0..KEYS).step_by(20) {
+        scan(&engine, first, 10);
+    }
+    engine.merge_for_scans(1 << 30).unwrap();
+    assert_eq!(running.get(), Some(&1));
+    assert_eq!(engine.stats().compactions, 0);
+}
+
+#[test]
 fn merged_files_count_towards_the_compaction_of_level_0() {
     let directory = tempdir().unwrap();
     let data = FamilyOptions {
@@ -165,11 +190,19 @@ fn merged_files_count_towards_the_compaction_of_level_0() {
     for first in (0..KEYS).step_by(20) {
         scan(&engine, first, 7);
     }
+    // The merge would leave out a file that RocksDB is rewriting.
+    wait_until(&engine, |stats| stats.compactions == 0);
     engine.merge_for_scans(1 << 30).unwrap();
     assert_eq!(engine.stats().level0_files, 1);
     (7..10).for_each(flush);
+    wait_until(&engine, |stats| stats.level0_files <= 1);
+    scan(&engine, 0, KEYS);
+}
+
+#[track_caller]
+fn wait_until(engine: &Rocks, condition: impl Fn(&RocksStats) -> bool) {
     let began = Instant::now();
-    while engine.stats().level0_files > 1 {
+    while !condition(&engine.stats()) {
         assert!(
             began.elapsed() < Duration::from_secs(60),
             "{:?}",
@@ -177,7 +210,6 @@ fn merged_files_count_towards_the_compaction_of_level_0() {
         );
         std::thread::sleep(Duration::from_millis(10));
     }
-    scan(&engine, 0, KEYS);
 }
 
 /// Returns the read calls and the bytes from disk per scan, once the engine has seen some of them.

@@ -103,7 +103,7 @@ impl Rocks {
         let mut options = CompactOptions::default();
         // RocksDB takes every file that is created from now on for this call's own output, and does
         // not filter it again. A running compaction may write such files with an older filter.
-        if self.property(properties::NUM_RUNNING_COMPACTIONS) > 0 {
+        if self.running_compactions() > 0 {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
         }
         self.db

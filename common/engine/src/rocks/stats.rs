@@ -8,6 +8,8 @@
 use super::{Rocks, ScanTotals};
 use rocksdb::properties;
 use rocksdb::statistics::Ticker;
+use std::ffi::CStr;
+use std::sync::atomic::Ordering;
 
 /// Current gauges, and counters since the database was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +36,7 @@ pub struct RocksStats {
     pub level0_files: u64,
     /// The number of running flushes.
     pub flushes: u64,
-    /// The number of running compactions.
+    /// The number of running compactions, including a merge of level 0.
     pub compactions: u64,
     /// True if writes are stopped until there are fewer files or memtables.
     pub stopped: bool,
@@ -45,11 +47,6 @@ pub struct RocksStats {
 impl Rocks {
     pub fn stats(&self) -> RocksStats {
         let count = |ticker| self.database_options.get_ticker_count(ticker);
-        let first = self.families.first().map(|name| self.handle(name));
-        let of_all = |name| {
-            let value = first.and_then(|family| self.db.property_int_value_cf(family, name).ok());
-            value.flatten().unwrap_or(0)
-        };
         let mut scans = ScanTotals::default();
         for counters in &self.scans {
             let totals = counters.totals();
@@ -70,11 +67,23 @@ impl Rocks {
             memtable_bytes: self.property(properties::SIZE_ALL_MEM_TABLES),
             pending_compaction_bytes: self.property(properties::ESTIMATE_PENDING_COMPACTION_BYTES),
             level0_files: self.level0_files().sum(),
-            flushes: of_all(properties::NUM_RUNNING_FLUSHES),
-            compactions: of_all(properties::NUM_RUNNING_COMPACTIONS),
+            flushes: self.shared_property(properties::NUM_RUNNING_FLUSHES),
+            compactions: self.running_compactions(),
             stopped: self.property(properties::IS_WRITE_STOPPED) > 0,
-            cache_bytes: of_all(properties::BLOCK_CACHE_USAGE),
+            cache_bytes: self.shared_property(properties::BLOCK_CACHE_USAGE),
         }
+    }
+
+    /// RocksDB counts only the compactions on its own threads, and a merge of level 0 runs on its caller's.
+    pub(super) fn running_compactions(&self) -> u64 {
+        let merges = u64::from(self.is_merging.load(Ordering::SeqCst));
+        self.shared_property(properties::NUM_RUNNING_COMPACTIONS) + merges
+    }
+
+    /// Returns a property of the whole database, which every column family reports alike.
+    fn shared_property(&self, name: &CStr) -> u64 {
+        let first = self.families.first();
+        first.map_or(0, |family| self.property_of(family, name))
     }
 
     /// Returns the count for each column family.
