@@ -353,6 +353,22 @@ async fn no_command_is_lost_on_a_further_connection_that_the_store_closes() {
     server.shutdown_background();
 }
 
+#[tokio::test]
+async fn a_connection_that_the_store_closes_is_reported_once() {
+    let store = Store {
+        is_full: true,
+        ..Store::default()
+    };
+    store.accepted.store(1, Ordering::Relaxed);
+    let (address, server) = serve_store(store).await;
+    let runtime = GrpcRuntime::new(Tls::off());
+    let get = kvrpcpb::RawGetRequest::default().into();
+    let answer = runtime.store(&address, get, Duration::from_secs(30)).await;
+    server.shutdown_background();
+    let text = answer.unwrap_err().to_string();
+    assert!(!text.contains(": no response"), "{text}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_that_dies_and_comes_back_elsewhere_is_found() {
     let store = Store::default();

@@ -268,7 +268,7 @@ impl Receiver {
             Ok(()) => CallError::Lost("the store ended the stream".into()),
             // Even after a rejection, some pending commands may have been executed.
             Err(status) => match call_error(&self.connection, &status) {
-                CallError::NotServed(text) => CallError::NotServed(text),
+                error @ (CallError::NotServed(_) | CallError::Lost(_)) => error,
                 error => CallError::Lost(error.to_string()),
             },
         };

@@ -125,6 +125,8 @@ pub(crate) struct RetryBudget {
     quick: u32,
     has_waited: bool,
     attempts: u32,
+    /// The failed attempts, including those that the parts of a batch have made with copies of this budget.
+    failures: u32,
     maybe_executed: bool,
     partly_done: bool,
     last: String,
@@ -159,6 +161,7 @@ impl RetryBudget {
             quick: 0,
             has_waited: false,
             attempts: 0,
+            failures: 0,
             maybe_executed: false,
             partly_done: false,
             last: String::new(),
@@ -326,6 +329,7 @@ impl RetryBudget {
 
     /// Records a failed attempt without sleeping.
     pub(crate) fn note(&mut self, retry: &Retry) {
+        self.failures += 1;
         self.span.retry(&retry.text);
         if let Some(observer) = &self.observer {
             observer.attempt_failed(self.call);
@@ -401,19 +405,20 @@ impl RetryBudget {
 
     /// Returns the error of a call that ends without a result.
     fn unfinished(&self, last: String) -> Error {
+        let attempts = self.attempts.max(self.failures);
         if (self.maybe_executed || self.partly_done)
             && !matches!(self.effect, Effect::Read | Effect::StaleRead)
         {
             return Error::OutcomeUnknown {
                 call: self.call,
-                attempts: self.attempts,
+                attempts,
                 last,
             };
         }
         Error::Unavailable {
             call: self.call,
             waited: self.runtime.now().since(self.started),
-            attempts: self.attempts,
+            attempts,
             last,
         }
     }

@@ -564,6 +564,24 @@ fn errors_say_what_the_application_can_rely_on() {
 }
 
 #[test]
+fn the_error_of_a_batch_counts_the_attempts_of_its_parts() {
+    let fake = Fake::new(&[b"m"], 1);
+    let raw = fake.client(v1()).raw();
+    ok(fake.run(raw.batch_get(["a", "z"])));
+    fake.with(|cluster| {
+        cluster.hanging_stores = vec![1, 2, 3];
+        cluster.trace.clear();
+    });
+    let result = fake.run(raw.batch_get(["a", "z"]));
+    let Err(Error::Unavailable { attempts, .. }) = result else {
+        panic!("{result:?}");
+    };
+    let trace = fake.with(|cluster| cluster.trace.clone());
+    let sent = trace.iter().filter(|line| line.contains("BatchGet"));
+    assert_eq!(attempts as usize, sent.count(), "{trace:?}");
+}
+
+#[test]
 fn the_deadline_does_not_hide_why_a_slow_store_refuses() {
     for seed in 0..50 {
         let fake = Fake::new(&[], seed);
