@@ -166,7 +166,7 @@ pub struct RegionSection {
     /// The log size at which compaction stops waiting for a lagging replica. Default 256 MiB.
     #[serde(with = "yadkv_settings::size")]
     pub lag_size: ByteSize,
-    /// Interval between consistency checks of a region's replicas. Default 24 h.
+    /// Interval between consistency checks of a region's replicas. Default 24 h; at least 10 s.
     #[serde(with = "humantime_serde")]
     pub check_interval: Duration,
     /// Idle time after which a region hibernates. Default 10 s.
@@ -176,7 +176,7 @@ pub struct RegionSection {
     /// 3 s to 1 h. A small value sends more of those reads to the leader.
     #[serde(with = "humantime_serde")]
     pub stale_max: Duration,
-    /// The Raft tick. Default 100 ms.
+    /// The Raft tick. Default 100 ms; 90 to 150 ms.
     #[serde(with = "humantime_serde")]
     pub tick: Duration,
 }
