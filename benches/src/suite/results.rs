@@ -4,7 +4,7 @@ use super::machine::{Machine, Versions};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use yadkv_load::report::Report;
+use yadkv_load::report::{Report, cpu_text};
 
 /// The baseline target for ratios.
 const BASE: &str = "etcd";
@@ -94,19 +94,16 @@ fn line(row: &Row, base: Option<&Row>) -> String {
         0 => String::new(),
         regions => regions.to_string(),
     };
-    let server = match report.server_us_per_op {
-        Some(micros) => format!("{micros:.1}"),
-        None => "–".to_owned(),
-    };
     format!(
-        "| {} | {} | {regions} | {:.0} | {ratio} | {} | {} | {} | {:.1}, {server} | {} |",
+        "| {} | {} | {regions} | {:.0} | {ratio} | {} | {} | {} | {}, {} | {} |",
         row.case,
         report.target,
         report.ops_per_s,
         report.p50_us,
         report.p99_us,
         report.p999_us,
-        report.client_us_per_op,
+        cpu_text(report.client_us_per_op),
+        cpu_text(report.server_us_per_op),
         report.errors,
     )
 }

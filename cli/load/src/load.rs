@@ -6,7 +6,7 @@
 //! take. In an open loop ([`crate::pace`]) that includes operations that never started because all
 //! clients were busy.
 
-use crate::cpu_time;
+use crate::cpu_time::CpuTime;
 use crate::pace::Schedule;
 use crate::report::{Report, Stats};
 use crate::targets::Target;
@@ -45,18 +45,15 @@ pub async fn run(target: Arc<dyn Target>, options: Options) -> Result<Report, Er
     }
     let servers = target.processes();
     tokio::time::sleep_until(pacer.measured).await;
-    let used = || [&[std::process::id()][..], &servers].map(cpu_time::seconds);
-    let before = used();
+    let before = CpuTime::now(&servers);
     tokio::time::sleep_until(pacer.end).await;
-    let after = used();
+    let cpu = CpuTime::now(&servers).since(before);
     clients.join_all().await;
     let mut all = sharded.sum();
     if let Some(schedule) = &pacer.schedule {
         all.not_begun(&schedule.backlog(), pacer.measured.into_std());
     }
-    let client = after[0] - before[0];
-    let server = (!servers.is_empty()).then(|| after[1] - before[1]);
-    Ok(Report::new(target.name(), &options, &all, (client, server)))
+    Ok(Report::new(target.name(), &options, &all, cpu))
 }
 
 /// Writes every record once.
@@ -261,7 +258,7 @@ mod tests {
             sharded.of(client).failed("not yet".into());
         }
         let options = options(clients, None);
-        let report = Report::new("slow", &options, &sharded.sum(), (0.0, None));
+        let report = Report::new("slow", &options, &sharded.sum(), CpuTime::default());
         assert_eq!(report.per_second, [clients as u64]);
         assert_eq!(report.errors, clients as u64);
         assert!((report.records_per_s - 4.0 * clients as f64).abs() < 1e-6);

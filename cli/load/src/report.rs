@@ -1,6 +1,7 @@
 //! Client statistics ([`Stats`]) and the [`Report`] that summarises a run.
 
 use crate::Options;
+use crate::cpu_time::CpuTime;
 use crate::pace::Backlog;
 use crate::write_timings::WriteTimings;
 use hdrhistogram::Histogram;
@@ -38,9 +39,9 @@ pub struct Report {
     pub errors: u64,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub errors_by_kind: BTreeMap<String, u64>,
-    /// The load generator's CPU time per operation.
-    pub client_us_per_op: f64,
-    /// The servers' total CPU time per operation, if their processes are known.
+    /// The load generator's CPU time per operation, if it could be read.
+    pub client_us_per_op: Option<f64>,
+    /// The servers' total CPU time per operation, if all their processes are known and could be read.
     pub server_us_per_op: Option<f64>,
     /// The write path's timings, for a write-only workload on a cluster whose metrics are
     /// reachable.
@@ -136,13 +137,8 @@ impl Stats {
 }
 
 impl Report {
-    /// Summarises a run. `client` and `server` are CPU seconds.
-    pub(crate) fn new(
-        target: &str,
-        options: &Options,
-        stats: &Stats,
-        (client, server): (f64, Option<f64>),
-    ) -> Self {
+    /// Summarises a run.
+    pub(crate) fn new(target: &str, options: &Options, stats: &Stats, cpu: CpuTime) -> Self {
         let at = |quantile| stats.latency.value_at_quantile(quantile);
         let seconds = options.time.as_secs_f64();
         let answers = stats.per_second.iter().sum::<u64>() as f64;
@@ -162,12 +158,17 @@ impl Report {
             max_us: stats.latency.max(),
             errors: stats.errors.values().sum(),
             errors_by_kind: stats.errors.clone(),
-            client_us_per_op: micros(client),
-            server_us_per_op: server.map(micros),
+            client_us_per_op: cpu.client.map(micros),
+            server_us_per_op: cpu.servers.map(micros),
             rounds: None,
             per_second: stats.per_second.clone(),
         }
     }
+}
+
+/// Formats a report's CPU time per operation. An unknown one is a dash.
+pub fn cpu_text(micros: Option<f64>) -> String {
+    micros.map_or("–".into(), |micros| format!("{micros:.1}"))
 }
 
 #[cfg(test)]

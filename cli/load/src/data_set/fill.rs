@@ -1,10 +1,11 @@
 //! Writes every record with its own put, as YCSB's load phase does.
 
+use crate::cpu_time::CpuTime;
 use crate::load::ShardedStats;
 use crate::report::Report;
 use crate::targets::Target;
 use crate::workload::{RequestGenerator, Workload};
-use crate::{Error, Options, cpu_time};
+use crate::{Error, Options};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -29,8 +30,7 @@ struct Fill {
 
 pub(super) async fn run(target: &Arc<dyn Target>, options: Options) -> Result<Report, Error> {
     let servers = target.processes();
-    let cpu_seconds = || [&[std::process::id()][..], &servers].map(cpu_time::seconds);
-    let before = cpu_seconds();
+    let before = CpuTime::now(&servers);
     let fill = Arc::new(Fill {
         target: target.clone(),
         requests: RequestGenerator::new(Workload::A, options.shape),
@@ -49,9 +49,9 @@ pub(super) async fn run(target: &Arc<dyn Target>, options: Options) -> Result<Re
             reason: format!("loading the data set: {reason}"),
         })?;
     }
-    let (time, after) = (fill.began.elapsed(), cpu_seconds());
-    let server = (!servers.is_empty()).then(|| after[1] - before[1]);
-    let (options, cpu) = (Options { time, ..options }, (after[0] - before[0], server));
+    let time = fill.began.elapsed();
+    let cpu = CpuTime::now(&servers).since(before);
+    let options = Options { time, ..options };
     let mut report = Report::new(target.name(), &options, &fill.stats.sum(), cpu);
     report.per_second.truncate(time.as_secs() as usize + 1);
     Ok(report)

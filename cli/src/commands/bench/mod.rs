@@ -31,7 +31,7 @@ use site::Site;
 use std::path::PathBuf;
 use std::time::Duration;
 use yadkv_client::DEFAULT_KEYSPACE;
-use yadkv_load::report::Report;
+use yadkv_load::report::{Report, cpu_text};
 use yadkv_load::targets::transactions::ReadMode;
 use yadkv_load::workload::{Shape, Workload};
 use yadkv_load::write_timings::WriteTimings;
@@ -366,7 +366,7 @@ pub fn print(report: &Report, json: bool) -> CliResult {
     }
     print_line(format_args!(
         "{:<16} {:<9} {:>5} clients  {:>10.0} ops/s  p50 {:>7} µs  p95 {:>7} µs  p99 {:>7} µs  p99.9 {:>7} µs  \
-         CPU/op: client {:.1} µs, servers {} µs  {} errors{}{}{}",
+         CPU/op: client {} µs, servers {} µs  {} errors{}{}{}",
         report.target,
         report.workload,
         report.clients,
@@ -375,10 +375,8 @@ pub fn print(report: &Report, json: bool) -> CliResult {
         report.p95_us,
         report.p99_us,
         report.p999_us,
-        report.client_us_per_op,
-        report
-            .server_us_per_op
-            .map_or("–".into(), |micros| format!("{micros:.1}")),
+        cpu_text(report.client_us_per_op),
+        cpu_text(report.server_us_per_op),
         report.errors,
         data_set::kinds(report),
         match report.not_begun {
