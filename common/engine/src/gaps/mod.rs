@@ -3,11 +3,20 @@
 //! The head of a queue lies behind everything that has ever been taken from it, until GC and compaction have run. Such a
 //! range is a **gap**. Gaps exist only in memory, and forgetting one is always safe.
 //!
+//! # Rule
+//!
+//! A scan may skip a gap only if all three conditions hold:
+//!
+//! 1. Its snapshot has every write that the confirming scan's snapshot may have had. That includes every deletion on
+//!    which the gap rests. An older snapshot may still have a deleted row, such as the lock of a committed transaction.
+//! 2. Every put that the confirming scan may have missed has cut its key out of the gap before it reached the engine.
+//! 3. It reads at or after the time of the gap's last [`Step::Deleted`](crate::Step::Deleted).
+//!
 //! ```text
 //! scan 1   passes many deleted keys, and adds their range. From now on, a put cuts its key out of that range.
 //!          A put that began earlier may be missing from the scan's snapshot, so the gap is only a suspicion.
 //! scan 2   has a snapshot with all those earlier writes. It finds the keys still deleted, and confirms the gap.
-//! scan 3   has such a snapshot too, and reads at or after the last of the deletions. It skips the gap.
+//! scan 3   has a snapshot with all that scan 2 has seen, and skips the gap.
 //! ```
 //!
 //! Writes are numbered to tell which of them a snapshot has. If none has begun since the snapshot of scan 1, that scan
@@ -68,11 +77,15 @@ impl Gaps {
     ) -> Box<dyn Snapshot + 'a> {
         // In the other order, a write could finish in between, and the snapshot would lack it.
         let has_writes_below = self.writes.finished_below();
+        let inner = take();
+        // A write begins before it reaches the engine, so the snapshot has none that begins after this.
+        let lacks_writes_from = self.writes.next();
         Box::new(SkippingSnapshot {
-            inner: take(),
+            inner,
             table: &self.table,
             writes: &self.writes,
             has_writes_below,
+            lacks_writes_from,
             rows_min: self.rows_min,
         })
     }

@@ -19,6 +19,7 @@ pub(super) struct SkippingSnapshot<'a> {
     pub(super) table: &'a RwLock<Table>,
     pub(super) writes: &'a Writes,
     pub(super) has_writes_below: u64,
+    pub(super) lacks_writes_from: u64,
     pub(super) rows_min: usize,
 }
 
@@ -45,6 +46,7 @@ impl SkippingSnapshot<'_> {
         Reader {
             family: page.family,
             has_writes_below: self.has_writes_below,
+            lacks_writes_from: self.lacks_writes_from,
             as_of: page.as_of,
         }
     }

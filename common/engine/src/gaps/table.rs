@@ -34,34 +34,50 @@ pub(super) struct Reader {
     pub(super) family: ColumnFamily,
     /// Its snapshot has all writes with a lower number.
     pub(super) has_writes_below: u64,
+    /// Its snapshot has no write with this or a higher number.
+    pub(super) lacks_writes_from: u64,
     pub(super) as_of: u64,
+}
+
+/// How much is known about a gap.
+#[derive(Clone, Copy)]
+enum State {
+    /// Every put with this or a higher number has been cut out. An earlier one may have a key in the gap.
+    Suspected { watched_from: u64 },
+    /// A scan has found the keys deleted, and every put that it may have missed has been cut out. The deletions that it
+    /// has seen have numbers below this one.
+    Confirmed { rests_below: u64 },
 }
 
 struct Gap {
     range: DeadRange,
-    /// Every write with this or a higher number has been cut out. A snapshot that has all others therefore has the same
-    /// keys in the gap as any later one.
-    watched_from: u64,
-    /// True once a scan of such a snapshot has found those keys deleted.
-    is_confirmed: bool,
+    state: State,
     /// The number of writes at the time of its last use.
     used: AtomicU64,
 }
 
 impl Gap {
-    fn new(range: DeadRange, watched_from: u64, is_confirmed: bool) -> Self {
+    fn new(range: DeadRange, state: State, used: u64) -> Self {
         Self {
             range,
-            watched_from,
-            is_confirmed,
-            used: AtomicU64::new(watched_from),
+            state,
+            used: AtomicU64::new(used),
+        }
+    }
+
+    /// Returns the number below which a snapshot needs all writes to skip the gap, if that is confirmed.
+    fn rests_below(&self) -> Option<u64> {
+        match self.state {
+            State::Suspected { .. } => None,
+            State::Confirmed { rests_below } => Some(rests_below),
         }
     }
 
     fn serves(&self, reader: Reader) -> bool {
-        self.is_confirmed
-            && self.watched_from <= reader.has_writes_below
-            && self.range.as_of <= reader.as_of
+        let has_deletions = self
+            .rests_below()
+            .is_some_and(|number| number <= reader.has_writes_below);
+        has_deletions && self.range.as_of <= reader.as_of
     }
 
     fn bytes(&self) -> usize {
@@ -109,20 +125,28 @@ impl Table {
             keys,
             ..found.clone()
         };
-        let new = |keys| {
-            Gap::new(
-                part(keys),
-                next_write,
-                next_write <= reader.has_writes_below,
-            )
+        // The reader has seen deletions that are newer than the suspicion. A snapshot between the two may have a row
+        // that a missed put has written and one of those deletions has removed.
+        let confirmed = State::Confirmed {
+            rests_below: reader.lacks_writes_from,
         };
+        let state = if next_write <= reader.has_writes_below {
+            confirmed
+        } else {
+            State::Suspected {
+                watched_from: next_write,
+            }
+        };
+        let new = |keys| Gap::new(part(keys), state, next_write);
         let mut gaps = Vec::new();
         let mut covered = found.keys.start.clone();
         for mut gap in self.take_overlapping(family, &found.keys) {
-            if !gap.is_confirmed && gap.watched_from <= reader.has_writes_below {
+            if let State::Suspected { watched_from } = gap.state
+                && watched_from <= reader.has_writes_below
+            {
                 let start = (&gap.range.keys.start).max(&found.keys.start).clone();
                 let end = (&gap.range.keys.end).min(&found.keys.end).clone();
-                gap = Gap::new(part(start..end), gap.watched_from, true);
+                gap = Gap::new(part(start..end), confirmed, next_write);
             }
             if covered < gap.range.keys.start {
                 gaps.push(new(covered..gap.range.keys.start.clone()));
@@ -173,7 +197,8 @@ impl Table {
                         rows,
                         ..gap.range.clone()
                     };
-                    self.insert(family, Gap::new(range, gap.watched_from, gap.is_confirmed));
+                    let used = gap.used.load(Ordering::Relaxed);
+                    self.insert(family, Gap::new(range, gap.state, used));
                 }
             }
         }
@@ -287,19 +312,17 @@ fn joined(left: &DeadRange, right: &DeadRange) -> DeadRange {
 fn join_oldest(gaps: &mut Vec<Gap>) {
     // Each round searches the whole chain, and writes wait meanwhile. Later scans continue with a very long one.
     for _ in 0..gaps.len().saturating_sub(CHAIN_MAX).min(SEARCH_MAX) {
-        let watched_from =
-            |right: &usize| gaps[right - 1].watched_from.max(gaps[*right].watched_from);
-        let pairs = (1..gaps.len())
-            .filter(|right| gaps[right - 1].is_confirmed && gaps[*right].is_confirmed);
-        let Some(right) = pairs.min_by_key(watched_from) else {
+        let pairs = (1..gaps.len()).filter_map(|right| {
+            let rests_below = gaps[right - 1]
+                .rests_below()?
+                .max(gaps[right].rests_below()?);
+            Some((rests_below, right))
+        });
+        let Some((rests_below, right)) = pairs.min() else {
             return;
         };
-        let gap = Gap::new(
-            joined(&gaps[right - 1].range, &gaps[right].range),
-            watched_from(&right),
-            true,
-        );
-        gaps[right - 1] = gap;
+        gaps[right - 1].range = joined(&gaps[right - 1].range, &gaps[right].range);
+        gaps[right - 1].state = State::Confirmed { rests_below };
         gaps.remove(right);
     }
 }

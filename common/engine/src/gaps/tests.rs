@@ -51,7 +51,10 @@ impl Fixture {
     }
 
     fn write(&self, keys: impl IntoIterator<Item = u16>, is_deletion: bool, time: u64) {
-        let batch = self.versions(keys, is_deletion, time);
+        self.apply(self.versions(keys, is_deletion, time));
+    }
+
+    fn apply(&self, batch: WriteBatch) {
         let _writing = self.gaps.begin_write(batch.operations());
         self.engine
             .write(batch, Durability::Buffered)
@@ -166,6 +169,30 @@ fn a_put_into_a_gap_is_seen_and_leaves_the_rest_of_it() {
             rows: 2
         }
     );
+}
+
+#[test]
+fn a_snapshot_from_before_a_deletion_does_not_skip_the_row() {
+    for direction in [Direction::Forward, Direction::Backward] {
+        let fixture = Fixture::new(LONG_SKIP_ROWS);
+        fixture.write((0..1000).filter(|key| *key != 500), true, 1);
+        // The first scan misses the put, and suspects a gap around it.
+        let before_put = fixture.snapshot();
+        fixture.write([500], false, 2);
+        assert_eq!(scan(&*before_put, 0..LAST, direction, 2, 1).keys, []);
+
+        let before_deletion = fixture.snapshot();
+        let mut batch = WriteBatch::new();
+        batch.delete(FAMILY, 500_u16.to_be_bytes().to_vec());
+        fixture.apply(batch);
+        assert_eq!(fixture.head(direction, 2).rows, 999);
+        assert_eq!(fixture.head(direction, 2).rows, 0, "the gap is confirmed");
+
+        assert_eq!(
+            scan(&*before_deletion, 0..LAST, direction, 2, 1).keys,
+            [500]
+        );
+    }
 }
 
 #[test]

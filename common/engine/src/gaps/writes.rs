@@ -5,15 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 #[derive(Default)]
 pub(super) struct Writes {
-    numbers: Mutex<Numbers>,
+    /// The numbers in flight, in ascending order. Each thread has at most one. The two counters change under this lock.
+    running: Mutex<Vec<u64>>,
+    next: AtomicU64,
     finished_below: AtomicU64,
-}
-
-#[derive(Default)]
-struct Numbers {
-    next: u64,
-    /// Those in flight, in ascending order. Each thread has at most one.
-    running: Vec<u64>,
 }
 
 /// A write in flight, which ends when this is dropped.
@@ -24,10 +19,9 @@ pub(crate) struct Writing<'a> {
 
 impl Writes {
     pub(super) fn begin(&self) -> Writing<'_> {
-        let mut numbers = self.numbers.lock();
-        let number = numbers.next;
-        numbers.next += 1;
-        numbers.running.push(number);
+        let mut running = self.running.lock();
+        let number = self.next.fetch_add(1, Ordering::AcqRel);
+        running.push(number);
         Writing {
             writes: self,
             number,
@@ -36,7 +30,7 @@ impl Writes {
 
     /// Returns the number of the next write to begin.
     pub(super) fn next(&self) -> u64 {
-        self.numbers.lock().next
+        self.next.load(Ordering::Acquire)
     }
 
     /// Returns a number below which all writes have ended.
@@ -47,9 +41,9 @@ impl Writes {
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        let mut numbers = self.writes.numbers.lock();
-        numbers.running.retain(|number| *number != self.number);
-        let oldest = numbers.running.first().copied().unwrap_or(numbers.next);
+        let mut running = self.writes.running.lock();
+        running.retain(|number| *number != self.number);
+        let oldest = running.first().copied().unwrap_or(self.writes.next());
         self.writes.finished_below.store(oldest, Ordering::Release);
     }
 }
