@@ -17,19 +17,21 @@
 //! [`Error::Corrupt`].
 
 pub mod batch;
+pub mod comparison;
 mod direct;
 mod gaps;
 pub mod ingest;
 pub mod journal;
 pub mod memory;
 mod page;
+pub mod pauses;
 #[cfg(feature = "rocks")]
 pub mod rocks;
 pub mod row_cache;
 
 pub use batch::{Operation, Value, WriteBatch};
 pub use ingest::{Ingest, IngestWriter};
-pub use page::{KeyOf, LONG_SKIP_ROWS, PageScan, PageVisitor, Step};
+pub use page::{KeyOf, LONG_SKIP_ROWS, PageScan, PageVisitor, Step, TakenShortcuts};
 
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -226,6 +228,18 @@ pub trait Snapshot {
         visit: &mut Visitor<'_>,
     ) -> Result<()>;
 
+    /// Does the same for a [comparison], which must neither fill a cache nor count as a client's scan.
+    fn scan_plain(
+        &self,
+        family: ColumnFamily,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        self.scan(family, start, end, direction, visit)
+    }
+
     /// Visits the pairs of a scan for which a client waits.
     fn scan_page(&self, page: &PageScan<'_>, visit: &mut PageVisitor<'_>) -> Result<()> {
         let visit = &mut |key: &[u8], value: &[u8]| match visit(key, value) {
@@ -239,6 +253,11 @@ pub trait Snapshot {
     /// the last call. Its visitor sees none of them.
     fn take_long_skip(&self) -> bool {
         false
+    }
+
+    /// Returns the shortcuts that page scans and ordered readers have taken since the last call.
+    fn take_shortcuts(&self) -> TakenShortcuts {
+        TakenShortcuts::default()
     }
 
     /// Returns a reader for about `count` of the keys from `first` to `last`, which is fastest if they are asked for in

@@ -37,5 +37,14 @@ pub enum Step {
 
 pub type PageVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Step + 'a;
 
+/// The shortcuts of a scan, which decide whether a test build [repeats it](crate::comparison).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TakenShortcuts {
+    /// An estimate of the rows in the gaps that it has skipped.
+    pub skipped_rows: usize,
+    /// True if it has read a file through its plan.
+    pub has_planned_read: bool,
+}
+
 /// A scan that passes this many rows in vain has made a long skip, which takes longer than starting a new scan.
 pub const LONG_SKIP_ROWS: usize = 128;

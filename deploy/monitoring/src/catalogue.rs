@@ -43,7 +43,7 @@ const STORE: &[TopicPrefixes] = &[
         ],
     ),
     ("Memory and disk", &["memory_", "disk_", "writes_refused"]),
-    ("RocksDB", &["engine_", "write_limit"]),
+    ("RocksDB", &["engine_", "shortcuts_", "write_limit"]),
     ("Connections", &["runtime_", "held_back"]),
 ];
 const PD: &[TopicPrefixes] = &[

@@ -15,6 +15,7 @@
 //! | [`feed`] | the change feed that serves watches |
 //! | [`txn`] | Percolator commands, their scheduler, deadlock reports and GC |
 //! | [`raftstore`] | Raft workers, peers, apply, lease reads, snapshots, split and merge |
+//! | [`row_format`] | what test builds need to compare shortcuts with plain reads |
 //! | [`bulk`] | the reads of backups and the writes of restores |
 //! | [`raw`], [`mvcc`] | the two data models, evaluated on engine snapshots |
 //! | [`health`] | corruption, disk space and disk stalls |
@@ -54,6 +55,7 @@ pub mod raw;
 pub mod recovery;
 pub mod region;
 pub mod request;
+pub mod row_format;
 pub mod txn;
 
 pub use yadkv_planted as planted;

@@ -14,6 +14,7 @@
 //! the file and offset.
 
 use crate::config::Config;
+use crate::pauses::PAUSES;
 use std::fs::{self, File, TryLockError};
 use std::hash::RandomState;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,7 @@ use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::raftstore::snapshot::install::Engines;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::region::{layout, records};
+use yadkv_storage_core::row_format::ROW_FORMAT;
 
 /// Returns the tuning of a column family.
 fn family_options(family: ColumnFamily) -> FamilyOptions {
@@ -209,7 +211,9 @@ impl DataDir {
         let rocks = Arc::new(open_data(root, &data_options(config))?);
         let families = layout::DATA;
         let bytes = config.row_bytes();
-        let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new());
+        let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new())
+            .with_comparisons(ROW_FORMAT)
+            .with_pauses(PAUSES.clone());
         let rows = Arc::new(rows);
         let (kv, ingester): (Arc<dyn Engine>, Arc<dyn Ingest>) = (rows.clone(), rows.clone());
         let record = records::store_record(&*kv)?;

@@ -38,6 +38,7 @@ pub mod metadata_file;
 pub mod metrics;
 pub mod node;
 pub mod online_config;
+pub mod pauses;
 pub mod pd;
 pub mod recovery;
 pub mod router;

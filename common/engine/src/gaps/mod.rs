@@ -28,9 +28,13 @@ mod table;
 mod tests;
 mod writes;
 
+pub(crate) use table::rows_of;
+
+use crate::pauses::{HandOver, Pauses};
 use crate::{Operation, Snapshot};
 use parking_lot::RwLock;
 use snapshot::SkippingSnapshot;
+use std::cell::Cell;
 use table::Table;
 use writes::{Writes, Writing};
 
@@ -73,11 +77,14 @@ impl Gaps {
     /// Takes a snapshot whose scans find and skip gaps.
     pub(crate) fn snapshot<'a>(
         &'a self,
+        pauses: &'a Pauses,
         take: impl FnOnce() -> Box<dyn Snapshot + 'a>,
     ) -> Box<dyn Snapshot + 'a> {
         // In the other order, a write could finish in between, and the snapshot would lack it.
         let has_writes_below = self.writes.finished_below();
+        pauses.at(HandOver::BeforeSnapshot);
         let inner = take();
+        pauses.at(HandOver::AfterSnapshot);
         // A write begins before it reaches the engine, so the snapshot has none that begins after this.
         let lacks_writes_from = self.writes.next();
         Box::new(SkippingSnapshot {
@@ -87,6 +94,8 @@ impl Gaps {
             has_writes_below,
             lacks_writes_from,
             rows_min: self.rows_min,
+            skipped_rows: Cell::new(0),
+            pauses,
         })
     }
 }

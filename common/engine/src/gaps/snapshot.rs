@@ -2,12 +2,14 @@
 
 use super::table::{DeadRange, Reader, Table, rows_of};
 use super::writes::Writes;
+use crate::pauses::{HandOver, Pauses};
 use crate::{
     AFTER_EVERY_KEY, ColumnFamily, Direction, LONG_SKIP_ROWS, OrderedReader, PageScan, PageVisitor,
-    Result, Snapshot, Step, Visitor,
+    Result, Snapshot, Step, TakenShortcuts, Visitor,
 };
 use bytes::Bytes;
 use parking_lot::RwLock;
+use std::cell::Cell;
 
 /// A skip starts a new scan, which takes as long as this many rows.
 const ROWS_PER_SKIP: usize = LONG_SKIP_ROWS / 4;
@@ -21,6 +23,9 @@ pub(super) struct SkippingSnapshot<'a> {
     pub(super) has_writes_below: u64,
     pub(super) lacks_writes_from: u64,
     pub(super) rows_min: usize,
+    /// The rows of the gaps that have been skipped since [`Snapshot::take_shortcuts`].
+    pub(super) skipped_rows: Cell<usize>,
+    pub(super) pauses: &'a Pauses,
 }
 
 /// What a scan has passed since its last live row.
@@ -116,6 +121,7 @@ impl SkippingSnapshot<'_> {
                 as_of: passed.as_of,
                 key_of: page.key_of,
             };
+            self.pauses.at(HandOver::Scan);
             let mut table = self.table.write();
             table.add(self.reader(page), &found, self.writes.next());
         }
@@ -137,6 +143,7 @@ impl Snapshot for SkippingSnapshot<'_> {
             if part.start >= end_of(&part) {
                 break;
             }
+            self.pauses.at(HandOver::Scan);
             let rest = part.start..end_of(&part);
             let gap = self
                 .table
@@ -159,6 +166,8 @@ impl Snapshot for SkippingSnapshot<'_> {
             };
             passed.rows += ROWS_PER_SKIP;
             passed.as_of = passed.as_of.max(gap.as_of);
+            self.skipped_rows
+                .update(|rows| rows.saturating_add(gap.rows));
             skipped = Some(gap);
         }
         self.report(page, &passed, None);
@@ -178,6 +187,24 @@ impl Snapshot for SkippingSnapshot<'_> {
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
         self.inner.scan(family, start, end, direction, visit)
+    }
+
+    fn scan_plain(
+        &self,
+        family: ColumnFamily,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        self.inner.scan_plain(family, start, end, direction, visit)
+    }
+
+    fn take_shortcuts(&self) -> TakenShortcuts {
+        TakenShortcuts {
+            skipped_rows: self.skipped_rows.take(),
+            ..self.inner.take_shortcuts()
+        }
     }
 
     fn ordered_reader(

@@ -86,7 +86,7 @@ impl Gap {
 }
 
 /// Returns the range of all rows that belong to the same key as this one.
-pub(super) fn rows_of(row: &[u8], key_of: Option<KeyOf>) -> Range<Bytes> {
+pub(crate) fn rows_of(row: &[u8], key_of: Option<KeyOf>) -> Range<Bytes> {
     let (key, suffix): (&[u8], &[u8]) = match key_of {
         Some(key_of) => (key_of(row), &[0xFF; 9]),
         None => (row, &[0]),

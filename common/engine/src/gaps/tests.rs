@@ -2,6 +2,7 @@
 
 use super::Gaps;
 use crate::memory::Memory;
+use crate::pauses::Pauses;
 use crate::{
     ColumnFamily, Direction, Durability, Engine, KeyOf, LONG_SKIP_ROWS, LogEngine, PageScan,
     Snapshot, Step, WriteBatch,
@@ -18,6 +19,7 @@ const LAST: u16 = u16::MAX;
 struct Fixture {
     engine: Memory,
     gaps: Gaps,
+    pauses: Pauses,
 }
 
 impl Fixture {
@@ -25,6 +27,7 @@ impl Fixture {
         Self {
             engine: Memory::new(1),
             gaps: Gaps::new(rows_min),
+            pauses: Pauses::default(),
         }
     }
 
@@ -62,7 +65,7 @@ impl Fixture {
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {
-        self.gaps.snapshot(|| self.engine.snapshot())
+        self.gaps.snapshot(&self.pauses, || self.engine.snapshot())
     }
 
     fn head(&self, direction: Direction, time: u64) -> Scanned {
@@ -225,10 +228,19 @@ fn many_gaps_stay_within_the_memory_limit() {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Change {
+    Put,
+    /// A new version that is a deletion.
+    Delete,
+    /// A deletion of all rows of the keys.
+    Remove,
+}
+
 #[derive(Clone, Debug)]
 enum Action {
     /// Starts a write, which has cut the gaps but has not reached the engine.
-    Begin(Range<u16>, bool),
+    Begin(Range<u16>, Change),
     /// Lets the engine apply one of the started writes. It has not returned yet.
     Apply(usize),
     Return(usize),
@@ -254,8 +266,9 @@ fn action() -> impl Strategy<Value = Action> {
         1..6_usize,
     );
     prop_oneof![
-        2 => keys(8).prop_map(|keys| Action::Begin(keys, true)),
-        2 => keys(2).prop_map(|keys| Action::Begin(keys, false)),
+        2 => keys(8).prop_map(|keys| Action::Begin(keys, Change::Delete)),
+        2 => keys(2).prop_map(|keys| Action::Begin(keys, Change::Put)),
+        1 => keys(4).prop_map(|keys| Action::Begin(keys, Change::Remove)),
         5 => (0..2_usize).prop_map(Action::Apply),
         5 => (0..2_usize).prop_map(Action::Return),
         5 => (0..2_usize).prop_map(Action::Snapshot),
@@ -274,12 +287,17 @@ proptest! {
         let mut time = 0;
         for action in actions {
             match action {
-                Action::Begin(keys, is_deletion) => {
+                Action::Begin(keys, change) => {
                     // The writes of one key never overlap.
                     let is_busy = |(other, ..): &(Range<u16>, _, _)| other.start < keys.end && keys.start < other.end;
                     if !begun.iter().any(is_busy) {
                         time += 1;
-                        let batch = fixture.versions(keys.clone(), is_deletion, time);
+                        let mut batch = WriteBatch::new();
+                        if change == Change::Remove {
+                            batch.delete_range(FAMILY, keys.start.to_be_bytes().to_vec(), keys.end.to_be_bytes().to_vec());
+                        } else {
+                            batch = fixture.versions(keys.clone(), change == Change::Delete, time);
+                        }
                         begun.push((keys, fixture.gaps.begin_write(batch.operations()), batch));
                     }
                 }

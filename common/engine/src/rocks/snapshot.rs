@@ -4,7 +4,7 @@ use super::files::{self, FileReads, Plan, Reading};
 use super::{Rocks, ordered_reader};
 use crate::{
     ColumnFamily, Direction, LONG_SKIP_ROWS, OrderedReader, PageScan, PageVisitor, Result,
-    Snapshot, Step, Visitor,
+    Snapshot, Step, TakenShortcuts, Visitor,
 };
 use bytes::Bytes;
 use rocksdb::{DBRawIterator, ErrorKind, ReadOptions};
@@ -24,6 +24,8 @@ struct Range<'a> {
     start: &'a [u8],
     end: &'a [u8],
     direction: Direction,
+    /// True if its blocks are added to the block cache.
+    fills_cache: bool,
 }
 
 impl Range<'_> {
@@ -39,6 +41,7 @@ pub(super) struct View<'a> {
     fills_cache: bool,
     has_waited: Cell<bool>,
     has_skipped: Cell<bool>,
+    has_planned_read: Cell<bool>,
 }
 
 impl<'a> View<'a> {
@@ -49,6 +52,7 @@ impl<'a> View<'a> {
             fills_cache,
             has_waited: Cell::new(false),
             has_skipped: Cell::new(false),
+            has_planned_read: Cell::new(false),
         }
     }
 
@@ -61,7 +65,7 @@ impl<'a> View<'a> {
         stops_at_long_skip: bool,
     ) -> DBRawIterator<'_> {
         let mut options = ReadOptions::default();
-        options.fill_cache(self.fills_cache);
+        options.fill_cache(range.fills_cache);
         options.set_total_order_seek(true);
         options.set_iterate_lower_bound(range.start);
         if !range.end.is_empty() {
@@ -89,6 +93,12 @@ impl<'a> View<'a> {
         };
         let files = &self.engine.scan_counters(range.family).files;
         Plan::new(files, keys, reading)
+    }
+
+    fn note_reads(&self, plan: &Plan<'_>) {
+        if plan.has_read() {
+            self.has_planned_read.set(true);
+        }
     }
 
     /// Visits a range. A scan with a plan also notes its first long skip.
@@ -163,22 +173,43 @@ impl Snapshot for View<'_> {
         direction: Direction,
         visit: &mut Visitor<'_>,
     ) -> Result<()> {
+        if !self.fills_cache {
+            return self.scan_plain(family, start, end, direction, visit);
+        }
         let range = Range {
             family,
             start,
             end,
             direction,
+            fills_cache: true,
         };
         if range.is_empty() {
             return Ok(());
         }
-        let mut scan = || self.visit_range(&range, None, visit);
-        if !self.fills_cache {
-            return scan();
-        }
         let counters = self.engine.scan_counters(family);
         counters.count_scan();
-        counters.measure(scan)
+        counters.measure(|| self.visit_range(&range, None, visit))
+    }
+
+    fn scan_plain(
+        &self,
+        family: ColumnFamily,
+        start: &[u8],
+        end: &[u8],
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<()> {
+        let range = Range {
+            family,
+            start,
+            end,
+            direction,
+            fills_cache: false,
+        };
+        if range.is_empty() {
+            return Ok(());
+        }
+        self.visit_range(&range, None, visit)
     }
 
     fn scan_page(&self, page: &PageScan<'_>, visit: &mut PageVisitor<'_>) -> Result<()> {
@@ -187,6 +218,7 @@ impl Snapshot for View<'_> {
             start: page.start,
             end: page.end,
             direction: page.direction,
+            fills_cache: self.fills_cache,
         };
         if range.is_empty() {
             return Ok(());
@@ -198,12 +230,21 @@ impl Snapshot for View<'_> {
         let plan = self.plan(&range, page.keys);
         let counters = self.engine.scan_counters(page.family);
         counters.count_scan();
-        counters
-            .measure(|| files::following(&plan, || self.visit_range(&range, Some(&plan), visit)))
+        let scan = || self.visit_range(&range, Some(&plan), visit);
+        let scanned = counters.measure(|| files::following(&plan, scan));
+        self.note_reads(&plan);
+        scanned
     }
 
     fn take_long_skip(&self) -> bool {
         self.has_skipped.take()
+    }
+
+    fn take_shortcuts(&self) -> TakenShortcuts {
+        TakenShortcuts {
+            skipped_rows: 0,
+            has_planned_read: self.has_planned_read.take(),
+        }
     }
 
     fn ordered_reader(
@@ -225,6 +266,7 @@ impl Snapshot for View<'_> {
             start: &start,
             end: &end,
             direction,
+            fills_cache: self.fills_cache,
         };
         let plan = self.plan(&range, count);
         let counters = self.engine.scan_counters(family);
@@ -234,6 +276,7 @@ impl Snapshot for View<'_> {
         Box::new(move |key| {
             let find = || ordered_reader::find(&mut pairs, direction, key);
             let found = counters.measure(|| files::following(&plan, find));
+            self.note_reads(&plan);
             match pairs.status() {
                 Ok(()) => Ok(found),
                 Err(error) => Err(self.engine.scan_error(family, (&start, &end), &error)),

@@ -19,7 +19,8 @@
 //!
 //! Unlike in TiKV, the latest version has a fixed key. Most reads are therefore point lookups that
 //! can be cached, instead of seeks over deleted and overwritten rows. The cost is one more small
-//! put per overwrite.
+//! put per overwrite. The rule is that the row `k` exists whenever an older version does, and is newer than all of them:
+//! a commit moves it in the batch that replaces it, and GC deletes it last.
 //!
 //! A version may have an expiry. A read whose timestamp has reached it sees a deletion, so a snapshot is repeatable and no
 //! store's clock matters.

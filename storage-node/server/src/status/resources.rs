@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use yadkv_consensus::LogStore;
 use yadkv_engine::LogEngine;
+use yadkv_engine::comparison::Shortcut;
 use yadkv_engine::rocks::{Rocks, RocksStats};
 use yadkv_engine::row_cache::{RowCache, RowCacheStats};
 use yadkv_metrics::{
@@ -56,6 +57,7 @@ pub struct Gauges {
     disk_free: IntGauge,
     disk_size: IntGauge,
     disk_stall: IntGauge,
+    shortcuts: IntCounterVec,
     engine: Engine,
 }
 
@@ -143,6 +145,14 @@ impl Gauges {
                 "Duration of the current Raft log write stall; 0 below one second.",
                 "Is the disk stalled?",
             ))?,
+            shortcuts: meters.counters(
+                about(
+                    "shortcuts_total",
+                    "Reads that took a shortcut and were repeated the plain way. Only a development build does that.",
+                    "Has a test used every shortcut?",
+                ),
+                "shortcut",
+            )?,
             engine: Engine::new(meters)?,
         })
     }
@@ -158,6 +168,10 @@ impl Gauges {
             self.update_peers(&sources);
             self.update_queues(&sources);
             self.update_contended_keys(&sources);
+            for shortcut in Shortcut::ALL {
+                let counter = self.shortcuts.with_label_values(&[shortcut.name()]);
+                catch_up(&counter, sources.rows.compared_reads(shortcut));
+            }
             let activity = sources.rocks.stats();
             let rows = sources.rows.stats();
             self.update_memory(&sources, &activity, rows);

@@ -7,8 +7,11 @@
 //! next    A block outside the buffer is read alone, with as much readahead as the scan has used of that file so far.
 //! ```
 //!
-//! A plan changes no result. It serves only bytes that it has read from the same immutable file, RocksDB verifies their
-//! checksums, and whatever does not fit into the buffer or cannot be read goes to the ordinary read.
+//! # Rule
+//!
+//! A plan serves only bytes that it has read from the same immutable file, and RocksDB verifies their checksums. Whatever
+//! does not fit into the buffer or cannot be read goes to the ordinary read. An iterator for which a read was refused is
+//! never used, because it may lack the rows of that file.
 
 use super::ring::{self, Read};
 use super::table_file::{ScannedFiles, TableFile};
@@ -114,6 +117,11 @@ impl<'a> Plan<'a> {
             state.load();
         }
         seek()
+    }
+
+    /// Returns whether the scan has needed a block that the block cache lacks.
+    pub(in crate::rocks) fn has_read(&self) -> bool {
+        self.state.borrow().buffer.is_some()
     }
 
     pub(super) fn read(
