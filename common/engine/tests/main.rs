@@ -5,6 +5,7 @@
 mod cold_reads;
 #[cfg(feature = "rocks")]
 mod compaction;
+mod contract;
 mod journal;
 mod journal_formats;
 mod memory_corruption;
