@@ -23,6 +23,8 @@ const TICK: Duration = Duration::from_millis(250);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
 /// After this long without a batch, a front looks for a newer snapshot with the same head.
 const STANDSTILL: Duration = Duration::from_secs(1);
+/// The time between two comparisons of cached values with the stores.
+const COMPARISON_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Creates the log if the keyspace is empty, and loads it.
 pub(crate) async fn open(
@@ -52,7 +54,7 @@ pub(crate) async fn run(node: &Arc<Node>, peers: &dyn Peers) -> Fatal {
         match race(
             race(tick(node), stay_listed(node)),
             race(
-                sweep(node),
+                race(sweep(node), compare_cached_values(node)),
                 race(stay_readable(node), token_uses::run(node)),
             ),
         )
@@ -116,6 +118,16 @@ async fn sweep(node: &Node) -> Infallible {
     loop {
         node.runtime.sleep(Unsent::SWEEP_INTERVAL).await;
         node.unsent.sweep();
+    }
+}
+
+/// Runs apart from the requests, because a cached value must be served even while the stores do not respond.
+async fn compare_cached_values(node: &Node) -> Infallible {
+    loop {
+        let hit = node.values.next_hit().await;
+        let snapshot = node.state.read().snapshot;
+        hit.compare(&node.log, snapshot).await;
+        node.runtime.sleep(COMPARISON_INTERVAL).await;
     }
 }
 

@@ -1,17 +1,24 @@
 //! Reads values from the stores, through a cache.
 //!
-//! The cache is keyed by position, and has only committed rows. Those never change, so nothing is ever invalidated.
-//!
 //! Missing values are read in the order of the log, so that a request concerns few regions and blocks. Those that lie
 //! side by side, as after an import or for a watcher that is behind, are scanned, which is cheaper than looking each up.
+//!
+//! # Rule
+//!
+//! The cache is keyed by position, and has only committed rows. Those never change, so nothing is ever invalidated, and
+//! every snapshot that has a row gives the same value. A build with debug assertions compares a sample of the hits with
+//! the stores.
 
 use crate::error::{Error, Result};
 use crate::ids::Position;
 use crate::index::Entry;
 use crate::limits::LOADING_BYTES_MAX;
 use crate::log::Log;
+use crate::tasks::until;
 use bytes::Bytes;
+use event_listener::Event;
 use futures::{StreamExt, stream};
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxBuildHasher;
@@ -49,11 +56,38 @@ impl Weighter<Position, Bytes> for BySize {
     }
 }
 
+/// Whether hits are compared. The simulation's checkers must find injected bugs on their own.
+const COMPARES: bool = cfg!(debug_assertions) && !planted::ENABLED;
+
+/// A value that the cache has returned.
+pub(crate) struct Hit {
+    entry: Entry,
+    value: Bytes,
+}
+
+impl Hit {
+    /// Panics if the stores have another value. The cleaner may have deleted the row, and then there is no verdict.
+    pub(crate) async fn compare(self, log: &Log, timestamp: Timestamp) {
+        let stored = match log.values(timestamp, vec![self.entry.row_key()]).await {
+            Ok(mut values) => values.pop().flatten(),
+            Err(error) => return tracing::debug!(%error, "cannot compare a cached value"),
+        };
+        assert!(
+            stored.is_none_or(|stored| stored == self.value),
+            "a shortcut has changed a result: the cached value at position {} is not the stored one",
+            self.entry.version.position
+        );
+    }
+}
+
 pub(crate) struct Values {
     cache: Cache<Position, Bytes, BySize, FxBuildHasher>,
     /// The values that are being read from the stores.
     loads: Share,
     misses: AtomicU64,
+    /// The latest hit, until it is taken for a comparison.
+    last_hit: Mutex<Option<Hit>>,
+    has_hit: Event,
 }
 
 impl Values {
@@ -70,6 +104,8 @@ impl Values {
             cache: Cache::with_options(options, BySize, FxBuildHasher, lifecycle),
             loads: Budget::new(LOADING_BYTES_MAX).share(&Client::default()),
             misses: AtomicU64::new(0),
+            last_hit: Mutex::default(),
+            has_hit: Event::new(),
         }
     }
 
@@ -85,7 +121,20 @@ impl Values {
         if entry.value_bytes() == 0 {
             return Some(Bytes::new());
         }
-        self.cache.get(&entry.version.position)
+        let value = self.cache.get(&entry.version.position)?;
+        if COMPARES {
+            *self.last_hit.lock() = Some(Hit {
+                entry: entry.clone(),
+                value: value.clone(),
+            });
+            self.has_hit.notify(1);
+        }
+        Some(value)
+    }
+
+    /// Waits for a hit to compare. A release has none.
+    pub(crate) async fn next_hit(&self) -> Hit {
+        until(&self.has_hit, || self.last_hit.lock().take()).await
     }
 
     /// Caches a copy of a value, and returns it. The value is part of a whole message, which must not be kept alive.
