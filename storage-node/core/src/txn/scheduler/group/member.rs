@@ -4,7 +4,6 @@ use super::Group;
 use super::commit_ts::Reach;
 use crate::mvcc::errors;
 use crate::planted::{self, Planted};
-use crate::raftstore::read::error_response;
 use crate::region::fence;
 use crate::request::read_result::ReadError;
 use crate::request::responder::Caller;
@@ -24,6 +23,8 @@ pub(super) enum Verdict {
     Result(WriteResult),
     /// The command gets this error, and writes nothing.
     Failed(StoreResponse),
+    /// The command has met this error, which nobody has logged yet. It writes nothing.
+    Error(ReadError),
     /// The command is a blind write whose commit timestamp PD may not have reached.
     NeedsTimestamps,
 }
@@ -95,7 +96,7 @@ impl Group {
         }
         match result.and_then(|result| within_quota(command, result, engine)) {
             Ok(result) => self.check_safe_point(command, result),
-            Err(error) => Verdict::Failed(error_response(kind, error)),
+            Err(error) => Verdict::Error(error),
         }
     }
 

@@ -26,7 +26,7 @@ use crate::mvcc::cache_reader::CacheReader;
 use crate::mvcc::{keys, unresolved};
 use crate::planted::{self, Planted};
 use crate::raftstore::message::Input;
-use crate::raftstore::read::LeaseRead;
+use crate::raftstore::read::{LeaseRead, error_response};
 use crate::raftstore::task::WriteTask;
 use crate::raw::write;
 use crate::region::contended_keys::Contention;
@@ -139,6 +139,10 @@ impl Group {
             match self.evaluate_one(&mut command, &*snapshot, engine) {
                 Verdict::Result(result) => self.add(command, result),
                 Verdict::Failed(response) => self.fail(*command, response),
+                Verdict::Error(error) => {
+                    let response = error_response(command.responder.kind(), error);
+                    self.fail(*command, response);
+                }
                 Verdict::NeedsTimestamps => {
                     self.pending.push_front(command);
                     self.bounds.suspend();
@@ -173,7 +177,9 @@ impl Group {
                     self.fail(*command, response);
                     return Ok(self.finish());
                 }
-                Verdict::NeedsTimestamps => {}
+                // The cache is no snapshot, so what looks like corruption may be a row that it lacks. Only the
+                // evaluation on a snapshot reports an error.
+                Verdict::Error(_) | Verdict::NeedsTimestamps => {}
             }
         }
         if let Some(latches) = self.latches.take() {
