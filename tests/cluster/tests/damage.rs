@@ -91,6 +91,7 @@ fn corrupt(cluster: &Cluster, place: usize) -> PathBuf {
         cluster.store_id(place).to_string(),
     );
     let sst_file = sst_file(&cluster.stores[place]);
+    cluster.expect_errors();
     flip(&sst_file);
     // The store may lead only briefly, but the later consistency check reads all its data.
     run_operator(cluster, &["transfer-leader", &id, &store]);

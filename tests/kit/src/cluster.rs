@@ -3,14 +3,19 @@
 //! A [`Cluster`] starts three PD members and three stores on free ports, with their data in a
 //! temporary directory. Dropping it kills these processes, and only these, through their handles.
 //! If a test fails, the end of every server's log is printed.
+//!
+//! A test also fails if a server has logged an error, unless it has caused a fault: a kill, a signal, a stall, or a
+//! network, clocks or disks of its own.
 
 use crate::addresses::free_addresses;
 use crate::certificates::Certificates;
 use crate::clocks::Clocks;
 use crate::disk::Disk;
 use crate::http;
+use crate::log_check::LogCheck;
 use crate::network::Network;
 use crate::poll::eventually;
+use crate::random::seed;
 use crate::server::{Process, binary, outcome};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -44,6 +49,8 @@ pub struct Setup<'a> {
     pub tls: bool,
     /// Makes the servers' background timers this many times shorter.
     pub timer_speed: Option<u32>,
+    /// Makes the threads of the stores' reads and writes pause at random, and prints the seed.
+    pub pauses: bool,
     /// Mounts disks before the servers start.
     pub disks: Option<DiskFactory<'a>>,
     /// The binary that the initial servers run instead of the one under test.
@@ -68,6 +75,8 @@ pub struct Cluster {
     /// The setting overrides of every store.
     settings: Vec<String>,
     timer_speed: Option<u32>,
+    pause_seed: Option<u64>,
+    pub(crate) log_check: LogCheck,
     /// The binary that new servers run.
     program: PathBuf,
     /// The servers' own disks. Field order ensures that they are dropped after the processes.
@@ -122,11 +131,13 @@ impl Cluster {
     /// 80 % full or a tmpfs. Without root, it has to use that one.
     pub fn start_on_healthy_disk(settings: &[&str]) -> Self {
         let mount: DiskFactory<'_> = Box::new(|folder| vec![Disk::in_file(folder.into(), 8192)]);
-        Self::start_with(Setup {
+        let cluster = Self::start_with(Setup {
             settings,
             disks: Disk::may_mount().then_some(mount),
             ..Setup::default()
-        })
+        });
+        cluster.log_check.set_faults(false);
+        cluster
     }
 
     /// Starts a cluster whose network the test can partition.
@@ -146,6 +157,12 @@ impl Cluster {
         let disks = disks.unwrap_or_default();
         let network = setup.network.then(Network::default);
         let clocks = setup.clocks.then(|| Clocks::new(folder.path()));
+        let pause_seed = setup.pauses.then(seed);
+        if let Some(seed) = pause_seed {
+            eprintln!("the stores pause with SEED={seed}");
+        }
+        let log_check = LogCheck::default();
+        log_check.set_faults(setup.network || setup.clocks || !disks.is_empty());
         let addresses = free_addresses(3 * NODES);
         let of = |kinds: &[&str]| -> Vec<String> {
             let wanted = |setting: &&&str| kinds.iter().any(|kind| setting.starts_with(kind));
@@ -165,6 +182,8 @@ impl Cluster {
             certificates: None,
             settings: of(STORE_SECTIONS),
             timer_speed: setup.timer_speed,
+            pause_seed,
+            log_check,
             program: setup.program.unwrap_or_else(binary),
             disks,
             folder,
@@ -194,6 +213,7 @@ impl Cluster {
             let mut member = Process::server("pd", place, at, &pd, &pd_settings);
             member.environment = cluster.environment(&member);
             member.program.clone_from(&cluster.program);
+            member.log_check = cluster.log_check.clone();
             member.start();
             cluster.pds.push(member);
         }
@@ -259,6 +279,7 @@ impl Cluster {
         let mut store = Process::server("store", place, at, &self.pd(), &settings);
         store.environment = self.environment(&store);
         store.program.clone_from(&self.program);
+        store.log_check = self.log_check.clone();
         store.start();
         self.stores.push(store);
         self.status.push(status.to_owned());
@@ -270,12 +291,20 @@ impl Cluster {
         if let Some(speed) = self.timer_speed {
             variables.push(("YADKV_TIMER_SPEED", speed.to_string()));
         }
+        if let Some(seed) = self.pause_seed {
+            variables.push(("YADKV_TEST_PAUSES", seed.to_string()));
+        }
         variables
     }
 
     /// Returns all servers, PD members first.
     pub fn servers(&mut self) -> Vec<&mut Process> {
         self.pds.iter_mut().chain(&mut self.stores).collect()
+    }
+
+    /// Allows errors in the logs, for a test whose fault the cluster cannot see, such as a damaged file.
+    pub fn expect_errors(&self) {
+        self.log_check.set_faults(true);
     }
 
     /// Panics if a server has exited unexpectedly or logged a panic.

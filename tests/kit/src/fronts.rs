@@ -51,6 +51,7 @@ impl Fronts {
             let args = args.map(String::from).into();
             let name = format!("{keyspace}-front-{index}");
             let mut process = Process::new(cluster.folder.path(), name, address, args);
+            process.log_check = cluster.log_check.clone();
             for setting in settings {
                 process.set(setting);
             }

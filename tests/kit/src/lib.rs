@@ -26,6 +26,7 @@ pub mod fronts;
 pub mod hot_region;
 pub mod http;
 pub mod load;
+mod log_check;
 pub mod mock_stores;
 pub mod network;
 pub mod noise;

@@ -1,5 +1,6 @@
 //! One `yadkv` server process, which a test can kill, signal and restart.
 
+use crate::log_check::LogCheck;
 use crate::poll::eventually;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, WaitIdStatus, kill_process, waitid};
 use std::fs::{self, File};
@@ -17,6 +18,8 @@ pub struct Process {
     pub(crate) environment: Vec<(&'static str, String)>,
     pub(crate) program: PathBuf,
     log: PathBuf,
+    /// Is replaced by that of the cluster, so that a fault of one server excuses the errors of all.
+    pub(crate) log_check: LogCheck,
     child: Option<Child>,
 }
 
@@ -66,6 +69,7 @@ impl Process {
     pub(crate) fn new(folder: &Path, name: String, address: &str, args: Vec<String>) -> Self {
         Self {
             log: folder.join(format!("{name}.log")),
+            log_check: LogCheck::default(),
             name,
             address: address.to_owned(),
             args,
@@ -150,6 +154,11 @@ impl Process {
 
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
+        self.log_check.set_faults(true);
+        self.end();
+    }
+
+    fn end(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("our own process");
             child.wait().expect("our own process");
@@ -158,6 +167,7 @@ impl Process {
 
     /// Sends a signal if the process is running.
     pub fn signal(&self, signal: Signal) {
+        self.log_check.set_faults(true);
         let id = self.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         if let Some(id) = id {
             kill_process(id, signal).expect("our own process");
@@ -169,6 +179,7 @@ impl Process {
         let child = self.child.as_mut();
         let ended = child.is_some_and(|child| child.try_wait().expect("our own process").is_some());
         if ended {
+            self.log_check.set_faults(true);
             self.child = None;
         }
         self.child.is_none()
@@ -211,6 +222,7 @@ impl Process {
 
     /// Waits for the process to exit, and returns whether it succeeded.
     pub fn wait(&mut self, limit: Duration) -> bool {
+        self.log_check.set_faults(true);
         let name = self.name.clone();
         let child = self.child.as_mut().expect("started");
         let ended = eventually(&format!("{name} exits"), limit, || {
@@ -228,6 +240,9 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.kill();
+        self.end();
+        if !std::thread::panicking() {
+            self.log_check.assert_clean(&self.name, &self.log());
+        }
     }
 }

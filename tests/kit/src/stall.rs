@@ -24,6 +24,7 @@ impl Stall {
     }
 
     fn of_calls(server: &Process, prefix: &str, calls: &str) -> Self {
+        server.log_check.set_faults(true);
         let threads = threads(server, prefix);
         assert!(
             !threads.is_empty(),

@@ -3,6 +3,7 @@
 mod benchmark;
 mod cold_reads;
 mod dashboard_metrics;
+mod deleted_keys;
 mod flushes;
 mod scan_pages;
 mod space;
