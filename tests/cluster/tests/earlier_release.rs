@@ -7,6 +7,8 @@
 //!   value of 48,000 bytes. `backup-0.3.tar.gz` has its backups.
 //! - `format-4.tar.gz` was written by 0.4.0 (`a2e3d85a`) and ended with SIGKILL. It also has quotas, the keyspace of an etcd front,
 //!   and the file `cursor` of a watch. `backup-0.4.tar.gz` has its backups.
+//! - `format-5.tar.gz` was written by 0.5.0 (`06d65e51`) and ended with SIGKILL. It also has counters, transactional keys that
+//!   expire or have expired, and a deleted transactional range. `backup-0.5.tar.gz` has its backups.
 //!
 //! All come from `yadkv playground --data-dir D --port-base 27379`. Their servers first try each other at these ports, so the tests
 //! need them free and run one at a time.
@@ -41,7 +43,7 @@ use yadkv_test_kit::{Cluster, Process, binary, eventually};
 const PD: &str = "127.0.0.1:27379,127.0.0.1:27381,127.0.0.1:27383";
 
 /// Held by the test that uses the ports.
-static PORTS: Mutex<()> = Mutex::new(());
+pub(crate) static PORTS: Mutex<()> = Mutex::new(());
 
 struct Playground(Child);
 
@@ -80,7 +82,7 @@ fn start(folder: &Path) -> Playground {
     playground
 }
 
-fn unpack(name: &str) -> TempDir {
+pub(crate) fn unpack(name: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("data")
@@ -89,6 +91,15 @@ fn unpack(name: &str) -> TempDir {
     unpack.arg("-xzSf").arg(packed).arg("-C").arg(folder.path());
     assert!(unpack.status().unwrap().success());
     folder
+}
+
+/// Stops the servers of a cluster, and gives them the directories of an unpacked one.
+pub(crate) fn replace_directories(cluster: &mut Cluster, unpacked: &Path) {
+    cluster.servers().into_iter().for_each(Process::kill);
+    for server in cluster.servers() {
+        fs::remove_dir_all(server.data()).unwrap();
+        fs::rename(unpacked.join(server.name()), server.data()).unwrap();
+    }
 }
 
 /// Returns the number of lines that `txn scan` prints and the start of their SHA-256.
@@ -126,6 +137,15 @@ pub(crate) const FORMAT_4: [&str; 5] = [
     "2999 ecea89f67b87fa46",
     "500 383e56236a9764ed",
     "500 383e56236a9764ed",
+];
+
+/// The [`contents`] of `format-5.tar.gz`, and of its backups.
+pub(crate) const FORMAT_5: [&str; 5] = [
+    "084537df4181a2e7\t3001\t76893\n",
+    "bec7fbcd7b3ef379\t1\t48007\n",
+    "2902 ea492400cc8c7d69",
+    "500 bc6c7e838dc568ef",
+    "500 bc6c7e838dc568ef",
 ];
 
 /// Returns the raw checksums of `DEFAULT` and a keyspace, and the transactional scans of `DEFAULT`, API V1 and that keyspace.
@@ -299,8 +319,8 @@ fn data_of_release_0_1_opens_intact() {
     assert_eq!(yadkv(&["txn", "--pd", PD, "get", "new"]), "1\n");
 }
 
-/// Asserts that the policy has the one grant that 0.3 and 0.4.0 have stored.
-fn assert_grant_of_app(pd: &str) {
+/// Asserts that the policy has the one grant that the samples from 0.3 on have stored.
+pub(crate) fn assert_grant_of_app(pd: &str) {
     let policy = yadkv(&["ctl", "--pd", pd, "--json", "access", "list"]);
     assert_eq!(
         serde_json::from_str::<Value>(&policy).unwrap()["grants"],
@@ -320,40 +340,100 @@ fn data_of_release_0_3_opens_intact() {
 #[test]
 fn data_of_release_0_4_opens_intact() {
     let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let (folder, mut cluster) = (unpack("format-4.tar.gz"), Cluster::start(&[]));
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let cursor = fs::read_to_string(folder.path().join("cursor")).unwrap();
-    cluster.servers().into_iter().for_each(Process::kill);
-    for server in cluster.servers() {
-        fs::remove_dir_all(server.data()).unwrap();
-        fs::rename(folder.path().join(server.name()), server.data()).unwrap();
-    }
-    cluster.pds.iter_mut().for_each(Process::start);
-    eventually("PD serves", TIMEOUT, || cluster.rows(&["store"]));
-    // The cursor is older than any `gc.life`, and GC begins as soon as the stores run.
-    runtime.block_on(hold_gc_at(&cluster, &cursor));
-    cluster.stores.iter_mut().for_each(Process::start);
-    let mut fronts = Fronts::new(&cluster, "etcd".into(), 1, &[]);
-    fronts.processes[0].start();
-    eventually("all replicas respond", TIMEOUT, || {
-        cluster.rows(&["region", "check"])
-    });
-
-    assert_eq!(contents(&cluster.pd(), "shop"), FORMAT_4);
-    assert_grant_of_app(&cluster.pd());
-    let quotas = cluster.ctl(&["keyspace", "quota"]);
-    let limits = |quota: &Value| json!([quota["keyspace"], quota["storage"], quota["rate"]]);
+    let opened = Opened::start("format-4.tar.gz");
+    assert_eq!(contents(&opened.cluster.pd(), "shop"), FORMAT_4);
+    opened.assert_policy_and_etcd_keyspace(54);
     assert_eq!(
-        Vec::from_iter(quotas.iter().map(limits)),
-        [json!(["shop", 10_u64 << 30, 50_000])]
+        opened.changes(),
+        [json!(["put", "fruit/after-cursor", "yes"])]
     );
-    let changes = runtime.block_on(changes_after(&cluster, &cursor));
-    assert_eq!(changes, [json!(["put", "fruit/after-cursor", "yes"])]);
-    fronts.wait_until_healthy();
-    runtime.block_on(assert_etcd_keyspace_of_0_4(&fronts));
 }
 
-/// Sets a GC barrier at a cursor, which begins with `2-CLUSTER-TS-`.
+#[test]
+fn data_of_release_0_5_opens_intact() {
+    let _ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let opened = Opened::start("format-5.tar.gz");
+    let pd = opened.cluster.pd();
+    assert_eq!(contents(&pd, "shop"), FORMAT_5);
+    assert_counters_and_expiries_of_0_5(&pd);
+    assert!(yadkv(&["ctl", "--pd", &pd, "rule"]).contains("near"));
+    opened.assert_policy_and_etcd_keyspace(43);
+    assert_eq!(
+        opened.changes(),
+        [
+            json!(["put", "fruit/000001", "after-cursor"]),
+            json!(["put", "fruit/000001", "value-2"])
+        ]
+    );
+}
+
+/// Asserts that the counters of `format-5.tar.gz` go on, and that its keys have kept their expiry times.
+pub(crate) fn assert_counters_and_expiries_of_0_5(pd: &str) {
+    assert_eq!(yadkv(&["raw", "--pd", pd, "increment", "hits"]), "43\n");
+    yadkv(&["txn", "--pd", pd, "add", "total", "1"]);
+    assert_eq!(yadkv(&["txn", "--pd", pd, "get", "total"]), "43\n");
+    for kind in ["raw", "txn"] {
+        let line = yadkv(&[kind, "--pd", pd, "export", "--prefix", "login"]);
+        let (_, left) = line.trim_end().split_once("\tttl=").expect(&line);
+        let seconds: u64 = left.parse().unwrap();
+        assert!((1..2_000_000_000).contains(&seconds), "{kind}: {line}");
+    }
+    assert_eq!(yadkv(&["txn", "--pd", pd, "scan", "--prefix", "brief"]), "");
+}
+
+/// A running cluster with the directories of a sample that has quotas, the keyspace of an etcd front and a cursor.
+struct Opened {
+    fronts: Fronts,
+    cluster: Cluster,
+    cursor: String,
+    runtime: tokio::runtime::Runtime,
+}
+
+impl Opened {
+    fn start(sample: &str) -> Self {
+        let folder = unpack(sample);
+        let mut cluster = Cluster::start(&[]);
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let cursor = fs::read_to_string(folder.path().join("cursor")).unwrap();
+        replace_directories(&mut cluster, folder.path());
+        cluster.pds.iter_mut().for_each(Process::start);
+        eventually("PD serves", TIMEOUT, || cluster.rows(&["store"]));
+        // The cursor is older than any `gc.life`, and GC begins as soon as the stores run.
+        runtime.block_on(hold_gc_at(&cluster, &cursor));
+        cluster.stores.iter_mut().for_each(Process::start);
+        let mut fronts = Fronts::new(&cluster, "etcd".into(), 1, &[]);
+        fronts.processes[0].start();
+        eventually("all replicas respond", TIMEOUT, || {
+            cluster.rows(&["region", "check"])
+        });
+        Self {
+            fronts,
+            cluster,
+            cursor,
+            runtime,
+        }
+    }
+
+    fn changes(&self) -> Vec<Value> {
+        self.runtime
+            .block_on(changes_after(&self.cluster, &self.cursor))
+    }
+
+    fn assert_policy_and_etcd_keyspace(&self, revision: i64) {
+        assert_grant_of_app(&self.cluster.pd());
+        let quotas = self.cluster.ctl(&["keyspace", "quota"]);
+        let limits = |quota: &Value| json!([quota["keyspace"], quota["storage"], quota["rate"]]);
+        assert_eq!(
+            Vec::from_iter(quotas.iter().map(limits)),
+            [json!(["shop", 10_u64 << 30, 50_000])]
+        );
+        self.fronts.wait_until_healthy();
+        self.runtime
+            .block_on(assert_etcd_keyspace(&self.fronts, revision));
+    }
+}
+
+/// Sets a GC barrier at a cursor, which begins with `FORM-CLUSTER-TS-`.
 async fn hold_gc_at(cluster: &Cluster, cursor: &str) {
     let number = |place| u64::from_str_radix(cursor.split('-').nth(place).unwrap(), 16).unwrap();
     let request = SetGcBarrierRequest {
@@ -402,7 +482,7 @@ async fn log_in(etcd: &Etcd, name: &str, password: &str) -> Etcd {
     etcd.with_token(&response.token)
 }
 
-async fn assert_etcd_keyspace_of_0_4(fronts: &Fronts) {
+async fn assert_etcd_keyspace(fronts: &Fronts, revision: i64) {
     let range = async |etcd: &Etcd, key: &'static str, end: &'static str, revision| {
         let request = RangeRequest {
             key: key.into(),
@@ -416,7 +496,10 @@ async fn assert_etcd_keyspace_of_0_4(fronts: &Fronts) {
     let anonymous = Etcd::of(fronts, 0);
     let app = log_in(&anonymous, "app", "secret").await;
     let all = range(&app, "/app/", "/app0", 0).await.unwrap();
-    assert_eq!((all.kvs.len(), all.header.unwrap().revision), (41, 54));
+    assert_eq!(
+        (all.kvs.len(), all.header.unwrap().revision),
+        (41, revision)
+    );
     assert_eq!(
         range(&app, "/app/k1", "", 30).await.unwrap().kvs[0].value,
         "v1"

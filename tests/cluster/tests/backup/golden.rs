@@ -2,7 +2,7 @@
 //!
 //! `UPDATE_GOLDENFILES=1` writes that of the current format if it is missing.
 
-use crate::earlier_release::{self, FORMAT_3, FORMAT_4};
+use crate::earlier_release::{self, FORMAT_3, FORMAT_4, FORMAT_5};
 use prost::Message;
 use std::fmt::Display;
 use std::fs;
@@ -207,4 +207,16 @@ fn the_backups_of_0_4_are_restored() {
     let output = run(&cluster, &format!("restore --local --from {repository}"));
     assert!(output.contains("has no access policy"), "{output}");
     assert_eq!(earlier_release::contents(&cluster.pd(), "shop"), FORMAT_4);
+}
+
+/// The repository has a full and an incremental backup, with an access policy and keys that expire.
+#[test]
+fn the_backups_of_0_5_are_restored() {
+    let cluster = empty_cluster(&[]);
+    tar("-xzf", "0.5", cluster.folder.path(), &[]);
+    let repository = path(cluster.folder.path(), "backups");
+    run(&cluster, &format!("restore --local --from {repository}"));
+    assert_eq!(earlier_release::contents(&cluster.pd(), "shop"), FORMAT_5);
+    earlier_release::assert_grant_of_app(&cluster.pd());
+    earlier_release::assert_counters_and_expiries_of_0_5(&cluster.pd());
 }
