@@ -60,7 +60,11 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 /// |---|---|---|
 /// | 7 | 0.4.0 | all entries up to that release |
 /// | 8 | 0.5.0 | the ids of raw writes, counters, transactional range deletions and expiries, cursors that begin with `3-`, the mark of etcd keyspaces, and merges of regions with learners |
-pub const ENTRIES: u32 = 8;
+/// | 9 | after 0.5.0 | no entry, but [`RELIABLE_SCANS`] |
+pub const ENTRIES: u32 = 9;
+/// The entry level of the stores whose scans miss no write. A scan of 0.5.0 could pass over a lock that a commit had
+/// removed after the scan's snapshot, and then returned the key as it was before that commit.
+pub const RELIABLE_SCANS: u32 = 9;
 /// The entry level from which PD tells clients to send ids with their raw writes.
 pub const WRITE_IDS: u32 = 8;
 /// The entry level of raw increments. A client relies on it being [`WRITE_IDS`], which PD announces.

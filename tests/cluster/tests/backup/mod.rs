@@ -16,3 +16,4 @@ mod retention;
 mod stores;
 mod times;
 mod transfer;
+mod upgrade;

@@ -1,6 +1,7 @@
 //! Creates a backup's entry in the catalog, or finds the one that a predecessor has created.
 
 use super::job_barrier;
+use super::scans::unreliable_store;
 use super::scheduler::record;
 use super::writer::{BackupWriter, removed};
 use crate::error::{Error, Result};
@@ -187,6 +188,13 @@ async fn prepare(
     let client = &claim.client;
     let repository = &tasks.repository;
     let job = claim.job();
+    let unreliable_store = unreliable_store(client).await?;
+    if let Some(store) = unreliable_store {
+        claim.warn(format!(
+            "the backup may lack a transactional write, because the scans of 0.5.0 can miss one: upgrade or remove \
+             store {store}"
+        ));
+    }
     let mut backup = Backup {
         id: job.id,
         ts: now.0,
@@ -197,6 +205,7 @@ async fn prepare(
         encrypted: repository.encrypt.is_some(),
         recipients: repository.recipients(),
         continuous: spec.continuous,
+        has_reliable_scans: unreliable_store.is_none(),
         ..Backup::default()
     };
     if spec.incremental {
@@ -294,6 +303,11 @@ fn parent<'a>(
     } else if parent.recipients != new.recipients {
         Err(format!(
             "backup {} may be encrypted for other recipients",
+            parent.id
+        ))
+    } else if new.has_reliable_scans && !parent.has_reliable_scans {
+        Err(format!(
+            "backup {} may lack a write that a scan of 0.5.0 has missed",
             parent.id
         ))
     } else {

@@ -23,6 +23,7 @@ use super::history::Retention;
 use super::lane::{Lane, last_ts};
 use super::merge::{Merge, Merged};
 use super::omission::{self, Fences};
+use super::scans::unreliable_store;
 use super::writer::BackupWriter;
 use super::{job_barrier, prune};
 use crate::error::{Error, Result};
@@ -68,7 +69,7 @@ struct Coordinator<'a> {
     problem: Option<Error>,
 }
 
-/// Returns when the schedule no longer needs the job.
+/// Returns when the schedule no longer needs the job, or must start a new one.
 pub(super) async fn run<'a>(writer: BackupWriter<'a>, spec: &'a BackupSpec) -> Result<()> {
     let claim = writer.claim;
     let runtime = writer.claim.client.runtime();
@@ -198,6 +199,23 @@ pub(super) async fn schedule_status(claim: &Claim, reached_ts: Ts) -> Result<Sch
         is_replaced,
         now_ms: table.now_ms,
     })
+}
+
+/// Returns whether the job must make way for a full backup with [reliable scans](super::scans). Every commit asks,
+/// because the coordinator keeps running while the other stores are upgraded.
+async fn must_start_again(writer: &BackupWriter<'_>) -> Result<bool> {
+    const REASON: &str =
+        "this backup ends, because it may lack a write that a scan of 0.5.0 has missed";
+    let claim = writer.claim;
+    if writer.backup.has_reliable_scans || unreliable_store(&claim.client).await?.is_some() {
+        return Ok(false);
+    }
+    // Without a schedule, nothing takes the job's place, so it must not look like a success.
+    if claim.job().schedule.is_empty() {
+        return Err(Error::Refused(format!("{REASON}: start a new one")));
+    }
+    claim.warn(format!("{REASON}: its schedule starts a full one"));
+    Ok(true)
 }
 
 /// Returns the problem of an object that the job's backup has lost.
@@ -369,7 +387,7 @@ impl<'a> Coordinator<'a> {
         let status = schedule_status(writer.claim, reached_ts).await?;
         self.report(status.now_ms, now.since(reached_ts));
         self.start_due_work().await?;
-        Ok(status.is_replaced)
+        Ok(status.is_replaced || must_start_again(&self.writer).await?)
     }
 
     /// Records the progress in the job. Timestamps can lead PD's clock, so `lag` is subtracted from its time.

@@ -26,6 +26,7 @@ mod history;
 mod lane;
 mod merge;
 mod omission;
+mod scans;
 mod scheduler;
 mod snapshot;
 mod writer;
