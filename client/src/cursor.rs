@@ -49,7 +49,7 @@ impl Cursor {
         let mut cursor = Self::new(range, reverse);
         if let Some(limit) = limit
             && (PAGE_FIRST as usize + 1..=PAGE_FIRST_LIMITED as usize).contains(&limit)
-            && router.writers.are_stores_upgraded()
+            && router.writers.has_seen_yadkv()
         {
             cursor.page = limit as u32;
         }

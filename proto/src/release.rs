@@ -33,8 +33,8 @@
 //!
 //! - PD's record of a store has the level of the store's last registration. That store can return only with
 //!   [`OLDEST_ENTRIES`] or more, so its record counts as that level.
-//! - PD's state has the command level 0, and its log has entries that were applied by the rules of that level. They are
-//!   replayed by the same rules, and the leader then appends a `RaiseLevel`.
+//! - PD's state has a lower command level, which is 0 before 0.4.0, and its log has entries that were applied by the rules of
+//!   that level. They are replayed by the same rules, and the leader then appends a `RaiseLevel`.
 
 use crate::metapb::Store;
 
@@ -43,11 +43,11 @@ use crate::metapb::Store;
 pub const TIKV: &str = "6.1.0";
 
 /// The oldest release that may join a cluster.
-pub const OLDEST: &str = "0.4.0";
+pub const OLDEST: &str = "0.5.0";
 /// The entry level of [`OLDEST`], which every store has.
-pub const OLDEST_ENTRIES: u32 = 7;
+pub const OLDEST_ENTRIES: u32 = 8;
 /// The command level of [`OLDEST`], which every PD member has.
-pub const OLDEST_COMMANDS: u32 = 11;
+pub const OLDEST_COMMANDS: u32 = 12;
 
 /// The advice in every refusal of a release before [`OLDEST`].
 pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new release and the same data directories. \
@@ -58,36 +58,20 @@ pub const UPGRADE_STEP: &str = "stop all servers, and start them with the new re
 ///
 /// | level | release | adds |
 /// |---|---|---|
-/// | 7 | 0.4.0 | all entries up to that release |
-/// | 8 | 0.5.0 | the ids of raw writes, counters, transactional range deletions and expiries, cursors that begin with `3-`, the mark of etcd keyspaces, and merges of regions with learners |
+/// | 8 | 0.5.0 | all entries up to that release |
 /// | 9 | after 0.5.0 | no entry, but [`RELIABLE_SCANS`] |
 pub const ENTRIES: u32 = 9;
 /// The entry level of the stores whose scans miss no write. A scan of 0.5.0 could pass over a lock that a commit had
 /// removed after the scan's snapshot, and then returned the key as it was before that commit.
 pub const RELIABLE_SCANS: u32 = 9;
-/// The entry level from which PD tells clients to send ids with their raw writes.
-pub const WRITE_IDS: u32 = 8;
-/// The entry level of raw increments. A client relies on it being [`WRITE_IDS`], which PD announces.
-pub const INCREMENTS: u32 = WRITE_IDS;
-/// The entry level of transactional versions that expire, on which a client relies in the same way.
-pub const EXPIRING_VERSIONS: u32 = WRITE_IDS;
-/// The entry level of the stores that refuse foreign writes to the keyspace of etcd fronts.
-pub const ETCD_MARK_ENTRIES: u32 = 8;
-/// The entry level from which PD merges regions that have learners.
-pub const LEARNER_MERGES: u32 = 8;
 
 /// The feature level of the commands that PD can apply, which members exchange. The leader persists
 /// it with a `RaiseLevel` once all members have it, and proposes no command above the persisted level.
 ///
 /// | level | release | adds |
 /// |---|---|---|
-/// | 11 | 0.4.0 | all commands up to that release |
-/// | 12 | 0.5.0 | the etcd role, the restore of an access policy, and the mark of etcd keyspaces |
+/// | 12 | 0.5.0 | all commands up to that release |
 pub const COMMANDS: u32 = 12;
-/// The command level of the etcd role and of the restore of an access policy.
-pub const POLICY_RESTORE: u32 = 12;
-/// The command level of the mark of etcd keyspaces.
-pub const ETCD_MARK_COMMANDS: u32 = 12;
 
 /// Formats the cluster version that PD sends to stores: its own release and the minimum entry level.
 pub fn cluster(own: &str, entries: u32) -> String {
@@ -164,8 +148,8 @@ mod tests {
     #[test]
     fn a_pd_is_outdated_by_its_own_release_and_not_by_its_stores() {
         assert_eq!(outdated_pd("0.1.0"), Some("0.1.0"));
-        assert_eq!(outdated_pd("0.3.0/5"), Some("0.3.0"));
-        for version in ["0.4.0/0", "0.4.0/2", "0.10.0/7", "1.0.0-rc.1/8", ""] {
+        assert_eq!(outdated_pd("0.4.0/7"), Some("0.4.0"));
+        for version in ["0.5.0/0", "0.5.0/2", "0.10.0/7", "1.0.0-rc.1/8", ""] {
             assert_eq!(outdated_pd(version), None, "{version}");
         }
     }

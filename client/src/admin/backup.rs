@@ -14,7 +14,6 @@ use yadkv_proto::backuppb::{
     RestoreSpec, Schedule, TaskFailure, TaskRequest, TaskResponse, UndeleteSpec, VerifySpec,
 };
 use yadkv_proto::metapb::Store;
-use yadkv_proto::release;
 use yadkv_proto::yadkvpb::{SetScheduleRequest, SetScheduleResponse};
 
 /// The time that a store gets to read a catalog, which exceeds its retries of the destination.
@@ -52,18 +51,6 @@ impl AdminClient {
     /// # }
     /// ```
     pub async fn restore(&self, destination: &str, spec: RestoreSpec) -> Result<Job> {
-        if !spec.data_only {
-            let stores = self.stores(false).await?;
-            let is_old = |store: &&Store| release::entries(store) <= release::OLDEST_ENTRIES;
-            if let Some(store) = stores.iter().find(is_old) {
-                let reason = format!(
-                    "store {} runs 0.4.0, which would ignore a backup's access policy: upgrade or remove it, or \
-                     restore the data alone with --data-only",
-                    store.id
-                );
-                return Err(refused("restore", reason));
-            }
-        }
         self.start(destination, Kind::Restore(spec)).await
     }
 

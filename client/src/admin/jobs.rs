@@ -89,9 +89,8 @@ impl AdminClient {
     #[cfg_attr(feature = "internal", visibility::make(pub))]
     pub(crate) async fn submit_job(&self, mut spec: JobSpec, schedule: &str) -> Result<Job> {
         if let Some(Kind::Restore(restore)) = &mut spec.kind {
-            // A store of 0.4.0 takes an earlier time unless `exact` is set.
-            restore.exact |= !restore.or_earlier;
-            restore.or_earlier = !restore.exact;
+            // The coordinator reads only `or_earlier`.
+            restore.or_earlier &= !restore.exact;
         }
         let table = self.job_table(true).await?;
         let is_same = |job: &Job| {

@@ -40,10 +40,10 @@ impl RawClient {
         ttl: Duration,
     ) -> Result<i64> {
         let key = owned(key);
-        if !self.router.writers.are_stores_upgraded() {
+        if !self.router.writers.has_seen_yadkv() {
             let mut budget = self.router.budget(CALL, Effect::Read);
             self.router
-                .require_upgraded_stores(&mut budget, &self.router.keyspace.wire_key(&key))
+                .require_yadkv(&mut budget, &self.router.keyspace.wire_key(&key))
                 .await?;
         }
         let request = |context, key| {

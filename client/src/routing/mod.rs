@@ -21,7 +21,6 @@ use crate::options::Options;
 use crate::runtime::{CallError, Runtime};
 use bytes::Bytes;
 use cache::{RegionCache, Route};
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pd::PdClient;
@@ -110,11 +109,6 @@ pub(crate) fn expect<T: TryFrom<StoreResponse, Error = StoreResponse>>(
         .map_err(|other| budget.refused(format!("unexpected response type {}", other.name())))
 }
 
-fn note_write_ids(writers: &Writers, runtime: &dyn Runtime, response: &pdpb::GetRegionResponse) {
-    let pd_ms = response.write_ids.map(|support| support.now_ms);
-    writers.on_checked(pd_ms, runtime.now(), || runtime.random());
-}
-
 impl Router {
     pub(crate) fn new(
         runtime: Arc<dyn Runtime>,
@@ -154,7 +148,7 @@ impl Router {
     ) -> Result<(Arc<Route>, StoreResponse)> {
         loop {
             let route = self.route(budget, target).await?;
-            self.identify_write(budget, &route);
+            self.identify_write(budget);
             match self
                 .attempt_any(budget, &route, |context| make(context, &route))
                 .await
@@ -168,78 +162,39 @@ impl Router {
     // ANCHOR_END: send
 
     /// Gives a raw write its id, if it needs one and the cluster understands it. The route's lookup has shown that.
-    fn identify_write(&self, budget: &mut RetryBudget, route: &Route) {
+    fn identify_write(&self, budget: &mut RetryBudget) {
         let Some(is_part) = budget
             .wants_ticket()
             .filter(|_| self.options.repeat_lost_writes)
         else {
             return;
         };
-        let now = self.runtime.now();
-        budget.ticket = self.writers.ticket(now, is_part);
-        if budget.ticket.is_none() && self.writers.take_recheck(now) {
-            self.recheck_write_ids(route.region.start_key.clone());
-        }
+        budget.ticket = self.writers.ticket(self.runtime.now(), is_part);
     }
 
-    /// Returns whether every store has the calls that 0.4.0 and TiKV lack. They would ignore the fields of those.
-    pub(crate) async fn are_stores_upgraded(
-        &self,
-        budget: &mut RetryBudget,
-        wire_key: &[u8],
-    ) -> Result<bool> {
-        if !self.writers.are_stores_upgraded() {
-            // PD says so with each lookup.
-            let route = self
-                .route(budget, &Target::At(self.keyspace.routing_key(wire_key)))
-                .await?;
-            if !self.writers.are_stores_upgraded() && self.writers.take_recheck(self.runtime.now())
-            {
-                self.recheck_write_ids(route.region.start_key.clone());
-            }
+    /// Returns whether the cluster is one of yadkv. TiKV would ignore the fields of yadkv's own calls.
+    pub(crate) async fn is_yadkv(&self, budget: &mut RetryBudget, wire_key: &[u8]) -> Result<bool> {
+        if !self.writers.has_seen_yadkv() {
+            // PD says so with each lookup, and every cached route follows one.
+            let target = Target::At(self.keyspace.routing_key(wire_key));
+            self.route(budget, &target).await?;
         }
-        Ok(self.writers.are_stores_upgraded())
+        Ok(self.writers.has_seen_yadkv())
     }
 
-    /// Fails unless [`Self::are_stores_upgraded`].
-    pub(crate) async fn require_upgraded_stores(
+    /// Fails unless [`Self::is_yadkv`].
+    pub(crate) async fn require_yadkv(
         &self,
         budget: &mut RetryBudget,
         wire_key: &[u8],
     ) -> Result<()> {
-        if !self.writers.are_stores_upgraded() {
-            // The upgrade may have ended since the last lookup.
-            let target = Target::At(self.keyspace.routing_key(wire_key));
-            let response = Box::pin(self.look_up(budget, &target)).await?;
-            note_write_ids(&self.writers, &*self.runtime, &response);
-        }
-        if self.writers.are_stores_upgraded() {
+        if self.is_yadkv(budget, wire_key).await? {
             return Ok(());
         }
         Err(Error::NotServed {
             call: budget.call,
-            reason: "it needs a yadkv cluster in which no server runs 0.4.0: finish the upgrade"
-                .into(),
+            reason: "it needs yadkv, and TiKV would ignore a part of the request".into(),
         })
-    }
-
-    /// Repeats a lookup in the background, so that writes do not depend on PD.
-    fn recheck_write_ids(&self, key: Bytes) {
-        let (runtime, pd, writers) = (self.runtime.clone(), self.pd.clone(), self.writers.clone());
-        let mut budget = self.budget("region lookup", Effect::Read);
-        let recheck = async move {
-            let request = |header| pdpb::GetRegionRequest {
-                header,
-                region_key: key.clone(),
-                ..Default::default()
-            };
-            let asked = pd.call(&mut budget, |header| request(header).into());
-            // After a failure, a later write starts another check.
-            if let Ok(Ok(response)) = asked.await {
-                note_write_ids(&writers, &*runtime, &response);
-            }
-        };
-        self.runtime.spawn(recheck.boxed());
     }
 
     /// Returns true for a backup or restore, which also reaches disabled keyspaces.
@@ -353,7 +308,11 @@ impl Router {
                     return Ok(route);
                 }
                 let response = self.look_up(budget, target).await?;
-                note_write_ids(&self.writers, &*self.runtime, &response);
+                if let Some(support) = response.write_ids {
+                    let random = || self.runtime.random();
+                    self.writers
+                        .start(support.now_ms, self.runtime.now(), random);
+                }
                 if let Some(region) = response.region {
                     self.learn(
                         target,

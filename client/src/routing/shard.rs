@@ -131,7 +131,7 @@ impl Router {
             let shards = self
                 .shards(budget, std::mem::take(&mut pending), limits)
                 .await?;
-            self.identify_write(budget, &shards[0].route);
+            self.identify_write(budget);
             let mut sent = stream::iter(by_region(shards))
                 .map(async |shards| {
                     let mut tried = Vec::with_capacity(shards.len());

@@ -4,18 +4,14 @@
 //! store therefore has to remember only each writer's last write. The id also has a time, up to which a store refuses
 //! the ids that it may have forgotten.
 //!
-//! There are no ids until PD has said that every store understands them. Otherwise an old leader could execute the
-//! first copy without a receipt, and its upgraded successor the second.
+//! There are no ids until PD has said that the stores understand them. TiKV would ignore an id, and execute every copy.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use yadkv_proto::extensionpb::WriteId;
 use yadkv_proto::time::Moment;
 
-/// A client that writes without ids asks PD again after this time, because the stores may have been upgraded.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Further writers are discarded when their calls end.
 const IDLE_MAX: usize = 65_536;
 
@@ -25,9 +21,8 @@ pub(crate) struct Writers(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// `None` until every store understands ids.
+    /// `None` before the first region lookup, and on TiKV.
     clock: Option<Clock>,
-    checked: Moment,
     next_writer: u64,
     idle: Vec<u64>,
     last_sequence: u64,
@@ -48,11 +43,10 @@ impl Clock {
 }
 
 impl Writers {
-    /// Records a response of PD. `pd_ms` is its clock, if every store understands ids.
-    pub(super) fn on_checked(&self, pd_ms: Option<u64>, now: Moment, random: impl FnOnce() -> u64) {
+    /// Records that the stores understand ids, unless that is known. `ms` is PD's clock.
+    pub(super) fn start(&self, ms: u64, now: Moment, random: impl FnOnce() -> u64) {
         let mut state = self.0.lock();
-        state.checked = now;
-        if let Some(ms) = pd_ms.filter(|_| state.clock.is_none()) {
+        if state.clock.is_none() {
             state.clock = Some(Clock { ms, at: now });
             // Two clients with the same writers would suppress each other's writes. The clocks keep them apart even
             // if an application's runtime has poor randomness.
@@ -61,19 +55,9 @@ impl Writers {
         }
     }
 
-    /// Returns whether PD has said that no store runs 0.4.0.
-    pub(crate) fn are_stores_upgraded(&self) -> bool {
+    /// Returns whether a region lookup has shown that the cluster is one of yadkv, and not of TiKV.
+    pub(crate) fn has_seen_yadkv(&self) -> bool {
         self.0.lock().clock.is_some()
-    }
-
-    /// Returns whether the caller should ask PD now.
-    pub(super) fn take_recheck(&self, now: Moment) -> bool {
-        let mut state = self.0.lock();
-        let is_due = now.since(state.checked) >= RECHECK_INTERVAL;
-        if is_due {
-            state.checked = now;
-        }
-        is_due
     }
 
     /// Returns the id of a new write, or `None` if a store may not understand it.

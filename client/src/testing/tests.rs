@@ -1,7 +1,6 @@
 //! Tests of the raw, admin and timestamp calls on the fake cluster, with and without faults.
 
 use super::{CLUSTER, Fake, Fault, ok};
-use crate::runtime::Runtime;
 use crate::{Api, Client, Error, Options, Pair, RawClient, ScanOptions, Ttl};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -465,7 +464,7 @@ fn scans_end_at_the_empty_key() {
 }
 
 #[test]
-fn a_lost_write_is_sent_again_only_after_all_stores_recognise_copies() {
+fn a_lost_write_is_not_sent_again_to_tikv() {
     let fake = Fake::new(&[], 1);
     fake.with(|cluster| cluster.lacks_write_ids = true);
     let raw = fake.client(v1()).raw();
@@ -484,19 +483,6 @@ fn a_lost_write_is_sent_again_only_after_all_stores_recognise_copies() {
         cluster.lead(Some(2));
     });
     assert!(ok(fake.run(raw.compare_and_swap("a", Some("1".into()), "2"))).swapped);
-
-    // The last store is upgraded. The client's routes are cached, so it learns of that during a later write.
-    fake.with(|cluster| cluster.lacks_write_ids = false);
-    fake.run(fake.sleep(Duration::from_secs(10)));
-    fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
-    let result = fake.run(raw.put("a", "3"));
-    assert!(
-        matches!(result, Err(Error::OutcomeUnknown { .. })),
-        "{result:?}"
-    );
-    fake.run(fake.sleep(Duration::from_secs(1)));
-    fake.with(|cluster| cluster.faults.push(Fault::LoseResponse));
-    ok(fake.run(raw.put("a", "4")));
 }
 
 #[test]
@@ -768,7 +754,7 @@ fn chaos_is_survived_and_repeatable() {
 
 /// The fake cluster would take an increment for a put, and serves no transactional request at all.
 #[test]
-fn a_new_stored_form_is_refused_until_all_stores_are_upgraded() {
+fn a_call_of_which_tikv_would_ignore_a_part_is_refused() {
     let fake = Fake::new(&[], 1);
     fake.with(|cluster| cluster.lacks_write_ids = true);
     let client = fake.client(v1());
@@ -792,7 +778,7 @@ fn a_new_stored_form_is_refused_until_all_stores_are_upgraded() {
         assert!(
             error
                 .as_ref()
-                .is_some_and(|error| error.contains("finish the upgrade")),
+                .is_some_and(|error| error.contains("it needs yadkv")),
             "{error:?}"
         );
     }

@@ -152,7 +152,7 @@ impl Transaction {
         if let Some(keys) = blind_keys {
             let router = &self.inner.shared.router;
             let mut budget = router.budget(CALL, Effect::Read);
-            if router.are_stores_upgraded(&mut budget, &keys[0]).await?
+            if router.is_yadkv(&mut budget, &keys[0]).await?
                 && router.fits_one_request(&mut budget, keys).await?
             {
                 return Ok(Counting::ByStore);

@@ -40,9 +40,7 @@ impl TransactionClient {
         let router = &self.shared.router;
         let mut left = router.keyspace.wire_range(&range);
         let mut budget = router.budget(CALL, Effect::Checked);
-        router
-            .require_upgraded_stores(&mut budget, &left.start)
-            .await?;
+        router.require_yadkv(&mut budget, &left.start).await?;
         loop {
             left.start = self.delete_first_keys(&mut budget, &left).await?;
             if left.start.is_empty() || left.is_empty() {
@@ -96,7 +94,7 @@ impl TransactionClient {
             total += response.estimated_bytes.ok_or_else(|| Error::NotServed {
                 call,
                 reason: response.error.map_or(
-                    "it needs a yadkv store that is newer than 0.4.0".into(),
+                    "it needs yadkv, because TiKV has no such estimate".into(),
                     |error| error.abort,
                 ),
             })?;

@@ -331,10 +331,7 @@ impl Driver {
         }
         session.has_timestamp |= response.issued_ts != 0;
         self.issued = self.issued.max(response.issued_ts);
-        // A store of 0.4.0 would refuse such a position, and a consumer of the gRPC service may turn to one.
-        if self.router.writers.are_stores_upgraded() {
-            self.merger.set_issued(self.issued);
-        }
+        self.merger.set_issued(self.issued);
         session.is_polling = false;
         session.delay = response.delay;
         let now = self.router.runtime.now();

@@ -14,7 +14,7 @@
 //! hash of the text before it. A truncated text is therefore invalid, instead of another position.
 //!
 //! Form 3 adds [`Position::issued`], and its `START` and `END` may be `PREFIX.HASH` ([`Bound`]). A position that needs
-//! neither has form 2, which the stores of 0.4.0 understand.
+//! neither has form 2.
 
 use super::scope::{Bound, Scope, hash};
 use bytes::Bytes;

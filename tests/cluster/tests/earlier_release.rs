@@ -284,7 +284,11 @@ async fn heartbeat_of_the_old_store(cluster: &Cluster) -> String {
     let stores = pd.get_all_stores(all).await.unwrap().into_inner().stores;
     let old = stores.iter().find(|store| release::own(store) == "0.1.0");
     let heartbeat = StoreHeartbeatRequest {
-        header,
+        // A store of 0.4.0 sends evidence, as an upgraded one does.
+        header: header.map(|header| RequestHeader {
+            evidence: Some(Default::default()),
+            ..header
+        }),
         stats: Some(StoreStats {
             store_id: old.unwrap().id,
             ..Default::default()

@@ -122,7 +122,7 @@ impl Transaction {
             }
             .into());
         }
-        // TiKV and a store of 0.4.0 would ignore the expiry, and keep the key for ever.
+        // TiKV would ignore the expiry, and keep the key for ever.
         let expiring = inner
             .writes
             .lock()
@@ -134,7 +134,7 @@ impl Transaction {
             let router = &inner.shared.router;
             let mut budget = router.budget(expiry::CALL, Effect::Read);
             router
-                .require_upgraded_stores(&mut budget, &key)
+                .require_yadkv(&mut budget, &key)
                 .await
                 .inspect_err(|_| self.clone().rollback())?;
         }
@@ -253,12 +253,12 @@ impl Inner {
                 .iter()
                 .filter_map(|(key, change)| counter_change(key, change)),
         );
-        // A clone may have added a counter or a TTL since the commit has begun. Another server would ignore it.
+        // A clone may have added a counter or a TTL since the commit has begun. TiKV would ignore it.
         let has_new_form = !counters.is_empty()
             || changes
                 .values()
                 .any(|change| matches!(change.expiry, Some(Expiry::After(_))));
-        if has_new_form && !shared.router.writers.are_stores_upgraded() {
+        if has_new_form && !shared.router.writers.has_seen_yadkv() {
             self.release_locks();
             let reason = "a key was changed during the commit: finish all writes first".into();
             return Err(Error::Refused {

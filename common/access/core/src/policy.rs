@@ -62,7 +62,8 @@ fn require(holds: bool, error: PolicyError) -> Checked {
 /// Returns the policy after a change. `has_keyspace` says whether a keyspace id exists, and
 /// `records_new_principals` whether the cluster has the level of that field.
 ///
-/// Only servers of 0.4.0 read `new_principals`, but every PD member must derive the same policy from a change.
+/// No server acts on `new_principals` any more, but every PD member must derive the same policy from a change, and a member
+/// of 0.5.0 maintains the field.
 pub fn apply(
     policy: &Policy,
     change: &Change,

@@ -47,7 +47,6 @@ impl CertificateMetrics {
 pub(crate) fn status(gate: &Gate) -> Certificates {
     Certificates {
         certificates: certificates(gate.tls()),
-        ambiguous_names: [],
         reload_error: gate.tls().reload_error(),
         protection: Some(gate.protection()),
     }

@@ -7,13 +7,8 @@ use serde::{Deserialize, Serialize};
 pub struct Certificates {
     /// The server's own certificate, its intermediates and the CAs that it trusts.
     pub certificates: Vec<Certificate>,
-    /// Always empty. The `ctl doctor` of 0.4.0 requires the field.
-    #[serde(skip_deserializing)]
-    pub ambiguous_names: [(); 0],
     /// The reason why the server does not use the files that are on its disk now.
     pub reload_error: Option<String>,
-    /// A server of 0.4.0 does not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<Protection>,
 }
 

@@ -21,14 +21,7 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
     run("disks", servers::disks);
     run("limits", servers::limits);
     run("clients", problems::clients);
-    // A server of 0.4.0 does not say how it is protected.
-    if facts
-        .servers
-        .iter()
-        .any(|server| security::protection(server).is_some())
-    {
-        run("security", security::check);
-    }
+    run("security", security::check);
     let mut shown = facts.servers.iter().flat_map(|server| &server.certificates);
     if shown.any(|shown| !shown.certificates.is_empty()) {
         run("certificates", certificates::check);

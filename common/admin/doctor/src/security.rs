@@ -4,7 +4,7 @@ use crate::facts::{Facts, ServerFacts};
 use crate::finding::Report;
 use yadkv_admin_api::certificate::Protection;
 
-pub(crate) fn protection(server: &ServerFacts) -> Option<Protection> {
+fn protection(server: &ServerFacts) -> Option<Protection> {
     server.certificates.as_ref()?.protection
 }
 

@@ -57,11 +57,6 @@ true
 {{- toJson $names -}}
 {{- end -}}
 
-{{/* The first admin. A release that reuses the values of 0.4.0 has no tls.admin. Takes the root. */}}
-{{- define "yadkv.admin" -}}
-{{ .Values.tls.admin | default "admin" }}
-{{- end -}}
-
 {{- define "yadkv.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end -}}
@@ -236,7 +231,7 @@ removes them. Takes {root, component}.
 {{- if ne $nodeNames "[]" }}
 - {{ printf "--set=tls.node_names=%s" $nodeNames | quote }}
 {{- if eq .component "pd" }}
-- {{ printf "--set=bootstrap.admins=%s" (include "yadkv.admin" .root | list | toJson) | quote }}
+- {{ printf "--set=bootstrap.admins=%s" (list .root.Values.tls.admin | toJson) | quote }}
 {{- end }}
 {{- end }}
 {{- end -}}

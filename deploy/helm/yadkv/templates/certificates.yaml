@@ -97,7 +97,7 @@ spec:
             - name: RELEASE
               value: {{ $name }}
             - name: ADMIN
-              value: {{ include "yadkv.admin" . | quote }}
+              value: {{ .Values.tls.admin | quote }}
             - name: HOSTS
               value: {{ join "," $hosts | quote }}
             - name: ACCOUNT_DIR

@@ -1,5 +1,4 @@
-{{- /* A release that reuses the values of 0.4.0 has no such value, and keeps its clients. */ -}}
-{{- if and .Values.networkPolicy .Values.networkPolicy.enabled -}}
+{{- if .Values.networkPolicy.enabled -}}
 {{- $part := dict "root" . "component" "network" -}}
 # The servers admit each other, their clients and Prometheus. The kubelet's probes come from the node,
 # which no policy blocks.

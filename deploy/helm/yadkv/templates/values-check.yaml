@@ -1,6 +1,6 @@
-{{- /* `helm upgrade --reuse-values` keeps the defaults of the first chart, so its stores would lose their labels. */ -}}
-{{- if not (and (hasKey .Values "etcd") (hasKey .Values.store "locationLabels")) -}}
-{{- fail "these values come from a chart before 0.4.0: upgrade once with --reset-then-reuse-values, or with your own values file" -}}
+{{- /* `helm upgrade --reuse-values` keeps the defaults of the first chart, and adds none of the later values. */ -}}
+{{- if or (not (hasKey .Values "networkPolicy")) (kindIs "invalid" .Values.tls.admin) -}}
+{{- fail "these values come from a chart before 0.5.0: upgrade once with --reset-then-reuse-values, or with your own values file. That adds a NetworkPolicy, so set networkPolicy.clients for clients that are not pods" -}}
 {{- end -}}
 
 {{- /* The name of a StatefulSet and a hash of up to 10 characters form a label of its pods, which has at most 63. */ -}}

@@ -83,14 +83,13 @@ impl Reporter {
         };
         self.keyspace_id = Some(keyspace_id);
         let status = self.status();
-        let wants_mark = self.front.statistics().is_markable;
         let request = |header| {
             let request = ReportFrontRequest {
                 header,
                 keyspace_id,
                 status: Some(status.clone()),
                 is_stopping,
-                wants_mark,
+                wants_mark: true,
             };
             request.into()
         };

@@ -56,9 +56,7 @@ fn execute(leader: &mut Leader<'_>, call: &Call) -> Option<ReadResponse> {
             ReadResponse::Pd(Box::new(PdResponse::GetMetadata(response)))
         }
         Call::Pd(PdRequest::GetJobs(request), _) => {
-            let mut response = backups::jobs(&ctx.query(), request);
-            // Without this, the SDK and the stores of 0.4.0 refuse some jobs.
-            response.is_upgraded = true;
+            let response = backups::jobs(&ctx.query(), request);
             ReadResponse::Pd(Box::new(PdResponse::GetJobs(response)))
         }
         Call::Pd(PdRequest::SyncMetadata(request), _) => {

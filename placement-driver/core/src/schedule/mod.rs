@@ -208,8 +208,6 @@ pub struct Stores {
     pub is_load_changing: bool,
     /// True if some repairs have yet to start, so that the projected data of the stores is not final.
     pub has_waiting_repairs: bool,
-    /// True once every store can merge regions that have learners.
-    pub merges_learners: bool,
 }
 
 impl Stores {

@@ -231,7 +231,6 @@ impl TestCluster {
             now,
         )
         .tuned(&self.tuning, 0);
-        self.seen.merges_learners = true;
         View::new(Inputs {
             map: &self.map,
             reports: &self.reports,

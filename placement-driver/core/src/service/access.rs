@@ -5,10 +5,8 @@
 use super::call::Reply;
 use super::completion::Completion;
 use super::context::Context;
-use super::level;
 use super::query::header;
 use super::quotas::QuotaService;
-use crate::error::RequestError;
 use yadkv_access::Table;
 use yadkv_proto::accesspb::change::Action;
 use yadkv_proto::accesspb::{
@@ -17,7 +15,6 @@ use yadkv_proto::accesspb::{
 use yadkv_proto::api::PdResponse;
 use yadkv_proto::placementpb::DeleteKeyspace;
 use yadkv_proto::placementpb::command::Operation;
-use yadkv_proto::release;
 use yadkv_proto::yadkvpb::DeleteKeyspaceResponse;
 
 /// The trial period of a new cluster's enforcement, which the next entry of the log confirms.
@@ -33,7 +30,7 @@ pub(crate) fn get(ctx: &Context<'_>, quotas: &QuotaService) -> GetAccessResponse
         digest: Table::digest_of(policy, ctx.cluster.keyspaces()),
         usage: quotas.totals(),
         first_admins: ctx.config.bootstrap.admins.clone(),
-        restores_policies: level::is_supported(ctx, release::POLICY_RESTORE),
+        restores_policies: true,
         // The server asks them.
         servers: Vec::new(),
     }
@@ -74,16 +71,6 @@ fn propose_own(ctx: &mut Context<'_>, author: &str, action: Action) {
 
 /// Handles `ChangeAccess`.
 pub(crate) fn change(ctx: &mut Context<'_>, change: Change, reply: Reply) {
-    let is_recent = match &change.action {
-        Some(Action::Grant(grant)) => grant.role() == Role::Etcd,
-        Some(Action::Restore(_)) => true,
-        _ => false,
-    };
-    // A member of 0.4.0 would reject the entry that the others apply.
-    if is_recent && !level::is_supported(ctx, release::POLICY_RESTORE) {
-        let reason = "a PD member is down or runs 0.4.0, which does not know this change: upgrade all members first";
-        return reply(Err(RequestError::Invalid(reason.into())));
-    }
     let change = Change {
         now_ms: ctx.now.wall_ms,
         ..change
@@ -91,9 +78,6 @@ pub(crate) fn change(ctx: &mut Context<'_>, change: Change, reply: Reply) {
     let response = PdResponse::ChangeAccess(ChangeAccessResponse {
         header: header(ctx.cluster_id()),
     });
-    // Below the level, a new principal is not recorded as such. A server of 0.4.0 would then give its grants to
-    // every certificate whose first common name is that principal.
-    level::raise(ctx);
     let completion = Completion::Access(reply, Box::new(response));
     ctx.propose(Operation::ChangeAccess(change), completion);
 }

@@ -13,7 +13,6 @@ use yadkv_proto::accesspb::{Grant, Role};
 use yadkv_proto::pdpb::ErrorType;
 use yadkv_proto::placementpb::MarkEtcdKeyspace;
 use yadkv_proto::placementpb::command::Operation;
-use yadkv_proto::release;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::{FrontStatus, ReportFrontRequest, ReportFrontResponse};
 
@@ -118,15 +117,11 @@ impl FrontRegistry {
     }
 }
 
-/// Reserves a keyspace for its fronts, once all servers can enforce that. The next report repeats a lost proposal.
+/// Reserves a keyspace for its fronts. The next report repeats a lost proposal.
 fn mark(ctx: &mut Context<'_>, id: u32) {
     // Clients that name no keyspace use the first one, and no front accepts it.
     let keyspace = ctx.cluster.keyspace_by_id(id).filter(|_| id != 0);
-    let is_due = keyspace.is_some_and(|keyspace| !keyspace.is_etcd);
-    if is_due
-        && ctx.cluster.entry_level() >= release::ETCD_MARK_ENTRIES
-        && ctx.cluster.level() >= release::ETCD_MARK_COMMANDS
-    {
+    if keyspace.is_some_and(|keyspace| !keyspace.is_etcd) {
         let mark = Operation::MarkEtcdKeyspace(MarkEtcdKeyspace { id });
         ctx.propose(mark, Completion::Nothing);
     }

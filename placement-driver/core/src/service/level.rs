@@ -29,13 +29,8 @@ impl LevelRaiser {
     }
 }
 
-/// Returns whether a command of some level may be proposed after a call of [`raise`].
-pub(crate) fn is_supported(ctx: &Context<'_>, level: u32) -> bool {
-    ctx.cluster.level() >= level || ctx.replica.all_members_support(release::COMMANDS)
-}
-
 /// Proposes the highest level that every member has, unless it is persisted. Returns whether it has proposed.
-pub(crate) fn raise(ctx: &mut Context<'_>) -> bool {
+fn raise(ctx: &mut Context<'_>) -> bool {
     let level = if ctx.replica.all_members_support(release::COMMANDS) {
         release::COMMANDS
     } else {

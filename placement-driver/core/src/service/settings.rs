@@ -32,5 +32,5 @@ pub(crate) fn share(ctx: &mut Context<'_>, settings: Vec<Setting>, reply: Reply)
 }
 
 pub(crate) fn response() -> PdResponse {
-    PdResponse::ShareSettings(ShareSettingsResponse { shared: true })
+    PdResponse::ShareSettings(ShareSettingsResponse {})
 }

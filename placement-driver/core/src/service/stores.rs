@@ -115,12 +115,8 @@ fn check_registration(store: &Store) -> Result<(), String> {
 pub(crate) fn heartbeat(ctx: &mut Context<'_>, request: StoreHeartbeatRequest, reply: Reply) {
     let stats = request.stats.unwrap_or_default();
     let id = StoreId(stats.store_id);
-    // A store that has kept running during PD's upgrade does not register again. It is told from an upgraded one,
-    // whose record may be out of date after a recovery, by its lack of evidence.
-    if request
-        .header
-        .is_none_or(|header| header.evidence.is_none())
-        && let Some(store) = ctx.cluster.stores().get(&id)
+    // A store that has kept running during PD's upgrade does not register again.
+    if let Some(store) = ctx.cluster.stores().get(&id)
         && store.state() != StoreState::Tombstone
         && let Err(reason) = check_release(ctx, store)
     {

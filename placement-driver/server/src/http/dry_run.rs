@@ -5,8 +5,8 @@
 //! | `GET /pd/api/v1/store/STORE/dry-run` | draining or removing the store |
 //! | `POST /pd/api/v1/rules/NAME/dry-run` | setting the rule in the body |
 //!
-//! They have their own paths, because 0.4.0 would ignore a parameter and execute the command. A command that PD would
-//! refuse gets status 400 with the same reason.
+//! They have their own paths, because a misspelt parameter would be ignored, and the command executed. A command that PD
+//! would refuse gets status 400 with the same reason.
 
 use super::forward::json_response;
 use super::{Http, error_response, parse_id, rules};

@@ -249,13 +249,6 @@ impl Dispatcher {
     /// Passes a valid request to the scheduler, a lease read or its region's worker.
     fn route(&self, request: StoreRequest, kind: Kind, reply: Reply, now: Now) -> Next {
         let responder = Responder::new(kind, reply);
-        // A client may learn of the upgrade before this store does, so it must try again.
-        if self.entry_level.load(Ordering::Relaxed) < options::entry_level(&request) {
-            responder.reject(region_error::busy(
-                "increments and transactional TTLs wait until every store is upgraded",
-            ));
-            return Next::Done;
-        }
         let mut request = match request {
             StoreRequest::SplitRegion(split) => return submit_split(split, responder),
             StoreRequest::CheckRegion(check) => {

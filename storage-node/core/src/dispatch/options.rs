@@ -13,7 +13,6 @@ use yadkv_proto::kvrpcpb::{
     ApiVersion, Assertion, AssertionLevel, Context, IsolationLevel, Mutation,
     PessimisticLockWakeUpMode,
 };
-use yadkv_proto::release;
 
 /// Checks a request that is addressed to a region.
 #[allow(deprecated, reason = "deprecated options are refused")]
@@ -58,24 +57,6 @@ pub(crate) fn check(
             no_file(resolve.is_txn_file || resolve.txn_infos.iter().any(|txn| txn.is_txn_file))
         }
         _ => Ok(()),
-    }
-}
-
-/// Returns the entry level that a request needs, because a store of 0.4.0 could not apply or read what it writes.
-pub(super) fn entry_level(request: &StoreRequest) -> u32 {
-    match request {
-        StoreRequest::RawPut(put) if put.increment.is_some() => release::INCREMENTS,
-        StoreRequest::KvPrewrite(prewrite)
-            if prewrite.mutations.iter().any(|one| one.expires_ms != 0) =>
-        {
-            release::EXPIRING_VERSIONS
-        }
-        StoreRequest::Ingest(ingest)
-            if ingest.txn && ingest.rows.iter().any(|row| row.expires_ms != 0) =>
-        {
-            release::EXPIRING_VERSIONS
-        }
-        _ => 0,
     }
 }
 

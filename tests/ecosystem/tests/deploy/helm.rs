@@ -231,21 +231,6 @@ fn the_insecure_overlay_has_the_pods_of_the_insecure_chart() {
     );
 }
 
-/// `--reuse-values` gives a release of 0.4.0 none of the later values.
-#[test]
-fn a_tls_release_of_0_4_keeps_its_clients() {
-    let values = "tls.secret=certificates,insecure=null,networkPolicy=null,tls.admin=null";
-    let manifests = template(&["--is-upgrade", "--set", values]).unwrap();
-    for added in [
-        "NetworkPolicy",
-        "kind: Job",
-        "bootstrap.admins",
-        "node_names",
-    ] {
-        assert!(!manifests.contains(added), "{added}");
-    }
-}
-
 #[test]
 fn the_network_policy_admits_every_namespace_to_the_ports_of_the_services() {
     let objects = rendered(&["--set", "etcd.replicas=2"]).unwrap();
@@ -383,8 +368,8 @@ fn the_chart_takes_other_values() {
 
 /// `helm upgrade --reuse-values` from such a chart lacks these values.
 #[test]
-fn values_from_a_chart_before_0_4_are_refused_with_the_upgrade_step() {
-    for missing in ["store.locationLabels=null", "etcd=null"] {
+fn values_from_a_chart_before_0_5_are_refused_with_the_upgrade_step() {
+    for missing in ["networkPolicy=null", "tls.admin=null"] {
         let error = template(&["--set", missing]).unwrap_err();
         assert!(error.contains("--reset-then-reuse-values"), "{error}");
     }

@@ -107,11 +107,7 @@ pub(super) async fn run(pd: &Endpoints, action: Option<&AccessAction>) -> CliRes
                 confirm_within_s: confirm_within.map(|time| time.as_secs()),
             };
             let row = change(pd, &body).await?.row;
-            let mut policy: Policy = pd_api::get(pd, PATH).await?;
-            // A member of 0.4.0 always starts a trial.
-            if confirm_within.is_none() && policy.reverts_at.take().is_some() {
-                change(pd, &ChangeBody::Confirm {}).await?;
-            }
+            let policy: Policy = pd_api::get(pd, PATH).await?;
             let mut row = amended(
                 &row,
                 json!({ "mode": policy.mode, "reverts_at": policy.reverts_at }),

@@ -2,7 +2,6 @@
 
 use super::front::Front;
 use crate::error::{Error, Result};
-use crate::log::FORMAT;
 use std::sync::atomic::Ordering;
 
 #[derive(Clone, Debug)]
@@ -14,8 +13,6 @@ pub struct Statistics {
     /// The number of terms that this front has seen begin.
     pub leader_changes: u64,
     pub members: usize,
-    /// Whether all fronts identify their writes to the stores.
-    pub is_markable: bool,
     /// The position of the last applied row.
     pub position: u64,
     pub revision: i64,
@@ -57,7 +54,6 @@ impl Front {
             obstacle: no_space.or(obstacle.map(|obstacle| obstacle.reason)),
             leader_changes: state.leader_changes,
             members: head.members.len(),
-            is_markable: head.format >= FORMAT,
             position: head.key.position.0,
             revision: head.revision.0,
             retained_revisions: head.revision.0 - head.compacted.0.max(1),

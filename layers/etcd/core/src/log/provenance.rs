@@ -6,7 +6,7 @@
 //! A disaster recovery leaves the original, and loses the heads after it. But a head also records the version of its
 //! region, and a rebuilt region has a far higher one.
 
-use super::head::{FORMAT, Head, HeadKey};
+use super::head::{Head, HeadKey};
 use super::row::RowKey;
 use super::storage::{Log, LogError};
 use crate::error::Fatal;
@@ -57,11 +57,8 @@ impl Log {
             .await?)
     }
 
-    /// Asks PD to reserve the keyspace for fronts before one runs. A front of 0.4.0 may still use a log of an older format.
-    pub(crate) async fn mark(&self, head: &Head) -> Result<(), LogError> {
-        if head.format < FORMAT {
-            return Ok(());
-        }
+    /// Asks PD to reserve the keyspace for fronts before one runs.
+    pub(crate) async fn mark(&self) -> Result<(), LogError> {
         let keyspace_id = self.keyspace_id().await?;
         let request = |header| {
             ReportFrontRequest {

@@ -6,7 +6,6 @@
 use super::command::execute;
 use super::shared::Node;
 use crate::auth::token::TokenId;
-use crate::log::FORMAT;
 use crate::proto::frontpb::auth_change::Kind as Change;
 use crate::proto::frontpb::command::Kind;
 use crate::proto::frontpb::{AuthChange, Identity, Login, TokenUses};
@@ -47,11 +46,10 @@ impl Node {
         if left_ms == 0 {
             return false;
         }
-        // A front of 0.4.0 would take the row for corruption.
         let is_due = self
             .token_life_ms(1)
             .is_some_and(|life_ms| left_ms < life_ms);
-        if is_due && state.head.format >= FORMAT {
+        if is_due {
             let mut tokens = self.used_tokens.lock();
             if tokens.len() < PENDING_MAX && tokens.insert(id) {
                 self.token_used.notify(1);

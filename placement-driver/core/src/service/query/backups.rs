@@ -166,7 +166,6 @@ pub(crate) fn jobs(ctx: &QueryContext<'_>, request: &GetJobsRequest) -> GetJobsR
         schedules: jobs.schedules().cloned().collect(),
         now_ms: ctx.wall_ms,
         has_all_schedules: true,
-        ..GetJobsResponse::default()
     }
 }
 

@@ -42,7 +42,6 @@ use std::collections::BTreeMap;
 use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, Region};
 use yadkv_proto::pdpb::RegionHeartbeatResponse;
-use yadkv_proto::release;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::ReportResolvedRequest;
 
@@ -224,7 +223,6 @@ impl Scheduler {
         );
         stores.is_load_changing = self.load_trend.is_changing(ctx.now.moment);
         stores.has_waiting_repairs = self.has_waiting_repairs(ctx);
-        stores.merges_learners = ctx.cluster.entry_level() >= release::LEARNER_MERGES;
         stores.tuned(ctx.cluster.tuning(), ctx.now.wall_ms)
     }
 }

@@ -44,8 +44,7 @@ pub(crate) fn merge_obstacle(source: &Region, target: &Region) -> Option<&'stati
     if !neighbours(source, target) && !neighbours(target, source) {
         return Some("the regions are not adjacent");
     }
-    // Each store joins its own two replicas. PD asks for a merge with learners only once all stores accept one, because
-    // 0.4.0 would reject the entry where others apply it.
+    // Each store joins its own two replicas.
     let layout = |region: &Region| {
         let peers = region.peers.iter();
         BTreeSet::from_iter(peers.map(|peer| (peer.store_id, peer.role())))

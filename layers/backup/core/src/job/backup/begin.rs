@@ -50,10 +50,7 @@ pub(super) async fn run<'a>(
         // Pruning and restores would otherwise take it for a newer backup of all the other keyspaces too.
         spec.selection = Some(visible_selection(claim, &metadata)?);
     } else if selection.is_all() && metadata.policy.is_none() {
-        claim.warn(
-            "the backup has no access policy, which PD shows only to an admin, and not in 0.4.0"
-                .into(),
-        );
+        claim.warn("the backup has no access policy, which PD shows only to an admin".into());
     }
     let spec = &spec;
     if find(&catalog, id)?.is_none() {

@@ -96,12 +96,11 @@ pub(super) fn leave_out(
     }
     let is_fenced = |id| fenced.contains(&KeySpace::Keyspace(id));
     for keyspace in metadata.keyspaces.extract_if(.., |one| is_fenced(one.id)) {
-        // A PD of 0.4.0 does not say where the fences are.
-        if !found.fenced_ranges.is_empty() {
+        let whole = |txn| {
             let keyspace = Some(keyspace.id);
-            let whole = |txn| (Space { keyspace, txn }, KeyRange::default());
-            unfenced.0.extend([false, true].map(whole));
-        }
+            (Space { keyspace, txn }, KeyRange::default())
+        };
+        unfenced.0.extend([false, true].map(whole));
         metadata.omitted.push(keyspace);
     }
     unfenced.reduce(found);

@@ -73,7 +73,7 @@ impl Decision {
         }
         let Some(admin) = &job.admin else {
             return Err(refusal(
-                "only an admin can restore that, and no PD of 0.4.0: use an admin's certificate and an upgraded cluster",
+                "only an admin can restore that: use an admin's certificate",
             ));
         };
         let access = cluster_access(claim).await?;
@@ -199,11 +199,6 @@ async fn cluster_access(claim: &Claim) -> Result<GetAccessResponse> {
 
 /// Checks that the cluster can enforce a policy.
 fn check_servers(access: &GetAccessResponse, saved: &Policy) -> Result<()> {
-    if !access.restores_policies {
-        return Err(refusal(
-            "a PD member is down or runs 0.4.0: upgrade all members",
-        ));
-    }
     let open = access
         .servers
         .iter()

@@ -91,7 +91,7 @@ impl Target {
         if last.import.is_none() && last.revision > Revision::FIRST {
             return refuse(USED);
         }
-        log.mark(&last).await?;
+        log.mark().await?;
         let timestamp = log.now().await.map_err(LogError::from)?;
         let region_version = match log.check_original(&last, timestamp).await {
             Err(LogError::Fatal(Fatal::RolledBack)) => {

@@ -224,11 +224,6 @@ pub fn steps(view: &View<'_>, source: &RegionView, into: &RegionView) -> Result<
                 "the number of {name} is {own} in region {id} and {other} in region {target}: make it the same first"
             ));
         }
-        if role == Learner && own > 0 && !view.inputs.stores.merges_learners {
-            return Err(format!(
-                "region {id} has a learner: upgrade all stores first"
-            ));
-        }
     }
     // Each store merges its own two replicas, so both regions must be on the same stores first.
     let mut leaving = Vec::from_iter(here.keys().filter(|store| !there.contains_key(store)));

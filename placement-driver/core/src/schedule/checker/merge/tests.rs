@@ -86,19 +86,13 @@ fn a_source_takes_over_the_roles_of_its_target() {
         &[(1, Voter), (2, Voter), (4, Voter), (5, Learner)],
         Some(MIB),
     );
-    let mut view = cluster.view();
+    let view = cluster.view();
     let [source, target] = [1, 2].map(|id| view.region(RegionId(id)).expect("it has reported"));
     let mut merged = Region::clone(&source.region);
     for step in steps(&view, &source, &target).expect("the counts are equal") {
         step.apply(&mut merged.peers);
     }
     assert_eq!(roles_of(&merged), roles_of(&target.region));
-    // A store of 0.4.0 would reject the entry that the others apply.
-    let mut stores = view.inputs.stores.clone();
-    stores.merges_learners = false;
-    view.inputs.stores = &stores;
-    let refusal = "region 1 has a learner: upgrade all stores first";
-    assert_eq!(steps(&view, &source, &target), Err(refusal.into()));
 }
 
 #[test]

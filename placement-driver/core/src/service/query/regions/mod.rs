@@ -24,7 +24,6 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::key::KeyRange;
 use yadkv_proto::metapb::Region;
 use yadkv_proto::pdpb::{self, ErrorType, ResponseHeader};
-use yadkv_proto::release;
 
 pub fn by_key(ctx: &QueryContext<'_>, request: &pdpb::GetRegionRequest) -> pdpb::GetRegionResponse {
     let map = VisibleMap::of(ctx.cluster, request.header.as_ref());
@@ -155,14 +154,11 @@ fn to_wire(ctx: &QueryContext<'_>, region: &Region) -> pdpb::Region {
 fn one(ctx: &QueryContext<'_>, region: Option<Arc<Region>>) -> pdpb::GetRegionResponse {
     let mut response = pdpb::GetRegionResponse {
         header: header(ctx),
+        write_ids: Some(WriteIdSupport {
+            now_ms: ctx.wall_ms,
+        }),
         ..Default::default()
     };
-    // The level never falls, because a store below it cannot register. A client may therefore rely on this for ever.
-    if ctx.cluster.entry_level() >= release::WRITE_IDS {
-        response.write_ids = Some(WriteIdSupport {
-            now_ms: ctx.wall_ms,
-        });
-    }
     if let Some(region) = &region {
         response.region = Some(codec::shown(Region::clone(region)));
         response.leader = ctx.leader(region);
