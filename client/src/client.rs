@@ -40,7 +40,8 @@ pub struct Client {
 
 impl Client {
     /// Connects over gRPC, given the `host:port` addresses of one or more PD members. Each may also be a list with
-    /// commas. A malformed address is refused at once, and so are the members of different clusters.
+    /// commas. A malformed address is refused at once, and so are the members of different clusters, and those of a
+    /// yadkv before 0.5.0.
     ///
     /// It must be called within a tokio runtime, which runs the client's background tasks. If that runtime shuts down,
     /// the client continues on the one that calls it next. With
@@ -209,13 +210,10 @@ impl Client {
 
 #[cfg(feature = "internal")]
 impl Client {
-    /// Makes the check of [`Client::connect`] that the addresses belong to one cluster, for a caller that uses PD's HTTP
-    /// API. Unreachable members pass it.
+    /// Makes the checks of [`Client::connect`] that the addresses belong to one cluster whose release is recent enough, for
+    /// a caller that uses PD's HTTP API. Unreachable members pass them.
     pub async fn check_one_cluster(runtime: &dyn Runtime, endpoints: &str) -> Result<()> {
-        let addresses = addresses([endpoints])?;
-        if addresses.len() > 1 {
-            crate::routing::one_cluster::ask_members(runtime, &addresses).await?;
-        }
+        crate::routing::one_cluster::ask_members(runtime, &addresses([endpoints])?).await?;
         Ok(())
     }
 }

@@ -4,7 +4,8 @@
 //! # Programs
 //!
 //! No server works with a release before [`OLDEST`]. PD refuses the registration and the heartbeats of such a store,
-//! and ignores the messages of such a member. A store stops if PD runs such a release. Each reports [`UPGRADE_STEP`].
+//! and ignores the messages of such a member. A store stops if PD runs such a release, and the SDK and the command line
+//! refuse to connect, because its servers would ignore fields of their requests. Each reports [`UPGRADE_STEP`].
 //!
 //! A store registers with a TiKV version, by which clients choose features, and carries its yadkv
 //! version in the `git_hash` field.
@@ -86,7 +87,8 @@ pub fn entries_of_cluster(version: &str) -> u32 {
     level.unwrap_or(0)
 }
 
-/// Returns PD's release from the result of [`cluster`], if it precedes [`OLDEST`].
+/// Returns PD's release from the result of [`cluster`] or from a member's `binary_version`, if it precedes [`OLDEST`].
+/// TiKV's versions never do, because they are higher or begin with a letter.
 pub fn outdated_pd(version: &str) -> Option<&str> {
     let numbers = |release: &str| -> Option<Vec<u32>> {
         release.split('.').map(|part| part.parse().ok()).collect()
@@ -149,7 +151,16 @@ mod tests {
     fn a_pd_is_outdated_by_its_own_release_and_not_by_its_stores() {
         assert_eq!(outdated_pd("0.1.0"), Some("0.1.0"));
         assert_eq!(outdated_pd("0.4.0/7"), Some("0.4.0"));
-        for version in ["0.5.0/0", "0.5.0/2", "0.10.0/7", "1.0.0-rc.1/8", ""] {
+        for version in [
+            "0.5.0/0",
+            "0.5.0/2",
+            "0.10.0/7",
+            "1.0.0-rc.1/8",
+            "",
+            "v8.5.0",
+            "6.1.0",
+            "None",
+        ] {
             assert_eq!(outdated_pd(version), None, "{version}");
         }
     }

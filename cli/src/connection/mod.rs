@@ -72,7 +72,8 @@ impl Endpoints {
         self.addresses.split(',').map(str::trim)
     }
 
-    /// Refuses addresses of different clusters. A command that begins by connecting the SDK need not call this.
+    /// Refuses addresses of different clusters, and those of a release that is too old. A command that begins by connecting the
+    /// SDK need not call this.
     pub(crate) async fn check_one_cluster(&self) -> CliResult {
         let runtime = GrpcRuntime::new(self.tls.clone());
         Ok(Client::check_one_cluster(&runtime, &self.addresses).await?)

@@ -73,6 +73,8 @@ pub(crate) struct Cluster {
     pub(crate) v1ttl_error: String,
     /// Makes PD say nothing about the ids of writes, like that of TiKV.
     pub(crate) lacks_write_ids: bool,
+    /// The version that PD's members report.
+    pub(crate) pd_version: String,
     pub(crate) trace: Vec<String>,
     next_id: u64,
 }
@@ -488,6 +490,7 @@ impl Cluster {
             .map(|member| pdpb::Member {
                 name: format!("pd{member}"),
                 client_urls: vec![format!("http://pd{member}:1")],
+                binary_version: self.pd_version.clone(),
                 ..Default::default()
             })
             .collect();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use yadkv_proto::api::CUTS_MAX;
-use yadkv_proto::{codec, metapb};
+use yadkv_proto::{codec, metapb, release};
 
 fn v1() -> Options {
     Options {
@@ -461,6 +461,27 @@ fn scans_end_at_the_empty_key() {
     let mut found = ok(fake.run(raw.scan_all("", "", options)));
     found.reverse();
     assert_eq!(found, pairs(&expected));
+}
+
+#[test]
+fn an_older_yadkv_is_refused_with_the_upgrade_step_but_tikv_is_not() {
+    let connect = |version: &str| {
+        let fake = Fake::new(&[], 1);
+        fake.with(|cluster| cluster.pd_version = version.into());
+        fake.run(Client::connect_with(fake.clone(), ["pd0:1"], v1()))
+    };
+    for version in ["0.1.0", "0.4.0"] {
+        let Err(Error::NotServed { reason, .. }) = connect(version) else {
+            panic!("{version} is not refused");
+        };
+        assert!(
+            reason.contains(version) && reason.ends_with(release::UPGRADE_STEP),
+            "{reason}"
+        );
+    }
+    for version in ["0.5.0", "0.10.0", "v8.5.0", "None", ""] {
+        ok(connect(version));
+    }
 }
 
 #[test]
