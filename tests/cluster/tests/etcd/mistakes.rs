@@ -9,6 +9,8 @@ use tonic::Code;
 use yadkv_client::{Api, Client, Options, ScanOptions, TransactionClient, WhenFull};
 use yadkv_etcd_core::proto::etcdserverpb::DeleteRangeRequest;
 use yadkv_etcd_core::proto::etcdserverpb::request_op::Request;
+use yadkv_proto::yadkvpb::{GetMetadataRequest, GetMetadataResponse};
+use yadkv_test_kit::backup::connect;
 use yadkv_test_kit::doctor::Diagnosis;
 use yadkv_test_kit::etcd::{Etcd, assert_refused, put};
 use yadkv_test_kit::fronts::Fronts;
@@ -95,6 +97,69 @@ async fn delete_rows(cluster: &Cluster, keyspace: &str, count: usize) {
     transaction.commit().await.unwrap();
 }
 
+/// Returns whether PD has marked a keyspace.
+async fn is_marked(client: &Client, keyspace: &str) -> bool {
+    let request = |header| {
+        GetMetadataRequest {
+            header,
+            with_policy: false,
+        }
+        .into()
+    };
+    let admin = client.admin();
+    let found: GetMetadataResponse = admin.ask("keyspaces", request).await.unwrap();
+    let keyspaces = found.metadata.unwrap().keyspaces;
+    keyspaces
+        .iter()
+        .any(|one| one.name == keyspace && one.is_etcd)
+}
+
+/// Returns whether a keyspace has a row of a log. Those begin with a zero byte.
+async fn has_row(client: &Client) -> bool {
+    let transaction = client.transactions().begin().await.unwrap();
+    let mut rows = transaction.scan("", [1], ScanOptions::default());
+    rows.try_next().await.unwrap().is_some()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_keyspace_refuses_other_writers_before_its_log_has_a_row() {
+    let cluster = CLUSTER.get();
+    cluster.ctl(&["keyspace", "create", "fresh"]);
+    let client = connect(&cluster, Some("fresh")).await;
+    let rows = cluster.folder.path().join("rows-for-fresh");
+    std::fs::write(&rows, "stray\t1\n").unwrap();
+    let fronts = start_on(&cluster, "fresh", &[]);
+    // A pause between the scans would give a late mark the time to arrive.
+    let first_row = async { while !has_row(&client).await {} };
+    tokio::time::timeout(TIMEOUT, first_row).await.unwrap();
+    assert!(is_marked(&client, "fresh").await);
+    let import = format!("txn import {} --keyspace fresh", rows.display());
+    assert_has(
+        &cluster.command(&import).unwrap_err(),
+        &["the log of etcd fronts"],
+    );
+    fronts.wait_until_healthy();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_front_that_dies_between_the_mark_and_the_first_row_has_lost_no_log() {
+    let cluster = CLUSTER.get();
+    cluster.ctl(&["keyspace", "create", "interrupted"]);
+    let client = connect(&cluster, Some("interrupted")).await;
+    let mut fronts = start_on(&cluster, "interrupted", &[]);
+    let mark = async { while !is_marked(&client, "interrupted").await {} };
+    tokio::time::timeout(TIMEOUT, mark).await.unwrap();
+    fronts.processes[0].kill();
+    assert!(!has_row(&client).await);
+
+    fronts.processes[0].start();
+    fronts.wait_until_healthy();
+    assert_eq!(Etcd::of(&fronts, 0).put("order", "1").await.unwrap(), 2);
+    let transaction = client.transactions().begin().await.unwrap();
+    let mut outside = transaction.scan([1], "", ScanOptions::default());
+    assert_eq!(outside.try_next().await.unwrap(), None);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_fronts_and_whole_restores_write_to_their_keyspace() {
     const REFUSAL: &str = "the log of etcd fronts";
@@ -103,14 +168,8 @@ async fn only_fronts_and_whole_restores_write_to_their_keyspace() {
     let etcd = Etcd::of(&fronts, 0);
     etcd.put("order", "1").await.unwrap();
     let run = |line: &str| cluster.command(&format!("{line} --keyspace {}", fronts.keyspace));
-    // The stores learn of the mark within a second, and what was written before can be deleted.
-    eventually("a transaction is refused", TIMEOUT, || {
-        run("txn put stray 1").err()
-    });
+    // What was written before the mark can be deleted.
     run("txn delete stray").unwrap();
-    eventually("a raw write is refused", TIMEOUT, || {
-        run("raw put stray 1").err()
-    });
     run("raw delete stray").unwrap();
 
     let folder = tempfile::TempDir::new().unwrap();
@@ -347,7 +406,7 @@ async fn deletions_that_use_up_the_reserve_of_a_full_keyspace_stop_no_others() {
 
     // A restarted front repeats the cleaner's pass, of which some rows are gone already.
     let revision = etcd.delete(key(0), key(10_000)).await;
-    let log = yadkv_test_kit::backup::connect(&cluster, Some(&fronts.keyspace))
+    let log = connect(&cluster, Some(&fronts.keyspace))
         .await
         .transactions();
     // A full keyspace may refuse an ordinary reader that meets the cleaner's locks.

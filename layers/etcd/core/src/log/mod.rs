@@ -8,6 +8,7 @@
 //! A batch is one transaction that deletes the old head, asserting that it exists, and writes its rows and a new head.
 //! That assertion is the only fence: of two batches that follow the same head, at most one commits.
 
+mod creation;
 mod head;
 mod provenance;
 mod row;

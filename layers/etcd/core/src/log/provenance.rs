@@ -15,9 +15,6 @@ use yadkv_proto::keyspacepb::{LoadKeyspaceRequest, LoadKeyspaceResponse, keyspac
 use yadkv_proto::kvrpcpb::{MvccInfo, Op};
 use yadkv_proto::metapb::RegionEpoch;
 use yadkv_proto::recovery::was_rebuilt;
-use yadkv_proto::yadkvpb::{
-    GetMetadataRequest, GetMetadataResponse, ReportFrontRequest, ReportFrontResponse,
-};
 
 impl Log {
     /// Fails if a head is a copy, or may have had successors that are lost. Returns the version of its region.
@@ -55,43 +52,6 @@ impl Log {
             .admin()
             .versions_with_epoch(stored_key.into())
             .await?)
-    }
-
-    /// Asks PD to reserve the keyspace for fronts before one runs.
-    pub(crate) async fn mark(&self) -> Result<(), LogError> {
-        let keyspace_id = self.keyspace_id().await?;
-        let request = |header| {
-            ReportFrontRequest {
-                header,
-                keyspace_id,
-                status: None,
-                is_stopping: true,
-                wants_mark: true,
-            }
-            .into()
-        };
-        let admin = self.client.admin();
-        admin.ask::<ReportFrontResponse>("mark", request).await?;
-        Ok(())
-    }
-
-    /// Returns whether PD knows that fronts have used the keyspace.
-    pub(super) async fn is_marked(&self) -> Result<bool, LogError> {
-        let request = |header| {
-            GetMetadataRequest {
-                header,
-                with_policy: false,
-            }
-            .into()
-        };
-        let admin = self.client.admin();
-        let found = admin
-            .ask::<GetMetadataResponse>("keyspaces", request)
-            .await?;
-        let keyspaces = found.metadata.unwrap_or_default().keyspaces;
-        Ok(keyspaces
-            .iter()
-            .any(|one| one.name == self.keyspace && one.is_etcd))
     }
 
     pub(crate) async fn keyspace_id(&self) -> Result<u32, LogError> {

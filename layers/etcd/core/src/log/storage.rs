@@ -1,7 +1,7 @@
 //! Reads and writes the log through the SDK.
 
 use super::Batch;
-use super::head::{Head, HeadKey, Secret};
+use super::head::{Head, HeadKey};
 use super::row::{Row, RowKey, quote};
 use crate::error::Fatal;
 use crate::ids::{Position, Term};
@@ -22,7 +22,7 @@ use yadkv_proto::limits::DEFAULT_ENTRY_BYTES;
 use yadkv_proto::pdpb::{UpdateServiceGcSafePointRequest, UpdateServiceGcSafePointResponse};
 
 /// The log's keys lie below this one. Text that someone writes into the keyspace by mistake does not.
-const END: Bytes = Bytes::from_static(&[1]);
+pub(super) const END: Bytes = Bytes::from_static(&[1]);
 /// The rows of a scan that are decoded together. Their deletions and auth rows share one request for values.
 const SCAN_ROWS: usize = 4096;
 /// The most rows after a head whose locks one call resolves. No batch has that many.
@@ -99,7 +99,7 @@ impl From<TransactionError> for AppendError {
     }
 }
 
-fn keys_only(limit: Option<usize>) -> ScanOptions {
+pub(super) fn keys_only(limit: Option<usize>) -> ScanOptions {
     ScanOptions {
         limit,
         reverse: false,
@@ -107,7 +107,7 @@ fn keys_only(limit: Option<usize>) -> ScanOptions {
     }
 }
 
-fn last_row(keys_only: bool) -> ScanOptions {
+pub(super) fn last_row(keys_only: bool) -> ScanOptions {
     ScanOptions {
         limit: Some(1),
         reverse: true,
@@ -207,43 +207,6 @@ impl Log {
         let snapshot = self.transactions.snapshot(self.now().await?);
         let last = snapshot.scan("", END, last_row(true)).try_next().await?;
         Ok(last.is_some())
-    }
-
-    /// Writes the first head, unless the keyspace has a log.
-    pub(crate) async fn create(&self, secret: Secret) -> Result<(), LogError> {
-        let transaction = self.transactions.begin().await?;
-        if let Some(last) = transaction.scan("", END, last_row(true)).try_next().await? {
-            // A key that is no row means that the keyspace belongs to another application.
-            RowKey::decode(&last.key)?;
-            return Ok(());
-        }
-        // A mistyped keyspace name must not put a log among another application's keys, whether transactional or raw.
-        let mut keys = transaction.scan("", "", keys_only(Some(1)));
-        if let Some(first) = keys.try_next().await? {
-            return Err(Fatal::OtherData(quote(&first.key)).into());
-        }
-        let mut raw_keys = self.client.raw().scan("", "", keys_only(Some(1)));
-        if let Some(first) = raw_keys.try_next().await? {
-            return Err(Fatal::OtherData(quote(&first.key)).into());
-        }
-        // A new log would use the lost one's revisions again, and have none of its users. The scans are older than this
-        // answer, so another front may just have created the log.
-        if self.is_marked().await? {
-            if self.exists().await? {
-                return Ok(());
-            }
-            return Err(Fatal::Lost.into());
-        }
-        let start = transaction.start().await?;
-        let mut head = Head::first(start, self.home, secret);
-        let (_, epoch) = self.versions_of(head.key).await?;
-        head.region_version = epoch.version;
-        // A log that was created after the scan has written this key, even if it has deleted it again.
-        transaction.insert(RowKey::of_head(head.key), head.encode_value(start))?;
-        match transaction.commit().await {
-            Ok(_) | Err(TransactionError::Conflict { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
     }
 
     pub(crate) async fn begin(&self, when_full: WhenFull) -> Result<Append, AppendError> {

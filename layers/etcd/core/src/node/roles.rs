@@ -42,7 +42,7 @@ pub(crate) async fn open(
             )));
         }
     }
-    patiently(&*runtime, || log.create(Secret(config.secret))).await?;
+    patiently(&*runtime, || log.create(&*runtime, Secret(config.secret))).await?;
     let state = load(&*runtime, &log, member_id(&config.url)).await?;
     Ok(Node::new(config, runtime, log, state))
 }

@@ -43,7 +43,7 @@ pub async fn advance(
     if last.import.is_some_and(|import| !import.is_complete) {
         return Err(Fatal::Importing.into());
     }
-    log.mark().await?;
+    log.mark(runtime).await?;
     let (_, epoch) = log.versions_of(last.key).await?;
     let append = log.begin(WhenFull::Wait).await?;
     let now = append.start.version();

@@ -86,12 +86,12 @@ impl Target {
     ) -> Result<Self, CommandError> {
         const USED: &str = "a front or `advance` has used it, and an import would replace its data: name a new keyspace";
         let log = Log::new(client, &options.keyspace);
-        log.create(Secret(options.secret)).await?;
+        log.create(runtime, Secret(options.secret)).await?;
         let last = idle_head(runtime, &log).await?;
         if last.import.is_none() && last.revision > Revision::FIRST {
             return refuse(USED);
         }
-        log.mark().await?;
+        log.mark(runtime).await?;
         let timestamp = log.now().await.map_err(LogError::from)?;
         let region_version = match log.check_original(&last, timestamp).await {
             Err(LogError::Fatal(Fatal::RolledBack)) => {
