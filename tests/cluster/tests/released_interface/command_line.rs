@@ -61,7 +61,7 @@ fn commands_and_flags() {
 #[test]
 fn settings() {
     let mut names = Names::new();
-    for server in ["pd", "store"] {
+    for server in ["pd", "store", "etcd"] {
         let config = output(&format!("yadkv {server}"), "--print-default-config");
         for (section, fields) in config.parse::<toml::Table>().unwrap() {
             let fields = fields.as_table().unwrap().keys();

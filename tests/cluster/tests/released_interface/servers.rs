@@ -1,20 +1,24 @@
-//! Collects routes, JSON fields and metrics from a running cluster, and the names of its alerts.
+//! Collects routes, JSON fields and metrics from a running cluster with an etcd front, and the names of its alerts.
 //!
 //! The cluster is healthy, so fields that appear only during a fault are left to the fault tests.
 
 use crate::released_interface::pins::{self, Names};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use yadkv_test_kit::{Cluster, http};
+use yadkv_test_kit::fronts::Fronts;
+use yadkv_test_kit::{Cluster, Process, http};
 
 /// The `ctl --json` commands whose fields are pinned.
-const CTL_COMMANDS: [&str; 14] = [
+const CTL_COMMANDS: [&str; 17] = [
+    "access list",
+    "access log",
     "cluster",
     "config show",
     "gc",
     "keyspace",
+    "keyspace quota",
     "member",
     "mvcc ada",
     "operator list",
@@ -33,8 +37,9 @@ const LAZY_METRICS: [&str; 2] = [
     "yadkv_store_raft_dropped_messages_total",
 ];
 
-/// A cluster that has data, a placement rule and a finished operator, so that no list is empty.
+/// A cluster that has data, a placement rule, a finished operator, a front, a grant and a quota, so that few lists are empty.
 struct Sample {
+    fronts: Fronts,
     cluster: Cluster,
     region: String,
     store: String,
@@ -50,7 +55,19 @@ impl Sample {
         for index in 0..2 {
             cluster.transfer_leader(&region, &cluster.store_id(index).to_string());
         }
+        let fronts = Fronts::start(&cluster, 1);
+        fronts.call(0, "kv/put", &json!({"key": "YQ=="})).unwrap();
+        cluster.ctl(&[
+            "access",
+            "grant",
+            "app",
+            "etcd",
+            "--keyspace",
+            &fronts.keyspace,
+        ]);
+        cluster.ctl(&["keyspace", "quota", &fronts.keyspace, "--storage", "1GiB"]);
         Self {
+            fronts,
             region,
             store: first_id("store"),
             cluster,
@@ -64,10 +81,12 @@ impl Sample {
         text.replace("{member}", "1").replace("{name}", "DEFAULT")
     }
 
-    fn addresses(&self, server: &str) -> &[String] {
+    fn addresses(&self, server: &str) -> Vec<&str> {
         match server {
-            "pd" => &self.cluster.endpoints,
-            _ => &self.cluster.status,
+            "pd" => self.cluster.endpoints.iter().map(String::as_str).collect(),
+            "store" => self.cluster.status.iter().map(String::as_str).collect(),
+            "etcd" => self.fronts.processes.iter().map(Process::address).collect(),
+            _ => panic!("there is no server {server}"),
         }
     }
 
@@ -77,7 +96,14 @@ impl Sample {
         let mut names = Names::new();
         for route in pins::pinned("routes") {
             let [server, path, _] = split_route(&route);
-            let address = &self.addresses(server)[0];
+            let address = self.addresses(server)[0];
+            // A front's probes accept any method.
+            if server == "etcd" {
+                if http::page(address, path).unwrap().0 != 404 {
+                    names.insert(route);
+                }
+                continue;
+            }
             // One route serves all runbooks, so only a GET shows that a particular one exists.
             if path.starts_with("/handbook/") && http::page(address, path).unwrap().0 != 200 {
                 continue;
@@ -117,7 +143,8 @@ impl Sample {
 
     fn metrics(&self) -> Names {
         let mut names = Names::new();
-        for address in self.cluster.endpoints.iter().chain(&self.cluster.status) {
+        let servers = ["pd", "store", "etcd"].map(|server| self.addresses(server));
+        for address in servers.concat() {
             let (_, page) = http::page(address, "/metrics").unwrap();
             page.lines().for_each(|line| add_metric(line, &mut names));
         }
