@@ -16,35 +16,16 @@ use yadkv_proto::pdpb::{
     GetRegionResponse, ReportBatchSplitRequest, ReportBatchSplitResponse, SplitId, SplitReason,
 };
 use yadkv_storage_core::raftstore::message::{
-    AdminInput, Input, LifecycleInput, RegionLookup, SplitReport, TaskResult,
+    AdminInput, Input, LifecycleInput, RegionLookup, TaskResult,
 };
+use yadkv_storage_core::raftstore::route::PdJob;
 use yadkv_storage_core::raftstore::task::SplitIdRequest;
-use yadkv_storage_core::request::region_error;
 
 /// Maximum queued jobs. Further split requests get `ServerIsBusy`.
 pub const QUEUE: usize = 1024;
 const CONCURRENCY: usize = 16;
 const REPORT_TRIES: u32 = 3;
 const RETRY: Duration = Duration::from_millis(100);
-
-#[derive(Debug)]
-pub enum Job {
-    /// Allocate ids with `AskBatchSplit`.
-    Ids(SplitIdRequest),
-    /// Report a split with `ReportBatchSplit`.
-    Report(SplitReport),
-    /// Look up a region.
-    Locate(RegionLookup),
-}
-
-impl Job {
-    /// Rejects the job because the queue is full.
-    pub fn reject(self) {
-        if let Self::Ids(request) = self {
-            reject(request, "too many splits are in progress");
-        }
-    }
-}
 
 /// The task that runs the jobs.
 pub struct Splits<'a> {
@@ -53,20 +34,20 @@ pub struct Splits<'a> {
 
 impl Splits<'_> {
     /// Runs until the workers are gone or it is dropped.
-    pub async fn run(&self, jobs: impl Stream<Item = Job>) {
+    pub async fn run(&self, jobs: impl Stream<Item = PdJob>) {
         jobs.for_each_concurrent(CONCURRENCY, |job| self.execute(job))
             .await;
     }
 
-    async fn execute(&self, job: Job) {
+    async fn execute(&self, job: PdJob) {
         match job {
-            Job::Ids(request) => self.allocate_ids(request).await,
-            Job::Report(split) => {
+            PdJob::Ids(request) => self.allocate_ids(request).await,
+            PdJob::Report(split) => {
                 self.report(split.regions).await;
                 let reported = Input::Task(TaskResult::SplitReported(split.region, split.version));
                 self.store.host.send(split.region, reported);
             }
-            Job::Locate(lookup) => self.locate(lookup).await,
+            PdJob::Locate(lookup) => self.locate(lookup).await,
         }
     }
 
@@ -120,7 +101,7 @@ impl Splits<'_> {
         let region = RegionId(request.region.id);
         let ask = self.ask_for(&request);
         match self.ask_batch_split(ask).await {
-            Err(error) => reject(request, reason(&error)),
+            Err(error) => request.reject(reason(&error)),
             Ok(ids) => {
                 // The split may be that of a new keyspace. This store must know of the keyspace and of the ids before
                 // data depends on them, or nothing would show that PD has forgotten them.
@@ -178,14 +159,5 @@ impl Splits<'_> {
                 }
             }
         }
-    }
-}
-
-fn reject(request: SplitIdRequest, reason: &str) {
-    let region = request.region.id;
-    tracing::info!(region, reason, "cannot allocate split ids");
-    if let Some(responder) = request.responder {
-        let reason = format!("the placement driver did not allocate ids for the split: {reason}");
-        responder.reject(region_error::busy(&reason));
     }
 }

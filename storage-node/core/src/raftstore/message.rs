@@ -344,7 +344,7 @@ impl RegionLookup {
     }
 }
 
-/// The work that a worker asks its driver to do.
+/// The work that a worker asks its driver to do, which [`Effects::route`] hands out.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Messages to other stores.

@@ -2,7 +2,7 @@
 //!
 //! A [`worker`] drives the [`peer`]s of many regions, and persists their entries with one log write
 //! per round. [`apply`] executes the committed entries on the data engine. [`message`] defines a
-//! worker's inputs and effects, and [`read`] serves reads without the log.
+//! worker's inputs and effects, [`route`] passes the effects on, and [`read`] serves reads without the log.
 //!
 //! Splits, merges and membership changes are log entries too. Each raises the region's epoch:
 //! `version` for the key range and `conf_ver` for the members. A command carries the version under
@@ -20,6 +20,7 @@ pub mod message;
 pub mod peer;
 pub mod read;
 mod read_load;
+pub mod route;
 pub mod shard;
 pub mod snapshot;
 pub mod split;

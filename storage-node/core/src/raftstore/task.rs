@@ -2,6 +2,7 @@
 //! [`Responder`].
 
 use crate::region::view::EvalToken;
+use crate::request::region_error;
 use crate::request::responder::{Kind, Responder};
 use bytes::Bytes;
 use yadkv_proto::api::StoreRequest;
@@ -91,6 +92,17 @@ pub struct AllocatedSplit {
 }
 
 impl SplitIdRequest {
+    /// Gives the split up, and tells its caller to try again.
+    pub fn reject(self, reason: &str) {
+        let region = self.region.id;
+        tracing::info!(region, reason, "cannot allocate split ids");
+        if let Some(responder) = self.responder {
+            let reason =
+                format!("the placement driver did not allocate ids for the split: {reason}");
+            responder.reject(region_error::busy(&reason));
+        }
+    }
+
     /// Pairs each split key with its ids. Returns `None` if the counts differ.
     pub fn with_ids(self, ids: Vec<SplitId>) -> Option<AllocatedSplit> {
         if ids.len() != self.keys.len() {

@@ -25,17 +25,23 @@ use yadkv_storage_core::dispatch::v1_owner::V1Ownership;
 use yadkv_storage_core::dispatch::{Dispatcher, Next, PdLookup};
 use yadkv_storage_core::health::corruption;
 use yadkv_storage_core::health::disk_stall::StallDetector;
-use yadkv_storage_core::raftstore::apply::queue::{self, ApplyQueue, ApplyTask};
-use yadkv_storage_core::raftstore::apply::{Applier, replay};
+use yadkv_storage_core::raftstore::apply::queue::{self, ApplyQueue, ApplyTask, Barrier};
+use yadkv_storage_core::raftstore::apply::{Applier, SplitPeer, replay};
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::consistency_check::report::Report;
 use yadkv_storage_core::raftstore::message::{
-    AdminInput, Effects, FlushRequest, Input, LifecycleInput, RegionLookup, StoreInput, TaskResult,
+    AdminInput, FlushRequest, Input, LifecycleInput, RegionLookup, SizeCheckTask, StoreInput,
+    TaskResult,
 };
+use yadkv_storage_core::raftstore::read::ConfirmedRead;
+use yadkv_storage_core::raftstore::route::{PdJob, Sinks};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::{self, Engines, LifecycleTask, advance};
 use yadkv_storage_core::raftstore::snapshot::receive::{
     Header, SnapshotOutcome, SnapshotReceiver, StagedSnapshot,
 };
 use yadkv_storage_core::raftstore::snapshot::send::{SendTask, SnapshotSender};
+use yadkv_storage_core::raftstore::stats::RaftStats;
 use yadkv_storage_core::raftstore::task::SplitIdRequest;
 use yadkv_storage_core::raftstore::worker::{Shared, Worker};
 use yadkv_storage_core::region::layout;
@@ -358,126 +364,8 @@ impl Cluster {
             raft.write(batch, durability).unwrap();
         }
         let later = running.worker.persisted(round, now);
-        self.execute(id, effects);
+        effects.route(&mut StoreSinks { cluster: self, id });
         self.network.extend(later);
-    }
-
-    fn flush(&mut self, id: u64, requests: Vec<FlushRequest>) {
-        let store = self.stores.get_mut(&id).unwrap();
-        let waiting = &mut store.running.as_mut().unwrap().flush_requests;
-        waiting.extend(requests);
-        if self.flushes && !waiting.is_empty() {
-            store.kv.sync().unwrap();
-            let durable = waiting
-                .drain(..)
-                .map(|request| (request.region, request.index))
-                .collect();
-            self.input(id, Input::Task(TaskResult::Durable(durable)));
-        }
-    }
-
-    fn execute(&mut self, id: u64, effects: Effects) {
-        let Effects {
-            send,
-            apply,
-            reads,
-            ids,
-            split_reports,
-            flush,
-            size_checks,
-            digests,
-            checks,
-            split_peers,
-            snapshots,
-            lifecycle_tasks: tasks,
-            merges,
-            releases,
-            forget,
-            lifecycle_acks: settled,
-            lookups,
-            heartbeats: reports,
-            stats,
-        } = effects;
-        self.splits += stats.splits;
-        self.network.extend(send);
-        for report in reports {
-            let region = report.region.clone().unwrap();
-            self.learn(&region);
-            self.reported.insert(region.id, report);
-        }
-        self.compared += checks.len();
-        assert!(split_peers.is_empty(), "one worker owns all regions");
-        if self.ids {
-            for request in ids {
-                self.allocate_ids(id, request);
-            }
-        }
-        for split in split_reports {
-            if !self.is_stale(&split.regions) {
-                self.routes(&split.regions);
-            }
-            if self.acks_splits {
-                self.input(
-                    id,
-                    Input::Task(TaskResult::SplitReported(split.region, split.version)),
-                );
-            }
-        }
-        self.flush(id, flush);
-        for check in size_checks {
-            let kv: Arc<dyn Engine> = Arc::new(self.stores[&id].kv.clone());
-            self.input(id, check.run(&kv).unwrap());
-        }
-        for task in digests {
-            let pending = task
-                .snapshot
-                .digest(&task)
-                .map_err(|error| error.to_string());
-            self.input(id, Input::Task(TaskResult::Digested(task, pending)));
-        }
-        for task in snapshots {
-            self.send_snapshot(id, &task);
-        }
-        for lookup in lookups {
-            self.locate(id, &lookup);
-        }
-        let calls = merges.into_iter().filter(|_| self.merges);
-        for call in calls.collect::<Vec<_>>() {
-            self.input(
-                id,
-                Input::Admin(call.target, AdminInput::CommitMerge(Box::new(call))),
-            );
-        }
-        for (region, replaced) in releases {
-            self.input(
-                id,
-                Input::Lifecycle(LifecycleInput::ReleaseSource { region, replaced }),
-            );
-        }
-        if let Some(running) = &mut self.stores.get_mut(&id).unwrap().running {
-            running.lifecycle_tasks.extend(tasks);
-            running.forget.extend(forget);
-            let resumes = |region| running.applier.resume(region);
-            let resumes = settled.into_iter().any(resumes);
-            if resumes {
-                self.apply(id, Vec::new());
-            }
-        }
-        self.apply_queues.get_mut(&id).unwrap().add(apply);
-        self.apply_queued(id);
-        if !self.stalled.contains(&id) {
-            self.run_lifecycle_tasks(id);
-        }
-        let store = &self.stores[&id];
-        for read in reads {
-            match &store.running {
-                Some(running) if read.is_txn_command() => {
-                    let command = running.dispatcher.confirmed_command(read, self.now.moment);
-                    running.commands.schedule(Work::Command(command));
-                }
-                _ => read.serve(&(Arc::new(store.kv.clone()) as Arc<dyn Engine>)),
-            }
-        }
     }
 
     fn apply_queued(&mut self, id: u64) {
@@ -792,6 +680,140 @@ impl Cluster {
             .filter_map(|(id, store)| Some((leads(store)?, *id)))
             .max()
             .map(|(_, id)| id)
+    }
+}
+
+/// Carries out the effects of one store's round immediately.
+struct StoreSinks<'a> {
+    cluster: &'a mut Cluster,
+    id: u64,
+}
+
+impl StoreSinks<'_> {
+    fn running(&mut self) -> &mut Running {
+        let store = self.cluster.stores.get_mut(&self.id).unwrap();
+        store.running.as_mut().unwrap()
+    }
+
+    fn kv(&self) -> Arc<dyn Engine> {
+        Arc::new(self.cluster.stores[&self.id].kv.clone())
+    }
+
+    fn finish(&mut self, result: TaskResult) {
+        self.cluster.input(self.id, Input::Task(result));
+    }
+}
+
+impl Sinks for StoreSinks<'_> {
+    fn record_stats(&mut self, stats: &RaftStats) {
+        self.cluster.splits += stats.splits;
+    }
+
+    fn send(&mut self, envelopes: Vec<Envelope>) {
+        self.cluster.network.extend(envelopes);
+    }
+
+    fn apply(&mut self, tasks: Vec<ApplyTask>, barriers: impl Iterator<Item = Barrier>) {
+        let id = self.id;
+        let running = self.running();
+        let mut has_resumed = false;
+        for barrier in barriers {
+            match barrier {
+                Barrier::Resume(region) => has_resumed |= running.applier.resume(region),
+                Barrier::Lifecycle(task) => running.lifecycle_tasks.push_back(task),
+                Barrier::Forget(region) => running.forget.push(region),
+            }
+        }
+        if has_resumed {
+            self.cluster.apply(id, Vec::new());
+        }
+        self.cluster.apply_queues.get_mut(&id).unwrap().add(tasks);
+        self.cluster.apply_queued(id);
+        if !self.cluster.stalled.contains(&id) {
+            self.cluster.run_lifecycle_tasks(id);
+        }
+    }
+
+    fn offer(&mut self, _: RegionId, input: Input) {
+        let is_merge = matches!(input, Input::Admin(_, AdminInput::CommitMerge(_)));
+        if self.cluster.merges || !is_merge {
+            self.cluster.input(self.id, input);
+        }
+    }
+
+    fn send_snapshot(&mut self, task: SendTask) {
+        self.cluster.send_snapshot(self.id, &task);
+    }
+
+    fn serve_read(&mut self, read: ConfirmedRead) {
+        if read.is_txn_command() {
+            let now = self.cluster.now.moment;
+            let running = self.running();
+            let command = running.dispatcher.confirmed_command(read, now);
+            running.commands.schedule(Work::Command(command));
+        } else {
+            read.serve(&self.kv());
+        }
+    }
+
+    fn start_split_peers(&mut self, peers: Vec<SplitPeer>) {
+        assert!(peers.is_empty(), "one worker owns all regions");
+    }
+
+    fn ask_pd(&mut self, job: PdJob) {
+        match job {
+            PdJob::Ids(request) => {
+                if self.cluster.ids {
+                    self.cluster.allocate_ids(self.id, request);
+                }
+            }
+            PdJob::Report(split) => {
+                if !self.cluster.is_stale(&split.regions) {
+                    self.cluster.routes(&split.regions);
+                }
+                if self.cluster.acks_splits {
+                    self.finish(TaskResult::SplitReported(split.region, split.version));
+                }
+            }
+            PdJob::Locate(lookup) => self.cluster.locate(self.id, &lookup),
+        }
+    }
+
+    fn flush(&mut self, requests: Vec<FlushRequest>) {
+        self.running().flush_requests.extend(requests);
+        if self.cluster.flushes && !self.running().flush_requests.is_empty() {
+            self.kv().sync().unwrap();
+            let waiting = self.running().flush_requests.drain(..);
+            let durable = waiting
+                .map(|request| (request.region, request.index))
+                .collect();
+            self.finish(TaskResult::Durable(durable));
+        }
+    }
+
+    fn check_size(&mut self, task: SizeCheckTask) {
+        let checked = task.run(&self.kv()).unwrap();
+        self.cluster.input(self.id, checked);
+    }
+
+    fn digest(&mut self, task: DigestTask) {
+        let digest = task
+            .snapshot
+            .digest(&task)
+            .map_err(|error| error.to_string());
+        self.finish(TaskResult::Digested(task, digest));
+    }
+
+    fn record_check(&mut self, _: &Report) {
+        self.cluster.compared += 1;
+    }
+
+    fn report_regions(&mut self, heartbeats: Vec<RegionHeartbeatRequest>) {
+        for report in heartbeats {
+            let region = report.region.clone().unwrap();
+            self.cluster.learn(&region);
+            self.cluster.reported.insert(region.id, report);
+        }
     }
 }
 

@@ -42,12 +42,13 @@ use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::storagepb::StoreRecord;
 use yadkv_storage_core::config::ConfigError;
 use yadkv_storage_core::dispatch::PendingLookup;
+use yadkv_storage_core::raftstore::route::PdJob;
 use yadkv_storage_core::recovery::mark_outdated;
 use yadkv_storage_core::region::records::StoreError;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_node_pd::foreign_locks::Blocked;
 use yadkv_storage_node_pd::register::RegisterError;
-use yadkv_storage_node_pd::{Pd, register, splits};
+use yadkv_storage_node_pd::{Pd, register};
 use yadkv_tls::{LoadError, Tls};
 
 /// The reason why a node stopped.
@@ -221,7 +222,7 @@ fn is_corrupt(kv: &Rocks, raft: &dyn LogEngine) -> bool {
 /// The receiving ends of the workers' channels to the PD tasks.
 struct PdChannels {
     reports: mpsc::Receiver<RegionHeartbeatRequest>,
-    splits: mpsc::Receiver<splits::Job>,
+    splits: mpsc::Receiver<PdJob>,
 }
 
 struct Node {

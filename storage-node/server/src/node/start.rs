@@ -52,6 +52,7 @@ use yadkv_storage_core::health::disk_stall::StallDetector;
 use yadkv_storage_core::raftstore::apply::{Applier, replay};
 use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask, StoreInput};
+use yadkv_storage_core::raftstore::route::PdJob;
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install;
 use yadkv_storage_core::raftstore::worker::{Shared, Worker};
@@ -111,7 +112,7 @@ struct WorkerOutputs {
     digests: Sender<DigestTask>,
     flush: FlushRequests,
     reports: mpsc::Sender<RegionHeartbeatRequest>,
-    splits: mpsc::Sender<splits::Job>,
+    splits: mpsc::Sender<PdJob>,
 }
 
 impl Node {

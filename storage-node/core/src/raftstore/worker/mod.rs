@@ -6,7 +6,7 @@
 //!
 //! 1. Call [`Worker::handle`] for a batch of inputs.
 //! 2. Call [`Worker::round`], and send its `send_now` messages.
-//! 3. Write and sync its batch, and execute its effects.
+//! 3. Write and sync its batch, and [route](super::route) its effects.
 //! 4. Call [`Worker::persisted`], and send the messages that had to wait for the sync.
 //!
 //! The driver may also run further rounds during the sync ([`unsynced`]). An engine error is fatal.

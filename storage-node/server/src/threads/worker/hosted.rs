@@ -83,7 +83,7 @@ impl HostedWorker {
     }
 
     pub(super) fn execute_effects(&mut self, round: &mut Round) {
-        self.channels.execute(std::mem::take(&mut round.effects));
+        std::mem::take(&mut round.effects).route(&mut self.channels);
     }
 
     /// Missed ticks count once, so a stall cannot trigger a burst of elections.

@@ -74,7 +74,7 @@ impl StoreHost {
         &mut self,
         scheduler: &Shared,
         tasks: Vec<ApplyTask>,
-        orders: Vec<Barrier>,
+        barriers: impl Iterator<Item = Barrier>,
     ) {
         let Some(running) = self.running() else {
             return;
@@ -83,15 +83,15 @@ impl StoreHost {
             let owner = running.apply_owner(task.region);
             running.apply[owner].queue.add([task]);
         }
-        for order in orders {
-            let owner = running.apply_owner(order.region());
-            running.apply[owner].queue.push_barrier(order);
+        for barrier in barriers {
+            let owner = running.apply_owner(barrier.region());
+            running.apply[owner].queue.push_barrier(barrier);
         }
         self.wake_apply(scheduler);
     }
 
     /// Schedules the idle threads that can make progress.
-    fn wake_apply(&mut self, scheduler: &Shared) {
+    pub(super) fn wake_apply(&mut self, scheduler: &Shared) {
         while let Some(running) = self.running()
             && let Some(number) = (0..running.apply.len()).find(|number| running.can_wake(*number))
         {

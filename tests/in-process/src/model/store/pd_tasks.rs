@@ -26,6 +26,7 @@ use yadkv_proto::ts::Ts;
 use yadkv_storage_core::dispatch::PendingLookup;
 use yadkv_storage_core::mvcc::unresolved::{self, UnresolvedLock};
 use yadkv_storage_core::raftstore::message::ConfChangeTask;
+use yadkv_storage_core::raftstore::route::PdJob;
 use yadkv_storage_core::region::records;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_node_pd::clearance;
@@ -33,7 +34,7 @@ use yadkv_storage_node_pd::closed_ts::Rounds;
 use yadkv_storage_node_pd::gc::{self, GcState};
 use yadkv_storage_node_pd::lookups::{self, Lookups};
 use yadkv_storage_node_pd::register::{self, RegisterError};
-use yadkv_storage_node_pd::splits::{self, Job, Splits};
+use yadkv_storage_node_pd::splits::{self, Splits};
 use yadkv_storage_node_pd::store_heartbeat::{self, Monitor};
 use yadkv_storage_node_pd::{LocalStore, commit_timestamps, deadlock, region_heartbeat};
 
@@ -50,14 +51,14 @@ const ABANDONED_MAX: usize = 256;
 /// The workers' and the dispatcher's ends of the queues to the tasks.
 pub(super) struct Senders {
     pub(super) reports: Sender<RegionHeartbeatRequest>,
-    pub(super) splits: Sender<Job>,
+    pub(super) splits: Sender<PdJob>,
     pub(super) lookups: Sender<Box<PendingLookup>>,
     pub(super) groups: Sender<Box<Group>>,
 }
 
 pub(super) struct Receivers {
     reports: Receiver<RegionHeartbeatRequest>,
-    splits: Receiver<Job>,
+    splits: Receiver<PdJob>,
     lookups: Receiver<Box<PendingLookup>>,
     groups: Receiver<Box<Group>>,
 }
@@ -178,7 +179,7 @@ impl Tasks {
     async fn serve_pd(
         &self,
         reports: &mut Receiver<RegionHeartbeatRequest>,
-        jobs: &mut Receiver<Job>,
+        jobs: &mut Receiver<PdJob>,
     ) -> Result<(), RegisterError> {
         let store = &self.store;
         let record: StoreRecord =

@@ -11,7 +11,6 @@ use yadkv_storage_core::raftstore::consistency_check::DigestTask;
 use yadkv_storage_core::raftstore::message::{Input, SizeCheckTask, TaskResult};
 use yadkv_storage_core::raftstore::task::SplitTask;
 use yadkv_storage_core::request::responder::{Kind, Responder};
-use yadkv_storage_node_pd::splits::Job;
 
 impl StoreHost {
     /// Submits a manual split with the current epoch and ignores the response.
@@ -36,17 +35,6 @@ impl StoreHost {
             responder: ignored,
         };
         self.input(scheduler, region, Input::Split(task));
-    }
-
-    pub(super) fn queue_pd_jobs(&mut self, jobs: impl Iterator<Item = Job>) {
-        let Some(running) = self.running() else {
-            return;
-        };
-        for job in jobs {
-            if let Err(full) = running.to_pd.splits.try_send(job) {
-                full.into_inner().reject();
-            }
-        }
     }
 
     pub(super) fn check_size(&mut self, scheduler: &Shared, task: &SizeCheckTask) {

@@ -25,14 +25,21 @@ use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
 use yadkv_proto::yadkvpb::Envelope;
-use yadkv_storage_core::raftstore::apply::Progress;
-use yadkv_storage_core::raftstore::apply::queue::Barrier;
-use yadkv_storage_core::raftstore::message::{AdminInput, Effects, Input, LifecycleInput, Round};
+use yadkv_storage_core::raftstore::apply::queue::{ApplyTask, Barrier};
+use yadkv_storage_core::raftstore::apply::{Progress, SplitPeer};
+use yadkv_storage_core::raftstore::consistency_check::DigestTask;
+use yadkv_storage_core::raftstore::consistency_check::report::Report;
+use yadkv_storage_core::raftstore::message::{
+    FlushRequest, Input, LifecycleInput, Round, SizeCheckTask,
+};
+use yadkv_storage_core::raftstore::read::ConfirmedRead;
+use yadkv_storage_core::raftstore::route::{PdJob, Sinks};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::LifecycleDone;
+use yadkv_storage_core::raftstore::snapshot::send::SendTask;
+use yadkv_storage_core::raftstore::stats::RaftStats;
 use yadkv_storage_core::raftstore::worker::{SYNC_STALL_TIMEOUT, Worker};
 use yadkv_storage_core::region::records::StoreError;
-use yadkv_storage_node_pd::splits::Job;
 
 /// The maximum number of inputs per iteration.
 const DRAIN_MAX: usize = 4096;
@@ -203,7 +210,10 @@ impl StoreHost {
         host.phase = Phase::Writing(Box::new((round, batch)));
         self.spring_trap(scheduler, &send_now);
         self.send(scheduler, send_now);
-        self.execute_effects(scheduler, effects);
+        effects.route(&mut StoreSinks {
+            host: self,
+            scheduler,
+        });
         if !wait {
             return self.write_log(scheduler, number);
         }
@@ -303,11 +313,9 @@ impl StoreHost {
             let synced = disk.sync_up_to(written);
             synced.expect("no engine error is injected");
         }
-        let effects = Effects {
-            send: host.worker.sync_finished(now),
-            ..Effects::default()
-        };
-        self.execute_effects(scheduler, effects);
+        let released = host.worker.sync_finished(now);
+        self.send(scheduler, released);
+        self.wake_apply(scheduler);
         // An iteration that is in progress reschedules itself.
         self.wake_if_busy(scheduler, number);
     }
@@ -342,126 +350,13 @@ impl StoreHost {
         if round.must_sync && !planted::is(Planted::FsyncSkipped) {
             disk.sync().expect("no engine error is injected");
         }
-        let effects = Effects {
-            send: host.worker.persisted(*round, now),
-            ..Effects::default()
-        };
-        self.execute_effects(scheduler, effects);
+        let released = host.worker.persisted(*round, now);
+        self.send(scheduler, released);
+        self.wake_apply(scheduler);
         self.wake_if_busy(scheduler, number);
     }
 
-    fn execute_effects(&mut self, scheduler: &Shared, effects: Effects) {
-        let Effects {
-            send,
-            apply,
-            reads,
-            ids,
-            split_reports,
-            flush,
-            size_checks,
-            digests,
-            checks,
-            split_peers,
-            snapshots,
-            lifecycle_tasks,
-            merges,
-            releases: yields,
-            forget,
-            lifecycle_acks: settled,
-            lookups,
-            heartbeats: reports,
-            stats: _,
-        } = effects;
-        self.send(scheduler, send);
-        let settled = settled.into_iter().map(Barrier::Resume);
-        let lifecycle_tasks = lifecycle_tasks.into_iter().map(Barrier::Lifecycle);
-        let forgotten = forget.into_iter().map(Barrier::Forget);
-        let orders = settled.chain(lifecycle_tasks).chain(forgotten).collect();
-        self.submit_to_apply(scheduler, apply, orders);
-        for call in merges {
-            self.input(
-                scheduler,
-                call.target,
-                Input::Admin(call.target, AdminInput::CommitMerge(Box::new(call))),
-            );
-        }
-        for (region, replaced) in yields {
-            self.input(
-                scheduler,
-                region,
-                Input::Lifecycle(LifecycleInput::ReleaseSource { region, replaced }),
-            );
-        }
-        for task in snapshots {
-            self.send_later(scheduler, task);
-        }
-        for read in reads {
-            self.serve_later(scheduler, read);
-        }
-        for adopted in split_peers {
-            let region = RegionId(adopted.region.id);
-            self.input(
-                scheduler,
-                region,
-                Input::Lifecycle(LifecycleInput::StartSplitPeers(vec![adopted])),
-            );
-        }
-        let jobs = ids.into_iter().map(Job::Ids);
-        let jobs = jobs.chain(split_reports.into_iter().map(Job::Report));
-        self.queue_pd_jobs(jobs.chain(lookups.into_iter().map(Job::Locate)));
-        if !flush.is_empty() {
-            let mut scheduler = scheduler.lock();
-            let delay = scheduler.rngs.machine(self.machine()).millis(1, 400);
-            let durable = flush.iter().map(|request| (request.region, request.index));
-            self.later(
-                &mut scheduler,
-                delay,
-                StoreEvent::Flushed(durable.collect()),
-            );
-        }
-        for task in size_checks {
-            let mut scheduler = scheduler.lock();
-            let delay = scheduler.rngs.machine(self.machine()).millis(1, 50);
-            self.later(&mut scheduler, delay, StoreEvent::SizeCheck(Box::new(task)));
-        }
-        for task in digests {
-            let mut scheduler = scheduler.lock();
-            let delay = scheduler.rngs.machine(self.machine()).millis(1, 400);
-            self.later(&mut scheduler, delay, StoreEvent::Digest(Box::new(task)));
-        }
-        for report in checks {
-            let mut scheduler = scheduler.lock();
-            scheduler.compared += usize::from(report.compared.len() > 1);
-            if let Some(violation) = (scheduler.probes.consistency_report)(&report) {
-                scheduler.violated(violation);
-            }
-        }
-        for report in &reports {
-            if let Some(violation) = self.check_reported_size(scheduler, report) {
-                scheduler.lock().violated(violation);
-            }
-        }
-        if let Some(running) = self.running() {
-            for report in reports {
-                // If the queue is full, the next heartbeat makes up for this one.
-                let _ = running.to_pd.reports.try_send(report);
-            }
-        }
-    }
-
-    fn check_reported_size(
-        &self,
-        scheduler: &Shared,
-        report: &RegionHeartbeatRequest,
-    ) -> Option<String> {
-        let id = RegionId(report.region.as_ref()?.id);
-        let mut workers = self.runs()?.workers.iter();
-        let peer = workers.find_map(|worker| worker.worker.peer(id))?;
-        let probe = scheduler.lock().probes.reported_size;
-        probe(self.number, &self.kv, peer, report)
-    }
-
-    fn send(&mut self, scheduler: &Shared, envelopes: Vec<Envelope>) {
+    pub(super) fn send(&mut self, scheduler: &Shared, envelopes: Vec<Envelope>) {
         let machine = self.machine();
         let mut scheduler = scheduler.lock();
         for envelope in envelopes {
@@ -513,6 +408,111 @@ impl StoreHost {
             .micros(0, write.as_micros() as u64 + 500);
         let cut = Action::PowerLoss(self.machine(), trap.downtime);
         scheduler.after(at, Event::Nemesis(Step::Follow(cut)));
+    }
+}
+
+/// Turns the effects of a round into events.
+struct StoreSinks<'a> {
+    host: &'a mut StoreHost,
+    scheduler: &'a Shared,
+}
+
+impl StoreSinks<'_> {
+    /// Schedules the end of a background task that takes up to `max_ms`.
+    fn finish_within(&self, max_ms: u64, event: StoreEvent) {
+        let mut scheduler = self.scheduler.lock();
+        let delay = scheduler
+            .rngs
+            .machine(self.host.machine())
+            .millis(1, max_ms);
+        self.host.later(&mut scheduler, delay, event);
+    }
+
+    fn check_reported_size(&self, report: &RegionHeartbeatRequest) -> Option<String> {
+        let id = RegionId(report.region.as_ref()?.id);
+        let mut workers = self.host.runs()?.workers.iter();
+        let peer = workers.find_map(|worker| worker.worker.peer(id))?;
+        let probe = self.scheduler.lock().probes.reported_size;
+        probe(self.host.number, &self.host.kv, peer, report)
+    }
+}
+
+impl Sinks for StoreSinks<'_> {
+    /// A simulated store has no metrics.
+    fn record_stats(&mut self, _: &RaftStats) {}
+
+    fn send(&mut self, envelopes: Vec<Envelope>) {
+        self.host.send(self.scheduler, envelopes);
+    }
+
+    fn apply(&mut self, tasks: Vec<ApplyTask>, barriers: impl Iterator<Item = Barrier>) {
+        self.host.submit_to_apply(self.scheduler, tasks, barriers);
+    }
+
+    fn offer(&mut self, region: RegionId, input: Input) {
+        self.host.input(self.scheduler, region, input);
+    }
+
+    fn send_snapshot(&mut self, task: SendTask) {
+        self.host.send_later(self.scheduler, task);
+    }
+
+    fn serve_read(&mut self, read: ConfirmedRead) {
+        self.host.serve_later(self.scheduler, read);
+    }
+
+    fn start_split_peers(&mut self, peers: Vec<SplitPeer>) {
+        for peer in peers {
+            let region = RegionId(peer.region.id);
+            let start = LifecycleInput::StartSplitPeers(vec![peer]);
+            self.host
+                .input(self.scheduler, region, Input::Lifecycle(start));
+        }
+    }
+
+    fn ask_pd(&mut self, job: PdJob) {
+        if let Some(running) = self.host.running()
+            && let Err(full) = running.to_pd.splits.try_send(job)
+        {
+            full.into_inner().reject();
+        }
+    }
+
+    fn flush(&mut self, requests: Vec<FlushRequest>) {
+        if !requests.is_empty() {
+            let durable = requests
+                .iter()
+                .map(|request| (request.region, request.index));
+            self.finish_within(400, StoreEvent::Flushed(durable.collect()));
+        }
+    }
+
+    fn check_size(&mut self, task: SizeCheckTask) {
+        self.finish_within(50, StoreEvent::SizeCheck(Box::new(task)));
+    }
+
+    fn digest(&mut self, task: DigestTask) {
+        self.finish_within(400, StoreEvent::Digest(Box::new(task)));
+    }
+
+    fn record_check(&mut self, report: &Report) {
+        let mut scheduler = self.scheduler.lock();
+        scheduler.compared += usize::from(report.compared.len() > 1);
+        if let Some(violation) = (scheduler.probes.consistency_report)(report) {
+            scheduler.violated(violation);
+        }
+    }
+
+    fn report_regions(&mut self, heartbeats: Vec<RegionHeartbeatRequest>) {
+        for report in heartbeats {
+            if let Some(violation) = self.check_reported_size(&report) {
+                self.scheduler.lock().violated(violation);
+            }
+            if let Some(running) = self.host.running() {
+                // If the queue is full, the next heartbeat makes up for this one.
+                let _ = running.to_pd.reports.try_send(report);
+            }
+        }
     }
 }
 
