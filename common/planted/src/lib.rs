@@ -33,27 +33,6 @@ bugs! {
     // The simulation's store host.
     /// The store host writes its log without syncing.
     FsyncSkipped = "fsync-skipped",
-    /// The store host checks a lease against the time of the worker's last iteration, as a cached
-    /// coarse clock would. That time precedes the request.
-    ///
-    /// Reading a fresh clock before the engine would not be observable here. Suppose that a read is
-    /// invoked at c, loads delegate D of term T at b, reads the clock at t and the engine at e,
-    /// with c ≤ b ≤ t ≤ e. D's lease covers t, and D is still published after e.
-    ///
-    /// - The result is not too old. D is published only after an entry of T is applied, so at b the
-    ///   engine has every write that an earlier term acknowledges. Writes of T are acknowledged
-    ///   after they are applied here, and no later term has a leader before the lease ends. At e
-    ///   the engine therefore has everything that was acknowledged or read by t, and hence by c.
-    /// - The result is not too new. While D is published, nothing from a later term is submitted to
-    ///   apply, and every later leader applies all of T before it serves reads.
-    ///
-    /// Only a time from before c is unsafe. The rule remains "engine, then clock", because it
-    /// depends neither on c nor on an engine that only moves forward, which is untrue during a
-    /// snapshot installation. In either order, replica reads may be ahead of the leader's.
-    ClockBeforeEngine = "clock-before-engine",
-    /// The store host reads the engine before it loads the delegate. A new leader may apply up to
-    /// its own term in between, so the stale result passes the check.
-    EngineBeforeDelegate = "engine-before-delegate",
     /// The store host writes to the data engine without updating the row cache.
     RowCacheBypassed = "row-cache-bypassed",
 
@@ -69,6 +48,26 @@ bugs! {
     RoundOvertakes = "round-overtakes",
 
     // The store's core.
+    /// A read checks its lease against a time from before the request, as it would with a cached clock.
+    ///
+    /// Reading a fresh clock before the engine would not be observable. Suppose that a read is
+    /// invoked at c, loads delegate D of term T at b, reads the clock at t and the engine at e,
+    /// with c ≤ b ≤ t ≤ e. D's lease covers t, and D is still published after e.
+    ///
+    /// - The result is not too old. D is published only after an entry of T is applied, so at b the
+    ///   engine has every write that an earlier term acknowledges. Writes of T are acknowledged
+    ///   after they are applied here, and no later term has a leader before the lease ends. At e
+    ///   the engine therefore has everything that was acknowledged or read by t, and hence by c.
+    /// - The result is not too new. While D is published, nothing from a later term is submitted to
+    ///   apply, and every later leader applies all of T before it serves reads.
+    ///
+    /// Only a time from before c is unsafe. The rule remains "engine, then clock", because it
+    /// depends neither on c nor on an engine that only moves forward, which is untrue during a
+    /// snapshot installation. In either order, replica reads may be ahead of the leader's.
+    ClockBeforeEngine = "clock-before-engine",
+    /// A lease read accesses the engine before it loads the delegate. A new leader may apply up to
+    /// its own term in between, so the stale result passes the check.
+    EngineBeforeDelegate = "engine-before-delegate",
     /// A recovery applies only the entries that the survivor knows to be committed.
     RecoveryDropsLogTail = "recovery-drops-log-tail",
     /// A store that a recovery has declared lost gets its clearance, and the others accept its messages.

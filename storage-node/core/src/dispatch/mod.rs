@@ -21,7 +21,9 @@ use yadkv_proto::ts::Ts;
 use crate::dispatch::v1_owner::{Access, V1Ownership};
 use crate::health::disk_stall::StallDetector;
 use crate::mvcc::{keys, reader as txn_read};
-use crate::raftstore::read::{ConfirmedRead, LeaseRead, ReadPolicy, policy};
+use crate::raftstore::read::{
+    ConfirmedRead, LeaseRead, ReadHost, ReadOutcome, ReadPolicy, Source, policy,
+};
 use crate::raftstore::task::{CheckTask, ReadTask, SplitTask, WriteTask};
 use crate::raw::write;
 use crate::recovery::witness;
@@ -38,7 +40,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use yadkv_access::store::names_v1_key;
-use yadkv_engine::Engine;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::backuppb::{TaskFailure, TaskResponse};
 use yadkv_proto::codec;
@@ -92,8 +93,7 @@ const PRIMARY_ENTRIES_MAX: usize = 4;
 pub enum Next {
     /// Nothing: the request has been answered or scheduled.
     Done,
-    /// Evaluate the read, confirm the lease and respond. If the lease is not valid, send the
-    /// [`ReadTask`] to the worker.
+    /// Pass the read to [`Dispatcher::serve_read`], on a thread that may block if it needs a snapshot.
     Read(LeaseRead, ReadTask),
     /// Send the input to the region's worker, or call [`Input::reject_busy`] if its inbox is full.
     Send(RegionId, Input),
@@ -366,26 +366,35 @@ impl Dispatcher {
         }
     }
 
-    /// Responds to a confirmed lease read, unless it first waits for a lock. May block on disk I/O.
-    pub fn finish_read(
+    /// Runs a lease read and responds, unless it first waits for a lock. Returns [`Next::Read`] if the cache
+    /// cannot answer, and [`Next::Send`] if the read needs ReadIndex.
+    pub async fn serve_read(
         &self,
-        read: &LeaseRead,
+        mut read: LeaseRead,
         task: ReadTask,
-        response: StoreResponse,
-        engine: &dyn Engine,
-        now: Moment,
-    ) {
-        if read.is_stale() {
-            return task.responder.respond(response);
+        source: Source,
+        host: &impl ReadHost,
+    ) -> Next {
+        let (response, now) = match read.run(&task, source, host).await {
+            ReadOutcome::Confirmed(response, now) => (response, now),
+            ReadOutcome::Unconfirmed(now) => return self.read_index(task, now),
+            ReadOutcome::CacheMiss => return Next::Read(read, task),
+        };
+        host.count_served(&read);
+        // A response from the cache reports no lock, and only the leader learns of a lock's release.
+        if source == Source::Cache || read.is_stale() {
+            task.responder.respond(response);
+            return Next::Done;
         }
         let leader = blocked_read::Leader {
             view: read.view(),
-            engine,
+            engine: host.engine(),
             scheduler: &self.scheduler,
             now,
             pd_ms: self.tso.current_ms(now),
         };
         leader.respond_or_wait(task, response);
+        Next::Done
     }
 
     /// Returns the timestamp that a replica must have closed to serve a stale read, if any suffices.
@@ -415,7 +424,7 @@ impl Dispatcher {
     }
 
     /// Routes a read without a valid lease to the worker.
-    pub fn read_index(&self, task: ReadTask, now: Moment) -> Next {
+    fn read_index(&self, task: ReadTask, now: Moment) -> Next {
         let context = describe(&task.request).map_or(&*NO_CONTEXT, |(_, context)| context);
         let region = RegionId(context.region_id);
         if self.disk_stalls.is_stalled(now) {

@@ -1,15 +1,19 @@
 //! Linearizable reads, by leader lease or by ReadIndex (Raft thesis, section 6.4).
 //!
-//! A [`LeaseRead`] bypasses the Raft worker. Its steps must run in this order:
+//! A [`LeaseRead`] bypasses the Raft worker. It takes four steps:
 //!
-//! 1. `begin` loads the read delegate and the region clock.
-//! 2. `evaluate` reads the engine.
-//! 3. `confirm` takes a fresh monotonic time, and checks that the same delegate is still published
-//!    and that its lease covers that time.
+//! 1. It loads the read delegate and the region clock, in [`LeaseRead::begin`].
+//! 2. It reads the engine.
+//! 3. It reads the monotonic clock.
+//! 4. It confirms that the same delegate is still published, and that its lease covers that time.
 //!
 //! If the time were read before the engine, the leader could be deposed in between and return stale
-//! data. If step 3 fails, the result is discarded and the read goes to the worker, which emits a
+//! data. If step 4 fails, the result is discarded and the read goes to the worker, which emits a
 //! [`ConfirmedRead`] once the read index is applied.
+//!
+//! A thread may be descheduled between any two steps. [`LeaseRead::run`] is therefore an `async` function
+//! that awaits [`ReadHost::pause`] at those points, and the simulation runs other events there. The server's
+//! pauses are empty, and it runs the same function [`in_one_go`].
 //!
 //! A stale read takes the same steps on any replica, but relies on the closed timestamp instead of a
 //! lease.
@@ -18,6 +22,7 @@
 //! has been lifted. Exports always use ReadIndex.
 
 use super::read_load;
+use super::task::ReadTask;
 use crate::bulk::{estimate, export};
 use crate::mvcc::cached_get::CachedReader;
 use crate::mvcc::{reader, unresolved};
@@ -31,7 +36,9 @@ use crate::request::describe;
 use crate::request::read_result::ReadError;
 use crate::request::region_error;
 use crate::request::responder::{Kind, Responder};
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{self, Poll, Waker};
 use yadkv_engine::{Cached, ColumnFamily, Engine, Error};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::id::{StoreId, Term};
@@ -39,7 +46,68 @@ use yadkv_proto::kvrpcpb::Context;
 use yadkv_proto::time::Moment;
 use yadkv_proto::ts::Ts;
 
-/// A lease read in progress.
+/// With [`Planted::ClockBeforeEngine`], the time by which the cached clock is behind.
+const CACHED_CLOCK_LAG_NS: u64 = 5_000_000_000;
+
+/// The surroundings of a lease read: a server's thread, the simulation or a test.
+pub trait ReadHost {
+    /// Returns the data engine.
+    fn engine(&self) -> &dyn Engine;
+
+    /// Reads the monotonic clock. A cached time could precede the request, and is not safe.
+    fn now(&self) -> Moment;
+
+    /// Lets the rest of the store run between two steps. A thread has the operating system for that.
+    fn pause(&self) -> impl Future<Output = ()> {
+        async {}
+    }
+
+    /// Runs step 2 from the cache. The simulation also pauses between the lookups of one request.
+    fn read_cache(
+        &self,
+        read: &LeaseRead,
+        request: &StoreRequest,
+    ) -> impl Future<Output = Option<StoreResponse>> {
+        async { read.evaluate_cached(self.engine(), request) }
+    }
+
+    /// Counts a read whose lease was confirmed.
+    fn count_served(&self, _read: &LeaseRead) {}
+}
+
+/// Runs a read to its end on the calling thread, without an executor or an allocation.
+///
+/// # Panics
+///
+/// Panics if the read's host really pauses.
+#[inline]
+pub fn in_one_go<T>(read: impl Future<Output = T>) -> T {
+    match pin!(read).poll(&mut task::Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("invariant: only the simulation pauses a read"),
+    }
+}
+
+/// The way in which a lease read accesses the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// Lookups that never wait for the disk. They serve only gets that find no lock.
+    Cache,
+    /// A snapshot, which serves every read and may wait for the disk.
+    Snapshot,
+}
+
+/// The end of a lease read, with the time of step 3.
+pub(crate) enum ReadOutcome {
+    /// The response may be sent.
+    Confirmed(StoreResponse, Moment),
+    /// The lease is not valid, so the read needs ReadIndex.
+    Unconfirmed(Moment),
+    /// The cache cannot answer, so the read needs a snapshot.
+    CacheMiss,
+}
+
+/// A lease read that has taken step 1.
 #[derive(Debug)]
 pub struct LeaseRead {
     view: Arc<RegionView>,
@@ -83,6 +151,55 @@ impl LeaseRead {
 
     pub(crate) fn view(&self) -> &RegionView {
         &self.view
+    }
+
+    /// Takes steps 2 to 4.
+    pub(crate) async fn run(
+        &mut self,
+        task: &ReadTask,
+        source: Source,
+        host: &impl ReadHost,
+    ) -> ReadOutcome {
+        let response = match source {
+            Source::Cache => {
+                let Some(response) = host.read_cache(self, &task.request).await else {
+                    return ReadOutcome::CacheMiss;
+                };
+                host.pause().await;
+                response
+            }
+            Source::Snapshot => {
+                let (responder, request) = (&task.responder, &task.request);
+                evaluate(
+                    host.engine(),
+                    &self.view,
+                    self.clock_ms,
+                    responder,
+                    request,
+                    host.pause(),
+                )
+                .await
+            }
+        };
+        if planted::is(Planted::EngineBeforeDelegate)
+            && let Some(own) = &mut self.delegate
+            && let Some(current) = self.view.lease().delegate()
+        {
+            *own = current;
+        }
+        // A lease that is valid now was also valid while the engine was read.
+        let now = host.now();
+        let lease_time = if planted::is(Planted::ClockBeforeEngine) {
+            Moment(task.arrived.0.saturating_sub(CACHED_CLOCK_LAG_NS))
+        } else {
+            now
+        };
+        host.pause().await;
+        if self.confirm(lease_time) {
+            ReadOutcome::Confirmed(response, now)
+        } else {
+            ReadOutcome::Unconfirmed(now)
+        }
     }
 
     /// Step 2, from the cache alone. Returns `None` on a miss.
@@ -130,19 +247,9 @@ impl LeaseRead {
         Some(response)
     }
 
-    /// Step 2.
-    pub fn evaluate(
-        &self,
-        engine: &dyn Engine,
-        responder: &Responder,
-        request: &StoreRequest,
-    ) -> StoreResponse {
-        evaluate(engine, &self.view, self.clock_ms, responder, request)
-    }
-
     // ANCHOR: confirm
-    /// Step 3; `now` must have been read after step 2.
-    pub fn confirm(&self, now: Moment) -> bool {
+    /// Step 4. `now` must have been read after the engine.
+    pub(crate) fn confirm(&self, now: Moment) -> bool {
         let is_valid = match &self.delegate {
             // A newer delegate proves nothing, because another peer may have led between the two.
             Some(own) => {
@@ -179,12 +286,18 @@ impl ConfirmedRead {
         self.responder.kind().is_txn_command()
     }
 
-    /// Evaluates the read and responds, unless another peer may have become the leader.
+    /// Runs [`Self::serve_with_pause`] in one go.
+    pub fn serve(self, engine: &Arc<dyn Engine>) {
+        in_one_go(self.serve_with_pause(engine, async {}));
+    }
+
+    /// Evaluates the read and responds, unless another peer may have become the leader. It awaits `pause`
+    /// between taking its snapshot and using it.
     ///
     /// A deposed leader may apply an entry that its successor has committed but not yet applied. A
     /// later lease read on the successor would then miss a write that this read returned. The same
     /// holds for a range that has been split off.
-    pub fn serve(self, engine: &Arc<dyn Engine>) {
+    pub async fn serve_with_pause(self, engine: &Arc<dyn Engine>, pause: impl Future<Output = ()>) {
         let clock_ms = self.view.applied().clock_ms();
         let fence = self.view.applied().fence();
         if !self.passes(fence) {
@@ -202,7 +315,17 @@ impl ConfirmedRead {
                 |error| error_response(Kind::Export, error),
                 StoreResponse::Export,
             ),
-            request => evaluate(&**engine, &self.view, clock_ms, &self.responder, request),
+            request => {
+                evaluate(
+                    &**engine,
+                    &self.view,
+                    clock_ms,
+                    &self.responder,
+                    request,
+                    pause,
+                )
+                .await
+            }
         };
         if self.view.applied().fence() != fence {
             return self.responder.reject(region_error::fenced(self.view.id()));
@@ -240,12 +363,14 @@ impl ConfirmedRead {
     }
 }
 
-fn evaluate(
+/// Evaluates a read on a snapshot, and awaits `pause` between taking the snapshot and using it.
+async fn evaluate(
     engine: &dyn Engine,
     region: &RegionView,
     clock_ms: u64,
     responder: &Responder,
     request: &StoreRequest,
+    pause: impl Future<Output = ()>,
 ) -> StoreResponse {
     let kind = responder.kind();
     let Some(caller) = responder.caller() else {
@@ -264,6 +389,7 @@ fn evaluate(
         None => MemoryLocks::new(),
     };
     let snapshot = engine.snapshot();
+    pause.await;
     let view = read::RawReader {
         snapshot: &*snapshot,
         region,
@@ -367,6 +493,15 @@ pub fn policy(
     if context.replica_read || kind == Kind::Export || view.check(store, context).is_err() {
         // The worker checks leadership before the epoch, as clients expect.
         return Ok(ReadPolicy::ReadIndex);
+    }
+    if planted::is(Planted::EngineBeforeDelegate) && !view.applied().fence().is_raised() {
+        // This delegate was never published. It stands in until the read loads the real one.
+        return Ok(ReadPolicy::Lease(LeaseRead {
+            delegate: Some(Arc::new(ReadDelegate::new(Term(0), Moment(0)))),
+            clock_ms: view.applied().clock_ms(),
+            fence: view.applied().fence(),
+            view,
+        }));
     }
     let lease = LeaseRead::begin(view).filter(|lease| !lease.fence.is_raised());
     Ok(lease.map_or(ReadPolicy::ReadIndex, ReadPolicy::Lease))

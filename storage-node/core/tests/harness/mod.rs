@@ -33,7 +33,7 @@ use yadkv_storage_core::raftstore::message::{
     AdminInput, FlushRequest, Input, LifecycleInput, RegionLookup, SizeCheckTask, StoreInput,
     TaskResult,
 };
-use yadkv_storage_core::raftstore::read::ConfirmedRead;
+use yadkv_storage_core::raftstore::read::{ConfirmedRead, ReadHost, Source, in_one_go};
 use yadkv_storage_core::raftstore::route::{PdJob, Sinks};
 use yadkv_storage_core::raftstore::shard::Shard;
 use yadkv_storage_core::raftstore::snapshot::install::{self, Engines, LifecycleTask, advance};
@@ -825,15 +825,30 @@ impl Running {
             Next::AskPd(lookup) => panic!("unexpected {lookup:?}"),
             Next::Send(_, input) => self.worker.handle(input, now).unwrap(),
             Next::Read(read, task) => {
-                let response = read.evaluate(kv, &task.responder, &task.request);
-                if read.confirm(now.moment) {
-                    self.dispatcher
-                        .finish_read(&read, task, response, kv, now.moment);
-                } else {
-                    self.worker.handle(Input::Read(task), now).unwrap();
-                }
+                let host = StoppedClock { kv, now };
+                let served = self
+                    .dispatcher
+                    .serve_read(read, task, Source::Snapshot, &host);
+                let next = in_one_go(served);
+                self.follow(next, kv, now);
             }
         }
+    }
+}
+
+/// Hosts a lease read, during which no time passes.
+struct StoppedClock<'a> {
+    kv: &'a Memory,
+    now: Now,
+}
+
+impl ReadHost for StoppedClock<'_> {
+    fn engine(&self) -> &dyn Engine {
+        self.kv
+    }
+
+    fn now(&self) -> Moment {
+        self.now.moment
     }
 }
 

@@ -25,7 +25,7 @@ use crate::access::{Access, Client, Terms};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::router::Router;
-use crate::service::read_pool::{ReadJob, ReadPool};
+use crate::service::read_pool::{ReadJob, ReadPool, ThreadHost};
 use admission::Admission;
 use bytes::Bytes;
 use flow_control::FlowControl;
@@ -42,6 +42,7 @@ use yadkv_fair::Held;
 use yadkv_proto::api::{StoreRequest, StoreResponse};
 use yadkv_proto::time::Now;
 use yadkv_storage_core::dispatch::{Dispatcher, Next, PendingLookup};
+use yadkv_storage_core::raftstore::read::{Source, in_one_go};
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::request::stage::Stage;
@@ -195,7 +196,15 @@ impl RequestHandler {
 
     /// Dispatches an admitted request.
     pub fn dispatch(&self, request: StoreRequest, reply: Reply, now: Now) {
-        match self.dispatcher.submit(request, reply, now) {
+        let mut next = self.dispatcher.submit(request, reply, now);
+        if let Next::Read(read, task) = next {
+            let host = ThreadHost {
+                kv: &*self.kv,
+                metrics: &self.metrics,
+            };
+            next = in_one_go(self.dispatcher.serve_read(read, task, Source::Cache, &host));
+        }
+        match next {
             Next::Done => {}
             Next::AskPd(lookup) => {
                 if let Err(full) = self.lookups.try_send(lookup) {
@@ -208,18 +217,8 @@ impl RequestHandler {
             Next::Send(region, input) => {
                 self.router.send(region, input);
             }
-            Next::Read(read, task) => {
-                let cached = read.evaluate_cached(&*self.kv, &task.request);
-                match cached {
-                    Some(response) if read.confirm(clock::moment()) => {
-                        self.metrics.count_local_read(&read);
-                        task.responder.respond(response);
-                    }
-                    // After a cache miss or a failed lease check, the read pool retries and falls
-                    // back to ReadIndex.
-                    _ => self.reads.submit(ReadJob::Lease(read, task)),
-                }
-            }
+            // The cache could not answer, and this thread must not wait for the disk.
+            Next::Read(read, task) => self.reads.submit(ReadJob::Lease(read, task)),
         }
     }
 

@@ -12,9 +12,10 @@ use tokio::sync::mpsc;
 use yadkv_engine::Engine;
 use yadkv_fair::{Client, ClientId, Resource};
 use yadkv_proto::id::RegionId;
+use yadkv_proto::time::Moment;
 use yadkv_storage_core::dispatch::{Dispatcher, Next};
 use yadkv_storage_core::raftstore::message::Input;
-use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
+use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead, ReadHost, Source, in_one_go};
 use yadkv_storage_core::raftstore::task::ReadTask;
 use yadkv_storage_core::request::region_error;
 use yadkv_storage_core::request::stage::Stage;
@@ -150,6 +151,26 @@ impl Scheduler for PoolScheduler {
     }
 }
 
+/// Hosts a lease read on the calling thread.
+pub(super) struct ThreadHost<'a> {
+    pub(super) kv: &'a dyn Engine,
+    pub(super) metrics: &'a Metrics,
+}
+
+impl ReadHost for ThreadHost<'_> {
+    fn engine(&self) -> &dyn Engine {
+        self.kv
+    }
+
+    fn now(&self) -> Moment {
+        clock::moment()
+    }
+
+    fn count_served(&self, read: &LeaseRead) {
+        self.metrics.count_local_read(read);
+    }
+}
+
 #[derive(Clone)]
 pub struct ReadThread {
     pub pool: ReadPool,
@@ -224,14 +245,13 @@ impl ReadThread {
     }
 
     fn lease(&self, read: LeaseRead, task: ReadTask) {
-        let response = read.evaluate(&*self.kv, &task.responder, &task.request);
-        let now = clock::moment();
-        if read.confirm(now) {
-            self.metrics.count_local_read(&read);
-            return self
-                .dispatcher
-                .finish_read(&read, task, response, &*self.kv, now);
-        }
-        self.route(self.dispatcher.read_index(task, now));
+        let host = ThreadHost {
+            kv: &*self.kv,
+            metrics: &self.metrics,
+        };
+        let served = self
+            .dispatcher
+            .serve_read(read, task, Source::Snapshot, &host);
+        self.route(in_one_go(served));
     }
 }

@@ -81,7 +81,7 @@ table! {
     sync_counts_for_younger: 0, FIRST_SEEDS, ["before it is durable"];
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
     clock_before_engine: 10, ANY, STALE_READ;
-    engine_before_delegate: 26, ANY, STALE_READ;
+    engine_before_delegate: 0, ANY, STALE_READ;
     restarted_voter_votes: 52, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 31, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];

@@ -248,7 +248,7 @@ impl StoreHost {
             StoreEvent::Input(region, input) => self.input(scheduler, region, *input),
             StoreEvent::Broadcast(inputs) => self.deliver_to_each(scheduler, inputs),
             StoreEvent::Resubmit(pending) => {
-                self.decide(scheduler, pending.request, pending.reply, None)
+                self.dispatch(scheduler, pending.request, pending.reply)
             }
             StoreEvent::TransferLeader(region, to) => {
                 let region = RegionId(region);
@@ -520,7 +520,7 @@ impl StoreHost {
         };
         match request {
             StoreRequest::PollFeed(poll) => self.poll_feed(scheduler, poll, reply),
-            request => self.admit(scheduler, request, reply),
+            request => self.dispatch(scheduler, request, reply),
         }
         self.schedule_commands(scheduler);
     }

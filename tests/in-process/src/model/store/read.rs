@@ -1,40 +1,35 @@
 //! Simulated read threads, which serve lease reads and ReadIndex reads and evaluate transaction
 //! commands.
 //!
-//! A lease read takes the real server's four steps, with arbitrary events in between: load the
-//! delegate, read the engine, read the clock, and confirm the lease. If the confirmation fails, the
-//! read goes to the worker.
+//! A lease read is the core's own, which the server runs in one go. Here each of its pauses ends an event, so that
+//! anything can happen between two steps, and between taking a snapshot and using it.
 
 use super::{Rows, StoreHost};
 use crate::model::event::StoreEvent;
 use crate::model::machine::Machine;
 use crate::model::scheduler::{Scheduler, Shared};
-use parking_lot::Mutex;
+use futures::future::LocalBoxFuture;
 use std::cell::{Cell, RefCell};
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use yadkv_engine::{Cached, Engine};
-use yadkv_planted::{self as planted, Planted};
 use yadkv_proto::api::{StoreRequest, StoreResponse};
-use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
 use yadkv_storage_core::dispatch::Next;
-use yadkv_storage_core::raftstore::message::Input;
-use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead};
+use yadkv_storage_core::raftstore::read::{ConfirmedRead, LeaseRead, ReadHost, Source};
 use yadkv_storage_core::raftstore::task::ReadTask;
-use yadkv_storage_core::region::view::RegionView;
-use yadkv_storage_core::request;
 use yadkv_storage_core::request::region_error;
-use yadkv_storage_core::request::responder::{Reply, Responder};
+use yadkv_storage_core::request::responder::Reply;
 use yadkv_storage_core::txn::scheduler::group::Group;
 use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand, Work};
 
 /// A task of the read threads.
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
 pub enum Job {
-    /// A lease read.
-    Lease(Box<Lease>),
+    /// A read at one of its pauses.
+    Read(LocalBoxFuture<'static, Next>),
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
     /// A transaction command to evaluate.
@@ -45,55 +40,20 @@ pub enum Job {
     Repeat(Box<ReadTask>),
     /// An evaluated transaction command.
     Conclude(Box<Evaluated>),
-    /// For an injected bug: a read that accesses the engine before it is dispatched.
-    Early(StoreRequest, Reply),
-    /// For an injected bug: the dispatch of such a read, with its early result.
-    Decide(StoreRequest, Reply, Option<StoreResponse>),
-}
-
-/// A lease read between two steps.
-pub struct Lease {
-    read: LeaseRead,
-    task: ReadTask,
-    response: Option<StoreResponse>,
-    clock: Option<Moment>,
-    /// The rows that a transactional get has read so far. Writes may happen between two lookups.
-    lookups: Vec<Cached>,
 }
 
 impl StoreHost {
-    /// Dispatches a request, unless an injected bug diverts it.
-    pub(super) fn admit(&mut self, scheduler: &Shared, request: StoreRequest, reply: Reply) {
-        let read = matches!(
-            request,
-            StoreRequest::RawGet(_)
-                | StoreRequest::RawBatchGet(_)
-                | StoreRequest::RawGetKeyTtl(_)
-                | StoreRequest::RawScan(_)
-        );
-        if read && planted::is(Planted::EngineBeforeDelegate) {
-            self.schedule_job(scheduler, Job::Early(request, reply));
-        } else {
-            self.decide(scheduler, request, reply, None);
-        }
-    }
-
-    pub(super) fn decide(
-        &mut self,
-        scheduler: &Shared,
-        request: StoreRequest,
-        reply: Reply,
-        response: Option<StoreResponse>,
-    ) {
+    pub(super) fn dispatch(&mut self, scheduler: &Shared, request: StoreRequest, reply: Reply) {
         let now = scheduler.lock().clock(self.machine());
         let Some(running) = self.running() else {
             return;
         };
         let next = running.dispatcher.submit(request, reply, now);
-        self.follow(scheduler, next, response);
+        self.follow(scheduler, next);
     }
 
-    fn follow(&mut self, scheduler: &Shared, next: Next, response: Option<StoreResponse>) {
+    fn follow(&mut self, scheduler: &Shared, next: Next) {
+        let machine = self.machine();
         let Some(running) = self.running() else {
             return;
         };
@@ -112,14 +72,27 @@ impl StoreHost {
             }
             Next::Send(region, input) => self.input(scheduler, region, input),
             Next::Read(read, task) => {
-                let lease = Lease {
-                    read,
-                    task,
-                    response,
-                    clock: None,
-                    lookups: Vec::new(),
+                let dispatcher = running.dispatcher.clone();
+                let host = EventHost {
+                    rows: running.rows.clone(),
+                    scheduler: scheduler.clone(),
+                    machine,
                 };
-                self.schedule_job(scheduler, Job::Lease(Box::new(lease)));
+                // As in the server, the cache comes first.
+                let steps = async move {
+                    match dispatcher
+                        .serve_read(read, task, Source::Cache, &host)
+                        .await
+                    {
+                        Next::Read(read, task) => {
+                            dispatcher
+                                .serve_read(read, task, Source::Snapshot, &host)
+                                .await
+                        }
+                        next => next,
+                    }
+                };
+                self.schedule_job(scheduler, Job::Read(Box::pin(steps)));
             }
         }
     }
@@ -178,7 +151,7 @@ impl StoreHost {
         };
         let rows = running.rows.clone();
         match running.jobs.remove(&id) {
-            Some(Job::Lease(lease)) => self.step_lease_read(scheduler, &rows, lease),
+            Some(Job::Read(steps)) => self.step_read(scheduler, steps),
             Some(Job::Confirmed(read)) if read.is_txn_command() => {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {
@@ -205,7 +178,7 @@ impl StoreHost {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {
                     let next = running.dispatcher.resume_read(*task, now);
-                    self.follow(scheduler, next, None);
+                    self.follow(scheduler, next);
                 }
             }
             Some(Job::Conclude(evaluated)) => {
@@ -214,65 +187,67 @@ impl StoreHost {
                     self.input(scheduler, region, input);
                 }
             }
-            Some(Job::Early(request, reply)) => {
-                let view = running.store_state.regions.get(region_of(&request));
-                let response = view
-                    .and_then(|view| read_unchecked(view, &(rows as Arc<dyn Engine>), &request));
-                self.schedule_job(scheduler, Job::Decide(request, reply, response));
-            }
-            Some(Job::Decide(request, reply, response)) => {
-                self.decide(scheduler, request, reply, response);
-            }
             None => {}
         }
     }
 
-    fn step_lease_read(&mut self, scheduler: &Shared, rows: &Rows, mut lease: Box<Lease>) {
-        let region = region_of(&lease.task.request);
-        let Some(clock) = lease.clock else {
-            if lease.response.is_none() {
-                let (responder, request) = (&lease.task.responder, &lease.task.request);
-                let cached = match request {
-                    StoreRequest::KvGet(_) | StoreRequest::KvBatchGet(_) => {
-                        match next_lookup(&lease.read, rows, request, &mut lease.lookups) {
-                            ControlFlow::Continue(()) => {
-                                return self.schedule_job(scheduler, Job::Lease(lease));
-                            }
-                            ControlFlow::Break(cached) => cached,
-                        }
-                    }
-                    _ => lease.read.evaluate_cached(rows, request),
-                };
-                let response =
-                    cached.unwrap_or_else(|| lease.read.evaluate(rows, responder, request));
-                lease.response = Some(response);
-            } else if planted::is(Planted::ClockBeforeEngine) {
-                lease.clock = self.last_round(region);
-            } else {
-                lease.clock = Some(scheduler.lock().moment(self.machine()));
-            }
-            return self.schedule_job(scheduler, Job::Lease(lease));
-        };
-        let confirmed = lease.read.confirm(clock);
-        let Lease {
-            read,
-            task,
-            response,
-            ..
-        } = *lease;
-        match (response, self.running()) {
-            (Some(response), Some(running)) if confirmed => {
-                running
-                    .dispatcher
-                    .finish_read(&read, task, response, rows, clock);
-            }
-            _ => self.input(scheduler, region, Input::Read(task)),
+    /// Runs a read until its next pause or its end.
+    fn step_read(&mut self, scheduler: &Shared, mut steps: LocalBoxFuture<'static, Next>) {
+        match steps.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Pending => self.schedule_job(scheduler, Job::Read(steps)),
+            Poll::Ready(next) => self.follow(scheduler, next),
         }
     }
 }
 
-fn region_of(request: &StoreRequest) -> RegionId {
-    RegionId(request::describe(request).map_or(0, |(_, context)| context.region_id))
+/// Hosts a lease read whose steps are events.
+struct EventHost {
+    rows: Arc<Rows>,
+    scheduler: Shared,
+    machine: Machine,
+}
+
+impl ReadHost for EventHost {
+    fn engine(&self) -> &dyn Engine {
+        &*self.rows
+    }
+
+    fn now(&self) -> Moment {
+        self.scheduler.lock().moment(self.machine)
+    }
+
+    fn pause(&self) -> impl Future<Output = ()> {
+        end_event()
+    }
+
+    async fn read_cache(&self, read: &LeaseRead, request: &StoreRequest) -> Option<StoreResponse> {
+        if !matches!(
+            request,
+            StoreRequest::KvGet(_) | StoreRequest::KvBatchGet(_)
+        ) {
+            return read.evaluate_cached(&*self.rows, request);
+        }
+        // A transactional get has no snapshot, so writes may happen between two of its lookups.
+        let mut lookups = Vec::new();
+        loop {
+            match next_lookup(read, &self.rows, request, &mut lookups) {
+                ControlFlow::Continue(()) => end_event().await,
+                ControlFlow::Break(response) => return response,
+            }
+        }
+    }
+}
+
+/// Suspends a read once. It needs no waker, because [`StoreHost::step_read`] schedules its next step.
+fn end_event() -> impl Future<Output = ()> {
+    let mut has_paused = false;
+    std::future::poll_fn(move |_| {
+        if std::mem::replace(&mut has_paused, true) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    })
 }
 
 /// Performs one more lookup of a transactional get, replaying the earlier ones. Breaks with the
@@ -303,28 +278,6 @@ fn next_lookup(
     } else {
         ControlFlow::Break(response)
     }
-}
-
-/// Evaluates a read against the engine without any leadership check.
-fn read_unchecked(
-    view: Arc<RegionView>,
-    engine: &Arc<dyn Engine>,
-    request: &StoreRequest,
-) -> Option<StoreResponse> {
-    let (kind, _) = request::describe(request)?;
-    let slot = Arc::new(Mutex::new(None));
-    let fill = slot.clone();
-    let read = ConfirmedRead {
-        view,
-        leader_term: None,
-        request: request.clone(),
-        responder: Responder::new(
-            kind,
-            Box::new(move |response| *fill.lock() = Some(response)),
-        ),
-    };
-    read.serve(engine);
-    slot.lock().take()
 }
 
 /// Returns the delay between two steps, during which a thread may be descheduled or wait for the

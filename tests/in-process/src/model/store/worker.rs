@@ -54,8 +54,6 @@ pub struct WorkerHost {
     moved: Vec<LifecycleDone>,
     phase: Phase,
     next_tick: Moment,
-    /// The start time of the last iteration.
-    last_round: Moment,
     /// The start times of the background syncs, oldest first.
     syncing: VecDeque<Moment>,
 }
@@ -80,7 +78,6 @@ impl WorkerHost {
             moved: Vec::new(),
             phase: Phase::Idle,
             next_tick: now.after(TICK),
-            last_round: now,
             syncing: VecDeque::new(),
         }
     }
@@ -98,13 +95,6 @@ impl StoreHost {
             worker.inbox.push_back(input);
             self.wake(scheduler, number);
         }
-    }
-
-    /// Returns the start time of the owning worker's last iteration, which a cached clock would
-    /// show.
-    pub(super) fn last_round(&mut self, region: RegionId) -> Option<Moment> {
-        let number = Shard::owner(region, self.workers) as usize;
-        Some(self.worker(number)?.last_round)
     }
 
     /// Queues an input for every worker.
@@ -176,7 +166,6 @@ impl StoreHost {
             host.phase = Phase::Idle;
             return;
         }
-        host.last_round = now.moment;
         let failed = "no engine error is injected";
         let handled = host
             .inbox
