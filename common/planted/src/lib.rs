@@ -31,8 +31,6 @@ macro_rules! bugs {
 
 bugs! {
     // The simulation's store host.
-    /// The store host writes its log without syncing.
-    FsyncSkipped = "fsync-skipped",
     /// The store host writes to the data engine without updating the row cache.
     RowCacheBypassed = "row-cache-bypassed",
 
@@ -48,6 +46,8 @@ bugs! {
     RoundOvertakes = "round-overtakes",
 
     // The store's core.
+    /// A worker does not ask its driver to sync the log, and so acknowledges entries that are only written.
+    FsyncSkipped = "fsync-skipped",
     /// A read checks its lease against a time from before the request, as it would with a cached clock.
     ///
     /// Reading a fresh clock before the engine would not be observable. Suppose that a read is

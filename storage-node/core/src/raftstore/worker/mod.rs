@@ -50,6 +50,7 @@ use super::peer::Peer;
 use super::shard::Shard;
 use super::snapshot::install::Engines;
 use crate::config::Config;
+use crate::planted::{self, Planted};
 use crate::region::layout;
 use crate::region::records::{StoreError, inconsistent};
 use crate::region::store_state::StoreState;
@@ -198,6 +199,9 @@ impl Worker {
         }
         if round.must_sync {
             worker.shared.store_state.sequences.on_log_written();
+        }
+        if planted::is(Planted::FsyncSkipped) {
+            round.must_sync = false;
         }
         round
     }

@@ -20,7 +20,6 @@ use std::time::Duration;
 use yadkv_consensus::{grants_vote, is_heartbeat, is_pre_vote};
 use yadkv_engine::journal::SYNCS_MAX;
 use yadkv_engine::{Durability, LogEngine, WriteBatch};
-use yadkv_planted::{self as planted, Planted};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::pdpb::RegionHeartbeatRequest;
 use yadkv_proto::time::Moment;
@@ -298,10 +297,8 @@ impl StoreHost {
             );
         }
         host.syncing.pop_front();
-        if !planted::is(Planted::FsyncSkipped) {
-            let synced = disk.sync_up_to(written);
-            synced.expect("no engine error is injected");
-        }
+        let synced = disk.sync_up_to(written);
+        synced.expect("no engine error is injected");
         let released = host.worker.sync_finished(now);
         self.send(scheduler, released);
         self.wake_apply(scheduler);
@@ -336,7 +333,7 @@ impl StoreHost {
         let Phase::Syncing(round) = std::mem::replace(&mut host.phase, Phase::Idle) else {
             return;
         };
-        if round.must_sync && !planted::is(Planted::FsyncSkipped) {
+        if round.must_sync {
             disk.sync().expect("no engine error is injected");
         }
         let released = host.worker.persisted(*round, now);
