@@ -34,6 +34,10 @@ bugs! {
     /// The store host writes to the data engine without updating the row cache.
     RowCacheBypassed = "row-cache-bypassed",
 
+    // The engine.
+    /// A confirmed gap serves every snapshot since its suspicion, including one that lacks a deletion on which it rests.
+    GapServesOldSnapshot = "gap-serves-old-snapshot",
+
     // The consensus crate.
     /// A voter skips the vote hold after a restart, although it may just have confirmed a lease.
     RestartedVoterVotes = "restarted-voter-votes",

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
+use yadkv_planted::{self as planted, Planted};
 
 /// The memory of the table. At the limit, it forgets the half of its gaps that scans have used least recently.
 const BYTES_MAX: usize = 1 << 20;
@@ -147,6 +148,11 @@ impl Table {
                 let start = (&gap.range.keys.start).max(&found.keys.start).clone();
                 let end = (&gap.range.keys.end).min(&found.keys.end).clone();
                 gap = Gap::new(part(start..end), confirmed, next_write);
+                if planted::is(Planted::GapServesOldSnapshot) {
+                    gap.state = State::Confirmed {
+                        rests_below: watched_from,
+                    };
+                }
             }
             if covered < gap.range.keys.start {
                 gaps.push(new(covered..gap.range.keys.start.clone()));

@@ -46,6 +46,8 @@ pub struct Scheduler {
     pub slow_data: BTreeSet<Machine>,
     /// Disables long pauses of read threads and of PD's thread, for tests that measure time.
     pub steady: bool,
+    /// Makes scans pause for as long as several writes take, including those that ReadIndex has confirmed.
+    pub slow_scans: bool,
     /// The time until which each machine's apply thread is stalled.
     pub stalled_apply: BTreeMap<Machine, u64>,
     /// The time until which each machine delays evaluated commands.
@@ -109,6 +111,7 @@ impl Scheduler {
             slow_disks: BTreeMap::new(),
             slow_data: BTreeSet::new(),
             steady: false,
+            slow_scans: false,
             stalled_apply: BTreeMap::new(),
             delayed_commands: BTreeMap::new(),
             evaluating_until: BTreeMap::new(),

@@ -20,6 +20,7 @@ pub mod outcomes;
 pub mod races;
 pub mod serializable;
 pub mod service;
+pub mod slow_scans;
 pub mod transaction_model;
 pub mod watches;
 

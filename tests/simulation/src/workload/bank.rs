@@ -76,16 +76,39 @@ pub(super) async fn is_past_gc_life(
     matches!(error, TransactionError::TooOld { .. }) && age >= GC_LIFE
 }
 
+/// The transactions that a task runs.
+#[derive(Clone, Copy)]
+enum Mix {
+    /// Transfers and reads of all accounts, some of which crash in their commit.
+    All,
+    Transfers,
+    Scans,
+}
+
 impl ClientTask {
-    /// Runs transactions until the workload is stopped.
-    pub async fn transfers(mut self) {
+    /// Runs transactions of every kind until the workload is stopped.
+    pub async fn transfers(self) {
+        self.run_transactions(Mix::All).await;
+    }
+
+    /// Runs only transfers, and abandons none, so that their locks come and go quickly.
+    pub async fn transfers_without_crashes(self) {
+        self.run_transactions(Mix::Transfers).await;
+    }
+
+    /// Only scans the accounts.
+    pub async fn audits(self) {
+        self.run_transactions(Mix::Scans).await;
+    }
+
+    async fn run_transactions(mut self, mix: Mix) {
         let client = self.connect(|| self.runtime()).await.transactions();
         while !self.history.lock().stop {
             let acknowledged_ts = self.history.lock().bank.acknowledged_ts;
             let transaction = client.begin().await.expect("begin sends no request");
             if let Ok(start) = transaction.start().await {
                 let number = self.note(start, acknowledged_ts);
-                let end = self.execute(&client, number, transaction).await;
+                let end = self.execute(&client, mix, number, transaction).await;
                 let mut history = self.history.lock();
                 if let TxnOutcome::Committed(commit) = end {
                     history.bank.acknowledged_ts = history.bank.acknowledged_ts.max(commit);
@@ -144,17 +167,23 @@ impl ClientTask {
     async fn execute(
         &mut self,
         client: &TransactionClient,
+        mix: Mix,
         number: usize,
         transaction: Transaction,
     ) -> TxnOutcome {
-        let prepared = match self.random.below(100) {
-            0..=29 => self.read_accounts(number, &transaction).await,
-            _ => self.transfer(number, &transaction).await,
+        let prepared = match mix {
+            Mix::All if self.random.below(100) < 30 => {
+                self.read_accounts(number, &transaction).await
+            }
+            Mix::All | Mix::Transfers => self.transfer(number, &transaction).await,
+            Mix::Scans => self.scan_accounts(number, &transaction).await,
         };
         if let Err(error) = prepared {
             return self.ended(&error);
         }
-        self.commit_or_crash(client, transaction, 120).await
+        let crash_permille = if matches!(mix, Mix::All) { 120 } else { 0 };
+        self.commit_or_crash(client, transaction, crash_permille)
+            .await
     }
 
     pub(super) async fn commit_or_crash(
@@ -211,35 +240,38 @@ impl ClientTask {
         number: usize,
         transaction: &Transaction,
     ) -> TransactionResult<()> {
-        let found: Vec<(usize, Balance)> = if self.random.chance(500) {
-            let values = transaction.batch_get(KEYS).await?;
-            values
-                .iter()
-                .map(|value| balance(value.as_ref()))
-                .enumerate()
-                .collect()
-        } else {
-            let options = yadkv_client::ScanOptions {
-                reverse: self.random.chance(500),
-                ..Default::default()
-            };
-            let pairs: Vec<_> = transaction
-                .scan("", "", options)
-                .boxed()
-                .try_collect()
-                .await?;
-            let value = |key: &str| {
-                pairs
-                    .iter()
-                    .find(|pair| pair.key == key)
-                    .map(|pair| &pair.value)
-            };
-            KEYS.iter()
-                .map(|key| balance(value(key)))
-                .enumerate()
-                .collect()
+        if !self.random.chance(500) {
+            return self.scan_accounts(number, transaction).await;
+        }
+        let values = transaction.batch_get(KEYS).await?;
+        let found = values.iter().map(|value| balance(value.as_ref()));
+        self.history.lock().bank.transactions[number].reads = found.enumerate().collect();
+        Ok(())
+    }
+
+    /// Reads all accounts with a scan in either direction.
+    async fn scan_accounts(
+        &mut self,
+        number: usize,
+        transaction: &Transaction,
+    ) -> TransactionResult<()> {
+        let options = yadkv_client::ScanOptions {
+            reverse: self.random.chance(500),
+            ..Default::default()
         };
-        self.history.lock().bank.transactions[number].reads = found;
+        let pairs: Vec<_> = transaction
+            .scan("", "", options)
+            .boxed()
+            .try_collect()
+            .await?;
+        let value = |key: &str| {
+            pairs
+                .iter()
+                .find(|pair| pair.key == key)
+                .map(|pair| &pair.value)
+        };
+        let found = KEYS.iter().map(|key| balance(value(key)));
+        self.history.lock().bank.transactions[number].reads = found.enumerate().collect();
         Ok(())
     }
 

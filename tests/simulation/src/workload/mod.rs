@@ -12,6 +12,7 @@ pub mod crash_in_commit;
 pub mod hot_keys;
 pub mod intercept;
 pub mod legacy_resolver;
+pub mod markers;
 pub mod raw;
 pub mod reinsert;
 pub mod replica_read;

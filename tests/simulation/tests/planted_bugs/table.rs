@@ -82,7 +82,7 @@ table! {
     round_overtakes: 0, FIRST_SEEDS, ["before it is durable"];
     clock_before_engine: 10, ANY, STALE_READ;
     engine_before_delegate: 0, ANY, STALE_READ;
-    restarted_voter_votes: 52, ANY, ["two lease holders", "not linearizable", "timestamp"];
+    restarted_voter_votes: 94, ANY, ["two lease holders", "not linearizable", "timestamp"];
     lease_kept_after_transfer: 3, ANY, ["two lease holders", "not linearizable"];
     vote_before_hard_state: 31, ANY, ["two leaders", "applies a different entry", "two lease holders", "although it was committed"];
     unknown_size_reported: 19, ANY, ["it has"];
@@ -133,7 +133,8 @@ table! {
     check_not_paused: 0, ANY, ["finds a difference"];
     corrupt_file_discarded_early: 1, ANY, ["not linearizable", "do not converge", "finds a difference"];
     corruption_read_as_missing: 6, ANY, ["not linearizable"];
-    row_cache_bypassed: 0, ANY, ["not linearizable"];
+    row_cache_bypassed: 0, ANY, STALE_READ;
+    gap_serves_old_snapshot: 0, SLOW_SCANS, ["misses the marker", "wrote it at", "in total"];
     pd_log_truncated_before_sync: 0, ANY, ["cannot open"];
     pd_old_state_kept: 1, ANY, ["has a different state", "cannot open", "do not converge"];
     pd_log_kept_on_resume: 30, ANY, ["cannot open"];

@@ -15,4 +15,5 @@ mod scenarios;
 mod seeds;
 mod serializable;
 mod service;
+mod slow_scans;
 mod watches;

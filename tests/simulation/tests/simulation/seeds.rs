@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `YADKV_SEEDS=few` | Every test runs only its first seed. |
 //! | `YADKV_SEEDS=rest` | Every test runs its other seeds, or its only one. |
-//! | `SEED=7` | The tests in `random`, `disasters`, `etcd` and `serializable`, and those of the caches and of random fleets, run this seed. |
+//! | `SEED=7` | The tests in `random`, `disasters`, `etcd`, `serializable` and `slow_scans`, and those of the caches and of random fleets, run this seed. |
 //! | `SEEDS=500` | They run that many, starting at `SEED` or 0. |
 
 use std::ops::Range;

@@ -63,6 +63,7 @@ use yadkv_storage_core::region::layout;
 use yadkv_storage_core::region::records::{self, StoreError};
 use yadkv_storage_core::region::store_state::StoreState;
 use yadkv_storage_core::request::responder::Reply;
+use yadkv_storage_core::row_format::ROW_FORMAT;
 use yadkv_storage_core::txn::scheduler::CommandQueue;
 use yadkv_storage_core::txn::timestamp_check::TsoEstimate;
 use yadkv_storage_node_pd::{LocalStore, region_heartbeat};
@@ -71,9 +72,11 @@ use yadkv_storage_node_pd::{LocalStore, region_heartbeat};
 const CACHE_BYTES: usize = 1 << 20;
 /// The size of the row cache, small enough to cause evictions.
 const ROW_BYTES: usize = 64 << 10;
+/// The number of deleted rows or tombstones from which a scan remembers a gap, so that gaps arise among few keys.
+const GAP_ROWS: usize = 1;
 /// A deterministic hasher.
 type Hashes = BuildHasherDefault<DefaultHasher>;
-/// The data engine behind the process's row cache.
+/// The data engine behind the process's row cache and gaps.
 type Rows = RowCache<Memory, Hashes>;
 
 /// A store's machine.
@@ -350,9 +353,14 @@ impl StoreHost {
             boot_id += (self.number as u64) << 32;
         }
         let disk = Arc::new(self.kv.clone());
-        let families = [layout::RAW, layout::RAW2];
-        let rows = RowCache::new(disk, &families, ROW_BYTES, Hashes::default());
-        let rows = Arc::new(rows.with_gaps_from(1));
+        disk.keep_tombstones(GAP_ROWS);
+        let rows = RowCache::new(disk, &layout::DATA, ROW_BYTES, Hashes::default());
+        let mut rows = rows.with_gaps_from(GAP_ROWS);
+        // The simulation's checkers must find injected bugs on their own.
+        if !yadkv_planted::ENABLED {
+            rows = rows.with_comparisons(ROW_FORMAT);
+        }
+        let rows = Arc::new(rows);
         let kv: Arc<dyn Engine> = rows.clone();
         let log =
             LogStore::open(Arc::new(self.raft.clone()), CACHE_BYTES).expect("the log store opens");

@@ -29,7 +29,7 @@ use yadkv_storage_core::txn::scheduler::{Evaluated, Scheduler as _, TxnCommand, 
 #[allow(clippy::large_enum_variant, reason = "few at a time")]
 pub enum Job {
     /// A read at one of its pauses.
-    Read(LocalBoxFuture<'static, Next>),
+    Read(PausedRead),
     /// A read that ReadIndex has confirmed.
     Confirmed(ConfirmedRead),
     /// A transaction command to evaluate.
@@ -40,6 +40,12 @@ pub enum Job {
     Repeat(Box<ReadTask>),
     /// An evaluated transaction command.
     Conclude(Box<Evaluated>),
+}
+
+/// The remaining steps of a read.
+pub struct PausedRead {
+    steps: LocalBoxFuture<'static, Next>,
+    is_scan: bool,
 }
 
 impl StoreHost {
@@ -72,6 +78,7 @@ impl StoreHost {
             }
             Next::Send(region, input) => self.input(scheduler, region, input),
             Next::Read(read, task) => {
+                let is_scan = task.responder.kind().is_scan();
                 let dispatcher = running.dispatcher.clone();
                 let host = EventHost {
                     rows: running.rows.clone(),
@@ -92,7 +99,8 @@ impl StoreHost {
                         next => next,
                     }
                 };
-                self.schedule_job(scheduler, Job::Read(Box::pin(steps)));
+                let steps = Box::pin(steps);
+                self.schedule_job(scheduler, Job::Read(PausedRead { steps, is_scan }));
             }
         }
     }
@@ -127,7 +135,10 @@ impl StoreHost {
                 _ => None,
             };
             let held = held.map_or(0, |until| until.saturating_sub(scheduler.now));
-            let pause = pause(&mut scheduler, self.machine());
+            let mut pause = pause(&mut scheduler, self.machine());
+            if scheduler.slow_scans && matches!(&job, Job::Read(read) if read.is_scan) {
+                pause += scan_pause(&mut scheduler, self.machine());
+            }
             if let Job::Evaluate(_) = job {
                 let until = scheduler.now + pause.as_nanos() as u64;
                 let latest = scheduler
@@ -151,7 +162,7 @@ impl StoreHost {
         };
         let rows = running.rows.clone();
         match running.jobs.remove(&id) {
-            Some(Job::Read(steps)) => self.step_read(scheduler, steps),
+            Some(Job::Read(read)) => self.step_read(scheduler, read),
             Some(Job::Confirmed(read)) if read.is_txn_command() => {
                 let now = scheduler.lock().moment(self.machine());
                 if let Some(running) = self.running() {
@@ -159,7 +170,7 @@ impl StoreHost {
                     running.commands.schedule(Work::Command(command));
                 }
             }
-            Some(Job::Confirmed(read)) => read.serve(&(rows as Arc<dyn Engine>)),
+            Some(Job::Confirmed(read)) => self.serve_confirmed(scheduler, read, rows),
             Some(Job::Evaluate(command)) => {
                 // The server tries the cached path first. That would always succeed here, so
                 // alternate to cover both paths.
@@ -191,10 +202,31 @@ impl StoreHost {
         }
     }
 
+    fn serve_confirmed(
+        &mut self,
+        scheduler: &Shared,
+        read: ConfirmedRead,
+        engine: Arc<dyn Engine>,
+    ) {
+        let is_scan = read.responder.kind().is_scan();
+        if !is_scan || !scheduler.lock().slow_scans {
+            return read.serve(&engine);
+        }
+        let steps = Box::pin(async move {
+            read.serve_with_pause(&engine, end_event()).await;
+            Next::Done
+        });
+        self.step_read(scheduler, PausedRead { steps, is_scan });
+    }
+
     /// Runs a read until its next pause or its end.
-    fn step_read(&mut self, scheduler: &Shared, mut steps: LocalBoxFuture<'static, Next>) {
-        match steps.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Pending => self.schedule_job(scheduler, Job::Read(steps)),
+    fn step_read(&mut self, scheduler: &Shared, mut read: PausedRead) {
+        match read
+            .steps
+            .as_mut()
+            .poll(&mut Context::from_waker(Waker::noop()))
+        {
+            Poll::Pending => self.schedule_job(scheduler, Job::Read(read)),
             Poll::Ready(next) => self.follow(scheduler, next),
         }
     }
@@ -291,5 +323,16 @@ fn pause(scheduler: &mut Scheduler, machine: Machine) -> Duration {
         0..=1 => scheduler.rngs.machine(machine).millis(200, 1500),
         2..=5 => scheduler.rngs.machine(machine).millis(1, 50),
         _ => scheduler.rngs.machine(machine).micros(5, 100),
+    }
+}
+
+/// Returns the additional delay between two steps of a slow scan. Half of them have none, so that scans overtake each
+/// other.
+fn scan_pause(scheduler: &mut Scheduler, machine: Machine) -> Duration {
+    let random = scheduler.rngs.machine(machine);
+    if random.chance(500) {
+        random.millis(1, 40)
+    } else {
+        Duration::ZERO
     }
 }
