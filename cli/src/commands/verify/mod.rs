@@ -1,10 +1,9 @@
-//! `yadkv verify`: runs the register, bank and write-skew workloads on a cluster, and reports whether it kept its guarantees.
+//! `yadkv verify`: runs the workloads of [`yadkv_verify`] on a cluster, and reports whether it kept its guarantees.
 //!
-//! Its first two workloads use only what TiKV serves too. Its keys lie in a scratch keyspace under a prefix of their
-//! own, and are deleted afterwards unless they show a violation.
+//! Its keys lie in a scratch keyspace under a prefix of their own, and are deleted afterwards unless they show a
+//! violation.
 
-mod tally;
-mod workloads;
+mod report;
 
 use crate::commands::isolation::IsolationName;
 use crate::connection::Endpoints;
@@ -12,17 +11,20 @@ use crate::connection::args::ClusterArgs;
 use crate::connection::new_keyspace;
 use crate::error::{CliResult, Context};
 use crate::output::notice;
-use crate::table::{Output, columns};
 use anyhow::anyhow;
 use clap::Args;
-use std::time::Duration;
-use tally::{Tally, Verdict};
-use workloads::WRITE_SKEW;
+use report::report;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use yadkv_client::grpc::{GrpcRuntime, Tls};
 use yadkv_client::{Api, Client, Options};
 use yadkv_proto::key::KeyRange;
-use yadkv_verify::bank::Bank;
-use yadkv_verify::rota::Rota;
-use yadkv_verify::{PARTITIONS, prefix};
+use yadkv_verify::PARTITIONS;
+use yadkv_verify::run::{Plan, Run};
+use yadkv_verify::tally::{Tally, Verdict, Workload};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 #[command(
@@ -37,8 +39,8 @@ pub(crate) struct VerifyArgs {
     /// Write to this keyspace, which is created if necessary. Its other keys are not touched.
     #[arg(long, value_name = "NAME", default_value = "yadkv-verify")]
     keyspace: String,
-    /// Also run the write-skew workload, with this isolation level. It must pass with serializable, and is
-    /// expected to fail with snapshot.
+    /// Run the write-skew workload with this isolation level. It must pass with serializable, and is expected to fail
+    /// with snapshot. The default is serializable, but TiKV gets this workload only with the flag.
     #[arg(long, value_enum)]
     isolation: Option<IsolationName>,
     /// Print one JSON object per workload.
@@ -51,38 +53,32 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
     if let Err(error) = partition(&client).await {
         notice!("yadkv: the keys may be in fewer regions than planned: {error}");
     }
-    let run = client.timestamp().await.context("timestamp")?.version();
-    let bank = Bank::new(client.transactions(), run);
-    bank.open().await.context("cannot create the accounts")?;
-    let rota = args
-        .isolation
-        .map(|isolation| Rota::new(client.transactions().with_isolation(isolation.into()), run));
-    if let Some(rota) = &rota {
-        rota.open().await.context("cannot create the rota")?;
+    let plan = Plan {
+        seed: rand::random(),
+        isolation: args.isolation.map(Into::into),
+    };
+    let clock = Arc::new(GrpcRuntime::new(Tls::off()));
+    let run = Run::open(client.clone(), clock, plan).await;
+    let run = run.context("cannot create the keys")?;
+    if !run.is_on_yadkv() {
+        notice!(
+            "yadkv: this cluster is TiKV, so watches, stale reads and transactional TTLs are left out"
+        );
     }
     notice!(
-        "yadkv: verifying for {} s in keyspace {}, with keys under */{run}/",
+        "yadkv: verifying for {} s in keyspace {}, with keys under */{}/",
         args.seconds,
-        args.keyspace
+        args.keyspace,
+        run.id()
     );
-    let tallies = workloads::run(
-        &client,
-        &bank,
-        rota.as_ref(),
-        run,
-        Duration::from_secs(args.seconds.into()),
-    )
-    .await;
-    let verdict = tallies
-        .iter()
-        .map(Tally::verdict)
-        .max()
-        .unwrap_or(Verdict::Inconclusive);
+    let tallies = work(&run, Duration::from_secs(args.seconds.into())).await;
+    let verdicts = tallies.values().map(Tally::verdict);
+    let verdict = verdicts.max().unwrap_or(Verdict::Inconclusive);
     let allows_skew = args.isolation == Some(IsolationName::Snapshot);
-    let is_broken = tallies.iter().any(|tally| {
-        tally.verdict() == Verdict::Violated && !(allows_skew && tally.name == WRITE_SKEW)
+    let is_broken = tallies.iter().any(|(workload, tally)| {
+        tally.verdict() == Verdict::Violated && !(allows_skew && *workload == Workload::WriteSkew)
     });
-    if !is_broken && let Err(error) = clean_up(&client, &bank, rota.as_ref(), run).await {
+    if !is_broken && let Err(error) = clean_up(&client, &run).await {
         notice!("yadkv: some keys of this run remain: {error}");
     }
     report(&tallies).print(args.json)?;
@@ -97,6 +93,46 @@ pub(crate) async fn run(args: VerifyArgs) -> CliResult {
         Verdict::Violated => Err(anyhow!(
             "the cluster has broken a guarantee: report this output with `yadkv ctl debug-bundle`; the keys are kept"
         )),
+    }
+}
+
+/// Runs the workloads until the time is over, Ctrl-C or the first violation.
+async fn work(run: &Run, time: Duration) -> BTreeMap<Workload, Tally> {
+    tokio::select! {
+        () = run.work() => run.tallies(),
+        () = supervise(run, time) => {
+            let mut tallies = run.tallies();
+            for tally in tallies.values_mut() {
+                tally.unchecked = Some("the run was interrupted before its last calls had ended".into());
+            }
+            tallies
+        }
+    }
+}
+
+/// Prints the progress, and ends the workloads. Returns only on a Ctrl-C while they are ending.
+async fn supervise(run: &Run, time: Duration) {
+    let began = Instant::now();
+    let progress = async {
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            let tallies = run.tallies();
+            notice!(
+                "yadkv: {} s: {} calls and transactions have succeeded, and {} have failed",
+                began.elapsed().as_secs(),
+                tallies.values().map(|tally| tally.succeeded).sum::<u64>(),
+                tallies.values().map(|tally| tally.failed).sum::<u64>()
+            );
+        }
+    };
+    tokio::select! {
+        () = progress => {}
+        () = tokio::time::sleep(time) => {}
+        Ok(()) = tokio::signal::ctrl_c() => {}
+    }
+    run.stop();
+    if tokio::signal::ctrl_c().await.is_err() {
+        std::future::pending().await
     }
 }
 
@@ -145,38 +181,11 @@ async fn partition(client: &Client) -> CliResult {
     }
 }
 
-async fn clean_up(client: &Client, bank: &Bank, rota: Option<&Rota>, run: u64) -> CliResult {
-    for partition in 0..PARTITIONS {
-        let KeyRange { start, end } = KeyRange::prefix(prefix(partition, run));
-        client
-            .raw()
-            .delete_range(start, end)
-            .await
-            .context("registers")?;
-    }
-    bank.close().await.context("accounts")?;
-    if let Some(rota) = rota {
-        rota.close().await.context("rota")?;
-    }
+async fn clean_up(client: &Client, run: &Run) -> CliResult {
+    run.close().await.context("deleting them")?;
     client
         .transactions()
         .wait_for_background(Options::default().timeout)
         .await
-        .context("accounts")
-}
-
-fn report(tallies: &[Tally]) -> Output {
-    let names = [
-        "WORKLOAD",
-        "CHECKS",
-        "SUCCEEDED",
-        "CONFLICTS",
-        "FAILED",
-        "UNKNOWN",
-        "LONGEST STALL",
-        "RESULT",
-    ];
-    let mut lines = columns(&names, &Vec::from_iter(tallies.iter().map(Tally::cells)));
-    lines.extend(tallies.iter().flat_map(Tally::notes));
-    Output::both(tallies.iter().map(Tally::to_json).collect(), lines)
+        .context("releasing their locks")
 }
