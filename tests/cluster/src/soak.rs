@@ -1,12 +1,12 @@
-//! `make soak`: injects every kind of fault for half an hour under a recorded workload.
+//! `make soak`: injects every kind of fault under the workloads of `yadkv verify` and a recorded one.
 //!
-//! The test runs the release build of `yadkv`, which must be next to this binary. `soak MINUTES`
-//! sets the duration, and `SEED=7` repeats the random choices.
+//! The test runs the `yadkv` next to this binary. With debug assertions, its stores pause their read and apply threads
+//! at random. `soak MINUTES` sets the duration, and `SEED=7` repeats the random choices.
 //!
-//! Each round injects [`FAULTS_PER_ROUND`] faults and then checks that the history is
-//! linearizable, all replicas are present and consistent, and no store exceeds its memory limit. A
-//! violation ends the run with the seed and the tails of the logs. Without permission to mount,
-//! disk-full and disk-stall faults are skipped with a notice.
+//! Each round injects [`FAULTS_PER_ROUND`] faults, and takes a backup during the last ones. It then checks that no workload
+//! has found a violation, the restored backup equals the model, all replicas are present and consistent, and no store
+//! exceeds its memory limit. A violation ends the run with the seed and the tails of the logs. Without permission to
+//! mount, disk-full and disk-stall faults are skipped with a notice.
 #![allow(clippy::print_stdout)]
 
 use std::path::Path;
@@ -16,17 +16,20 @@ use yadkv_test_kit::disk::Disk;
 use yadkv_test_kit::process::resident_mib;
 use yadkv_test_kit::random_faults::{Fault, FaultInjector};
 use yadkv_test_kit::recorder::Recorder;
+use yadkv_test_kit::verifier::Verifier;
 use yadkv_test_kit::{Cluster, DiskFactory, Setup, presplit_setting, seed};
 
 const MINUTES: u64 = 30;
-const CLIENTS: usize = 16;
+/// The clients of the recorded workload.
+const CLIENTS: usize = 8;
 /// The number of faults between checks. More would make the histories too long.
 const FAULTS_PER_ROUND: usize = 20;
+/// The number of a round's faults that come before its backup.
+const FAULTS_BEFORE_BACKUP: usize = 15;
 /// The size of the disks that are filled and frozen.
 const DISK_MIB: u64 = 1500;
-/// A store's resident memory limit: 1.5 times the test cluster's `store.memory` to allow for the
-/// allocator, plus the process's fixed overhead.
-const RESIDENT_MIB_MAX: f64 = 128.0 * 1.5 + 64.0;
+/// A store's resident memory limit: its `store.memory`, and the 128 MiB that the process may need beyond that.
+const RESIDENT_MIB_MAX: f64 = 64.0 + 128.0;
 
 fn main() -> ExitCode {
     let minutes = std::env::args()
@@ -59,7 +62,8 @@ fn faults() -> Vec<Fault> {
         Fault::ClockJump,
     ];
     // Region changes are about as frequent as all other faults together.
-    faults.extend([Fault::Churn; 6]);
+    faults.extend([Fault::Churn; 5]);
+    faults.extend([Fault::Move; 2]);
     if Disk::may_mount() {
         faults.extend([Fault::DiskFull, Fault::DiskStall])
     } else {
@@ -83,6 +87,9 @@ async fn soak(time: Duration) {
     };
     let settings = [
         &*presplit_setting(8),
+        // The least memory makes the stores flush, and read from files.
+        "store.memory=64MiB",
+        "gc.life=1m",
         "schedule.interval=200ms",
         "schedule.store_disconnect_time=3s",
         "store.heartbeat_interval=1s",
@@ -95,21 +102,32 @@ async fn soak(time: Duration) {
         settings: &settings,
         network: true,
         clocks: true,
+        pauses: true,
         disks,
         ..Setup::default()
     });
+    // Replicas can move only if there is a store without one.
+    cluster.add_store();
+    let mut verifier = Verifier::start(&cluster, seed()).await;
     let (began, mut injector) = (Instant::now(), FaultInjector::new(seed()));
     let (mut answered, mut gap, mut most) = (0, Duration::ZERO, 0.0_f64);
     while began.elapsed() < time {
         let round = seed() + answered;
         let recorder = Recorder::start(&cluster.endpoints, CLIENTS, round).await;
         recorder.wait_for_progress(500, "before");
-        for _ in 0..FAULTS_PER_ROUND {
+        verifier.split_somewhere(&cluster);
+        for number in 0..FAULTS_PER_ROUND {
+            if number == FAULTS_BEFORE_BACKUP {
+                verifier.begin_backup(&cluster);
+            }
             injector.any(&mut cluster, &faults).await;
+            verifier.assert_no_violation();
         }
         recorder.wait_for_progress(1000, "afterwards");
         let recorded = recorder.stop().await;
         injector.wait_until_healthy(&cluster);
+        verifier.check_backup(&cluster).await;
+        verifier.wait_for_progress();
         answered += recorded.answered;
         gap = gap.max(recorded.gap);
         most = most.max(check_memory(&cluster));
@@ -119,6 +137,8 @@ async fn soak(time: Duration) {
             injector.done
         );
     }
+    verifier.stop();
+    cluster.assert_no_crashes();
 }
 
 /// Checks the stores' memory limit and returns the largest resident set size in MiB.

@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! |---|---|
 //! | servers | [`Cluster`], [`Process`], [`fronts`], [`shared_cluster`], [`access`], [`certificates`], [`mock_stores`] |
-//! | workloads | [`workers`], [`load`], [`recorder`], [`bank`], [`hot_region`], [`demo`], [`watch`] |
+//! | workloads | [`workers`], [`load`], [`recorder`], [`bank`], [`verifier`], [`hot_region`], [`demo`], [`watch`] |
 //! | faults | [`random_faults`], [`network`], [`clocks`], [`disk`], [`stall`], [`repair`], [`doctor`] |
 //! | administration | [`regions`], [`scatter`], [`backup`] |
 //! | utilities | [`poll`], [`random`], [`http`], [`codec`], [`tools`], [`program`], [`process`] |
@@ -43,6 +43,7 @@ mod server;
 pub mod shared_cluster;
 pub mod stall;
 pub mod tools;
+pub mod verifier;
 pub mod watch;
 pub mod workers;
 

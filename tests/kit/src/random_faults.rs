@@ -9,8 +9,9 @@ use crate::network::CLIENT;
 use crate::poll::wait_for;
 use crate::random::Random;
 use crate::regions::locate;
-use crate::{Cluster, NODES, Process, eventually, repair};
+use crate::{Cluster, Process, eventually, repair};
 use rustix::process::Signal;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -37,6 +38,8 @@ pub enum Fault {
     DiskStall,
     /// Splits a region, merges it or transfers its leadership.
     Churn,
+    /// Moves a replica to another store. Needs a fourth store.
+    Move,
 }
 
 const JUMP_SECONDS_MAX: u64 = 300;
@@ -76,6 +79,7 @@ impl FaultInjector {
             Fault::DiskFull => self.fill(cluster).await,
             Fault::DiskStall => self.hang(cluster).await,
             Fault::Churn => self.churn(cluster),
+            Fault::Move => self.move_replica(cluster),
         }
         sleep(self.random.millis(100, 1200)).await;
         cluster.assert_no_crashes();
@@ -129,14 +133,14 @@ impl FaultInjector {
     }
 
     /// Returns the index of a random server.
-    fn server(&mut self) -> usize {
-        self.random.below(2 * NODES as u64) as usize
+    fn server(&mut self, cluster: &Cluster) -> usize {
+        self.random.below(cluster.names().len() as u64) as usize
     }
 
     async fn kill(&mut self, cluster: &mut Cluster) {
         // Two servers of the same kind may be killed, which loses the quorum until one restarts.
         let count = if self.random.chance(300) { 2 } else { 1 };
-        let places: Vec<_> = (0..count).map(|_| self.server()).collect();
+        let places: Vec<_> = (0..count).map(|_| self.server(cluster)).collect();
         for place in &places {
             cluster.servers()[*place].kill();
         }
@@ -147,7 +151,7 @@ impl FaultInjector {
     }
 
     async fn stop(&mut self, cluster: &mut Cluster) {
-        let place = self.server();
+        let place = self.server(cluster);
         cluster.servers()[place].signal(Signal::STOP);
         // Pause for less than a lease, about a lease, or long enough for an election.
         let time = match self.random.below(3) {
@@ -292,6 +296,23 @@ impl FaultInjector {
                     order(&["transfer-leader", &ids[place], &to.to_string()]);
                 }
             }
+        }
+    }
+
+    /// Requests the move of a random replica. PD may reject it if the region is busy or has changed.
+    fn move_replica(&mut self, cluster: &Cluster) {
+        let (Some(regions), Some(stores)) = (cluster.rows(&["region"]), cluster.rows(&["store"]))
+        else {
+            return;
+        };
+        let region = &regions[self.random.below(regions.len() as u64) as usize];
+        let peers = region["peers"].as_array().into_iter().flatten();
+        let used = Vec::from_iter(peers.map(|peer| &peer["store_id"]));
+        let is_free = |store: &&Value| store["state"] == "Up" && !used.contains(&&store["id"]);
+        if let Some(to) = stores.iter().find(is_free) {
+            let [region, from, to] =
+                [&region["id"], self.random.pick(&used), &to["id"]].map(Value::to_string);
+            cluster.rows(&["region", "move-peer", &region, &from, &to]);
         }
     }
 

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 /// The time allowed for the cluster to become healthy.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout of one consistency check of all regions.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of one consistency check of all regions, which may be busy.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The log message with which a store asks to be replaced.
 const UNRECOVERABLE: &str = "cannot be discarded: remove this store";
 
