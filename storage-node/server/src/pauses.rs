@@ -32,6 +32,14 @@ pub static PAUSES: LazyLock<Pauses> = LazyLock::new(|| {
     }
 });
 
+/// Pauses the calling thread at random, at a point outside the engine.
+#[inline]
+pub fn at(point: HandOver) {
+    if cfg!(debug_assertions) {
+        PAUSES.at(point);
+    }
+}
+
 fn at_random(seed: u64) -> Pauses {
     let random = Mutex::new(StdRng::seed_from_u64(seed));
     Pauses::new(move |point| {

@@ -13,7 +13,7 @@
 //!
 //! A thread may be descheduled between any two steps. [`LeaseRead::run`] is therefore an `async` function
 //! that awaits [`ReadHost::pause`] at those points, and the simulation runs other events there. The server's
-//! pauses are empty, and it runs the same function [`in_one_go`].
+//! pauses never yield, and it runs the same function [`in_one_go`].
 //!
 //! A stale read takes the same steps on any replica, but relies on the closed timestamp instead of a
 //! lease.

@@ -6,10 +6,12 @@
 use super::job_queue::JobQueue;
 use crate::clock;
 use crate::metrics::Metrics;
+use crate::pauses;
 use crate::router::Router;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use yadkv_engine::Engine;
+use yadkv_engine::pauses::HandOver;
 use yadkv_fair::{Client, ClientId, Resource};
 use yadkv_proto::id::RegionId;
 use yadkv_proto::time::Moment;
@@ -164,6 +166,10 @@ impl ReadHost for ThreadHost<'_> {
 
     fn now(&self) -> Moment {
         clock::moment()
+    }
+
+    async fn pause(&self) {
+        pauses::at(HandOver::Lookup);
     }
 
     fn count_served(&self, read: &LeaseRead) {

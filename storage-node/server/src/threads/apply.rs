@@ -7,10 +7,12 @@
 use super::{Failure, STOP_POLL};
 use crate::clock;
 use crate::metrics::Metrics;
+use crate::pauses;
 use crate::router::Router;
 use crossbeam::channel::Sender;
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
+use yadkv_engine::pauses::HandOver;
 use yadkv_engine::{Durability, Engine};
 use yadkv_proto::id::RegionId;
 use yadkv_storage_core::raftstore::apply::queue::{ApplyQueue, ApplyTask, Barrier, Next};
@@ -197,6 +199,8 @@ impl ApplyThread {
             self.metrics.apply.bytes.inc_by(progress.written.bytes);
             self.metrics.apply.keys.inc_by(progress.written.keys);
         }
+        // The clients have their responses, and the workers do not know of that yet.
+        pauses::at(HandOver::AfterWrite);
         self.router.applied(applied);
         Ok(())
     }
