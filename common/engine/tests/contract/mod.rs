@@ -45,8 +45,10 @@ trait Disk {
 impl Disk for Memory {
     type Engine = Self;
 
-    fn new(_: &mut Rng) -> Self {
-        Self::new(FAMILIES.len())
+    fn new(random: &mut Rng) -> Self {
+        let disk = Self::new(FAMILIES.len());
+        disk.keep_tombstones(random.usize(1..8));
+        disk
     }
 
     fn open(&self) -> Self {
