@@ -20,7 +20,8 @@ TEST_FLAGS = --test-threads $(THREADS) $(addprefix --skip ,$(SKIP))
 MAIN_JOBS := manual:: command_line:: crash:: import:: txn_shell:: serializable:: defaults:: tls:: \
 	transactions::bank_total access::grants::a_revocation earlier_release::data_of backup::golden:: \
 	backup::local::a_whole_cluster watch::events:: etcd::takeover:: split::manual_splits members::dead_store \
-	balance::replicas_move recovery::lost_pd::one_machine operations::verify::the_guarantees
+	balance::replicas_move recovery::lost_pd::one_machine operations::verify::the_guarantees \
+	operations::verify::every_shortcut engine::deleted_keys::
 # The tests of real processes that only `make test-long` runs. Each takes half a minute or more.
 LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_consumers_hold_bounded_memory \
 	regions_split_by_key_count_while hot_region_is_split a_live_destination_that_is_copied \
@@ -31,7 +32,7 @@ LONG_JOBS := every_dashboard_metric_moves bank_totals_are_exact_through stalled_
 	a_mistake_is_undone a_fenced_keyspace_does_not stores_that_do_not_share stores_are_decommissioned \
 	snapshot_progress_is the_newest_backup_of_a_deleted no_swap_fails every_package_survives an_encrypted_backup_outlasts \
 	only_the_changes_are the_token_that_the_shell a_stale_survivor random_partitions full_logs_refuse \
-	an_idle_http_connection a_rebalance_shows_its_progress
+	an_idle_http_connection a_rebalance_shows_its_progress no_backup_from_before
 # The simulation's tests that have no list of seeds, so that `make test` has run them in full.
 WITHOUT_SEEDS := checks:: counting:: deaths:: fleet:: watches_are_deterministic
 
@@ -184,9 +185,9 @@ rolling-upgrade: rocksdb
 	@$(MAKE) --no-print-directory build-tests
 	OLDER="$(OLDER)" cargo test --workspace --test cluster -- rollout::a_cluster
 
-soak: rocksdb
-	cargo build --release --package yadkv --package yadkv-cluster-tests --package yadkv-test-clock
-	./target/release/soak
+# The dev build pauses its threads and compares its shortcuts. MINUTES sets the duration.
+soak: build-tests
+	./target/debug/soak $(MINUTES)
 
 planted-bugs: setup
 	cargo test --package yadkv-consensus --package yadkv-simulation --features planted-bugs --no-fail-fast \
