@@ -23,8 +23,8 @@ use yadkv_engine::{Engine, Ingest, LogEngine};
 /// The engine is opened this often for each seed.
 const LIVES: usize = 3;
 /// The number of writes in each life.
-const WRITES: usize = 150;
-const READERS: usize = 3;
+const WRITES: usize = 100;
+const READERS: usize = 5;
 /// It holds about half of the small rows.
 const CACHE_BYTES: usize = 64 << 10;
 

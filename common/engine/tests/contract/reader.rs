@@ -28,7 +28,7 @@ pub(super) fn read(world: &World, engine: &impl Engine, random: &mut Rng) {
         model: world.at_snapshot(),
         random,
     };
-    for _ in 0..reads.random.usize(1..4) {
+    for _ in 0..reads.random.usize(1..6) {
         let family = any_family(reads.random);
         match reads.random.u8(..10) {
             0 => reads.get(family),

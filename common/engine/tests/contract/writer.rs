@@ -55,8 +55,11 @@ impl Changes<'_> {
     }
 }
 
-/// Makes one write.
+/// Makes a write on some of its turns. The readers need the others to suspect, confirm and skip a gap between two writes.
 pub(super) fn write(world: &World, engine: &(impl Engine + Ingest), writer: u16, random: &mut Rng) {
+    if random.u8(..8) > 0 {
+        return;
+    }
     let share = KEYS / WRITERS;
     let own = writer * share..(writer + 1) * share;
     let family = if random.bool() { PLAIN } else { VERSIONS };
