@@ -31,26 +31,29 @@
 //! until it compacts them. They change no result. A page scan that passes enough of them reports a
 //! [long skip](Snapshot::take_long_skip).
 
+mod corruption;
+mod tombstones;
+mod view;
+
 use crate::ingest::{Ingest, IngestWriter, OrderCheck};
 use crate::{
     ApproximateSize, Cached, ColumnFamily, CorruptFile, Direction, Durability, Engine, Error,
-    LogEngine, Operation, PageScan, PageVisitor, Result, Snapshot, Statistics, Step, Visitor,
-    WriteBatch,
+    LogEngine, Operation, Result, Snapshot, Statistics, Visitor, WriteBatch,
 };
 use bytes::Bytes;
-use imbl::{OrdMap, OrdSet};
+use corruption::{Corruption, check_key};
+use imbl::OrdMap;
 use parking_lot::Mutex;
-use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::{Bound, ControlFlow};
+use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
+use tombstones::Tombstones;
+use view::View;
 
 /// The maximum number of unsynced batches. It is high enough to lose as much as a real disk would,
 /// and bounds the memory of a long run that never syncs.
 pub const UNSYNCED_BATCHES_MAX: usize = 65_536;
-/// The maximum number of tombstones in a column family. At the limit it drops them all, like a compaction.
-const TOMBSTONES_MAX: usize = 256;
 
 /// An injected I/O failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,55 +95,6 @@ struct Disk {
     tombstones: Option<Tombstones>,
     /// The finished ingestion sets, which are durable.
     staged: BTreeMap<String, Vec<(ColumnFamily, Bytes, Bytes)>>,
-}
-
-#[derive(Clone)]
-struct Corruption {
-    file: CorruptFile,
-    /// True once a read has hit the corruption. Snapshots share this flag.
-    detected: Arc<AtomicBool>,
-}
-
-#[derive(Clone)]
-struct Tombstones {
-    /// The deleted keys of each column family. A key stays here when it is put again.
-    families: Vec<OrdSet<Bytes>>,
-    /// The number of tombstones between two rows that makes a long skip.
-    long_skip_rows: usize,
-}
-
-impl Tombstones {
-    fn add(&mut self, batch: &WriteBatch) {
-        for operation in batch.operations() {
-            if let Operation::Delete(family, key) = operation {
-                let keys = &mut self.families[usize::from(family.0)];
-                if keys.len() == TOMBSTONES_MAX {
-                    keys.clear();
-                }
-                keys.insert(key.clone());
-            }
-        }
-    }
-
-    /// Returns whether a scan makes a long skip over `[start, end)`, which has no rows.
-    fn is_long_skip(&self, family: ColumnFamily, start: &[u8], end: &[u8]) -> bool {
-        let Some(bounds) = bounds(start, end) else {
-            return false;
-        };
-        let passed = self.families[usize::from(family.0)].range::<_, [u8]>(bounds);
-        passed.take(self.long_skip_rows).count() == self.long_skip_rows
-    }
-}
-
-impl Disk {
-    fn view(&self) -> View {
-        View {
-            families: self.visible.clone(),
-            corruptions: self.corruptions.clone(),
-            tombstones: self.tombstones.clone(),
-            has_skipped: Cell::new(false),
-        }
-    }
 }
 
 impl Memory {
@@ -267,10 +221,7 @@ impl Memory {
     /// `long_skip_rows` of them at once.
     pub fn keep_tombstones(&self, long_skip_rows: usize) {
         let mut disk = self.disk.lock();
-        disk.tombstones = Some(Tombstones {
-            families: vec![OrdSet::new(); disk.visible.len()],
-            long_skip_rows,
-        });
+        disk.tombstones = Some(Tombstones::new(disk.visible.len(), long_skip_rows));
     }
 }
 
@@ -374,7 +325,7 @@ impl Engine for Memory {
         start: &[u8],
         end: &[u8],
     ) -> Result<ApproximateSize> {
-        let view = self.disk.lock().view();
+        let view = View::of(&self.disk.lock());
         let Some(bounds) = bounds(start, end) else {
             return Ok(ApproximateSize::default());
         };
@@ -387,11 +338,11 @@ impl Engine for Memory {
     }
 
     fn snapshot(&self) -> Box<dyn Snapshot + '_> {
-        Box::new(self.disk.lock().view())
+        Box::new(View::of(&self.disk.lock()))
     }
 
     fn owned_snapshot(self: Arc<Self>) -> Box<dyn Snapshot + Send> {
-        Box::new(self.disk.lock().view())
+        Box::new(View::of(&self.disk.lock()))
     }
 
     fn corrupt_files(&self) -> Result<Vec<CorruptFile>> {
@@ -616,200 +567,7 @@ fn bounds<'a>(start: &'a [u8], end: &'a [u8]) -> Option<Bounds<'a>> {
     (start < end).then_some((Bound::Included(start), Bound::Excluded(end)))
 }
 
-/// A snapshot of the persistent maps.
-struct View {
-    families: Vec<Map>,
-    corruptions: Vec<Corruption>,
-    tombstones: Option<Tombstones>,
-    has_skipped: Cell<bool>,
-}
-
-/// Fails if `key` is within the range of a corrupt file.
-fn check_key(damaged: &[Corruption], family: ColumnFamily, key: &[u8]) -> Result<()> {
-    check_range(damaged, family, key, Bound::Included(key))
-}
-
-/// Fails if the range overlaps a corrupt file, and marks that file as detected.
-fn check_range(
-    damaged: &[Corruption],
-    family: ColumnFamily,
-    low: &[u8],
-    high: Bound<&[u8]>,
-) -> Result<()> {
-    let overlaps = |one: &&Corruption| {
-        let begins = match high {
-            Bound::Included(high) => *one.file.first <= *high,
-            Bound::Excluded(high) => *one.file.first < *high,
-            Bound::Unbounded => true,
-        };
-        one.file.family == family && begins && *low <= *one.file.last
-    };
-    match damaged.iter().find(overlaps) {
-        None => Ok(()),
-        Some(one) => {
-            one.detected.store(true, Ordering::Relaxed);
-            Err(Error::Corrupt {
-                place: one.file.name.clone(),
-                reason: "block checksum mismatch".to_owned(),
-            })
-        }
-    }
-}
-
 /// Returns the smallest key greater than `key`.
 fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
-}
-
-impl View {
-    fn family(&self, family: ColumnFamily) -> &Map {
-        self.families
-            .get(usize::from(family.0))
-            .expect("the engine was opened with this column family")
-    }
-
-    /// Notes the tombstones that a page scan passes from one row to the next. `None` stands for an end of the scan.
-    fn pass(&self, page: &PageScan<'_>, from: Option<&[u8]>, to: Option<&[u8]>) {
-        let Some(tombstones) = &self.tombstones else {
-            return;
-        };
-        let (below, above) = match page.direction {
-            Direction::Forward => (from, to),
-            Direction::Backward => (to, from),
-        };
-        // Nothing lies below the empty key, which as an end would be unbounded.
-        if above.is_some_and(<[u8]>::is_empty) {
-            return;
-        }
-        let after_row = below.map(successor);
-        let start = after_row.as_deref().unwrap_or(page.start);
-        if tombstones.is_long_skip(page.family, start, above.unwrap_or(page.end)) {
-            self.has_skipped.set(true);
-        }
-    }
-}
-
-impl Snapshot for View {
-    fn get(&self, family: ColumnFamily, key: &[u8]) -> Result<Option<Bytes>> {
-        check_key(&self.corruptions, family, key)?;
-        Ok(self.family(family).get(key).cloned())
-    }
-
-    fn scan(
-        &self,
-        family: ColumnFamily,
-        start: &[u8],
-        end: &[u8],
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<()> {
-        let Some(bounds) = bounds(start, end) else {
-            return Ok(());
-        };
-        let mut pairs = self.family(family).range::<_, [u8]>(bounds);
-        // The range that remains to be scanned.
-        let mut low = start;
-        let mut high = bounds.1;
-        loop {
-            let next = match direction {
-                Direction::Forward => pairs.next(),
-                Direction::Backward => pairs.next_back(),
-            };
-            let Some((key, value)) = next else {
-                return check_range(&self.corruptions, family, low, high);
-            };
-            match direction {
-                Direction::Forward => {
-                    check_range(&self.corruptions, family, low, Bound::Included(key))?
-                }
-                Direction::Backward => check_range(&self.corruptions, family, key, high)?,
-            }
-            if visit(key, value) == ControlFlow::Break(()) {
-                return Ok(());
-            }
-            match direction {
-                Direction::Forward => low = key,
-                Direction::Backward => high = Bound::Included(key),
-            }
-        }
-    }
-
-    fn scan_page(&self, page: &PageScan<'_>, visit: &mut PageVisitor<'_>) -> Result<()> {
-        let mut last_row: Option<Vec<u8>> = None;
-        let mut is_stopped = false;
-        self.scan(
-            page.family,
-            page.start,
-            page.end,
-            page.direction,
-            &mut |row, value| {
-                self.pass(page, last_row.as_deref(), Some(row));
-                row.clone_into(last_row.get_or_insert_default());
-                is_stopped = visit(row, value) == Step::Stop;
-                if is_stopped {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
-        )?;
-        if !is_stopped {
-            self.pass(page, last_row.as_deref(), None);
-        }
-        Ok(())
-    }
-
-    fn take_long_skip(&self) -> bool {
-        self.has_skipped.take()
-    }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    const FAMILY: ColumnFamily = ColumnFamily(0);
-
-    /// Returns the rows of a page scan, with a `~` for each long skip.
-    fn page(snapshot: &dyn Snapshot, direction: Direction) -> String {
-        let page = PageScan {
-            family: FAMILY,
-            start: b"",
-            end: b"",
-            direction,
-            keys: 10,
-            as_of: 0,
-            key_of: None,
-        };
-        let skip = || if snapshot.take_long_skip() { "~" } else { "" };
-        let mut seen = String::new();
-        let visit = &mut |row: &[u8], _: &[u8]| {
-            seen.push_str(skip());
-            seen.push(char::from(row[0]));
-            Step::Live
-        };
-        snapshot.scan_page(&page, visit).unwrap();
-        seen + skip()
-    }
-
-    #[test]
-    fn enough_tombstones_between_two_rows_make_a_long_skip() {
-        let engine = Memory::new(1);
-        engine.keep_tombstones(2);
-        let mut batch = WriteBatch::new();
-        for key in ["a", "d", "f"] {
-            batch.put(FAMILY, key, "");
-        }
-        engine.write(batch, Durability::Buffered).unwrap();
-        let before = engine.snapshot();
-        let mut batch = WriteBatch::new();
-        for key in ["b", "c", "e", "g", "h"] {
-            batch.delete(FAMILY, key);
-        }
-        engine.write(batch, Durability::Buffered).unwrap();
-        assert_eq!(page(&*engine.snapshot(), Direction::Forward), "a~df~");
-        assert_eq!(page(&*engine.snapshot(), Direction::Backward), "~fd~a");
-        assert_eq!(page(&*before, Direction::Forward), "adf");
-    }
 }
