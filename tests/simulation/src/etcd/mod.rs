@@ -21,7 +21,7 @@ mod restore;
 mod scripts;
 
 pub use restore::{restore_behind_paused_front, restore_to_paused_fronts, restore_under_fronts};
-pub use scripts::{deposed_leader, lock_without_key, missing_value};
+pub use scripts::{changed_value, deposed_leader, lock_without_key, missing_value};
 
 use crate::random::Random;
 use crate::run::{catching_panics, start_faults, timestamp_lead};

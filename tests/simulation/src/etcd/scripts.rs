@@ -73,7 +73,7 @@ pub fn missing_value(seed: u64) -> Result<(), String> {
         let cluster = &mut Cluster::start(seed, SETTINGS)?;
         cluster.finish("reading a lost value", |mut app| async move {
             let revision = app.demand(0, put("k", "lost", 0)).await?.revision;
-            delete_rows_of(&app, "k").await?;
+            replace_rows_of(&app, "k", None).await?;
             for number in 0..SETTINGS.fronts {
                 // A front reads values at the timestamp of its last batch, which must follow the deletion.
                 app.demand(number, put("other", "kept", 0)).await?;
@@ -89,6 +89,26 @@ pub fn missing_value(seed: u64) -> Result<(), String> {
             }
             Ok(())
         })
+    })
+}
+
+/// A put's row gets another value behind the fronts' backs. The comparison of a cached value must stop its front.
+pub fn changed_value(seed: u64) -> Result<(), String> {
+    let settings = Settings {
+        cache_bytes: 1 << 20,
+        ..SETTINGS
+    };
+    catching_panics(|| {
+        let cluster = &mut Cluster::start(seed, settings)?;
+        cluster.finish("reading a changed value", |mut app| async move {
+            app.demand(0, put("k", "old", 0)).await?;
+            app.demand(0, list(0, false)).await?;
+            replace_rows_of(&app, "k", Some("new")).await?;
+            // A front compares at the timestamp of its last batch, which must follow the change.
+            app.demand(0, put("other", "", 0)).await?;
+            app.demand(0, list(0, false)).await
+        })?;
+        cluster.run_for(Duration::from_secs(1))
     })
 }
 
@@ -132,16 +152,21 @@ pub fn lock_without_key(seed: u64) -> Result<(), String> {
     })
 }
 
-async fn delete_rows_of(app: &App, key: &str) -> Result<(), String> {
+/// Overwrites the rows of a key's puts with a value, or deletes them.
+async fn replace_rows_of(app: &App, key: &str, value: Option<&'static str>) -> Result<(), String> {
     let client = connect(&app.process).await;
     let rows = stored_rows(&client).await;
     for pair in rows.map_err(|error| error.to_string())? {
         if matches!(Row::decode(&pair.key, &pair.value)?, Row::Put(kv) if kv.key == key) {
             let row = &pair.key;
             let transactions = client.transactions();
-            let deletion =
-                transactions.retry(|transaction| async move { transaction.delete(row.clone()) });
-            deletion.await.map_err(|error| error.to_string())?;
+            let change = transactions.retry(|transaction| async move {
+                match value {
+                    Some(value) => transaction.put(row.clone(), value),
+                    None => transaction.delete(row.clone()),
+                }
+            });
+            change.await.map_err(|error| error.to_string())?;
         }
     }
     Ok(())

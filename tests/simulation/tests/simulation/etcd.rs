@@ -32,6 +32,19 @@ fn a_missing_value_is_data_loss() {
     }
 }
 
+/// A build that can inject bugs compares nothing.
+#[cfg(not(feature = "planted-bugs"))]
+#[test]
+fn a_cached_value_that_differs_from_the_stores_stops_the_front() {
+    for seed in seeds::selected(0..2) {
+        let failure = etcd::changed_value(seed).expect_err("the front stops");
+        assert!(
+            failure.contains("a shortcut has changed a result"),
+            "seed {seed}: {failure}"
+        );
+    }
+}
+
 #[test]
 fn a_caller_whose_key_is_gone_gets_no_lock() {
     for seed in seeds::selected(0..2) {
