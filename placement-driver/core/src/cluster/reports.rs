@@ -155,6 +155,11 @@ impl RegionReport {
         unhealthy.is_some_and(|unhealthy| unhealthy.pending.contains(&peer))
     }
 
+    pub fn has_down_peer(&self) -> bool {
+        let unhealthy = self.unhealthy.as_ref();
+        unhealthy.is_some_and(|unhealthy| !unhealthy.down.is_empty())
+    }
+
     /// Returns a peer's downtime, or `None` if it is up. The time grows between heartbeats, because
     /// the leader reports a recovery immediately.
     pub fn downtime(&self, peer: PeerId, now: Moment) -> Option<Duration> {

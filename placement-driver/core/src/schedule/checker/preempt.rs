@@ -7,19 +7,21 @@
 //! - The move of a healthy replica while another replica is lost. It might never finish, because a
 //!   departing leader may have no transfer target. Its learner replaces the lost replica instead.
 //!
-//! Manual operators are never pre-empted.
+//! A manual operator is pre-empted only if it waits for a replica that is down or corrupt. Until its timeout, it would
+//! keep the region from being repaired, and a merge would hold back the source's writes at every attempt.
 
 use super::replica::lost_reason;
+use crate::cluster::reports::RegionReport;
 use crate::schedule::operator::Operator;
 use crate::schedule::operator::step::Step;
 use crate::schedule::{RegionView, View};
-use yadkv_proto::id::RegionId;
+use yadkv_proto::id::{RegionId, StoreId};
 use yadkv_proto::metapb::{Peer, PeerRole};
 
 /// Returns whether an operator blocks the repair of its region or its merge target.
 pub fn blocks_repair(view: &View<'_>, operator: &Operator) -> bool {
     if operator.is_manual {
-        return false;
+        return waits_for_broken_replica(view, operator);
     }
     match operator.target() {
         Some(target) => [operator.region, target].into_iter().any(|id| {
@@ -28,6 +30,35 @@ pub fn blocks_repair(view: &View<'_>, operator: &Operator) -> bool {
         }),
         None => moves_healthy_replica(view, operator.region, &operator.steps[operator.done..]),
     }
+}
+
+/// Returns whether an operator cannot finish before a replica has returned or is replaced.
+fn waits_for_broken_replica(view: &View<'_>, operator: &Operator) -> bool {
+    // A merge needs every replica of both regions.
+    if let Some(target) = operator.target() {
+        let regions = [operator.region, target].map(|id| view.region(id));
+        let mut regions = regions.iter().flatten();
+        return regions.any(|region| has_broken_replica(view, region));
+    }
+    let Some(region) = view.region(operator.region) else {
+        return false;
+    };
+    // A leader that is to leave needs a healthy voter that takes over.
+    let outgoing = match operator.step() {
+        Some(Step::Exchange { remove: peer, .. } | Step::Demote(peer) | Step::Remove(peer)) => peer,
+        _ => return false,
+    };
+    let can_take_over =
+        |store: &StoreId| *store != region.leader && region.transferee(*store).is_some();
+    outgoing.store_id == region.leader.0
+        && !region.stores().iter().any(can_take_over)
+        && has_broken_replica(view, &region)
+}
+
+/// Returns whether a replica is down or corrupt. One that merely lags will catch up.
+fn has_broken_replica(view: &View<'_>, region: &RegionView) -> bool {
+    let report = view.inputs.reports.region(RegionId(region.region.id));
+    !region.corrupt.is_empty() || report.is_some_and(RegionReport::has_down_peer)
 }
 
 fn lacks_replicas(view: &View<'_>, region: &RegionView) -> bool {
@@ -61,7 +92,6 @@ mod tests {
     use crate::schedule::operator::step::learner;
     use crate::schedule::operator::step::{move_peer, replacement};
     use crate::schedule::test_cluster::TestCluster;
-    use yadkv_proto::id::StoreId;
 
     fn blocks_repair(cluster: &mut TestCluster) -> bool {
         let view = cluster.view();
@@ -106,6 +136,39 @@ mod tests {
         let mut cluster = moving(true);
         corrupt(&mut cluster, 2);
         assert!(!blocks_repair(&mut cluster), "the operator is manual");
+    }
+
+    #[test]
+    fn a_manual_move_is_preempted_once_its_leader_has_no_successor() {
+        let mut cluster = TestCluster::new(4);
+        cluster.add_region(&[1, 2, 3], Some(1));
+        let region = cluster.regions[0].clone();
+        let steps = vec![Step::Remove(region.peers[0])];
+        let mut operator = Operator::new(RegionId(1), &region, steps, "a test".into());
+        operator.is_manual = true;
+        cluster.start(operator);
+        corrupt(&mut cluster, 2);
+        assert!(!blocks_repair(&mut cluster), "store 3 can lead");
+        corrupt(&mut cluster, 3);
+        assert!(blocks_repair(&mut cluster));
+    }
+
+    #[test]
+    fn a_manual_merge_is_preempted_by_a_replica_that_is_down() {
+        let mut cluster = TestCluster::new(4);
+        cluster.add_region(&[1, 2, 3], Some(1));
+        cluster.add_region(&[1, 2, 3], Some(1));
+        let steps = vec![Step::Merge(RegionId(2))];
+        let mut operator = Operator::new(RegionId(1), &cluster.regions[0], steps, "a test".into());
+        operator.is_manual = true;
+        cluster.start(operator);
+        cluster.set_status(3, StoreStatus::Offline);
+        assert!(
+            !blocks_repair(&mut cluster),
+            "the store is only being emptied"
+        );
+        cluster.down.push(3);
+        assert!(blocks_repair(&mut cluster));
     }
 
     #[test]
