@@ -198,6 +198,37 @@ fn a_snapshot_from_before_a_deletion_does_not_skip_the_row() {
     }
 }
 
+/// The range between that key and the scan's end is inverted, and the table would panic on it.
+#[test]
+fn a_scan_that_ends_among_the_versions_of_a_live_key_adds_no_gap() {
+    let fixture = Fixture::new(2);
+    fixture.write(0..4, true, 1);
+    for time in 1..10 {
+        fixture.write([5], false, time);
+    }
+    assert_eq!(fixture.head(Direction::Forward, 10).keys, [5]);
+    let page = PageScan {
+        family: FAMILY,
+        start: &[],
+        end: &[0, 5, 0xFF],
+        direction: Direction::Backward,
+        keys: 1,
+        as_of: 10,
+        key_of: Some(KEY_OF),
+    };
+    let mut rows = 0;
+    let visit = &mut |row: &[u8], _: &[u8]| {
+        rows += 1;
+        if row.len() == 3 {
+            Step::Superseded
+        } else {
+            Step::Stop
+        }
+    };
+    fixture.snapshot().scan_page(&page, visit).expect("a scan");
+    assert_eq!(rows, 9);
+}
+
 #[test]
 fn a_range_that_fills_up_again_keeps_no_tiny_gaps() {
     let fixture = Fixture::new(LONG_SKIP_ROWS);
@@ -226,6 +257,18 @@ fn many_gaps_stay_within_the_memory_limit() {
         assert_eq!(all.keys.len(), 10_000);
         assert!(fixture.gaps.table.read().is_within_limit());
     }
+}
+
+#[test]
+fn a_gap_that_puts_cut_into_many_stays_within_the_memory_limit() {
+    let fixture = Fixture::new(1);
+    fixture.write(0..1 << 14, true, 1);
+    fixture.head(Direction::Forward, 1);
+    // Each put halves one of the largest gaps.
+    for number in 1..6000_u16 {
+        fixture.write([number.reverse_bits() >> 2], false, 2);
+    }
+    assert!(fixture.gaps.table.read().is_within_limit());
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

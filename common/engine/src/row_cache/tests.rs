@@ -4,6 +4,8 @@
 use super::*;
 use crate::memory::{Fault, Memory};
 use proptest::prelude::*;
+use std::hash::BuildHasherDefault;
+use std::ops::ControlFlow;
 use std::thread;
 
 const FAMILY: ColumnFamily = ColumnFamily(0);
@@ -66,6 +68,84 @@ fn row_is_cached_until_overwritten() {
         cache.get_cached(ColumnFamily(1), b"a").unwrap(),
         Cached::Missing
     );
+}
+
+/// Gives all rows the same hash.
+#[derive(Default)]
+struct Colliding;
+
+impl Hasher for Colliding {
+    fn finish(&self) -> u64 {
+        0
+    }
+
+    fn write(&mut self, _: &[u8]) {}
+}
+
+#[test]
+fn rows_with_the_same_hash_stay_apart() {
+    let families = [FAMILY, ColumnFamily(1)];
+    let hasher = BuildHasherDefault::<Colliding>::default();
+    let cache = RowCache::new(Arc::new(Memory::new(2)), &families, 1 << 20, hasher);
+    let rows = [
+        (families[0], "a", "1"),
+        (families[0], "b", "2"),
+        (families[1], "a", "3"),
+    ];
+    let mut batch = WriteBatch::new();
+    for (family, key, value) in rows {
+        batch.put(family, key, value);
+    }
+    cache.write(batch, Durability::Buffered).unwrap();
+    for (family, key, value) in rows.repeat(2) {
+        assert_eq!(
+            cache.get_cached(family, key.as_bytes()).unwrap(),
+            found(value)
+        );
+    }
+    assert_eq!(cache.stats().hits, 3);
+}
+
+#[test]
+fn calls_without_a_shortcut_reach_the_engine() {
+    let cache = cache(1 << 20);
+    put(&cache, "a", "durable");
+    cache.sync().unwrap();
+    put(&cache, "a", "new");
+    assert_eq!(cache.get_durable(FAMILY, b"a").unwrap().unwrap(), "durable");
+    let mut values = Vec::new();
+    let visit = &mut |_: &[u8], value: &[u8]| {
+        values.push(value.to_vec());
+        ControlFlow::Continue(())
+    };
+    cache
+        .scan(FAMILY, b"", b"", Direction::Forward, visit)
+        .unwrap();
+    assert_eq!(values, [b"new"]);
+    assert_eq!(cache.approximate_size(FAMILY, b"", b"").unwrap().keys, 1);
+    assert_eq!(cache.statistics().disk_bytes, 4);
+    assert!(!cache.has_compaction_backlog());
+
+    cache.stage("set").unwrap().finish().unwrap();
+    assert_eq!(cache.staged().unwrap(), ["set"]);
+    cache.discard("set").unwrap();
+    assert!(cache.staged().unwrap().is_empty());
+}
+
+/// A comparison would otherwise take that write's value for a difference, and stop a healthy server.
+#[test]
+fn a_write_that_overlaps_a_lookup_is_noticed() {
+    let cache = cache(1 << 20);
+    let row = RowKeyRef {
+        family: FAMILY,
+        key: b"a",
+    };
+    let before = cache.lookup(&row);
+    assert!(cache.is_unwritten_since(&before));
+    put(&cache, "a", "1");
+    assert!(!cache.is_unwritten_since(&before));
+    cache.begin_write_all();
+    assert!(!cache.is_unwritten_since(&cache.lookup(&row)));
 }
 
 #[test]
@@ -200,6 +280,7 @@ fn ingestion_and_file_deletion_invalidate_the_cache() {
         last: "a".into(),
     };
     cache.engine.corrupt_and_detect(file.clone());
+    assert_eq!(cache.corrupt_files().unwrap(), std::slice::from_ref(&file));
     assert!(cache.discard_corrupt_file(&file).unwrap());
     assert_eq!(get(&cache, "a"), Cached::Missing);
 }
