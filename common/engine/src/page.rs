@@ -40,8 +40,7 @@ pub type PageVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> Step + 'a;
 /// The shortcuts of a scan, which decide whether a test build [repeats it](crate::comparison).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TakenShortcuts {
-    /// An estimate of the rows in the gaps that it has skipped.
-    pub skipped_rows: usize,
+    pub has_skipped_gap: bool,
     /// True if it has read a file through its plan.
     pub has_planned_read: bool,
 }

@@ -13,6 +13,7 @@
 //! start if only one of the engines exists, or if opening finds corruption; the error then names
 //! the file and offset.
 
+use crate::comparison_pace::CpuShare;
 use crate::config::Config;
 use crate::pauses::PAUSES;
 use std::fs::{self, File, TryLockError};
@@ -212,7 +213,7 @@ impl DataDir {
         let families = layout::DATA;
         let bytes = config.row_bytes();
         let rows = RowCache::new(rocks.clone(), &families, bytes, RandomState::new())
-            .with_comparisons(ROW_FORMAT)
+            .with_comparisons(ROW_FORMAT, CpuShare::default())
             .with_pauses(PAUSES.clone());
         let rows = Arc::new(rows);
         let (kv, ingester): (Arc<dyn Engine>, Arc<dyn Ingest>) = (rows.clone(), rows.clone());

@@ -24,6 +24,7 @@ pub mod access;
 pub mod addresses;
 pub mod backup;
 pub mod clock;
+mod comparison_pace;
 pub mod config;
 pub mod corruption;
 pub mod data_dir;

@@ -4,12 +4,12 @@
 //!
 //! | shortcut | the plain way | compared |
 //! |---|---|---|
-//! | gap | a scan of every row of the same snapshot | always, or in a sample if the gaps exceed [`SKIPPED_ROWS_PER_SCAN`] |
+//! | gap | a scan of every row of the same snapshot | as often as the [`Pace`] allows |
 //! | planned read | the same scan, or a get of each key | always |
 //! | row cache | a lookup in the engine's own caches | in a sample of the hits that no write overlaps |
 //! | latest version | the newest among the key's rows in the same snapshot | in a sample |
 //!
-//! A plain read that fails gives no verdict. Samples are taken by counting, so a simulation stays deterministic.
+//! A plain read that fails gives no verdict. Samples of lookups are taken by counting, so a simulation stays deterministic.
 
 mod snapshot;
 #[cfg(test)]
@@ -26,8 +26,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// One in this many lookups is compared. A wrong row stays wrong, so a later lookup finds it. The number is prime, so
 /// that a loop over a few keys has each of them compared.
 const LOOKUPS_PER_COMPARISON: u64 = 7;
-/// The skipped rows that the comparisons pass for each scan, on average. Beyond it, they would undo the gain of the gaps.
-const SKIPPED_ROWS_PER_SCAN: usize = 4096;
 /// The number of a key's rows among which its newest version is sought. The older versions are sorted newest first.
 const VERSIONS_MAX: usize = 4;
 
@@ -71,19 +69,36 @@ pub struct RowFormat {
     pub written_at: fn(&[u8]) -> Option<u64>,
 }
 
+/// Decides which of the scans that have skipped a gap are compared. The plain scan passes every deleted row, at a cost
+/// that is known only afterwards.
+pub trait Pace: Send + Sync {
+    fn run_if_due(&self, comparison: &mut dyn FnMut());
+}
+
+/// The pace for little data, which needs no clock.
+pub struct EveryScan;
+
+impl Pace for EveryScan {
+    fn run_if_due(&self, comparison: &mut dyn FnMut()) {
+        comparison();
+    }
+}
+
 /// The comparisons of one engine.
 pub(crate) struct Comparisons {
     format: RowFormat,
-    /// The reads that have asked whether they belong to the sample, by shortcut.
+    pace: Box<dyn Pace>,
+    /// The lookups that have asked whether they belong to the sample, by shortcut.
     candidates: [AtomicU64; Shortcut::ALL.len()],
     compared: [AtomicU64; Shortcut::ALL.len()],
     has_ended: AtomicBool,
 }
 
 impl Comparisons {
-    pub(crate) fn new(format: RowFormat) -> Self {
+    pub(crate) fn new(format: RowFormat, pace: impl Pace + 'static) -> Self {
         Self {
             format,
+            pace: Box::new(pace),
             candidates: Default::default(),
             compared: Default::default(),
             has_ended: AtomicBool::new(false),
@@ -118,7 +133,7 @@ impl Comparisons {
         cached: &Bytes,
         is_unwritten: impl FnOnce() -> bool,
     ) {
-        if !self.is_sampled(Shortcut::RowCache, LOOKUPS_PER_COMPARISON) {
+        if !self.is_sampled(Shortcut::RowCache) {
             return;
         }
         let plain = match engine.get_cached(family, key) {
@@ -144,7 +159,7 @@ impl Comparisons {
     pub(crate) fn samples_latest(&self, family: ColumnFamily, key: &[u8]) -> bool {
         family == self.format.versions
             && (self.format.key_of)(key) == key
-            && self.is_sampled(Shortcut::LatestVersion, LOOKUPS_PER_COMPARISON)
+            && self.is_sampled(Shortcut::LatestVersion)
     }
 
     /// Compares the row at the fixed position of a key's latest version with the newest of its rows.
@@ -200,10 +215,10 @@ impl Comparisons {
         }
     }
 
-    fn is_sampled(&self, shortcut: Shortcut, one_in: u64) -> bool {
+    fn is_sampled(&self, shortcut: Shortcut) -> bool {
         self.candidates[shortcut as usize]
             .fetch_add(1, Ordering::Relaxed)
-            .is_multiple_of(one_in)
+            .is_multiple_of(LOOKUPS_PER_COMPARISON)
     }
 
     fn record(&self, shortcut: Shortcut) {

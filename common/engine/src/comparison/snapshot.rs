@@ -1,6 +1,6 @@
 //! A snapshot that compares its page scans, ordered lookups and latest versions with plain reads.
 
-use super::{Comparisons, RowFormat, SKIPPED_ROWS_PER_SCAN, Shortcut};
+use super::{Comparisons, RowFormat, Shortcut};
 use crate::{
     ColumnFamily, Direction, OrderedReader, PageScan, PageVisitor, Result, Snapshot, Step, Visitor,
 };
@@ -72,7 +72,7 @@ impl<'a> LiveRows<'a> {
 
 impl ComparedSnapshot<'_> {
     /// Repeats a page scan the plain way. Unless it `is_whole`, the plain scan ends at the last row that it has found.
-    fn compare_page(&self, mut found: LiveRows<'_>, is_whole: bool) -> Result<()> {
+    fn compare_page(&self, found: &mut LiveRows<'_>, is_whole: bool) -> Result<()> {
         let page = found.page;
         let until = found.last.as_deref().filter(|_| !is_whole);
         let mut plain = LiveRows::new(page, found.format);
@@ -151,20 +151,21 @@ impl Snapshot for ComparedSnapshot<'_> {
             step
         })?;
         let taken = self.inner.take_shortcuts();
-        let has_skipped = taken.skipped_rows > 0;
-        let is_due = if has_skipped {
-            let one_in = 1 + taken.skipped_rows / SKIPPED_ROWS_PER_SCAN;
-            comparisons.is_sampled(Shortcut::Gap, one_in as u64)
-        } else {
-            taken.has_planned_read
-        };
-        if is_due && self.compare_page(found, is_whole).is_ok() {
-            if has_skipped {
+        let mut compare = || {
+            if self.compare_page(&mut found, is_whole).is_err() {
+                return;
+            }
+            if taken.has_skipped_gap {
                 comparisons.record(Shortcut::Gap);
             }
             if taken.has_planned_read {
                 comparisons.record(Shortcut::PlannedRead);
             }
+        };
+        if taken.has_skipped_gap {
+            comparisons.pace.run_if_due(&mut compare);
+        } else if taken.has_planned_read {
+            compare();
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! A key is one byte, and a second one marks an older version. A value is a time, with a second byte for a deletion.
 
-use super::{Comparisons, LOOKUPS_PER_COMPARISON, RowFormat, Shortcut};
+use super::{Comparisons, EveryScan, LOOKUPS_PER_COMPARISON, RowFormat, Shortcut};
 use crate::memory::Memory;
 use crate::row_cache::RowCache;
 use crate::{
@@ -34,7 +34,7 @@ impl Fixture {
         let engine = RowCache::new(inner.clone(), &[FAMILY], 1 << 20, RandomState::new());
         let fixture = Self {
             inner,
-            engine: engine.with_gaps_from(2).with_comparisons(FORMAT),
+            engine: engine.with_gaps_from(2).with_comparisons(FORMAT, EveryScan),
         };
         for key in 10..20 {
             fixture.put_unseen(&[key], &[2, 0]);
@@ -179,7 +179,7 @@ impl Snapshot for Forgetful {
 #[test]
 #[should_panic(expected = "a shortcut has changed a result: planned_read")]
 fn a_value_that_an_ordered_reader_misses_is_found() {
-    let comparisons = Comparisons::new(FORMAT);
+    let comparisons = Comparisons::new(FORMAT, EveryScan);
     let snapshot = comparisons.snapshot(Box::new(Forgetful));
     snapshot.ordered_reader(FAMILY, &[1], &[2], 2)(&[1]).expect("a lookup");
 }

@@ -94,7 +94,7 @@ impl Gaps {
             has_writes_below,
             lacks_writes_from,
             rows_min: self.rows_min,
-            skipped_rows: Cell::new(0),
+            has_skipped_gap: Cell::new(false),
             pauses,
         })
     }

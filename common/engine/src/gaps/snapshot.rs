@@ -23,8 +23,8 @@ pub(super) struct SkippingSnapshot<'a> {
     pub(super) has_writes_below: u64,
     pub(super) lacks_writes_from: u64,
     pub(super) rows_min: usize,
-    /// The rows of the gaps that have been skipped since [`Snapshot::take_shortcuts`].
-    pub(super) skipped_rows: Cell<usize>,
+    /// True if a gap has been skipped since [`Snapshot::take_shortcuts`].
+    pub(super) has_skipped_gap: Cell<bool>,
     pub(super) pauses: &'a Pauses,
 }
 
@@ -166,8 +166,7 @@ impl Snapshot for SkippingSnapshot<'_> {
             };
             passed.rows += ROWS_PER_SKIP;
             passed.as_of = passed.as_of.max(gap.as_of);
-            self.skipped_rows
-                .update(|rows| rows.saturating_add(gap.rows));
+            self.has_skipped_gap.set(true);
             skipped = Some(gap);
         }
         self.report(page, &passed, None);
@@ -202,7 +201,7 @@ impl Snapshot for SkippingSnapshot<'_> {
 
     fn take_shortcuts(&self) -> TakenShortcuts {
         TakenShortcuts {
-            skipped_rows: self.skipped_rows.take(),
+            has_skipped_gap: self.has_skipped_gap.take(),
             ..self.inner.take_shortcuts()
         }
     }

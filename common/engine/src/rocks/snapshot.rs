@@ -242,7 +242,7 @@ impl Snapshot for View<'_> {
 
     fn take_shortcuts(&self) -> TakenShortcuts {
         TakenShortcuts {
-            skipped_rows: 0,
+            has_skipped_gap: false,
             has_planned_read: self.has_planned_read.take(),
         }
     }

@@ -26,7 +26,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::comparison::{Comparisons, RowFormat, Shortcut};
+use crate::comparison::{Comparisons, Pace, RowFormat, Shortcut};
 use crate::gaps::Gaps;
 use crate::pauses::{HandOver, Pauses};
 use crate::{
@@ -229,8 +229,8 @@ impl<E, S: BuildHasher + Clone> RowCache<E, S> {
     }
 
     /// Compares reads that take a shortcut with plain ones, in a build with debug assertions.
-    pub fn with_comparisons(mut self, format: RowFormat) -> Self {
-        self.comparisons = Some(Comparisons::new(format));
+    pub fn with_comparisons(mut self, format: RowFormat, pace: impl Pace + 'static) -> Self {
+        self.comparisons = Some(Comparisons::new(format, pace));
         self
     }
 

@@ -14,7 +14,7 @@ use model::{FAMILIES, FORMAT, Model};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use world::World;
-use yadkv_engine::comparison::Shortcut;
+use yadkv_engine::comparison::{EveryScan, Shortcut};
 use yadkv_engine::memory::Memory;
 use yadkv_engine::pauses::Pauses;
 use yadkv_engine::row_cache::RowCache;
@@ -78,7 +78,7 @@ fn run<D: Disk>(seed: u64) -> [u64; Shortcut::ALL.len()] {
             .with_pauses(Pauses::new(move |point| pausing.hand_over(point)));
         // The map alone judges the other lives. This one also shows that the comparisons raise no false alarm.
         if life == LIVES - 1 {
-            engine = engine.with_comparisons(FORMAT);
+            engine = engine.with_comparisons(FORMAT, EveryScan);
         }
         reader::read_all(&*inner, &world.model());
 

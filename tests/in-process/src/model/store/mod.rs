@@ -38,6 +38,7 @@ use yadkv_access::Tenant;
 use yadkv_client::TransactionClient;
 use yadkv_client::runtime::CallError;
 use yadkv_consensus::LogStore;
+use yadkv_engine::comparison::EveryScan;
 use yadkv_engine::memory::Memory;
 use yadkv_engine::row_cache::RowCache;
 use yadkv_engine::{Engine, LogEngine};
@@ -358,7 +359,7 @@ impl StoreHost {
         let mut rows = rows.with_gaps_from(GAP_ROWS);
         // The simulation's checkers must find injected bugs on their own.
         if !yadkv_planted::ENABLED {
-            rows = rows.with_comparisons(ROW_FORMAT);
+            rows = rows.with_comparisons(ROW_FORMAT, EveryScan);
         }
         let rows = Arc::new(rows);
         let kv: Arc<dyn Engine> = rows.clone();
