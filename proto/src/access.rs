@@ -16,8 +16,8 @@ pub const MAINTENANCE: &str = "yadkv-maintenance";
 pub const ETCD_FRONT: &str = "yadkv-etcd";
 
 /// The reason why any other write to the keyspace of etcd fronts is refused. It follows the keyspace's name.
-pub const HOLDS_ETCD_LOG: &str = "holds the log of etcd fronts, which any other write would corrupt: use etcd's API, \
-    restore the whole keyspace, or choose another one";
+pub const RESERVED_FOR_ETCD: &str = "is reserved for the log of etcd fronts, which any other write would corrupt: use \
+    etcd's API, restore the whole keyspace, or choose another one";
 
 /// The reason why a node's certificate cannot be revoked.
 pub const NODE_REVOCATION: &str = "this is the certificate of a node, to which the policy does not apply: give the servers a \

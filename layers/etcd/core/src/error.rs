@@ -224,6 +224,11 @@ pub enum Fatal {
         "the keyspace holds other data, such as the key \"{0}\": give the front a new keyspace, or delete that key if it was written by mistake"
     )]
     OtherData(String),
+    #[error(
+        "the key \"{0}\" was written while the keyspace was being reserved for etcd fronts, and it stays reserved: delete \
+         the keys that were written by mistake, or export them and delete the keyspace"
+    )]
+    OtherDataSinceMark(String),
     #[error("the log has format {0}, which a later release wrote: upgrade this front")]
     NewerFormat(u32),
     #[error("the log is corrupt: {0}. Restore the keyspace from a backup")]

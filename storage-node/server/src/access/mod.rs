@@ -23,7 +23,7 @@ use yadkv_access::store::{self, Effect};
 use yadkv_access::{Tenant, quota};
 use yadkv_access_server::{Gate, PerTenant, Principal, Session};
 use yadkv_proto::access::OVER_STORAGE_QUOTA;
-use yadkv_proto::access::{ETCD_FRONT, HOLDS_ETCD_LOG, MAINTENANCE, REFUSED};
+use yadkv_proto::access::{ETCD_FRONT, MAINTENANCE, REFUSED, RESERVED_FOR_ETCD};
 use yadkv_proto::accesspb::{Demand, Mode, Usage};
 use yadkv_proto::api::StoreRequest;
 use yadkv_proto::errorpb;
@@ -211,7 +211,7 @@ impl Access {
             && store::endangers_etcd_log(request)
         {
             let keyspace = session.table.space_name(Some(id));
-            return Err(Denial::refused(format!("{keyspace} {HOLDS_ETCD_LOG}")));
+            return Err(Denial::refused(format!("{keyspace} {RESERVED_FOR_ETCD}")));
         }
         // A watch has its own limits, and ends if it falls behind.
         let is_poll = matches!(request, StoreRequest::PollFeed(_));

@@ -5,7 +5,7 @@ use crate::repository::inventory::{KeySpace, alias};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use yadkv_client::{AdminClient, Client};
-use yadkv_proto::access::HOLDS_ETCD_LOG;
+use yadkv_proto::access::RESERVED_FOR_ETCD;
 use yadkv_proto::backuppb::{ClusterMetadata, Keyspace, Selection, Space};
 use yadkv_proto::keyspacepb::KeyspaceState;
 use yadkv_proto::storagepb::V1Owner;
@@ -80,9 +80,9 @@ pub(super) async fn check_not_of_fronts(client: &Client, space: Space) -> Result
     let cluster = cluster_metadata(client).await?.metadata.unwrap_or_default();
     let mut keyspaces = cluster.keyspaces.iter();
     match keyspaces.find(|one| one.is_etcd && space.keyspace == Some(one.id)) {
-        Some(Keyspace { name, .. }) => {
-            Err(Error::Refused(format!("keyspace {name} {HOLDS_ETCD_LOG}")))
-        }
+        Some(Keyspace { name, .. }) => Err(Error::Refused(format!(
+            "keyspace {name} {RESERVED_FOR_ETCD}"
+        ))),
         None => Ok(()),
     }
 }

@@ -51,7 +51,7 @@ impl Log {
         // The mark is read before the keys. If it exists, the snapshot therefore has the placeholder or the log.
         let was_marked = self.is_marked().await?;
         let transaction = self.transactions.begin().await?;
-        match self.contents(&transaction).await? {
+        match self.contents(&transaction, was_marked).await? {
             Contents::Log => return Ok(()),
             Contents::Placeholder => {}
             // A new log would use the lost one's revisions again, and have none of its users.
@@ -65,7 +65,7 @@ impl Log {
         runtime.sleep(MARK_SPREAD).await;
         // Another application may have written until the stores knew the mark, so its keys are looked for again.
         let transaction = self.transactions.begin().await?;
-        if self.contents(&transaction).await? == Contents::Log {
+        if self.contents(&transaction, true).await? == Contents::Log {
             return Ok(());
         }
         let start = transaction.start().await?;
@@ -79,7 +79,19 @@ impl Log {
     }
 
     /// Fails if the keyspace has no log, but another application's keys.
-    async fn contents(&self, transaction: &Transaction) -> Result<Contents, LogError> {
+    async fn contents(
+        &self,
+        transaction: &Transaction,
+        is_marked: bool,
+    ) -> Result<Contents, LogError> {
+        // That application can write no more once the keyspace is marked, so it needs other advice.
+        let other_data = |key: &[u8]| {
+            if is_marked {
+                Fatal::OtherDataSinceMark(quote(key))
+            } else {
+                Fatal::OtherData(quote(key))
+            }
+        };
         if let Some(last) = transaction.scan("", END, last_row(true)).try_next().await? {
             // A key that is no row means that the keyspace belongs to another application.
             RowKey::decode(&last.key)?;
@@ -90,13 +102,13 @@ impl Log {
         let mut keys = transaction.scan("", "", keys_only(Some(2)));
         while let Some(pair) = keys.try_next().await? {
             if pair.key != PLACEHOLDER {
-                return Err(Fatal::OtherData(quote(&pair.key)).into());
+                return Err(other_data(&pair.key).into());
             }
             contents = Contents::Placeholder;
         }
         let mut raw_keys = self.client.raw().scan("", "", keys_only(Some(1)));
         match raw_keys.try_next().await? {
-            Some(first) => Err(Fatal::OtherData(quote(&first.key)).into()),
+            Some(first) => Err(other_data(&first.key).into()),
             None => Ok(contents),
         }
     }
